@@ -5,7 +5,7 @@ from importlib import import_module
 from pathlib import Path
 
 from bench.harness.checkout import write_bytecode
-from bench.harness.interpreter import explain_refusal, is_optimized
+from bench.harness.interpreter import is_optimized, unoptimized_build_message
 
 COMMANDS = {
     "batch": "bench.serving.batch",
@@ -47,7 +47,7 @@ def main() -> int:
         print(f"usage: python -m bench NAME [options], NAME one of: {', '.join(COMMANDS)}", file=sys.stderr)
         return 2
     if sys.argv[1] != "report" and not is_optimized():
-        print(explain_refusal(), file=sys.stderr)  # before the runs, which may take long
+        print(unoptimized_build_message(), file=sys.stderr)  # before the runs, which may take long
         if "--report" in sys.argv:
             return 1
     write_bytecode(Path(__file__).resolve().parent.parent)

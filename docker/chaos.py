@@ -21,19 +21,19 @@ from itertools import count, islice
 from pathlib import Path
 
 from kvgossip.cli.bench.existing_cluster import running_nodes
-from kvgossip.cli.bench.experiment import Plan, run_experiment
+from kvgossip.cli.bench.experiment import ExperimentPlan, run_experiment
 from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
 from kvgossip.cli.bench.progress import Progress
 from kvgossip.cli.bench.tasks import run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import SettingError
-from kvgossip.client.nodes.credentials import Access, Names, find_token
+from kvgossip.client.nodes.credentials import ClientCredentials, SettingNames, find_token
 
 CONVERGE_TIMEOUT_S = 60.0
 KEYS = 60
 POLL_S = 0.1
-NAMES = Names(url="URL", ca_file="SSL_CERT_FILE", token="KVGOSSIP_TOKEN_FILE")
+NAMES = SettingNames(url="URL", ca_file="SSL_CERT_FILE", token="KVGOSSIP_TOKEN_FILE")
 
 
 async def wait_until_ready(nodes: list[NodeClient]) -> None:
@@ -53,7 +53,7 @@ async def run_round(nodes: list[NodeClient], cut_s: float, rng: random.Random) -
     """Return a summary of the round. Raises ``CommandError`` if it fails."""
     side = rng.sample(range(len(nodes)), rng.randint(1, len(nodes) - 1))
     async with running_nodes(nodes, side, Progress(), "chaos/") as cluster:
-        plan = Plan(KEYS, KEYS, cut_s, CONVERGE_TIMEOUT_S, samples_keys=False)
+        plan = ExperimentPlan(KEYS, KEYS, cut_s, CONVERGE_TIMEOUT_S, samples_keys=False)
         outcome = await run_experiment(cluster, plan, rng, Progress())
     if problems := [*outcome.verification.examples, *outcome.errors]:
         raise CommandError("; ".join(problems))
@@ -91,7 +91,7 @@ def main() -> int:
         parser.error("--rounds must not be negative")
     token_file = os.environ.get("KVGOSSIP_TOKEN_FILE")
     try:
-        access = Access(NAMES, token=find_token(Path(token_file) if token_file else None, ""))
+        access = ClientCredentials(NAMES, token=find_token(Path(token_file) if token_file else None, ""))
         nodes = clients_of(Nodes(",".join(options.urls), access=access))
     except SettingError as error:
         parser.error(str(error))

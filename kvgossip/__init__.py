@@ -53,7 +53,7 @@ ONLY_CLIENT = (
     " package with `pip install .` in the root of a checkout"
 )
 NEEDS_POSIX = "needs a POSIX system such as Linux, and cannot run on Windows: use WSL 2 or a Linux container"
-_HOMES = {
+_EXPORTS = {
     "AsyncClient": "client.async_client",
     "Client": "client.client",
     "Node": "embedded.node",
@@ -80,14 +80,14 @@ __all__ = ["__version__", *(name for name in _HOMES if name not in ("Node", "Cou
 """``import *`` needs no node, which may not be installed, and does not shadow names of ``collections``."""
 
 
-def _find(name: str) -> object:
-    home = _HOMES.get(name)
-    if home is None:
+def _import_export(name: str) -> object:
+    module = _EXPORTS.get(name)
+    if module is None:
         raise AttributeError(f"module 'kvgossip' has no attribute {name!r}")
     from importlib import import_module
 
     try:
-        return getattr(import_module(f"kvgossip.{home}"), name)
+        return getattr(import_module(f"kvgossip.{module}"), name)
     except ModuleNotFoundError as error:
         if error.name == "fcntl":
             raise ImportError(f"kvgossip.{name} {NEEDS_POSIX}") from None
@@ -97,8 +97,8 @@ def _find(name: str) -> object:
 
 
 if not TYPE_CHECKING:  # else a type checker would take every name for one of these
-    __getattr__ = _find
+    __getattr__ = _import_export
 
 
 def __dir__() -> list[str]:
-    return [*globals(), *_HOMES]
+    return [*globals(), *_EXPORTS]

@@ -98,19 +98,19 @@ class BackupError(KvGossipError):
     """A file is not a whole backup, or not one that this version can read. The message says why."""
 
 
-ONLY_NODES = "Only kvgossip nodes connect here."
+PEER_PORT_BANNER = "Only kvgossip nodes connect here."
 """How a node's port for other nodes answers everybody else. Commands know the port by these words."""
-REFUSES_WRITES = "this node refuses writes: "
+READ_ONLY_PREFIX = "this node refuses writes: "
 """How ``/readyz`` tells everybody that a node is read-only. The reason follows."""
-MAY_LACK_DATA = "this node may lack data: it "
+INCOMPLETE_DATA_PREFIX = "this node may lack data: it "
 """How ``/readyz`` tells everybody that a node serves, and is not whole. The reason follows."""
-REFUSED_BY = "refused by "
+REJECTED_BY_PREFIX = "refused by "
 """How the reason begins if there is no link because two nodes refuse each other."""
 
-LEADS_HERE = "its address leads to this node itself"
+SELF_ADDRESS_PREFIX = "its address leads to this node itself"
 """How the reason begins if a member advertises what each machine takes for its own."""
 
-_NOT_REACHED = {
+_CONNECT_HINTS = {
     errno.ECONNREFUSED: "nothing listens there; start that node, or correct the address",
     errno.ETIMEDOUT: "the connection timed out; is the host up, and does the firewall allow the port?",
     errno.EHOSTUNREACH: "no route to that host; is it up, and is the address correct?",
@@ -119,49 +119,49 @@ _NOT_REACHED = {
     errno.EACCES: "this host blocks the connection; check its firewall",
     errno.EPERM: "this host blocks the connection; check its firewall",
 }
-_NOT_RESOLVED = {
+_DNS_HINTS = {
     -2: "unknown host name; correct it, or add it to DNS",
     -3: "the DNS server does not respond",
     -5: "that host name has no address; correct it, or add one to DNS",
 }
 """By the numbers that getaddrinfo(3) returns on Linux: EAI_NONAME, EAI_AGAIN, EAI_NODATA."""
-_NOT_BOUND = {
+_BIND_HINTS = {
     errno.EADDRINUSE: "stop the process that listens there, or choose another port",
     errno.EADDRNOTAVAIL: "use an address of this host, or 0.0.0.0 for all interfaces",
     errno.EACCES: "only root may use a port below 1024",
 }
 
 
-def by_reason(reasons: Iterable[tuple[str, str]], *, between: str) -> str:
+def group_by_reason(reasons: Iterable[tuple[str, str]], *, separator: str) -> str:
     """One text for pairs of a name and a reason. Those with one reason stand together before it."""
     names: dict[str, list[str]] = {}
     for name, reason in reasons:
         names.setdefault(reason, []).append(name)
-    return "; ".join(f"{', '.join(same)}{between}{reason}" for reason, same in names.items())
+    return "; ".join(f"{', '.join(group)}{separator}{reason}" for reason, group in names.items())
 
 
-def why_not_reached(error: Exception, *, if_it_runs: str = "") -> str:
+def connect_failure_reason(error: Exception, *, hint_if_running: str = "") -> str:
     """Why a connection to a node did not open, or broke before the answer.
 
     ``if_it_runs``: what may be wrong if a node on another machine runs, and its port is closed from here.
     """
-    number = error.errno if isinstance(error, OSError) else None
-    if number == errno.ECONNREFUSED and if_it_runs:
-        return f"{_NOT_REACHED[number]}. If it is running, {if_it_runs}"
-    if number in _NOT_REACHED:
-        return _NOT_REACHED[number]
+    code = error.errno if isinstance(error, OSError) else None
+    if code == errno.ECONNREFUSED and hint_if_running:
+        return f"{_CONNECT_HINTS[code]}. If it is running, {hint_if_running}"
+    if code in _CONNECT_HINTS:
+        return _CONNECT_HINTS[code]
     if isinstance(error, TimeoutError):
-        return _NOT_REACHED[errno.ETIMEDOUT]
+        return _CONNECT_HINTS[errno.ETIMEDOUT]
     if isinstance(error, ConnectionError):
         return "it closed the connection without a response; is this the right port?"
-    return why_not_resolved(error)
+    return dns_failure_reason(error)
 
 
-def why_not_resolved(error: Exception) -> str:
+def dns_failure_reason(error: Exception) -> str:
     """Why no address was found behind a name."""
-    number = error.errno if isinstance(error, OSError) else None
-    if number in _NOT_RESOLVED:
-        return _NOT_RESOLVED[number]
+    code = error.errno if isinstance(error, OSError) else None
+    if code in _DNS_HINTS:
+        return _DNS_HINTS[code]
     if isinstance(error, TimeoutError):
         return "the DNS server does not respond"
     if isinstance(error, UnicodeError):
@@ -169,10 +169,10 @@ def why_not_resolved(error: Exception) -> str:
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
-def why_not_bound(error: OSError) -> str:
+def bind_failure_reason(error: OSError) -> str:
     """Why a process cannot listen at an address: the system's words, and what to do."""
-    if error.errno in _NOT_RESOLVED:
-        return why_not_resolved(error)
-    said = (error.strerror or str(error)).partition(" (while ")[0]  # what Python adds repeats the address
-    remedy = _NOT_BOUND.get(error.errno or 0)
-    return f"{said}; {remedy}" if remedy else said
+    if error.errno in _DNS_HINTS:
+        return dns_failure_reason(error)
+    message = (error.strerror or str(error)).partition(" (while ")[0]  # what Python adds repeats the address
+    remedy = _BIND_HINTS.get(error.errno or 0)
+    return f"{message}; {remedy}" if remedy else message

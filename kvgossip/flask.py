@@ -29,9 +29,9 @@ from kvgossip.client.entry import Entry
 from kvgossip.client.errors import NotReached, Unavailable
 from kvgossip.client.retry import clamp_ttl
 from kvgossip.client.values import JSON
-from kvgossip.client.web_session import Visitor, hash_id, split_cookie
+from kvgossip.client.web_session import WebSession, hash_id, split_cookie
 
-RENEW_SHARE = 0.1
+RENEW_FRACTION = 0.1
 """A non-permanent session that is only read gets a new TTL after this share of its TTL has passed."""
 
 
@@ -41,7 +41,7 @@ class Session(SecureCookieSession):
     def __init__(self, initial: Mapping[str, Any] | None = None) -> None:
         super().__init__(initial)
         self._id = ""
-        self._visitor: Visitor | None = None
+        self._visitor: WebSession | None = None
         self._entry: Entry | None = None
         """The stored version that the items are based on."""
         self._is_cleared = False
@@ -51,12 +51,12 @@ class Session(SecureCookieSession):
     @property
     def id(self) -> str:
         """The secret that identifies the session. Empty until a new session is saved."""
-        self._use()
+        self._ensure_loaded()
         return "" if self._is_cleared else self._id
 
     def clear(self) -> None:
         """Remove all items, and revoke the session's ID at the end of the request."""
-        self._use()
+        self._ensure_loaded()
         super().clear()
         self._is_cleared = True
 
@@ -64,16 +64,16 @@ class Session(SecureCookieSession):
         """Copy and pickle the items without the connections."""
         return type(self), (dict(self),)
 
-    def _use(self) -> None:
+    def _ensure_loaded(self) -> None:
         self.accessed = True
         if self._loader is not None:
             self._loader(self)
 
 
-def _loading(method: Callable[..., Any]) -> Callable[..., Any]:
+def _with_lazy_load(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
     def load_and_call(session: Session, /, *args: Any, **kwargs: Any) -> Any:
-        session._use()
+        session._ensure_loaded()
         return method(session, *args, **kwargs)
 
     return load_and_call
@@ -85,7 +85,7 @@ for _name in (
     *("__delitem__", "__ior__", "__setitem__", "pop", "popitem", "setdefault", "update"),
     *("__eq__", "__ne__", "__or__", "__repr__", "__ror__", "copy"),
 ):
-    setattr(Session, _name, _loading(getattr(SecureCookieSession, _name)))
+    setattr(Session, _name, _with_lazy_load(getattr(SecureCookieSession, _name)))
 
 
 class Sessions(SessionInterface):
@@ -127,11 +127,11 @@ class Sessions(SessionInterface):
             return
         if session._is_cleared:
             self._revoke(app, session)
-        visitor = self._store(app, session)
-        if visitor is not None:
+        web_session = self._store(app, session)
+        if web_session is not None:
             response.set_cookie(
                 name,
-                f"{session._id}.{visitor.client.session}",
+                f"{session._id}.{web_session.client.session}",
                 expires=self.get_expiration_time(app, session),
                 **self._cookie_attributes(app),
             )
@@ -144,55 +144,57 @@ class Sessions(SessionInterface):
         if isinstance(session, LocalProxy):
             session = session._get_current_object()
         assert isinstance(session, Session)
-        session._use()
+        session._ensure_loaded()
         if session._visitor is not None and not session._is_cleared:
             self._rebase(session, session._visitor.load())
         self._revoke(current_app if has_app_context() else None, session)
         session.modified = True
 
     def _load(self, session: Session, id_: str, token: str) -> None:
-        visitor = self._visitor(id_, token)
-        entry = visitor.load()
+        web_session = self._web_session(id_, token)
+        entry = web_session.load()
         if session._loader is None:
             return  # a thread with a copy of the request context was faster
         if entry is not None:  # otherwise the ID is dropped: nobody can choose an ID for somebody else
             dict.update(session, self._decode(entry))
-            session._id, session._visitor, session._entry = id_, visitor, entry
+            session._id, session._visitor, session._entry = id_, web_session, entry
         session._loader = None
 
-    def _store(self, app: Flask, session: Session) -> Visitor | None:
+    def _store(self, app: Flask, session: Session) -> WebSession | None:
         """Write or renew a session that has items. Return its visitor if the cookie is to be set."""
-        visitor, ttl = session._visitor, self._ttl_s(app)
+        web_session, ttl = session._visitor, self._ttl_s(app)
         if self.should_set_cookie(app, session):
-            if visitor is None:
+            if web_session is None:
                 return self._create(session, ttl)
-            return visitor if self._update(session, visitor, ttl) else None
-        if visitor is None or session._entry is None:
+            return web_session if self._update(session, web_session, ttl) else None
+        if web_session is None or session._entry is None:
             return None
         expires_ms = session._entry.expires_ms
-        is_due = expires_ms is not None and expires_ms / 1_000 - time.time() <= ttl * (1 - RENEW_SHARE)
-        if is_due and app.config["SESSION_REFRESH_EACH_REQUEST"]:
+        needs_renewal = expires_ms is not None and expires_ms / 1_000 - time.time() <= ttl * (
+            1 - RENEW_FRACTION
+        )
+        if needs_renewal and app.config["SESSION_REFRESH_EACH_REQUEST"]:
             with suppress(NotReached, Unavailable):  # the next request tries again
-                visitor.renew(ttl)
-        return visitor if visitor.has_stalled else None
+                web_session.renew(ttl)
+        return web_session if web_session.has_stalled else None
 
-    def _create(self, session: Session, ttl: float) -> Visitor:
+    def _create(self, session: Session, ttl: float) -> WebSession:
         id_, body = secrets.token_urlsafe(24), self._encode(session)
-        visitor = self._visitor(id_, "")
-        written = visitor.client.set(visitor.key, body, type=JSON, ttl=ttl, repeat=True)
-        session._id, session._visitor = id_, visitor
-        session._entry = Entry(visitor.key, body, JSON, written.etag)
-        return visitor
+        web_session = self._web_session(id_, "")
+        written = web_session.client.set(web_session.key, body, type=JSON, ttl=ttl, repeat=True)
+        session._id, session._visitor = id_, web_session
+        session._entry = Entry(web_session.key, body, JSON, written.etag)
+        return web_session
 
-    def _update(self, session: Session, visitor: Visitor, ttl: float) -> bool:
+    def _update(self, session: Session, web_session: WebSession, ttl: float) -> bool:
         """Save this request's changes. Return False if the session has ended meanwhile."""
         while session._entry is not None:
             body = self._encode(session)
             if body == session._entry.body:
-                return visitor.renew(ttl)
-            if visitor.update(body, JSON, ttl, replaces=session._entry):
+                return web_session.renew(ttl)
+            if web_session.update(body, JSON, ttl, replaces=session._entry):
                 return True
-            self._rebase(session, visitor.load())
+            self._rebase(session, web_session.load())
         return False
 
     def _rebase(self, session: Session, newer: Entry | None) -> None:
@@ -239,5 +241,5 @@ class Sessions(SessionInterface):
     def _ttl_s(self, app: Flask) -> float:
         return clamp_ttl(self._ttl or app.permanent_session_lifetime)
 
-    def _visitor(self, id_: str, token: str) -> Visitor:
-        return Visitor(self._client, token, self._prefix + hash_id(id_))
+    def _web_session(self, id_: str, token: str) -> WebSession:
+        return WebSession(self._client, token, self._prefix + hash_id(id_))

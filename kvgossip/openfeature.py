@@ -35,7 +35,7 @@ from kvgossip.client.settings import TIMEOUT_S
 
 STALE_S = 60.0
 """After this long without a node, the status goes from STALE to ERROR. Flags keep their values."""
-SDK_EVENT_S = 0.25
+SDK_EVENT_DELAY_S = 0.25
 """The SDK emits READY or ERROR itself just after ``initialize``. Our events wait this long to come later."""
 VARIANT_BYTES_MAX = 64
 """A short value is its own variant. A longer one is identified by its ETag."""
@@ -125,7 +125,7 @@ class Flags(AbstractProvider):
         is_short = len(entry.body) <= VARIANT_BYTES_MAX
         is_stale = flags.is_interrupted or flags.age > STALE_S
         return FlagResolutionDetails(
-            _value_of(entry, types),
+            _decode_flag(entry, types),
             variant=(entry.body.decode(errors="replace") if is_short else entry.etag).strip('"'),
             reason=Reason.STALE if is_stale else Reason.STATIC,
             flag_metadata={"key": entry.key, "etag": entry.etag},
@@ -135,23 +135,23 @@ class Flags(AbstractProvider):
         if self._status is not None:
             self.emit_provider_configuration_changed(ProviderEventDetails(flags_changed=[key]))
 
-    def _report_state(self, flags: EntryFollower, problem: RequestError | None) -> None:
+    def _report_state(self, flags: EntryFollower, error: RequestError | None) -> None:
         """Emit an event if the status has changed. Runs in the follower's thread."""
-        if problem is None:
+        if error is None:
             status, details = ProviderEvent.PROVIDER_READY, ProviderEventDetails()
-        elif flags.age > STALE_S or isinstance(problem, NotAllowed):
+        elif flags.age > STALE_S or isinstance(error, NotAllowed):
             status = ProviderEvent.PROVIDER_ERROR
-            details = ProviderEventDetails(message=str(problem), error_code=ErrorCode.GENERAL)
+            details = ProviderEventDetails(message=str(error), error_code=ErrorCode.GENERAL)
         else:
-            status, details = ProviderEvent.PROVIDER_STALE, ProviderEventDetails(message=str(problem))
+            status, details = ProviderEvent.PROVIDER_STALE, ProviderEventDetails(message=str(error))
         if self._status not in (None, status):
-            time.sleep(max(self._initialized_s + SDK_EVENT_S - time.monotonic(), 0))
+            time.sleep(max(self._initialized_s + SDK_EVENT_DELAY_S - time.monotonic(), 0))
             if self._flags is flags:
                 self._status = status
                 self.emit(status, details)
 
 
-def _value_of(entry: Entry, types: tuple[type, ...]) -> Any:
+def _decode_flag(entry: Entry, types: tuple[type, ...]) -> Any:
     """Decode a flag anew for each caller, who may change the result. Raises ``TypeMismatchError``."""
     try:
         value = json.loads(entry.body)
@@ -166,5 +166,5 @@ def _value_of(entry: Entry, types: tuple[type, ...]) -> Any:
             return float(value) if float in types else value
     except (UnicodeDecodeError, OverflowError):
         pass
-    wanted = " or ".join(one.__name__ for one in types)
-    raise TypeMismatchError(f"{entry.key} is {value!r:.100}, but a value of type {wanted} was requested")
+    expected = " or ".join(allowed.__name__ for allowed in types)
+    raise TypeMismatchError(f"{entry.key} is {value!r:.100}, but a value of type {expected} was requested")

@@ -9,7 +9,7 @@ from kvgossip.runtime.listeners.listener import ClientListener
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.transport.websocket import bind
 
-_Start = Callable[[Node, socket.socket], Awaitable[ClientListener]]
+_StartListener = Callable[[Node, socket.socket], Awaitable[ClientListener]]
 
 
 class ClientPorts:
@@ -19,7 +19,7 @@ class ClientPorts:
     """
 
     def __init__(self, http: str | None) -> None:
-        self._front_ends: dict[socket.socket, _Start] = {}
+        self._front_ends: dict[socket.socket, _StartListener] = {}
         self.http_bound: Endpoint | None = None
         self.redis_bound: Endpoint | None = None
         self._listeners: list[ClientListener] = []
@@ -46,7 +46,7 @@ class ClientPorts:
         for sock in self._front_ends:
             sock.close()
 
-    def _bind(self, address: str, start: _Start) -> Endpoint:
+    def _bind(self, address: str, start: _StartListener) -> Endpoint:
         sock = bind(Endpoint.parse(address))
         self._front_ends[sock] = start
-        return Endpoint.of(sock)
+        return Endpoint.from_socket(sock)

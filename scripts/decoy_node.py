@@ -15,7 +15,7 @@ from kvgossip.cli.local_cluster import LocalCluster
 
 DEFAULT_ADDRESSES = ("127.0.0.1:7700", "127.0.0.1:7701")
 START_TIMEOUT_S = 120.0
-SHOWN_BYTES_MAX = 200
+LOGGED_BYTES_MAX = 200
 
 
 def main(command: Sequence[str], addresses: Sequence[str] = DEFAULT_ADDRESSES) -> int:
@@ -57,7 +57,7 @@ async def _run(
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, first_bytes: bytearray) -> None:
     with suppress(OSError):
         while chunk := await reader.read(65_536):
-            first_bytes.extend(chunk[: SHOWN_BYTES_MAX - len(first_bytes)])
+            first_bytes.extend(chunk[: LOGGED_BYTES_MAX - len(first_bytes)])
             writer.write(chunk)
             await writer.drain()
     writer.close()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.runtime.event_loop import freeze_what_started, without_collections
+from kvgossip.runtime.event_loop import freeze_startup_objects, gc_disabled
 from tests.isolation import clear_settings, closed_default_ports
 from tests.suites import mark_unsampled_cases
 
@@ -28,9 +28,9 @@ def pytest_configure() -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keep the garbage collector away from the test modules and items, which live until the run ends."""
-    with without_collections():
+    with gc_disabled():
         result = yield
-        freeze_what_started()
+        freeze_startup_objects()
     return result
 
 

@@ -18,7 +18,7 @@ def examples(count: int) -> int:
     return count if os.environ.get("ALL_EXAMPLES") == "1" else count // 12
 
 
-def drawn(rng_seed: int, examples: int) -> Callable[[Test], Test]:
+def seeded_examples(rng_seed: int, examples: int) -> Callable[[Test], Test]:
     """Decorate a ``@given`` function to run ``examples`` times, on inputs that ``rng_seed`` fixes.
 
     A failure is raised as it comes: nothing is shrunk, stored or replayed from an earlier run.

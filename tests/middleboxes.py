@@ -13,7 +13,7 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.security.tls.acceptor import TLS_FIRST_BYTE
 from kvgossip.security.tls.certificate import Certificate
-from kvgossip.security.tls.self_signed import make_certificate
+from kvgossip.security.tls.self_signed import make_self_signed
 
 CHUNK_BYTES = 65_536
 
@@ -26,27 +26,31 @@ class Tap:
     def __init__(self, target: str) -> None:
         self.seen = bytearray()
         self._target = Endpoint.parse(target)
-        self._tls_before: ssl.SSLContext | None = None
-        self._tls_behind: ssl.SSLContext | None = None
+        self._client_side_tls: ssl.SSLContext | None = None
+        self._upstream_tls: ssl.SSLContext | None = None
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._meet, "127.0.0.1", 0, ssl=self._tls_before)
-        self.address = Endpoint.of(self._server.sockets[0]).address
+        self._server = await asyncio.start_server(
+            self._handle_connection, "127.0.0.1", 0, ssl=self._client_side_tls
+        )
+        self.address = Endpoint.from_socket(self._server.sockets[0]).address
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self._server.close()
 
-    async def _meet(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await self._pass_on(b"", reader, writer)
+    async def _handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await self._forward(b"", reader, writer)
 
-    async def _pass_on(
-        self, begun: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    async def _forward(
+        self, initial_data: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         with suppress(OSError):
-            there, back = await asyncio.open_connection(*self._target, ssl=self._tls_behind)
-            back.write(begun)
-            await asyncio.gather(self._copy(reader, back), self._copy(there, writer))
+            upstream_reader, upstream_writer = await asyncio.open_connection(
+                *self._target, ssl=self._upstream_tls
+            )
+            upstream_writer.write(initial_data)
+            await asyncio.gather(self._copy(reader, upstream_writer), self._copy(upstream_reader, writer))
         writer.close()
 
     async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,8 +66,8 @@ class Decrypter(Tap):
 
     def __init__(self, target: str, certificate: Certificate | None = None) -> None:
         super().__init__(target)
-        certificate = certificate or make_certificate()
-        self._tls_before, self._tls_behind = certificate.server, certificate.client
+        certificate = certificate or make_self_signed()
+        self._client_side_tls, self._upstream_tls = certificate.server, certificate.client
 
 
 class Stripper(Decrypter):
@@ -71,50 +75,50 @@ class Stripper(Decrypter):
 
     def __init__(self, target: str) -> None:
         super().__init__(target)
-        self._tls_behind = None
+        self._upstream_tls = None
 
 
-class Breaker(Tap):
+class TlsBlocker(Tap):
     """Ends each connection that begins with TLS, and passes on the others: a node may try without."""
 
-    answer = b""
+    response = b""
 
-    async def _meet(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        begun = await reader.read(CHUNK_BYTES)
-        if begun.startswith(TLS_FIRST_BYTE):
-            writer.write(self.answer)
-            self._end(writer)
+    async def _handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        initial_data = await reader.read(CHUNK_BYTES)
+        if initial_data.startswith(TLS_FIRST_BYTE):
+            writer.write(self.response)
+            self._abort(writer)
         else:
-            await self._pass_on(begun, reader, writer)
+            await self._forward(initial_data, reader, writer)
 
-    def _end(self, writer: asyncio.StreamWriter) -> None:
+    def _abort(self, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
 
-class Resetter(Breaker):
-    def _end(self, writer: asyncio.StreamWriter) -> None:
+class Resetter(TlsBlocker):
+    def _abort(self, writer: asyncio.StreamWriter) -> None:
         linger = struct.pack("ii", 1, 0)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
         writer.close()
 
 
-class Swallower(Breaker):
+class Blackhole(TlsBlocker):
     """Gives no answer to TLS, as a packet filter does that looks into packets."""
 
-    def _end(self, writer: asyncio.StreamWriter) -> None:
-        self._held = writer
+    def _abort(self, writer: asyncio.StreamWriter) -> None:
+        self._open_writer = writer
 
 
-class Denier(Breaker):
+class Denier(TlsBlocker):
     """Answers as a node does that has no TLS."""
 
-    answer = b"HTTP/1.1 400 Bad Request\r\n\r\n"
+    response = b"HTTP/1.1 400 Bad Request\r\n\r\n"
 
 
-class Alerter(Breaker):
+class Alerter(TlsBlocker):
     """Answers with an alert of TLS: *handshake failure*."""
 
-    answer = b"\x15\x03\x03\x00\x02\x02\x28"
+    response = b"\x15\x03\x03\x00\x02\x02\x28"
 
 
 @contextmanager
@@ -124,7 +128,7 @@ def running(taps: Sequence[Tap]) -> Iterator[None]:
     thread = Thread(target=loop.run_forever)
     thread.start()
 
-    async def end() -> None:
+    async def shut_down() -> None:
         for tap in taps:
             await tap.__aexit__()
         others = asyncio.all_tasks() - {asyncio.current_task()}
@@ -137,7 +141,7 @@ def running(taps: Sequence[Tap]) -> Iterator[None]:
             asyncio.run_coroutine_threadsafe(tap.__aenter__(), loop).result()
         yield
     finally:
-        asyncio.run_coroutine_threadsafe(end(), loop).result()
+        asyncio.run_coroutine_threadsafe(shut_down(), loop).result()
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()

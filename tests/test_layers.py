@@ -163,7 +163,7 @@ HANDLERS = (
     "api/fast_path.py",
     "api/routes/adapters.py",
 )
-OF_THE_REPLICA = {"replica", "key_feed", "begin_put", "begin_delete", "begin_writes", "change"}
+REPLICA_ATTRIBUTES = {"replica", "key_feed", "begin_put", "begin_delete", "begin_writes", "change"}
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ OF_THE_REPLICA = {"replica", "key_feed", "begin_put", "begin_delete", "begin_wri
 def test_handlers_reach_the_replica_only_through_the_service(path: Path) -> None:
     for found in ast.walk(ast.parse(path.read_text())):
         if isinstance(found, ast.Attribute) and ast.unparse(found.value).endswith("node"):
-            assert found.attr not in OF_THE_REPLICA | {"put", "delete"}, f"{path}:{found.lineno}"
+            assert found.attr not in REPLICA_ATTRIBUTES | {"put", "delete"}, f"{path}:{found.lineno}"
 
 
 def module_of(path: Path) -> str:
@@ -193,43 +193,49 @@ def imports_by_module() -> dict[str, set[str]]:
     }
 
 
-def circle(imports: dict[str, set[str]]) -> set[str]:
+def find_cycles(imports: dict[str, set[str]]) -> set[str]:
     """What is left when everything is taken away that imports nothing of the rest: empty without a circle."""
-    left = dict(imports)
-    while ready := [name for name, targets in left.items() if not targets & left.keys()]:
+    remaining = dict(imports)
+    while ready := [name for name, targets in remaining.items() if not targets & remaining.keys()]:
         for name in ready:
-            del left[name]
-    return set(left)
+            del remaining[name]
+    return set(remaining)
 
 
-def room_of(module: str) -> str:
+def subpackage_of(module: str) -> str:
     """The folder below its layer in which a module is; or the module itself, if it is in none."""
     return ".".join(module.split(".")[:3])
 
 
-def test_no_module_imports_itself_by_way_of_others() -> None:
-    assert circle({"a": {"b"}, "b": {"a"}, "c": {"a"}, "d": set()}) == {"a", "b", "c"}
-    assert circle(imports_by_module()) == set()
+def test_modules_have_no_import_cycles() -> None:
+    assert find_cycles({"a": {"b"}, "b": {"a"}, "c": {"a"}, "d": set()}) == {"a", "b", "c"}
+    assert find_cycles(imports_by_module()) == set()
 
 
-def test_no_folder_imports_itself_by_way_of_others() -> None:
-    rooms: dict[str, set[str]] = {}
+def test_subpackages_have_no_import_cycles() -> None:
+    subpackages: dict[str, set[str]] = {}
     for module, targets in imports_by_module().items():
-        room = room_of(module)
-        rooms.setdefault(room, set()).update({room_of(target) for target in targets} - {room})
-    assert circle(rooms) == set()
+        subpackage = subpackage_of(module)
+        subpackages.setdefault(subpackage, set()).update(
+            {subpackage_of(target) for target in targets} - {subpackage}
+        )
+    assert find_cycles(subpackages) == set()
 
 
-def test_no_folder_is_a_crowd() -> None:
+def test_no_directory_has_too_many_files() -> None:
     """One finds the way in a folder with some twenty files."""
-    folders = {path.parent for path in (*PACKAGE.rglob("*.py"), *(ROOT / "tests").rglob("*.py"))}
-    crowded = {str(folder): count for folder in folders if (count := len(list(folder.glob("*.py")))) > 24}
+    directories = {path.parent for path in (*PACKAGE.rglob("*.py"), *(ROOT / "tests").rglob("*.py"))}
+    crowded = {
+        str(directory): count
+        for directory in directories
+        if (count := len(list(directory.glob("*.py")))) > 24
+    }
     assert not crowded
 
 
 def test_every_folder_is_in_the_table() -> None:
-    folders = {p.name for p in PACKAGE.iterdir() if p.is_dir() and (p / "__init__.py").exists()}
-    assert folders <= LAYERS.keys()
+    directories = {p.name for p in PACKAGE.iterdir() if p.is_dir() and (p / "__init__.py").exists()}
+    assert directories <= LAYERS.keys()
 
 
 def test_the_architecture_page_has_the_table_of_layers() -> None:
@@ -238,23 +244,25 @@ def test_the_architecture_page_has_the_table_of_layers() -> None:
 
 
 def test_the_architecture_page_names_the_folders_of_each_layer() -> None:
-    for layer, what, _ in rows(section(read("docs/ARCHITECTURE.md"), "Layers")):
-        folders = {path.parent.name for path in (PACKAGE / layer.strip("`")).glob("*/__init__.py")}
-        assert set(re.findall(r"`(\w+)`", what)) == folders, layer
+    for layer, description, _ in rows(section(read("docs/ARCHITECTURE.md"), "Layers")):
+        directories = {path.parent.name for path in (PACKAGE / layer.strip("`")).glob("*/__init__.py")}
+        assert set(re.findall(r"`(\w+)`", description)) == directories, layer
 
 
 def test_every_rule_of_the_architecture_page_has_its_file_and_its_tests() -> None:
     listed = rows(section(read("docs/ARCHITECTURE.md"), "Where a rule lives"))
     assert len(listed) >= 15
-    for _, place, tests in listed:
-        assert (PACKAGE / place.strip("`")).exists(), place
+    for _, source_file, tests in listed:
+        assert (PACKAGE / source_file.strip("`")).exists(), source_file
         assert (ROOT / tests.strip("`")).exists(), tests
 
 
-def test_every_word_of_the_glossary_stands_in_its_file() -> None:
+def test_every_glossary_term_appears_in_its_file() -> None:
     listed = rows(read("docs/GLOSSARY.md"))
     words = [row[0] for row in listed]
     assert len(words) == len(set(words)) > 30
-    for word, _, _, place in listed:
-        text = (PACKAGE / place.strip("`")).read_text().lower()
-        assert word.lower().removeprefix("to ").split()[-1] in text, f"{place} does not speak of {word!r}"
+    for word, _, _, source_file in listed:
+        text = (PACKAGE / source_file.strip("`")).read_text().lower()
+        assert word.lower().removeprefix("to ").split()[-1] in text, (
+            f"{source_file} does not speak of {word!r}"
+        )

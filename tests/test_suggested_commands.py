@@ -17,7 +17,7 @@ from kvgossip.cli.main import COMMANDS, main
 from kvgossip.errors import DamagedError
 
 PACKAGE = Path(kvgossip.__file__).parent
-OFFERED = re.compile(rf"\b(?:kvgossip (?:{'|'.join(COMMANDS)})|openssl|rm -r) [^`;:,\n]*")
+SUGGESTED_COMMAND = re.compile(rf"\b(?:kvgossip (?:{'|'.join(COMMANDS)})|openssl|rm -r) [^`;:,\n]*")
 PART = re.compile(r"\{(\d+)\}")
 SAFE = {
     "cli/host/account.py": {"word"},
@@ -35,10 +35,10 @@ def unquoted_parts(source: str) -> Iterator[str]:
     for text in ast.walk(ast.parse(source)):
         if isinstance(text, ast.JoinedStr):
             parts = text.values
-            shown = "".join(
+            template = "".join(
                 str(p.value) if isinstance(p, ast.Constant) else f"{{{i}}}" for i, p in enumerate(parts)
             )
-            for index in PART.findall(" ".join(OFFERED.findall(shown))):
+            for index in PART.findall(" ".join(SUGGESTED_COMMAND.findall(template))):
                 part = parts[int(index)]
                 assert isinstance(part, ast.FormattedValue)
                 if not ast.unparse(part.value).startswith("quote("):
@@ -73,8 +73,8 @@ def test_the_repair_command_has_the_path_as_one_word() -> None:
 def test_the_commands_after_certs_have_each_path_as_one_word(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder = tmp_path / AWKWARD
-    assert main(["certs", str(folder), "n1"]) == 0
+    directory = tmp_path / AWKWARD
+    assert main(["certs", str(directory), "n1"]) == 0
     serve, status = map(shlex.split, re.findall(r": (kvgossip .*)", capsys.readouterr().out))
-    assert serve[3:8:2] == [str(folder / name) for name in ("n1.pem", "n1.key", "ca.pem")]
-    assert status[3::2] == ["https://n1:7700", str(folder / "ca.pem")]
+    assert serve[3:8:2] == [str(directory / name) for name in ("n1.pem", "n1.key", "ca.pem")]
+    assert status[3::2] == ["https://n1:7700", str(directory / "ca.pem")]

@@ -40,7 +40,7 @@ TURNS = 15
 CALLS = 1_000
 READS = 200_000
 CHANGES = 50
-GROWTH = """
+MEMORY_GROWTH_SCRIPT = """
 import asyncio, os
 def resident(): return int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 before = resident()
@@ -65,7 +65,9 @@ def main(arguments: list[str]) -> None:
     with _contenders() as contenders:
         compare(contenders, 1)  # connects, and warms up
         runs = [compare(contenders, TURNS) for _ in range(options.runs)]
-    memory = {"embedded_memory_mib": float(subprocess.check_output([sys.executable, "-c", GROWTH]))}
+    memory = {
+        "embedded_memory_mib": float(subprocess.check_output([sys.executable, "-c", MEMORY_GROWTH_SCRIPT]))
+    }
     with LocalCluster(2) as cluster:
         cluster.start()
         cluster.wait_ready()
@@ -104,7 +106,7 @@ def _contenders() -> Iterator[Contenders]:
         server, _ = stack.enter_context(redis(cluster.directory / "redis"))
         cluster.wait_ready()
         os.sched_setaffinity(0, {GENERATOR_CORE})
-        _, redis_port = cast(list[bytes], server.ask("CONFIG", "GET", "port"))
+        _, redis_port = cast(list[bytes], server.request("CONFIG", "GET", "port"))
         ports = {"kvgossip": int(cluster.nodes[0].api.rpartition(":")[2])}
         ports |= dict.fromkeys(PACKAGES, int(redis_port))
         yield {
@@ -113,45 +115,45 @@ def _contenders() -> Iterator[Contenders]:
         }
 
 
-def measure(one: str, other: str) -> Figures:
-    with Client(one) as kv, Client(other).follow("bench/", json=True) as flags:
+def measure(writer_url: str, follower_url: str) -> Figures:
+    with Client(writer_url) as kv, Client(follower_url).follow("bench/", json=True) as flags:
         kv.set("bench/a", 0)
         figures = {
-            "get_us": _each_us(lambda: kv.get("bench/a"), CALLS),
-            "flag_us": _each_us(lambda: flags.get("a"), READS),
-            "change_ms": statistics.median(_change_s(kv, flags.get, number) for number in range(CHANGES))
+            "get_us": _time_per_call_us(lambda: kv.get("bench/a"), CALLS),
+            "flag_us": _time_per_call_us(lambda: flags.get("a"), READS),
+            "change_ms": statistics.median(_propagation_s(kv, flags.get, number) for number in range(CHANGES))
             * 1e3,
         }
-    return figures | asyncio.run(_measure_async(one))
+    return figures | asyncio.run(_measure_async(writer_url))
 
 
-def _each_us(call: Callable[[], object], count: int) -> float:
-    began_s = time.perf_counter()
+def _time_per_call_us(call: Callable[[], object], count: int) -> float:
+    started_s = time.perf_counter()
     for _ in range(count):
         call()
-    return (time.perf_counter() - began_s) / count * 1e6
+    return (time.perf_counter() - started_s) / count * 1e6
 
 
-def _change_s(kv: Client, read: Callable[[str], object], number: int) -> float:
+def _propagation_s(kv: Client, read: Callable[[str], object], number: int) -> float:
     """From the beginning of a write at one node until a follower of the other one has it."""
     value = time.time_ns() + number
-    began_s = time.perf_counter()
+    started_s = time.perf_counter()
     kv.set("bench/a", value)
     while read("a") != value:
         time.sleep(0.000_1)
-    return time.perf_counter() - began_s
+    return time.perf_counter() - started_s
 
 
 async def _measure_async(url: str) -> Figures:
     async with AsyncClient(url) as kv:
-        async_get_us = await _each_async_us(kv)
+        async_get_us = await _time_per_async_call_us(kv)
     async with Node(peer_listen="127.0.0.1:0") as node:
         await node.set("bench/a", 0)
-        return {"async_get_us": async_get_us, "embedded_get_us": await _each_async_us(node)}
+        return {"async_get_us": async_get_us, "embedded_get_us": await _time_per_async_call_us(node)}
 
 
-async def _each_async_us(kv: AsyncClient) -> float:
-    began_s = time.perf_counter()
+async def _time_per_async_call_us(kv: AsyncClient) -> float:
+    started_s = time.perf_counter()
     for _ in range(CALLS):
         await kv.get("bench/a")
-    return (time.perf_counter() - began_s) / CALLS * 1e6
+    return (time.perf_counter() - started_s) / CALLS * 1e6

@@ -17,9 +17,9 @@ def time_calls(name: str, port: int, method: str) -> float:
     """Call ``get`` or ``set`` once for each key, and return the CPU time per call in microseconds."""
     client = _connect(name, port)
     call, rest = (client.set, (VALUE,)) if method == "set" else (client.get, ())
-    began_s = time.process_time()
+    started_s = time.process_time()
     results = [call(key, *rest) for key in KEYS]
-    spent_s = time.process_time() - began_s
+    spent_s = time.process_time() - started_s
     assert all(results), f"{name}: a {method} failed"
     return spent_s / len(KEYS) * 1e6
 

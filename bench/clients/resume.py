@@ -18,7 +18,7 @@ from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 CHANGES = 1_000
 
 
-class Caught(NamedTuple):
+class CatchUpResult(NamedTuple):
     """A watch until it has shown everything."""
 
     seconds: float
@@ -41,39 +41,39 @@ def measure(keys: int) -> Figures:
         fill_directory(node, keys)
         cluster.start()
         cluster.wait_ready()
-        whole = asyncio.run(catch_up(node, ""))
-        resumed = asyncio.run(change_and_catch_up(node, whole.token))
+        initial = asyncio.run(catch_up(node, ""))
+        resumed = asyncio.run(change_and_catch_up(node, initial.token))
         node.kill()
         node.start()
         node.wait_ready()
         restarted = asyncio.run(change_and_catch_up(node, resumed.token))
-    counts = whole.event_count, resumed.event_count, restarted.event_count
+    counts = initial.event_count, resumed.event_count, restarted.event_count
     if counts != (keys, CHANGES, CHANGES):
         raise RuntimeError(f"the watches were shown {counts} changes")
     return {
-        "whole_s": whole.seconds,
+        "whole_s": initial.seconds,
         "resume_ms": resumed.seconds * 1e3,
         "resume_after_restart_ms": restarted.seconds * 1e3,
     }
 
 
-async def change_and_catch_up(node: NodeProcess, token: str) -> Caught:
+async def change_and_catch_up(node: NodeProcess, token: str) -> CatchUpResult:
     names = [name_of(number) for number in range(CHANGES)]
     await load_keys(node.api, names, lambda name: repr(time.monotonic()).encode())
     return await catch_up(node, token)
 
 
-async def catch_up(node: NodeProcess, token: str) -> Caught:
+async def catch_up(node: NodeProcess, token: str) -> CatchUpResult:
     """Follow all keys until the node says that this is the present."""
     host, port = node.api.rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
-    began_s = time.perf_counter()
+    started_s = time.perf_counter()
     writer.write(f"GET /v1/kv?watch&prefix=k/&token={token} HTTP/1.1\r\nHost: n\r\n\r\n".encode())
     count = 0
     while line := await reader.readline():
         count += b'"event": "put"' in line
         if b'"event": "present"' in line:
-            seconds = time.perf_counter() - began_s
+            seconds = time.perf_counter() - started_s
             writer.close()
-            return Caught(seconds, count, json.loads(line)["token"])
+            return CatchUpResult(seconds, count, json.loads(line)["token"])
     raise RuntimeError("the watch ended before the present")

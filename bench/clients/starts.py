@@ -33,6 +33,6 @@ def measure(url: str) -> Figures:
 
 
 def seconds(*command: str) -> float:
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     subprocess.run([sys.executable, "-m", "kvgossip", *command], check=True, stdout=subprocess.DEVNULL)
-    return time.monotonic() - began_s
+    return time.monotonic() - started_s

@@ -14,7 +14,14 @@ import time
 from bench.comparison.etcd_watch import etcd_members
 from bench.comparison.etcd_watch import time_events as time_etcd_events
 from bench.harness.environment import Figures, write_result
-from bench.harness.http_load import REQUEST_TIMEOUT_S, Answer, Connection, at_rate, connections, load_keys
+from bench.harness.http_load import (
+    REQUEST_TIMEOUT_S,
+    Connection,
+    HttpResponse,
+    at_rate,
+    connections,
+    load_keys,
+)
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
@@ -46,9 +53,9 @@ def main(arguments: list[str]) -> None:
         with etcd_members() as members:
             for _ in range(options.runs):
                 figures = asyncio.run(measure(nodes, options.rate, options.seconds))
-                beside = asyncio.run(time_etcd_events(members, options.rate, options.seconds))
-                figures["etcd_event_p50_ms"] = percentile(beside, 0.50)
-                figures["etcd_event_p99_ms"] = percentile(beside, 0.99)
+                etcd_latencies = asyncio.run(time_etcd_events(members, options.rate, options.seconds))
+                figures["etcd_event_p50_ms"] = percentile(etcd_latencies, 0.50)
+                figures["etcd_event_p99_ms"] = percentile(etcd_latencies, 0.99)
                 figures["watched_put_cpu_ratio"] = asyncio.run(compare_puts(cluster.nodes[0]))
                 runs.append(figures)
     parameters: dict[str, object] = {
@@ -61,24 +68,24 @@ def main(arguments: list[str]) -> None:
 
 
 async def measure(nodes: list[str], rate_hz: float, seconds: float) -> Figures:
-    alone = await time_events(nodes, rate_hz, seconds)
-    idle = [await follow(nodes[-1], f"idle/{number}") for number in range(IDLE_WATCHES)]
-    beside = await time_events(nodes, rate_hz, seconds)
+    baseline = await time_events(nodes, rate_hz, seconds)
+    idle = [await open_watch(nodes[-1], f"idle/{number}") for number in range(IDLE_WATCHES)]
+    with_idle_watches = await time_events(nodes, rate_hz, seconds)
     for _, writer in idle:
         writer.close()
-    lost, lost_with_session = await take_turns(nodes, "old"), await take_turns(nodes, "new")
+    lost, lost_with_session = await count_stale_reads(nodes, "old"), await count_stale_reads(nodes, "new")
     return {
-        "event_p50_ms": percentile(alone, 0.50),
-        "event_p99_ms": percentile(alone, 0.99),
-        "event_beside_idle_p50_ms": percentile(beside, 0.50),
-        "event_beside_idle_p99_ms": percentile(beside, 0.99),
+        "event_p50_ms": percentile(baseline, 0.50),
+        "event_p99_ms": percentile(baseline, 0.99),
+        "event_beside_idle_p50_ms": percentile(with_idle_watches, 0.50),
+        "event_beside_idle_p99_ms": percentile(with_idle_watches, 0.99),
         "lost_without_session": float(lost),
         "lost_with_session": float(lost_with_session),
         "session_get_ratio": await compare_gets(nodes[0]),
     }
 
 
-async def follow(address: str, prefix: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def open_watch(address: str, prefix: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """A watch that was shown everything."""
     host, port = address.rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
@@ -91,7 +98,7 @@ async def follow(address: str, prefix: str) -> tuple[asyncio.StreamReader, async
 
 async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[float]:
     """How many ms after each PUT was sent its event came."""
-    reader, writer = await follow(nodes[-1], "timed/")
+    reader, writer = await open_watch(nodes[-1], "timed/")
     latencies: list[float] = []
 
     async def read() -> None:
@@ -101,7 +108,7 @@ async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[
                 if event["event"] == "put":
                     latencies.append((time.monotonic() - float(event["value"])) * 1e3)
 
-    reading = asyncio.create_task(read())
+    reader_task = asyncio.create_task(read())
     async with connections([nodes[0]] * 8) as opened:
 
         async def put(index: int) -> None:
@@ -109,21 +116,21 @@ async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[
 
         await at_rate(rate_hz, seconds, put)
     await asyncio.sleep(0.5)
-    reading.cancel()
+    reader_task.cancel()
     writer.close()
     return latencies
 
 
-async def take_turns(nodes: list[str], session: str) -> int:
+async def count_stale_reads(nodes: list[str], session: str) -> int:
     """Write at one node and read at the next one at once. How many reads do not find the write."""
     lost, is_new = 0, session == "new"
     async with connections(nodes) as opened:
         for turn in range(TURNS):
             writer, reader = opened[turn % len(nodes)], opened[(turn + 1) % len(nodes)]
             value = b"%d %b" % (turn, session[-20:].encode())
-            written = await ask(writer, b"PUT", "turns", session if is_new else "", value)
+            written = await send_request(writer, b"PUT", "turns", session if is_new else "", value)
             session = written.header("Kv-Session") if is_new else session
-            read = await ask(reader, b"GET", "turns", session if is_new else "")
+            read = await send_request(reader, b"GET", "turns", session if is_new else "")
             session = read.header("Kv-Session") if is_new else session
             lost += read.body != value
     return lost
@@ -131,32 +138,32 @@ async def take_turns(nodes: list[str], session: str) -> int:
 
 async def compare_gets(address: str) -> float:
     """The median time of a GET with a session, in times of one without. They are asked in turns."""
-    took: dict[str, list[float]] = {"": [], "new": []}
+    elapsed: dict[str, list[float]] = {"": [], "new": []}
     async with connections([address]) as [opened]:
-        written = await ask(opened, b"PUT", "compared", "new", b"v" * 100)
+        written = await send_request(opened, b"PUT", "compared", "new", b"v" * 100)
         sessions = {"": "", "new": written.header("Kv-Session")}
         for _ in range(GETS):
             for kind, session in sessions.items():
-                began_s = time.perf_counter()
-                await ask(opened, b"GET", "compared", session)
-                took[kind].append(time.perf_counter() - began_s)
-    return percentile(took["new"], 0.5) / percentile(took[""], 0.5)
+                started_s = time.perf_counter()
+                await send_request(opened, b"GET", "compared", session)
+                elapsed[kind].append(time.perf_counter() - started_s)
+    return percentile(elapsed["new"], 0.5) / percentile(elapsed[""], 0.5)
 
 
 async def compare_puts(node: NodeProcess) -> float:
     """The processor time of a PUT that a watch is shown, in times of one that concerns no watch."""
-    took: dict[str, float] = {"watched": 0.0, "alone": 0.0}
-    _, writer = await follow(node.api, "watched/")
+    elapsed: dict[str, float] = {"watched": 0.0, "alone": 0.0}
+    _, writer = await open_watch(node.api, "watched/")
     for _ in range(2):
-        for kind in took:
+        for kind in elapsed:
             before_s = node.cpu_seconds
             await load_keys(node.api, [f"{kind}/{n}" for n in range(PUTS)], lambda name: b"v" * 100)
-            took[kind] += node.cpu_seconds - before_s
+            elapsed[kind] += node.cpu_seconds - before_s
     writer.close()
-    return took["watched"] / took["alone"]
+    return elapsed["watched"] / elapsed["alone"]
 
 
-async def ask(
+async def send_request(
     connection: Connection, method: bytes, key: str, session: str, body: bytes | None = None
-) -> Answer:
+) -> HttpResponse:
     return await connection.request(method, f"/v1/kv/{key}".encode(), body, session=session)

@@ -123,10 +123,10 @@ class RedisClient:
                 break
             request = self._requests.popleft()
             if isinstance(request, Get):
-                is_right = length >= len(request.expected) and body.startswith(request.expected)
+                is_expected = length >= len(request.expected) and body.startswith(request.expected)
             else:
-                is_right = line == b"+OK"
-            if not is_right:
+                is_expected = line == b"+OK"
+            if not is_expected:
                 raise ResponseError(request, data)
             completed.append(request)
             data = body if length < 0 else body[length + 2 :]

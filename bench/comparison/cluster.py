@@ -53,8 +53,8 @@ def main(arguments: list[str]) -> None:
                 raise SystemExit(
                     f"{deployment.name} is too slow to write {options.keys:,} keys; lower --keys"
                 )
-        named = measurements(deployments, load, h2load=True)
-        runs = in_turns(load, named, turns=options.runs, seconds=options.seconds)
+        by_server = measurements(deployments, load, h2load=True)
+        runs = in_turns(load, by_server, turns=options.runs, seconds=options.seconds)
     parameters: dict[str, object] = {
         "nodes": options.nodes,
         "keys": options.keys,

@@ -63,13 +63,13 @@ class EtcdClient:
         self._output.append(_frame(_DATA, _END_STREAM, self._stream, body))
 
     def receive(self, data: bytes) -> Sequence[Request]:
-        data, at, completed = self._input + data, 0, []
-        while at + _FRAME_HEAD.size <= len(data):
-            length_and_type, flags, stream = _FRAME_HEAD.unpack_from(data, at)
-            end = at + _FRAME_HEAD.size + (length_and_type >> 8)
+        data, offset, completed = self._input + data, 0, []
+        while offset + _FRAME_HEAD.size <= len(data):
+            length_and_type, flags, stream = _FRAME_HEAD.unpack_from(data, offset)
+            end = offset + _FRAME_HEAD.size + (length_and_type >> 8)
             if end > len(data):
                 break
-            kind, payload, at = length_and_type & 0xFF, data[at + _FRAME_HEAD.size : end], end
+            kind, payload, offset = length_and_type & 0xFF, data[offset + _FRAME_HEAD.size : end], end
             if kind == _DATA:
                 self._messages[stream] = self._messages.get(stream, b"") + payload
             elif kind == _HEADERS and flags & _END_STREAM:
@@ -78,7 +78,7 @@ class EtcdClient:
                 self._output.append(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
             elif kind == _GOAWAY or (kind == _RST_STREAM and stream in self._requests):
                 raise ConnectionResetError(f"etcd aborted stream {stream}: {payload!r}")
-        self._input = data[at:]
+        self._input = data[offset:]
         return completed
 
     def take_output(self) -> bytes:

@@ -28,18 +28,18 @@ def etcd_members() -> Iterator[list[str]]:
         raise SystemExit("etcd is not here: apt-get install etcd-server")
     clients, peers = free_addresses(MEMBERS), free_addresses(MEMBERS)
     cluster = ",".join(f"m{number}=http://{peer}" for number, peer in enumerate(peers))
-    with ExitStack() as undo:
-        folder = undo.enter_context(TemporaryDirectory(prefix="kvgossip-etcd-"))
+    with ExitStack() as cleanup:
+        directory = cleanup.enter_context(TemporaryDirectory(prefix="kvgossip-etcd-"))
         for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
             command = [
-                *("etcd", "--name", f"m{number}", "--data-dir", f"{folder}/m{number}"),
+                *("etcd", "--name", f"m{number}", "--data-dir", f"{directory}/m{number}"),
                 *("--listen-client-urls", f"http://{client}", "--advertise-client-urls", f"http://{client}"),
                 *("--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}"),
                 *("--initial-cluster", cluster, "--log-level", "error"),
             ]
             process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-            undo.callback(process.wait)
-            undo.callback(process.kill)
+            cleanup.callback(process.wait)
+            cleanup.callback(process.kill)
         asyncio.run(_wait_ready(clients[0]))
         yield clients
 
@@ -49,7 +49,7 @@ async def time_events(members: list[str], rate_hz: float, seconds: float) -> lis
     latencies: list[float] = []
     host, port = members[-1].rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
-    body = json.dumps({"create_request": {"key": _text("timed/"), "range_end": _text("timed0")}}).encode()
+    body = json.dumps({"create_request": {"key": _base64("timed/"), "range_end": _base64("timed0")}}).encode()
     writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
     while b'"created":true' not in await reader.readline():
         pass
@@ -60,16 +60,16 @@ async def time_events(members: list[str], rate_hz: float, seconds: float) -> lis
                 for event in json.loads(line)["result"].get("events", ()):
                     latencies.append((time.monotonic() - float(b64decode(event["kv"]["value"]))) * 1e3)
 
-    reading = asyncio.create_task(read())
+    reader_task = asyncio.create_task(read())
     async with connections([members[0]] * 8) as opened:
 
         async def put(index: int) -> None:
-            pair = {"key": _text(f"timed/{index}"), "value": _text(repr(time.monotonic()))}
+            pair = {"key": _base64(f"timed/{index}"), "value": _base64(repr(time.monotonic()))}
             await opened[index % len(opened)].request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
 
         await at_rate(rate_hz, seconds, put)
     await asyncio.sleep(0.5)
-    reading.cancel()
+    reader_task.cancel()
     writer.close()
     return latencies
 
@@ -79,7 +79,7 @@ async def _wait_ready(member: str) -> None:
     while True:
         try:
             async with connections([member]) as [opened]:
-                body = json.dumps({"key": _text("ready"), "value": _text("1")}).encode()
+                body = json.dumps({"key": _base64("ready"), "value": _base64("1")}).encode()
                 if (await opened.request(b"POST", b"/v3/kv/put", body)).status == 200:
                     return
         except OSError:
@@ -89,5 +89,5 @@ async def _wait_ready(member: str) -> None:
         await asyncio.sleep(0.1)
 
 
-def _text(text: str) -> str:
+def _base64(text: str) -> str:
     return b64encode(text.encode()).decode()

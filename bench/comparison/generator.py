@@ -27,7 +27,7 @@ Connect = Callable[[str], Client]
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class LoadResult:
     """What a generator has completed. Every one of the ``count`` requests has succeeded."""
 
     count: int
@@ -45,7 +45,7 @@ def generate(
     seconds: float = inf,
     in_flight: int = IN_FLIGHT,
     streams_max: int = IN_FLIGHT,
-) -> Outcome:
+) -> LoadResult:
     """Send requests until they run out or ``seconds`` have passed, and wait for the remaining responses.
 
     Connections go to the addresses in turn. Raises ``ResponseError`` or ``OSError`` if any request fails.
@@ -73,7 +73,7 @@ def _run(
     slots: list[Client],
     requests: Iterator[Request],
     seconds: float,
-) -> Outcome:
+) -> LoadResult:
     started_s, cpu_before_s = monotonic(), process_time()
     until_s, waiting = started_s + seconds, 0
     latencies_s: list[float] = []
@@ -106,4 +106,4 @@ def _run(
                 connection.sendall(output)
     elapsed_s, cpu_s = monotonic() - started_s, process_time() - cpu_before_s
     writes = [request for request in last if isinstance(request, Put)]
-    return Outcome(len(latencies_s), elapsed_s, writes, latencies_s, cpu_s)
+    return LoadResult(len(latencies_s), elapsed_s, writes, latencies_s, cpu_s)

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from tempfile import NamedTemporaryFile
 
 from bench.comparison.etcd_client import STREAMS, encode_call
-from bench.comparison.generator import IN_FLIGHT, Outcome
+from bench.comparison.generator import IN_FLIGHT, LoadResult
 from bench.comparison.workload import Get, Load, Put
 from bench.harness.prefilled_store import VALUE_BYTES
 
@@ -21,7 +21,7 @@ _SUMMARY = re.compile(
 )
 
 
-def run_h2load(addresses: Sequence[str], load: Load, seconds: float) -> Outcome:
+def run_h2load(addresses: Sequence[str], load: Load, seconds: float) -> LoadResult:
     """Run one process per address. ``load`` must only read or only write. Raises ``RuntimeError``."""
     connections = -(-IN_FLIGHT // STREAMS // len(addresses))
     with ExitStack() as cleanup:
@@ -45,7 +45,7 @@ def run_h2load(addresses: Sequence[str], load: Load, seconds: float) -> Outcome:
             process = cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
             started.append((request, process))
         count = sum(read_summary(request, process.communicate()[0]) for request, process in started)
-    return Outcome(count, seconds, [request for request, _ in started if isinstance(request, Put)])
+    return LoadResult(count, seconds, [request for request, _ in started if isinstance(request, Put)])
 
 
 def read_summary(request: Get | Put, output: str) -> int:

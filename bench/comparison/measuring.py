@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bench.comparison.clients import ResponseError
 from bench.comparison.etcd_client import count_successful_calls
-from bench.comparison.generator import Outcome, generate
+from bench.comparison.generator import LoadResult, generate
 from bench.comparison.h2load import run_h2load
 from bench.comparison.servers import ETCD, H2LOAD, Deployment, is_installed
 from bench.comparison.workload import Get, Load, Put, initial_writes
@@ -55,33 +55,39 @@ def warm_caches(deployment: Deployment, keys: int) -> None:
 
 def measurements(deployments: Sequence[Deployment], load: Load, *, h2load: bool) -> dict[str, Measurement]:
     """By the server's name. With ``h2load``, etcd is also measured by that tool if it is installed."""
-    named: dict[str, Measurement] = {}
+    by_server: dict[str, Measurement] = {}
     for deployment in deployments:
-        named[deployment.name] = partial(measure, deployment, load)
+        by_server[deployment.name] = partial(measure, deployment, load)
         if h2load and deployment.name == ETCD and is_installed(H2LOAD):
-            named[H2LOAD] = partial(measure, deployment, load, h2load=True)
-    return named
+            by_server[H2LOAD] = partial(measure, deployment, load, h2load=True)
+    return by_server
 
 
-def in_turns(load: Load, named: Mapping[str, Measurement], *, turns: int, seconds: float) -> list[Figures]:
+def in_turns(
+    load: Load, by_server: Mapping[str, Measurement], *, turns: int, seconds: float
+) -> list[Figures]:
     """Measure each server once per turn, in alternating order, after a warm-up of half the length.
 
     A figure is called ``LOAD_FIGURE_SERVER``. ``LOAD_to_SERVER`` is kvgossip's rate divided by that server's
     in the same turn, and ``LOAD_cpu_to_SERVER`` is the same for the CPU time per request.
     """
-    print(f"measuring {load.name}: {', '.join(named)}", file=sys.stderr)
-    for measurement in named.values():
+    print(f"measuring {load.name}: {', '.join(by_server)}", file=sys.stderr)
+    for measurement in by_server.values():
         measurement(seconds / 2)
     runs = []
     for turn in range(turns):
-        measured = {name: named[name](seconds) for name in (reversed(list(named)) if turn % 2 else named)}
+        measured = {
+            name: by_server[name](seconds) for name in (reversed(list(by_server)) if turn % 2 else by_server)
+        }
         run = {
-            f"{load.name}_{key}_{name}": figure for name in named for key, figure in measured[name].items()
+            f"{load.name}_{key}_{name}": figure
+            for name in by_server
+            for key, figure in measured[name].items()
         }
         if (ours := measured.pop("kvgossip", None)) is not None:
-            for name, theirs in measured.items():
-                run[f"{load.name}_to_{name}"] = ours["per_s"] / theirs["per_s"]
-                run[f"{load.name}_cpu_to_{name}"] = ours["cpu_us"] / theirs["cpu_us"]
+            for name, other in measured.items():
+                run[f"{load.name}_to_{name}"] = ours["per_s"] / other["per_s"]
+                run[f"{load.name}_cpu_to_{name}"] = ours["cpu_us"] / other["cpu_us"]
         runs.append(run)
     return runs
 
@@ -154,7 +160,7 @@ def _cpu_ticks() -> list[int]:
     return [int(ticks) for ticks in Path("/proc/stat").read_text().split()[1:9]]
 
 
-def _client_figures(outcome: Outcome) -> Figures:
+def _client_figures(outcome: LoadResult) -> Figures:
     figures = {"per_s": outcome.count / outcome.seconds}
     if outcome.latencies_s:
         figures["p99_ms"] = 1e3 * percentile(outcome.latencies_s, 0.99)

@@ -26,7 +26,7 @@ from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.local_cluster import free_addresses
 
 PAYLOAD_BYTES = 100
-STARTS_AT_ONCE = 5
+SEEDS_MAX = 5
 READY_TIMEOUT_S = 30.0
 JOIN_TIMEOUT_S = 60.0
 SETTLE_S = 10.0
@@ -56,10 +56,10 @@ class Agent:
         self._reader, self._writer = reader, writer
         self._unpacker = msgpack.Unpacker(raw=False)
         self._sequence = 0
-        self.heard_ns: dict[str, int] = {}
+        self.received_ns: dict[str, int] = {}
         """When each event was heard first, by its name."""
 
-    async def ask(self, command: str, body: Document | None = None) -> int:
+    async def send_request(self, command: str, body: Document | None = None) -> int:
         """Send a request. Returns its sequence number, which its answer will carry.
 
         A command takes a body or takes none, and serf reads one too many as another request.
@@ -72,21 +72,21 @@ class Agent:
 
     async def expect(self, sequence: int) -> None:
         """Wait for the answer to a request. Raises ``RuntimeError`` if it is an error or another's."""
-        answer = await self._next()
-        if answer["Seq"] != sequence or answer["Error"]:
-            raise RuntimeError(f"serf answered {answer}")
+        response = await self._next()
+        if response["Seq"] != sequence or response["Error"]:
+            raise RuntimeError(f"serf answered {response}")
 
     async def members(self) -> int:
-        await self.expect(await self.ask("members"))
+        await self.expect(await self.send_request("members"))
         return sum(member["Status"] == "alive" for member in (await self._next())["Members"])
 
     async def listen(self) -> None:
         """Note what is heard, for ever. Events alone have a body; answers to ``event`` have none."""
-        await self.expect(await self.ask("stream", {"Type": "user"}))
+        await self.expect(await self.send_request("stream", {"Type": "user"}))
         while True:
             document = await self._next()
             if "Name" in document:
-                self.heard_ns.setdefault(document["Name"], time.monotonic_ns())
+                self.received_ns.setdefault(document["Name"], time.monotonic_ns())
 
     def close(self) -> None:
         self._writer.close()
@@ -113,7 +113,7 @@ async def running(count: int) -> AsyncIterator[list[Agent]]:
         for index, (bind, rpc) in enumerate(zip(binds, rpcs, strict=True)):
             log = cleanup.enter_context((directory / f"{index}.log").open("wb"))
             command = ["serf", "agent", f"-node=n{index}", f"-bind={bind}", f"-rpc-addr={rpc}"]
-            command += [f"-join={seed}" for seed in binds[: min(index, STARTS_AT_ONCE)]]
+            command += [f"-join={seed}" for seed in binds[: min(index, SEEDS_MAX)]]
             process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
             cleanup.callback(process.wait)
             cleanup.callback(process.kill)
@@ -138,7 +138,7 @@ async def _connect(rpc: str) -> Agent:
                 raise
             await asyncio.sleep(0.05)
         else:
-            await agent.expect(await agent.ask("handshake", {"Version": 1}))
+            await agent.expect(await agent.send_request("handshake", {"Version": 1}))
             return agent
 
 
@@ -152,7 +152,7 @@ async def measure(nodes: int, rate_hz: float, seconds: float) -> Figures:
             name = f"e{index}"
             sent_ns[name] = time.monotonic_ns()
             body = {"Name": name, "Payload": os.urandom(PAYLOAD_BYTES), "Coalesce": False}
-            await agents[index % nodes].ask("event", body)
+            await agents[index % nodes].send_request("event", body)
 
         await at_rate(rate_hz, seconds, send)
         await asyncio.sleep(SETTLE_S)
@@ -160,9 +160,9 @@ async def measure(nodes: int, rate_hz: float, seconds: float) -> Figures:
             if task.done():
                 task.result()  # an agent that went away
             task.cancel()
-        heard_ns = [agent.heard_ns for agent in agents]
-    arrived = [name for name in sent_ns if all(name in heard for heard in heard_ns)]
-    last_ms = [(max(heard[name] for heard in heard_ns) - sent_ns[name]) / 1e6 for name in arrived]
+        received_ns = [agent.received_ns for agent in agents]
+    arrived = [name for name in sent_ns if all(name in received for received in received_ns)]
+    last_ms = [(max(received[name] for received in received_ns) - sent_ns[name]) / 1e6 for name in arrived]
     return {
         "events": float(len(sent_ns)),
         "never_arrived": float(len(sent_ns) - len(arrived)),

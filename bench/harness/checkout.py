@@ -16,6 +16,6 @@ def write_bytecode(checkout: Path) -> None:
 def use_checkout(node: NodeProcess, checkout: Path | None) -> None:
     """Let a node that was not started run the code in ``checkout``; with None it runs this code."""
     if checkout is not None:
-        folder = checkout.resolve()
-        write_bytecode(folder)
-        node.command = ["env", "-C", str(folder), f"PYTHONPATH={folder}", *node.command]
+        directory = checkout.resolve()
+        write_bytecode(directory)
+        node.command = ["env", "-C", str(directory), f"PYTHONPATH={directory}", *node.command]

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import kvgossip
-from bench.harness.interpreter import explain_refusal, is_optimized
+from bench.harness.interpreter import is_optimized, unoptimized_build_message
 
 LIBRARIES = (
     "aiohttp",
@@ -47,13 +47,13 @@ def environment() -> dict[str, object]:
     }
 
 
-def describe_machine(where: Mapping[str, Any]) -> str:
+def describe_machine(saved: Mapping[str, Any]) -> str:
     """The date, hardware and versions in a saved ``environment()``. Old results lack the Python build."""
-    python = f"{where.get('implementation', 'Python')} {where['python']}"
-    if where.get("is_optimized"):
+    python = f"{saved.get('implementation', 'Python')} {saved['python']}"
+    if saved.get("is_optimized"):
         python += " (optimized build)"
-    kernel = where["kernel"].split("-")[0]
-    return f"{where['date']}, {where['cores']} cores of {where['cpu']}, Linux {kernel}, {python}"
+    kernel = saved["kernel"].split("-")[0]
+    return f"{saved['date']}, {saved['cores']} cores of {saved['cpu']}, Linux {kernel}, {python}"
 
 
 def write_result(
@@ -70,7 +70,7 @@ def write_result(
     ``targets`` are the most that a figure may be, ``targets_min`` the least. On a Python that was built
     without optimisation the figures are printed and not kept: it raises ``SystemExit``.
     """
-    least = targets_min or {}
+    minimums = targets_min or {}
     medians = _medians(runs)
     result = {
         "name": name,
@@ -80,39 +80,39 @@ def write_result(
         "runs": list(runs),
         "median": medians,
         "target_max": targets,
-        "target_min": least,
+        "target_min": minimums,
         **({"series": series} if series else {}),
     }
     for key, median in medians.items():
         target = f"  (at most {targets[key]:g})" if key in targets else ""
-        target += f"  (at least {least[key]:g})" if key in least else ""
+        target += f"  (at least {minimums[key]:g})" if key in minimums else ""
         print(f"{name}: {key} = {median:.6g}{target}")
-    _keep(name, result)
+    _save(name, result)
 
 
 def write_points(name: str, points: Sequence[tuple[dict[str, object], Sequence[Figures]]]) -> None:
     """A sweep: for each setting, the median of each figure over its runs, printed and kept like a result."""
-    kept = []
+    summaries = []
     for parameters, runs in points:
         medians = _medians(runs)
         print(f"{name} {parameters}: {', '.join(f'{key} = {median:.6g}' for key, median in medians.items())}")
-        kept.append({"parameters": parameters, "runs": len(runs), "median": medians})
+        summaries.append({"parameters": parameters, "runs": len(runs), "median": medians})
     result = {
         "name": name,
         "command": f"python -m bench {' '.join(sys.argv[1:])}",
         "environment": environment(),
-        "points": kept,
+        "points": summaries,
     }
-    _keep(name, result)
+    _save(name, result)
 
 
 def _medians(runs: Sequence[Figures]) -> Figures:
     return {key: statistics.median(run.get(key, 0.0) for run in runs) for key in runs[0]}
 
 
-def _keep(name: str, result: Mapping[str, object]) -> None:
+def _save(name: str, result: Mapping[str, object]) -> None:
     if not is_optimized():
-        sys.exit(explain_refusal())
+        sys.exit(unoptimized_build_message())
     RESULTS.mkdir(exist_ok=True)
     (RESULTS / f"{name}.json").write_text(json.dumps(result, indent=2) + "\n")
 

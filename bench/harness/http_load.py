@@ -14,7 +14,7 @@ from kvgossip.cli.client.concurrency import for_all
 REQUEST_TIMEOUT_S = 20.0
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     status: int
     head: bytes
     body: bytes
@@ -44,7 +44,7 @@ class Connection:
 
     async def request(
         self, method: bytes, target: bytes, body: bytes | None = None, *, session: str = ""
-    ) -> Answer:
+    ) -> HttpResponse:
         """Raises ``OSError``, ``asyncio.IncompleteReadError`` or ``TimeoutError``: the outcome is unknown."""
         head = b"%b %b HTTP/1.1\r\nHost: %b\r\n" % (method, target, self._host)
         if session:
@@ -53,19 +53,19 @@ class Connection:
             head += b"Content-Length: %d\r\n" % len(body)
         self._writer.write(head + b"\r\n" + (body or b""))
         async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            answer_head = await self._reader.readuntil(b"\r\n\r\n")
+            response_head = await self._reader.readuntil(b"\r\n\r\n")
             length = 0
             if method != b"HEAD":
-                at = answer_head.lower().find(b"\r\ncontent-length:")
-                if at >= 0:
-                    length = int(answer_head[at + 17 : answer_head.index(b"\r\n", at + 2)])
-            answer_body = await self._reader.readexactly(length) if length else b""
-        return Answer(int(answer_head[9:12]), answer_head, answer_body)
+                offset = response_head.lower().find(b"\r\ncontent-length:")
+                if offset >= 0:
+                    length = int(response_head[offset + 17 : response_head.index(b"\r\n", offset + 2)])
+            response_body = await self._reader.readexactly(length) if length else b""
+        return HttpResponse(int(response_head[9:12]), response_head, response_body)
 
-    async def put(self, key: str, body: bytes) -> Answer:
+    async def put(self, key: str, body: bytes) -> HttpResponse:
         return await self.request(b"PUT", b"/v1/kv/" + key.encode(), body)
 
-    async def get(self, key: str) -> Answer:
+    async def get(self, key: str) -> HttpResponse:
         return await self.request(b"GET", b"/v1/kv/" + key.encode())
 
     async def close(self) -> None:
@@ -84,23 +84,23 @@ async def connections(addresses: list[str]) -> AsyncIterator[list[Connection]]:
 
 
 async def load_keys(
-    address: str, names: list[str], body_of: Callable[[str], bytes], *, width: int = 64
+    address: str, names: list[str], body_of: Callable[[str], bytes], *, concurrency: int = 64
 ) -> None:
     """PUT every key, ``width`` at a time. Raises ``RuntimeError`` for an answer that is no 2xx."""
-    async with connections([address] * width) as opened:
+    async with connections([address] * concurrency) as opened:
         idle = list(opened)
 
         async def put(name: str) -> None:
             connection = idle.pop()
-            answer = await connection.put(name, body_of(name))
+            response = await connection.put(name, body_of(name))
             idle.append(connection)
-            if answer.status not in (201, 204):
-                raise RuntimeError(f"PUT {name} was answered {answer.status}: {answer.body[:200]!r}")
+            if response.status not in (201, 204):
+                raise RuntimeError(f"PUT {name} was answered {response.status}: {response.body[:200]!r}")
 
-        await for_all(names, put, in_flight=width)
+        await for_all(names, put, in_flight=concurrency)
 
 
-async def at_rate(rate_hz: float, seconds: float, act: Callable[[int], Awaitable[None]]) -> None:
+async def at_rate(rate_hz: float, seconds: float, action: Callable[[int], Awaitable[None]]) -> None:
     """Call ``act(i)`` at its intended time, open loop: a slow answer delays nobody. Waits for all."""
     started_s = time.monotonic()
     tasks = set()
@@ -108,5 +108,5 @@ async def at_rate(rate_hz: float, seconds: float, act: Callable[[int], Awaitable
         delay_s = started_s + index / rate_hz - time.monotonic()
         if delay_s > 0:
             await asyncio.sleep(delay_s)
-        tasks.add(asyncio.ensure_future(act(index)))
+        tasks.add(asyncio.ensure_future(action(index)))
     await asyncio.gather(*tasks)

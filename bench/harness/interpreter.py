@@ -24,18 +24,18 @@ def is_optimized(build: Mapping[str, object] | None = None) -> bool:
 
     ``build``: the record of another interpreter than this one.
     """
-    known = sysconfig.get_config_vars() if build is None else build
-    if known.get("Py_DEBUG"):
+    config_vars = sysconfig.get_config_vars() if build is None else build
+    if config_vars.get("Py_DEBUG"):
         return False
-    flags = str(known.get("PY_CFLAGS_NODIST"))
+    flags = str(config_vars.get("PY_CFLAGS_NODIST"))
     return (
-        "--enable-optimizations" in str(known.get("CONFIG_ARGS"))
+        "--enable-optimizations" in str(config_vars.get("CONFIG_ARGS"))
         or any(flag in flags for flag in _PROFILE_FLAGS)
-        or (bool(known.get("PGO_PROF_GEN_FLAG")) and known.get("PGO_PROF_USE_FLAG") == "")
+        or (bool(config_vars.get("PGO_PROF_GEN_FLAG")) and config_vars.get("PGO_PROF_USE_FLAG") == "")
     )
 
 
-def explain_refusal() -> str:
+def unoptimized_build_message() -> str:
     """Why nothing that this interpreter measures is kept, and which one to use instead."""
     python = f"{platform.python_implementation()} {platform.python_version()} ({sys.executable})"
     return (

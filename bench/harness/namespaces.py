@@ -12,28 +12,28 @@ from pathlib import Path
 
 from kvgossip.cli.local_cluster import NodeProcess
 
-_NEIGHBOUR_LIMITS = [Path(f"/proc/sys/net/ipv4/neigh/default/gc_thresh{number}") for number in (3, 2, 1)]
+_NEIGHBOR_LIMITS = [Path(f"/proc/sys/net/ipv4/neigh/default/gc_thresh{number}") for number in (3, 2, 1)]
 
 
 class Network:
     """One namespace a node, all on one bridge that this process reaches too."""
 
     def __init__(self, nodes: list[NodeProcess]) -> None:
-        mark = os.getpid() % 10_000
-        self._subnet = f"10.203.{mark % 250}"
-        self._names = [f"kvg{mark}n{number}" for number in range(1, len(nodes) + 1)]
+        run_id = os.getpid() % 10_000
+        self._subnet = f"10.203.{run_id % 250}"
+        self._names = [f"kvg{run_id}n{number}" for number in range(1, len(nodes) + 1)]
         self.host = f"{self._subnet}.254"
         """The address of this process on the bridge."""
-        self._bridge = f"kvg{mark}br"
+        self._bridge = f"kvg{run_id}br"
         self._with_rules: set[str] = set()
-        moved = {}
+        address_map = {}
         for number, node in enumerate(nodes, start=1):
             for address in (node.api, node.peer):
-                moved[address] = f"{self._address(number)}:{address.rpartition(':')[2]}"
+                address_map[address] = f"{self._address(number)}:{address.rpartition(':')[2]}"
         for name, node in zip(self._names, nodes, strict=True):
-            command = [_moved(argument, moved) for argument in node.command]
+            command = [_rewrite_addresses(argument, address_map) for argument in node.command]
             node.command = ["ip", "netns", "exec", name, *command]
-            node.api, node.peer = moved[node.api], moved[node.peer]
+            node.api, node.peer = address_map[node.api], address_map[node.peer]
 
     def set_up(self, cleanup: ExitStack) -> None:
         _run(f"ip link add {self._bridge} type bridge")
@@ -44,7 +44,7 @@ class Network:
         forwarded = f"FORWARD -i {self._bridge} -o {self._bridge} -j ACCEPT"
         _run(f"iptables -w -I {forwarded}")
         cleanup.callback(_run, f"iptables -w -D {forwarded}")
-        self._make_room_for_neighbours(cleanup)
+        self._raise_neighbor_limits(cleanup)
         for number, name in enumerate(self._names, start=1):
             _run(f"ip netns add {name}")
             cleanup.callback(_run, f"ip netns del {name}")
@@ -56,19 +56,19 @@ class Network:
             _run(f"ip -n {name} link set eth0 up")
             _run(f"ip -n {name} link set lo up")
 
-    def _make_room_for_neighbours(self, cleanup: ExitStack) -> None:
+    def _raise_neighbor_limits(self, cleanup: ExitStack) -> None:
         """The kernel counts the neighbours of all namespaces together, and above its limit drops packets.
 
         As it comes the limit is 1,024, which 33 nodes exceed that all know each other.
         """
-        wanted = len(self._names) ** 2 + 1_024
-        for threshold in _NEIGHBOUR_LIMITS:
+        required = len(self._names) ** 2 + 1_024
+        for threshold in _NEIGHBOR_LIMITS:
             limit = threshold.read_text()
-            if int(limit) < wanted:
-                threshold.write_text(str(wanted))
+            if int(limit) < required:
+                threshold.write_text(str(required))
                 cleanup.callback(threshold.write_text, limit)
 
-    def cut(self, side: list[int]) -> None:
+    def partition(self, side: list[int]) -> None:
         """Drop all packets between the nodes of ``side``, counted from 1, and the others, both ways."""
         for number in side:
             name = self._names[number - 1]
@@ -117,14 +117,14 @@ def network(nodes: list[NodeProcess]) -> Iterator[Network]:
 
     Raises ``CalledProcessError`` if no namespace can be made.
     """
-    made = Network(nodes)
+    net = Network(nodes)
     with ExitStack() as cleanup:
-        made.set_up(cleanup)
-        cleanup.callback(_end, nodes)
-        yield made
+        net.set_up(cleanup)
+        cleanup.callback(_kill_all, nodes)
+        yield net
 
 
-def _end(nodes: list[NodeProcess]) -> None:
+def _kill_all(nodes: list[NodeProcess]) -> None:
     """Kill all before waiting for one: those that are left would be busy missing the others."""
     started = [node for node in nodes if node.started is not None]
     for node in started:
@@ -133,8 +133,8 @@ def _end(nodes: list[NodeProcess]) -> None:
         node.kill()
 
 
-def _moved(argument: str, moved: dict[str, str]) -> str:
-    return ",".join(moved.get(part, part) for part in argument.split(","))
+def _rewrite_addresses(argument: str, address_map: dict[str, str]) -> str:
+    return ",".join(address_map.get(part, part) for part in argument.split(","))
 
 
 def _run(command: str) -> str:

@@ -65,8 +65,8 @@ class _Connection(asyncio.Protocol):
         end = received.find(b"\r\n\r\n")
         if end < 0:
             return
-        at = received.find(b"Content-Length: ", 0, end)
-        length = int(received[at + 16 : received.index(b"\r\n", at)]) if at >= 0 else 0
+        offset = received.find(b"Content-Length: ", 0, end)
+        length = int(received[offset + 16 : received.index(b"\r\n", offset)]) if offset >= 0 else 0
         if len(received) < end + 4 + length:
             return
         self._latencies_ms.append((monotonic() - self._due_s) * 1e3)

@@ -20,9 +20,9 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
-from kvgossip.model.gc.horizon import FIRST
+from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.node.gc.horizon_state import META_FRONTIER
+from kvgossip.node.gc.horizon_state import META_GC_HORIZON
 from kvgossip.node.membership.cluster_check import META_CLUSTER
 from kvgossip.node.write_path.clock_record import META_CLOCK
 from kvgossip.store.interface import Batch, RowChange
@@ -34,7 +34,12 @@ WRITER = ReplicaId(0xBE7C)
 WALL_MS = 1_700_000_000_000
 BATCH_ROWS = 2_048
 COMPACTION_S_MAX = 600.0
-_AT_WORK = ("num-running-compactions", "compaction-pending", "num-running-flushes", "mem-table-flush-pending")
+_BUSY_PROPERTIES = (
+    "num-running-compactions",
+    "compaction-pending",
+    "num-running-flushes",
+    "mem-table-flush-pending",
+)
 
 MakeValue = Callable[[int, Random], bytes]
 """Returns the value for the entry with the given number."""
@@ -71,7 +76,9 @@ def fill(store: RocksStore, digest_seed: int, entries: int, make_value: MakeValu
             batch.changes.append(RowChange(key, key_hash(digest_seed, key), digest, data, None))
         last = min(start + BATCH_ROWS, entries)
         batch.meta[META_CLOCK] = encode_clock(NodeClock({WRITER: ((1, last),)}))
-        batch.meta[META_FRONTIER] = FIRST.encode()  # or the first start takes it for one of release 0.1.0
+        batch.meta[META_GC_HORIZON] = (
+            INITIAL_HORIZON.encode()
+        )  # or the first start takes it for one of release 0.1.0
         _commit(store, batch)
     _wait_until_compacted(store)
 
@@ -82,7 +89,7 @@ def _wait_until_compacted(store: RocksStore) -> None:
     while any(
         family.property_int_value(f"rocksdb.{name}")
         for family in store._database._families.values()
-        for name in _AT_WORK
+        for name in _BUSY_PROPERTIES
     ):
         if time.monotonic() > deadline_s:
             raise RuntimeError(f"RocksDB still compacts after {COMPACTION_S_MAX:.0f} s")
@@ -98,7 +105,7 @@ def fill_directory(node: NodeProcess, entries: int, make_value: MakeValue = _ran
 def record_cluster(node: NodeProcess) -> None:
     """Give a filled directory a cluster ID, so that nodes that start on copies of it are in one cluster."""
     with closing(_open_store(node)) as store:
-        identity = ClusterIdentity.born(Random(1), wall_ms=WALL_MS, digest_seed=store.digest_seed)
+        identity = ClusterIdentity.generate(Random(1), wall_ms=WALL_MS, digest_seed=store.digest_seed)
         batch = Batch()
         batch.meta[META_CLUSTER] = ClusterRecord(_flag(node, "--cluster"), identity).encode()
         _commit(store, batch)

@@ -12,7 +12,7 @@ from functools import partial
 
 from bench.harness.environment import Figures, write_result
 from tests.docker.api import Api
-from tests.docker.cluster import NODES, Cluster, is_converged, is_whole, wait_until
+from tests.docker.cluster import NODES, Cluster, is_converged, is_formed_and_converged, wait_until
 from tests.docker.engine import base_image, build_image, find_compose, image_bytes, memory_mib, run
 
 TARGETS = {"above_base_mb": 70.0, "idle_mib": 70.0, "up_converged_s": 10.0}
@@ -44,7 +44,7 @@ def main(arguments: list[str]) -> None:
     write_result("docker", parameters, runs, TARGETS)
 
 
-def measure(image: str, keys: int, cut_s: float) -> Figures:
+def measure(image: str, keys: int, partition_s: float) -> Figures:
     figures: Figures = {}
     for size in SIZES:
         cluster = Cluster(image)
@@ -55,7 +55,7 @@ def measure(image: str, keys: int, cut_s: float) -> Figures:
                 figures["up_converged_s"] = time.monotonic() - started_s
                 time.sleep(IDLE_S)
                 figures["idle_mib"] = max(memory_mib(cluster.container(name)) for name in NODES)
-            figures[f"heal_{size}_s"] = _heal(cluster, apis, keys, cut_s)
+            figures[f"heal_{size}_s"] = _heal(cluster, apis, keys, partition_s)
         finally:
             cluster.down()
     return figures
@@ -64,14 +64,14 @@ def measure(image: str, keys: int, cut_s: float) -> Figures:
 def _start(cluster: Cluster, size: int) -> dict[str, Api]:
     """Every node by the name that ``partition.sh`` has for it, once all of them are one cluster."""
     apis = cluster.up_count(size)
-    wait_until(lambda: is_whole(list(apis.values())), f"{size} nodes are one cluster")
+    wait_until(lambda: is_formed_and_converged(list(apis.values())), f"{size} nodes are one cluster")
     return apis
 
 
-def _heal(cluster: Cluster, apis: dict[str, Api], keys: int, cut_s: float) -> float:
+def _heal(cluster: Cluster, apis: dict[str, Api], keys: int, partition_s: float) -> float:
     half = len(apis) // 2
     sides = list(apis)[:half], list(apis)[half:]
-    cut_at_s = time.monotonic()
+    partitioned_at_s = time.monotonic()
     cluster.partition("cut", *(",".join(side) for side in sides))
     for side in sides:
         for index in range(keys // 2):
@@ -79,12 +79,12 @@ def _heal(cluster: Cluster, apis: dict[str, Api], keys: int, cut_s: float) -> fl
     for side in sides:
         wait_until(partial(is_converged, [apis[name] for name in side]), "a side agrees within itself")
     assert not is_converged(list(apis.values())), "the cut was none"
-    time.sleep(max(0.0, cut_at_s + cut_s - time.monotonic()))
+    time.sleep(max(0.0, partitioned_at_s + partition_s - time.monotonic()))
     healed_s = time.monotonic()
     cluster.partition("heal")
     while not is_converged(list(apis.values())):
         assert time.monotonic() - healed_s < HEAL_TIMEOUT_S
-    taken_s = time.monotonic() - healed_s
+    elapsed_s = time.monotonic() - healed_s
     for side in sides:
         for index in range(keys // 2):
             for name, api in apis.items():
@@ -92,4 +92,4 @@ def _heal(cluster: Cluster, apis: dict[str, Api], keys: int, cut_s: float) -> fl
                 assert found == f"value {index} of {side[0]}", (
                     f"{name}: cut/{side[0]}/{index} reads as {found!r}"
                 )
-    return taken_s
+    return elapsed_s

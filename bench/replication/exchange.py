@@ -15,9 +15,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.node.write_path.operations import Write
-from kvgossip.sim.world.instant_cluster import InstantCluster, Node
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
+from kvgossip.wire import codec, messages
 
 TARGETS = {
     "comparison_bytes": 48_000.0,
@@ -26,20 +25,20 @@ TARGETS = {
     "bytes_with_loss_ratio": 2.0,
 }
 EXCHANGE = (
-    m.ExchangeOpen
-    | m.ExchangeOpened
-    | m.Compare
-    | m.Compared
-    | m.Fetch
-    | m.Fetched
-    | m.Give
-    | m.Given
-    | m.ClockShare
-    | m.ClockShared
-    | m.ExchangeOver
+    messages.ExchangeOpen
+    | messages.ExchangeOpened
+    | messages.Compare
+    | messages.Compared
+    | messages.Fetch
+    | messages.Fetched
+    | messages.Give
+    | messages.Given
+    | messages.ClockShare
+    | messages.ClockShared
+    | messages.ExchangeOver
 )
 BATCH_ROWS = 512
-CUT_MS = 20_000
+PARTITION_MS = 20_000
 """Long enough for each side to give the other one up."""
 SETTLE_MS_MAX = 120_000
 STEP_MS = 10
@@ -47,7 +46,7 @@ FRAMES_AT_ONCE_MAX = 1_000_000
 
 
 @dataclass
-class Tally:
+class TrafficCount:
     """The exchange frames that were sent since it was begun."""
 
     messages: int = 0
@@ -64,7 +63,7 @@ class Tally:
         self.messages += 1
         self.bytes_sent += size
         self.sessions.add(message.session)
-        if isinstance(message, m.Compared | m.Fetched | m.Give):
+        if isinstance(message, messages.Compared | messages.Fetched | messages.Give):
             self.entry_bytes += sum(len(entry.key) + len(entry.data) for entry in message.entries)
 
 
@@ -73,19 +72,19 @@ class Pair(InstantCluster):
 
     def __init__(self, seed: int) -> None:
         super().__init__("bench", seed, Tuning(), frames_at_once_max=FRAMES_AT_ONCE_MAX)
-        self.is_cut = True
+        self.is_partitioned = True
         self.drop_every = 0
-        self.tally = Tally()
+        self.traffic = TrafficCount()
         self._exchange_frames = 0
         for _ in range(2):
             self.add_node(joins=True)
 
     @property
     def is_converged(self) -> bool:
-        one, two = (node.replica.status() for node in self.nodes)
-        return one.root == two.root and one.clock == two.clock
+        first, second = (node.replica.status() for node in self.nodes)
+        return first.root == second.root and first.clock == second.clock
 
-    def write(self, node: Node, names: list[str], body: bytes) -> None:
+    def write(self, node: InstantNode, names: list[str], body: bytes) -> None:
         """Put all of ``names`` at one node, in batches."""
         for start in range(0, len(names), BATCH_ROWS):
             for name in names[start : start + BATCH_ROWS]:
@@ -94,34 +93,34 @@ class Pair(InstantCluster):
             self.deliver()
             self.now_ms += 1
 
-    def converge(self) -> Tally:
+    def converge(self) -> TrafficCount:
         """Mend the wire; the exchange frames until both hold the same, and of a second more."""
-        self.tally = Tally()
-        self.is_cut = False
+        self.traffic = TrafficCount()
+        self.is_partitioned = False
         end = self.now_ms + SETTLE_MS_MAX
         while not self.is_converged:
             assert self.now_ms < end, "not converged in time"
             self.advance(STEP_MS)
         self.advance(1_000)
-        tally, self.tally = self.tally, Tally()
-        return tally
+        traffic, self.traffic = self.traffic, TrafficCount()
+        return traffic
 
-    def cut(self) -> None:
+    def partition(self) -> None:
         """Nothing arrives any more, and both sides have noticed."""
-        self.is_cut = True
-        self.advance(CUT_MS)
+        self.is_partitioned = True
+        self.advance(PARTITION_MS)
 
-    def passes(self, sender: Node, to: Node, frame: bytes) -> bool:
-        if self.is_cut:
+    def should_deliver(self, sender: InstantNode, to: InstantNode, frame: bytes) -> bool:
+        if self.is_partitioned:
             return False
         message = codec.decode(frame)
-        if isinstance(message, m.RumorPush):
+        if isinstance(message, messages.RumorPush):
             return False  # or the replication log would repair the differences before anti-entropy does
         if isinstance(message, EXCHANGE):
-            self.tally.count(message, len(frame))
+            self.traffic.count(message, len(frame))
             self._exchange_frames += 1
             if self.drop_every and self._exchange_frames % self.drop_every == 0:
-                self.tally.dropped += 1
+                self.traffic.dropped += 1
                 return False
         return True
 
@@ -134,29 +133,29 @@ def measure(*, entries: int = 100_000, differing: int = 100, seed: int = 1) -> F
     """One run: fill, join, differ, repair; the same again with every third exchange frame lost."""
     rng = Random(seed)
     pair = Pair(seed)
-    one, two = pair.nodes
+    first, second = pair.nodes
     names = [f"k/{i:018d}" for i in range(entries)]
     started_s = time.monotonic()
-    pair.write(one, names, b"x" * 80)
-    pair.write(one, rng.sample(names, entries // 2), b"y" * 80)
+    pair.write(first, names, b"x" * 80)
+    pair.write(first, rng.sample(names, entries // 2), b"y" * 80)
     joined = pair.converge()
     pair.advance(2_000)
 
-    def differ(body: bytes) -> None:
-        pair.cut()
+    def diverge(body: bytes) -> None:
+        pair.partition()
         changed = rng.sample(names, differing)
-        pair.write(one, changed[: differing // 2], body)
-        pair.write(two, changed[differing // 2 :], body)
+        pair.write(first, changed[: differing // 2], body)
+        pair.write(second, changed[differing // 2 :], body)
 
-    differ(b"1" * 80)
+    diverge(b"1" * 80)
     repair = pair.converge()
     assert repair.entry_bytes > 0, "anti-entropy did not do the repair"
     pair.advance(2_000)
-    pair.tally = Tally()
+    pair.traffic = TrafficCount()
     pair.advance(3 * Tuning().exchange_interval_ms)
-    equal = pair.tally
+    equal = pair.traffic
     pair.drop_every = 3
-    differ(b"2" * 80)
+    diverge(b"2" * 80)
     lossy = pair.converge()
     assert lossy.dropped > 0
     return {

@@ -15,14 +15,14 @@ from bench.harness.environment import Figures, write_result
 from bench.harness.namespaces import Network, network
 from kvgossip.cli.local_cluster import ClusterError, LocalCluster, NodeProcess
 
-FEW = 8
-TOGETHER = 2
+SMALL_CLUSTER_NODES = 8
+START_BATCH = 2
 """Nodes that start at a time: what a start costs is not what is measured."""
-CALM_CORES = 1.0
+IDLE_CORES = 1.0
 """Of two: that all nodes together use less shows that the last ones have settled."""
 SEEDS = 3
-TARGETS_FEW = {"idle_bytes_per_s": 500.0, "idle_cpu_share": 0.003}
-TARGETS_MANY = {"idle_bytes_per_s": 20_000.0, "idle_cpu_share": 0.007, "runs_without_rest": 0.0}
+TARGETS_SMALL = {"idle_bytes_per_s": 500.0, "idle_cpu_share": 0.003}
+TARGETS_LARGE = {"idle_bytes_per_s": 20_000.0, "idle_cpu_share": 0.007, "runs_without_rest": 0.0}
 START_TIMEOUT_S = 300.0
 
 
@@ -39,7 +39,7 @@ def main(arguments: list[str]) -> None:
     else:
         runs = compare(options.nodes, options.settle, options.seconds, options.runs, options.before)
     parameters = {"nodes": options.nodes, "settle_s": options.settle, "seconds": options.seconds}
-    targets = TARGETS_FEW if options.nodes <= FEW else TARGETS_MANY
+    targets = TARGETS_SMALL if options.nodes <= SMALL_CLUSTER_NODES else TARGETS_LARGE
     if options.before is not None:
         targets = {"cpu_to_before": 0.75}
     write_result(f"idle-{options.nodes}-nodes", parameters, runs, targets)
@@ -60,13 +60,13 @@ def measure_runs(count: int, settle_s: float, seconds: float, run_count: int) ->
 
 def measure(count: int, settle_s: float, seconds: float) -> Figures:
     with LocalCluster(count) as cluster, network(cluster.nodes) as net:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         start(cluster.nodes)
-        at_rest_s = time.monotonic() - began_s
+        time_to_idle_s = time.monotonic() - started_s
         time.sleep(settle_s)
-        figures = rest(cluster.nodes, net, seconds)
+        figures = measure_idle(cluster.nodes, net, seconds)
         suspicions = sum(node.log.read_text().count('"member-suspect"') for node in cluster.nodes)
-        return figures | {"at_rest_s": at_rest_s, "suspicions": suspicions}
+        return figures | {"at_rest_s": time_to_idle_s, "suspicions": suspicions}
 
 
 def compare(count: int, settle_s: float, seconds: float, turns: int, before: Path) -> list[Figures]:
@@ -81,11 +81,17 @@ def compare(count: int, settle_s: float, seconds: float, turns: int, before: Pat
         for _ in range(turns):
             first = [sum(node.cpu_seconds for node in half) for half in halves]
             time.sleep(seconds)
-            now, was = (
+            current, baseline = (
                 (sum(node.cpu_seconds for node in half) - used) / len(half) / seconds
                 for half, used in zip(halves, first, strict=True)
             )
-            runs.append({"idle_cpu_share": now, "idle_cpu_share_before": was, "cpu_to_before": now / was})
+            runs.append(
+                {
+                    "idle_cpu_share": current,
+                    "idle_cpu_share_before": baseline,
+                    "cpu_to_before": current / baseline,
+                }
+            )
         return runs
 
 
@@ -95,39 +101,39 @@ def start(nodes: Sequence[NodeProcess]) -> None:
     for node in nodes:
         others = [seed for seed in seeds if seed != node.peer][:SEEDS]
         node.command[node.command.index("--seeds") + 1] = ",".join(others)
-    for number in range(0, len(nodes), TOGETHER):
-        few = nodes[number : number + TOGETHER]
-        for node in few:
+    for number in range(0, len(nodes), START_BATCH):
+        batch = nodes[number : number + START_BATCH]
+        for node in batch:
             node.start()
-        for node in few:
+        for node in batch:
             node.wait_ready(START_TIMEOUT_S)
-        wait_calm(nodes[: number + TOGETHER])
+        wait_until_idle(nodes[: number + START_BATCH])
 
 
-def wait_calm(nodes: Sequence[NodeProcess]) -> None:
+def wait_until_idle(nodes: Sequence[NodeProcess]) -> None:
     """Until all of ``nodes`` together use less than ``CALM_CORES`` for a second. Raises ``ClusterError``."""
     deadline_s = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline_s:
         before, before_s = sum(node.cpu_seconds for node in nodes), time.monotonic()
         time.sleep(1.0)
-        if sum(node.cpu_seconds for node in nodes) - before < CALM_CORES * (time.monotonic() - before_s):
+        if sum(node.cpu_seconds for node in nodes) - before < IDLE_CORES * (time.monotonic() - before_s):
             return
     raise ClusterError(f"{len(nodes)} nodes found no rest within {START_TIMEOUT_S:.0f} s")
 
 
-def rest(nodes: Sequence[NodeProcess], net: Network, seconds: float) -> Figures:
+def measure_idle(nodes: Sequence[NodeProcess], net: Network, seconds: float) -> Figures:
     """What each of ``nodes`` sends and uses while nothing happens."""
     before, before_s = net.sent_bytes(), time.monotonic()
     cpu_before, cpu_before_s = [node.cpu_seconds for node in nodes], time.monotonic()
     time.sleep(seconds)
     cpu = [node.cpu_seconds - first for node, first in zip(nodes, cpu_before, strict=True)]
-    cpu_lasted_s = time.monotonic() - cpu_before_s
+    cpu_elapsed_s = time.monotonic() - cpu_before_s
     sent = [after - first for after, first in zip(net.sent_bytes(), before, strict=True)]
-    lasted_s = time.monotonic() - before_s  # to ask many namespaces takes its time
+    elapsed_s = time.monotonic() - before_s  # to ask many namespaces takes its time
     return {
-        "idle_bytes_per_s": sum(sent) / len(nodes) / lasted_s,
-        "idle_bytes_per_s_max": max(sent) / lasted_s,
-        "idle_cpu_share": sum(cpu) / len(nodes) / cpu_lasted_s,
-        "idle_cpu_share_max": max(cpu) / cpu_lasted_s,
+        "idle_bytes_per_s": sum(sent) / len(nodes) / elapsed_s,
+        "idle_bytes_per_s_max": max(sent) / elapsed_s,
+        "idle_cpu_share": sum(cpu) / len(nodes) / cpu_elapsed_s,
+        "idle_cpu_share_max": max(cpu) / cpu_elapsed_s,
         "resident_mib": sum(node.resident_bytes for node in nodes) / len(nodes) / 2**20,
     }

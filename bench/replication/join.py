@@ -50,8 +50,8 @@ def main(arguments: list[str]) -> None:
         for _ in range(options.runs):
             figures = run(None)
             if options.before is not None:
-                was = run(options.before)
-                figures |= {f"{name}_before": was[name] for name in TARGETS}
+                baseline = run(options.before)
+                figures |= {f"{name}_before": baseline[name] for name in TARGETS}
                 figures["complete_to_before"] = figures["complete_s"] / figures["complete_s_before"]
             runs.append(figures)
     write_result("join", {"entries": options.entries, "value_bytes": 100}, runs, TARGETS)
@@ -80,12 +80,12 @@ async def measure(source: NodeProcess, joiner: NodeProcess, entries: int) -> Fig
     }
 
 
-async def wait_equal(one: NodeProcess, two: NodeProcess) -> None:
+async def wait_equal(first: NodeProcess, second: NodeProcess) -> None:
     """Until both have the same root. Raises ``TimeoutError``."""
     async with asyncio.timeout(COMPLETE_TIMEOUT_S):
         while True:
             with suppress(ConnectionRefusedError):  # it has just been started
-                async with connections([one.api, two.api]) as opened:
+                async with connections([first.api, second.api]) as opened:
                     if len({await read_root(connection) for connection in opened}) == 1:
                         return
             await asyncio.sleep(0.1)
@@ -99,15 +99,15 @@ async def read_root(connection: Connection) -> tuple[str, int]:
 async def verify_sample(source: NodeProcess, joiner: NodeProcess, entries: int) -> None:
     async with connections([source.api, joiner.api]) as opened:
         for index in range(0, entries, max(1, entries // 500)):
-            here, there = [await connection.get(name_of(index)) for connection in opened]
-            assert here.status == there.status == 200, name_of(index)
-            assert here.body == there.body, name_of(index)
+            at_source, at_joiner = [await connection.get(name_of(index)) for connection in opened]
+            assert at_source.status == at_joiner.status == 200, name_of(index)
+            assert at_source.body == at_joiner.body, name_of(index)
 
 
 async def _gets_during(node: NodeProcess, entries: int, work: object) -> list[float]:
     """GET latencies in ms, from the intended time of each, at a fixed rate until ``work`` is over."""
     latencies: list[float] = []
-    over = asyncio.ensure_future(work)  # type: ignore[call-overload]
+    task = asyncio.ensure_future(work)  # type: ignore[call-overload]
     async with connections([node.api] * 16) as opened:
         idle: asyncio.Queue[Connection] = asyncio.Queue()
         for connection in opened:
@@ -120,7 +120,7 @@ async def _gets_during(node: NodeProcess, entries: int, work: object) -> list[fl
             idle.put_nowait(connection)
             latencies.append((time.monotonic() - intended_s) * 1e3)
 
-        while not over.done():
+        while not task.done():
             await at_rate(GET_RATE_HZ, 0.25, get)
-    await over
+    await task
     return latencies

@@ -12,7 +12,7 @@ from http.client import HTTPConnection, HTTPException
 
 from bench.harness.environment import Figures, write_result
 from bench.harness.namespaces import network
-from bench.replication.idle import rest
+from bench.replication.idle import measure_idle
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 TARGETS = {
@@ -50,9 +50,9 @@ def measure(count: int, idle_s: float, partition_s: float) -> Figures:
         nodes = cluster.nodes
         figures = {"joined_s": _require(nodes, lambda states: _all_alive(states, count), "joined")}
         time.sleep(SETTLE_S)  # nothing is measured yet
-        figures |= rest(nodes, net, idle_s)
+        figures |= measure_idle(nodes, net, idle_s)
         figures |= _crash_and_return(nodes, count)
-        net.cut(list(range(1, count // 2 + 1)))
+        net.partition(list(range(1, count // 2 + 1)))
         time.sleep(partition_s)
         figures["down_in_partition_share"] = _down_share(nodes)
         net.heal()
@@ -81,21 +81,21 @@ def _down_share(nodes: Sequence[NodeProcess]) -> float:
     return down / (len(nodes) * (len(nodes) // 2))
 
 
-def _require(nodes: Sequence[NodeProcess], claim: Callable[[States], bool], what: str) -> float:
-    took_s = _wait_until(nodes, claim, TIMEOUT_S)
-    if took_s is None:
-        raise RuntimeError(f"{what}: not everywhere after {TIMEOUT_S:.0f} s")
-    return took_s
+def _require(nodes: Sequence[NodeProcess], condition: Callable[[States], bool], description: str) -> float:
+    elapsed_s = _wait_until(nodes, condition, TIMEOUT_S)
+    if elapsed_s is None:
+        raise RuntimeError(f"{description}: not everywhere after {TIMEOUT_S:.0f} s")
+    return elapsed_s
 
 
 def _wait_until(
-    nodes: Sequence[NodeProcess], claim: Callable[[States], bool], timeout_s: float
+    nodes: Sequence[NodeProcess], condition: Callable[[States], bool], timeout_s: float
 ) -> float | None:
     """Seconds until ``claim`` held on the last of the nodes; None if it did not in time."""
     started_s = time.monotonic()
     waiting = list(nodes)
     while time.monotonic() < started_s + timeout_s:
-        while waiting and (states := _states(waiting[0])) is not None and claim(states):
+        while waiting and (states := _states(waiting[0])) is not None and condition(states):
             waiting.pop(0)
         if not waiting:
             return time.monotonic() - started_s
@@ -108,9 +108,9 @@ def _states(node: NodeProcess) -> States | None:
     connection = HTTPConnection(host, int(port), timeout=2.0)
     try:
         connection.request("GET", "/v1/cluster/members")
-        answer = json.loads(connection.getresponse().read())
+        response = json.loads(connection.getresponse().read())
     except (OSError, HTTPException):
         return None
     finally:
         connection.close()
-    return {member["name"]: member["state"] for member in answer["members"]}
+    return {member["name"]: member["state"] for member in response["members"]}

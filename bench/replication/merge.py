@@ -22,15 +22,15 @@ from kvgossip.model.ids import Address, StartNumber
 from kvgossip.node.interface.effects import Commit, Now, Send
 from kvgossip.node.interface.identity import NodeProfile
 from kvgossip.node.replica import Replica
-from kvgossip.runtime.event_loop import freeze_what_started
+from kvgossip.runtime.event_loop import freeze_startup_objects
 from kvgossip.store.rocks.store import RocksStore
 from kvgossip.wire import codec
-from kvgossip.wire.messages import Carried, RumorPush
+from kvgossip.wire.messages import InlineEntry, RumorPush
 
 BATCH_ROWS = 512
 SECRET = ClusterSecret.derive("bench", None)
 TARGETS_MIN = {"exchanged_per_s": 40_000.0, "new_per_s": 40_000.0, "overwritten_per_s": 40_000.0}
-QUIET = Tuning(exchange_interval_ms=10**9, recount_pause_ms=10**9, aggregate_interval_ms=10**9)
+NO_BACKGROUND_WORK = Tuning(exchange_interval_ms=10**9, recount_pause_ms=10**9, aggregate_interval_ms=10**9)
 
 
 def main(arguments: list[str]) -> None:
@@ -57,7 +57,7 @@ def measure(entries: int, merges: int, seed: int) -> Figures:
     try:
         fill(stores[1], SECRET.digest_seed, entries)
         pair = Pair(stores, seed, counter=entries)
-        freeze_what_started()  # as a node does
+        freeze_startup_objects()  # as a node does
         exchanged_s = pair.exchange()
         new = list(range(entries, entries + merges))
         rng.shuffle(new)
@@ -88,10 +88,10 @@ class Pair:
         self._ms = 0
         self._sequence = 0
         self._stores = stores
-        self._replicas = [self._make(number, seed) for number in range(2)]
+        self._replicas = [self._make_replica(number, seed) for number in range(2)]
         self.replica = self._replicas[0]
         self._spent_s = 0.0
-        self._meet()
+        self._connect()
 
     @property
     def now(self) -> Now:
@@ -99,7 +99,7 @@ class Pair:
 
     def commit(self) -> None:
         """Make durable what clients wrote at the first one."""
-        self._perform(0)
+        self._run_effects(0)
 
     def exchange(self) -> float:
         """Until both hold the same; processor seconds of the first one."""
@@ -116,19 +116,21 @@ class Pair:
         for start in range(0, len(numbers), BATCH_ROWS):
             self._sequence += 1
             carried = [
-                Carried(key_of(number), entry_of(write, b"%0*d" % (VALUE_BYTES, write)))
+                InlineEntry(key_of(number), entry_of(write, b"%0*d" % (VALUE_BYTES, write)))
                 for write, number in enumerate(numbers[start : start + BATCH_ROWS], counter + start + 1)
             ]
             frame = codec.encode(RumorPush(self._sequence, tuple(carried), ()))
             self._ms += 10
-            self._take(0, frame)
-            self._step(0, answers=False)
+            self._deliver(0, frame)
+            self._step(0, delivers=False)
         self.counter = max(self.counter, counter + len(numbers))
         return self._spent_s
 
-    def _make(self, number: int, seed: int) -> Replica:
+    def _make_replica(self, number: int, seed: int) -> Replica:
         name, other = ("a", "b") if number == 0 else ("b", "a")
-        profile = NodeProfile(name, Address(f"{name}:1"), f"{name}:2", (Address(f"{other}:1"),), QUIET)
+        profile = NodeProfile(
+            name, Address(f"{name}:1"), f"{name}:2", (Address(f"{other}:1"),), NO_BACKGROUND_WORK
+        )
         return Replica(
             profile,
             store=self._stores[number],
@@ -138,32 +140,32 @@ class Pair:
             now=self.now,
         )
 
-    def _meet(self) -> None:
+    def _connect(self) -> None:
         """Until each has the other one's word."""
         while min(len(replica.members(self.now)) for replica in self._replicas) < 2:
             self._ms += 1
             for number in range(2):
                 self._step(number)
 
-    def _step(self, number: int, *, answers: bool = True) -> None:
+    def _step(self, number: int, *, delivers: bool = True) -> None:
         """What is due at one replica, and what it sends to the other, if that is to get it."""
         started_s = time.process_time()
         self._replicas[number].handle_timer(self.now)
-        sends = self._perform(number)
+        sends = self._run_effects(number)
         if number == 0:
             self._spent_s += time.process_time() - started_s
         for send in sends:
-            if answers:
-                self._take(1 - number, send.data)
+            if delivers:
+                self._deliver(1 - number, send.data)
 
-    def _take(self, number: int, frame: bytes) -> None:
+    def _deliver(self, number: int, frame: bytes) -> None:
         """A frame arrives; what it makes durable is; answers wait for the next step."""
         started_s = time.process_time()
         self._replicas[number].receive(Address("b:1" if number == 0 else "a:1"), frame, self.now)
         if number == 0:
             self._spent_s += time.process_time() - started_s
 
-    def _perform(self, number: int) -> list[Send]:
+    def _run_effects(self, number: int) -> list[Send]:
         """Commit at once what a replica wants to commit; what it wants to send."""
         replica, sends = self._replicas[number], []
         while effects := replica.take_effects():

@@ -19,7 +19,7 @@ from typing import Any
 
 from bench.harness.environment import Figures, Series, write_points, write_result
 from bench.replication.testbed import MODES, Testbed, start_testbed
-from kvgossip.cli.bench.experiment import Cluster, Outcome, Plan, run_experiment
+from kvgossip.cli.bench.experiment import Cluster, ExperimentPlan, RunMeasurements, run_experiment
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.bench.node_client import clients_of, close_all
 from kvgossip.cli.bench.progress import Progress
@@ -28,16 +28,16 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.model.causality.dot import Dot
 
 TARGETS = {"converged_s": 1.5, "client_errors": 0.0}
-TARGET_OF_MANY = {"payload_ratio": 2.0, "read_p99_ms": 25.0, "heal_read_p99_ms": 25.0}
+LARGE_DIVERGENCE_TARGETS = {"payload_ratio": 2.0, "read_p99_ms": 25.0, "heal_read_p99_ms": 25.0}
 """For thousands of entries that differ. A few cost little more than membership and the rumors under way."""
-MANY = 1_000
+LARGE_DIVERGENCE_KEYS = 1_000
 VALUE_BYTES = 100
 MARGIN_S = 2.0
 """Longer than the second after which a node flushes its trace."""
 HEAL_SPAN_S_MIN = 0.2
 """A very short heal may see no read, so the reads of at least this long count."""
 RESIDUE_POINTS = 60
-_OF_CLIENTS = (
+_CLIENT_FIGURES = (
     *("reads", "read_p50_ms", "read_p99_ms"),
     *("writes", "write_p50_ms", "write_p99_ms"),
     "client_errors",
@@ -91,13 +91,15 @@ def main(arguments: list[str]) -> None:
     )
     if options.sweep:
         swept = [replace(setting, **changes) for changes in SWEEPS[options.sweep]]
-        points = [(vars_of(each), measure_runs(each, options.runs, options.before)[0]) for each in swept]
+        points = [
+            (parameters_of(each), measure_runs(each, options.runs, options.before)[0]) for each in swept
+        ]
         write_points(options.name, points)
     else:
         runs, series = measure_runs(setting, options.runs, options.before)
-        has_many = setting.keys * setting.divergence >= MANY
-        targets = TARGETS | (TARGET_OF_MANY if has_many else {})
-        write_result(options.name, vars_of(setting), runs, targets, series)
+        is_large = setting.keys * setting.divergence >= LARGE_DIVERGENCE_KEYS
+        targets = TARGETS | (LARGE_DIVERGENCE_TARGETS if is_large else {})
+        write_result(options.name, parameters_of(setting), runs, targets, series)
 
 
 def measure_runs(setting: Setting, count: int, before: Path | None) -> tuple[list[Figures], Series]:
@@ -107,9 +109,9 @@ def measure_runs(setting: Setting, count: int, before: Path | None) -> tuple[lis
     for seed in range(1, count + 1):
         figures, series = asyncio.run(measure(setting, Random(seed)))
         if before is not None:
-            was, _ = asyncio.run(measure(setting, Random(seed), before))
-            figures |= {f"{name}_before": was[name] for name in _COMPARED}
-            figures["converged_to_before"] = figures["converged_s"] / was["converged_s"]
+            baseline, _ = asyncio.run(measure(setting, Random(seed), before))
+            figures |= {f"{name}_before": baseline[name] for name in _COMPARED}
+            figures["converged_to_before"] = figures["converged_s"] / baseline["converged_s"]
         runs.append(figures)
         print(
             f"run {seed}: converged {figures['converged_s']:.2f} s, x{figures['payload_ratio']:.2f}",
@@ -118,7 +120,7 @@ def measure_runs(setting: Setting, count: int, before: Path | None) -> tuple[lis
     return runs, series
 
 
-def vars_of(setting: Setting) -> dict[str, object]:
+def parameters_of(setting: Setting) -> dict[str, object]:
     return {name: getattr(setting, name) for name in Setting.__slots__} | {
         "value_bytes": VALUE_BYTES,
         "seeds": "from 1",
@@ -127,7 +129,7 @@ def vars_of(setting: Setting) -> dict[str, object]:
 
 async def measure(setting: Setting, rng: Random, checkout: Path | None = None) -> tuple[Figures, Series]:
     """Raises ``CommandError`` if the run fails, and ``RuntimeError`` if a key is wrong."""
-    plan = Plan(
+    plan = ExperimentPlan(
         setting.keys,
         max(2, round(setting.keys * setting.divergence)),
         setting.partition_s,
@@ -136,8 +138,8 @@ async def measure(setting: Setting, rng: Random, checkout: Path | None = None) -
         samples_keys=False,
     )
     module = "kvgossip" if setting.has_rumors else "bench.replication.without_rumors"
-    with start_testbed(setting.mode, setting.nodes, module=module, checkout=checkout) as bed:
-        nodes, partition = clients_of(Nodes(",".join(bed.apis))), _TestbedPartition(bed)
+    with start_testbed(setting.mode, setting.nodes, module=module, checkout=checkout) as testbed:
+        nodes, partition = clients_of(Nodes(",".join(testbed.apis))), _TestbedPartition(testbed)
         cluster = Cluster(nodes, range(setting.nodes // 2), partition, "partition/")
         try:
             outcome = await run_experiment(cluster, plan, rng, Progress())
@@ -146,45 +148,45 @@ async def measure(setting: Setting, rng: Random, checkout: Path | None = None) -
             await asyncio.gather(*partition.healing)
         if outcome.verification.wrong_count:
             raise RuntimeError(f"the nodes do not hold the join of all writes: {outcome.verification}")
-        arrivals_s = _arrivals_s(bed, outcome)
+        arrivals_s = _arrivals_s(testbed, outcome)
     if outcome.errors:
         print(f"client errors: {dict(outcome.errors)}")
     return _figures(outcome, arrivals_s), _series(outcome, arrivals_s)
 
 
 class _TestbedPartition:
-    def __init__(self, bed: Testbed) -> None:
-        self._bed = bed
+    def __init__(self, testbed: Testbed) -> None:
+        self._testbed = testbed
         self.healing: list[asyncio.Task[None]] = []
 
     async def cut(self, side: Sequence[int]) -> None:
-        await asyncio.to_thread(self._bed.cut, list(side))
+        await asyncio.to_thread(self._testbed.partition, list(side))
 
     async def hold(self) -> None:
         """A testbed stays partitioned by itself."""
 
     async def heal(self) -> float:
         """Return at once, because the nodes may converge before the last packet filter is removed."""
-        self.healing.append(asyncio.create_task(asyncio.to_thread(self._bed.heal)))
+        self.healing.append(asyncio.create_task(asyncio.to_thread(self._testbed.heal)))
         return time.monotonic()
 
 
-def _arrivals_s(bed: Testbed, outcome: Outcome) -> list[float]:
+def _arrivals_s(testbed: Testbed, outcome: RunMeasurements) -> list[float]:
     """The seconds from the heal to the arrival of each write that a node lacked, in ascending order."""
     arrivals = []
     for side, nodes in enumerate(outcome.sides):
-        lacked = {dot for entry in outcome.workload.missing_on(side).values() for dot in entry.dots()}
+        missing = {dot for entry in outcome.workload.missing_on(side).values() for dot in entry.dots()}
         for node in nodes:
-            seen = _first_visible_s(bed.trace(node), lacked)
-            if len(seen) != len(lacked):
+            seen = _first_visible_s(testbed.trace(node), missing)
+            if len(seen) != len(missing):
                 raise RuntimeError(
-                    f"a node agrees, but {len(lacked) - len(seen)} writes are not in its trace"
+                    f"a node agrees, but {len(missing) - len(seen)} writes are not in its trace"
                 )
             arrivals += [visible_s - outcome.healed_at_s for visible_s in seen.values()]
     return sorted(arrivals)
 
 
-def _figures(outcome: Outcome, arrivals_s: list[float]) -> Figures:
+def _figures(outcome: RunMeasurements, arrivals_s: list[float]) -> Figures:
     common = figures_of(outcome)
     healed_at_s = outcome.healed_at_s
     ended_at_s = healed_at_s + max(outcome.converged_s, HEAL_SPAN_S_MIN)
@@ -204,23 +206,23 @@ def _figures(outcome: Outcome, arrivals_s: list[float]) -> Figures:
             f"{unit}_{kind}_a_node": count / len(outcome.names)
             for (unit, kind), count in sorted(outcome.sent.items())
         },
-        **{name: float(common[name]) for name in _OF_CLIENTS},
+        **{name: float(common[name]) for name in _CLIENT_FIGURES},
         "heal_reads": float(len(healing_ms)),
         "heal_read_p50_ms": percentile(healing_ms, 0.50),
         "heal_read_p99_ms": percentile(healing_ms, 0.99),
     }
 
 
-def _series(outcome: Outcome, arrivals_s: list[float]) -> Series:
+def _series(outcome: RunMeasurements, arrivals_s: list[float]) -> Series:
     count = len(arrivals_s)
-    picked = sorted({round(at * (count - 1) / RESIDUE_POINTS) for at in range(RESIDUE_POINTS + 1)})
+    picked = sorted({round(index * (count - 1) / RESIDUE_POINTS) for index in range(RESIDUE_POINTS + 1)})
     return {
-        "residue": [[round(arrivals_s[at], 4), 1 - (at + 1) / count] for at in picked],
+        "residue": [[round(arrivals_s[index], 4), 1 - (index + 1) / count] for index in picked],
         "bytes_a_node": [
             [round(sample.at_s - outcome.healed_at_s, 3), sample.message_bytes / len(outcome.names)]
             for sample in outcome.traffic
         ],
-        "cut": [[outcome.cut_at_s - outcome.healed_at_s, 0.0], [outcome.converged_s, 0.0]],
+        "cut": [[outcome.partitioned_at_s - outcome.healed_at_s, 0.0], [outcome.converged_s, 0.0]],
     }
 
 

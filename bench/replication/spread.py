@@ -23,7 +23,7 @@ from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.config import RumorTargets, Tuning
 
 POLLED_EVERY = 100
-KEPT_S = 2.0
+CONNECTION_REUSE_S = 2.0
 JOIN_TIMEOUT_S = 120.0
 SETTLE_S = 12.0
 """The traces are flushed, and an anti-entropy period passes."""
@@ -109,14 +109,16 @@ async def measure(setting: Setting, seconds: float) -> Figures:
         spent = {name: after[name] - count for name, count in before.items()}
         visible_ns = _read_traces([cluster.directory / f"{node.name}.trace" for node in cluster.nodes])
     figures = _lags(writes, visible_ns, nodes)
-    told = len(writes.acked_ns) * nodes
+    delivery_count = len(writes.acked_ns) * nodes
     received_bytes = spent["rumor_bytes"] + spent["transfer_bytes"]
     is_large = value_bytes > Tuning().rumor_inline_bytes_max
     return {
         **figures,
-        "copies_a_node": received_bytes / told / value_bytes if is_large else spent["rumors"] / told,
-        "told_a_node": spent["rumors"] / told,
-        "bytes_a_node_and_write": received_bytes / told,
+        "copies_a_node": received_bytes / delivery_count / value_bytes
+        if is_large
+        else spent["rumors"] / delivery_count,
+        "told_a_node": spent["rumors"] / delivery_count,
+        "bytes_a_node_and_write": received_bytes / delivery_count,
         "polled_p99_ms": percentile(writes.polled_ms, 0.99) if writes.polled_ms else 0.0,
         "cpu_share_a_node": cpu,
     }
@@ -132,11 +134,11 @@ async def _write(
     apis = [node.api for node in cluster.nodes]
     idle: list[list[tuple[float, Connection]]] = [[] for _ in apis]  # with the time of the last use
 
-    async def take(node: int) -> Connection:
+    async def acquire_connection(node: int) -> Connection:
         """One that was used lately, or a new one: nodes close idle ones."""
         while idle[node]:
             used_s, connection = idle[node].pop()
-            if time.monotonic() - used_s < KEPT_S:
+            if time.monotonic() - used_s < CONNECTION_REUSE_S:
                 return connection
             await connection.close()
         return await Connection.open(apis[node])
@@ -144,14 +146,14 @@ async def _write(
     async def write(index: int) -> None:
         node = index % len(apis)
         body = os.urandom(value_bytes)
-        connection = await take(node)
+        connection = await acquire_connection(node)
         sent_ns = time.monotonic_ns()
-        answer = await connection.put(f"spread/{index}", body)
+        response = await connection.put(f"spread/{index}", body)
         done_ns = time.monotonic_ns()
         idle[node].append((time.monotonic(), connection))
-        if answer.status != 201:
-            raise RuntimeError(f"PUT was answered {answer.status}: {answer.body[:200]!r}")
-        dot = answer.header("Kv-Dot")
+        if response.status != 201:
+            raise RuntimeError(f"PUT was answered {response.status}: {response.body[:200]!r}")
+        dot = response.header("Kv-Dot")
         writes.sent_ns[dot], writes.acked_ns[dot] = sent_ns, done_ns
         if index % POLLED_EVERY == POLLED_EVERY - 1:
             async with connections(apis) as pollers:
@@ -159,8 +161,8 @@ async def _write(
             writes.polled_ms.append((time.monotonic_ns() - done_ns) / 1e6)
 
     await at_rate(rate_hz, seconds, write)
-    for kept in idle:
-        for _, connection in kept:
+    for pooled in idle:
+        for _, connection in pooled:
             await connection.close()
 
 

@@ -32,7 +32,7 @@ class Testbed(Protocol):
     def apis(self) -> list[str]:
         """Where each node answers clients, as ``host:port``."""
 
-    def cut(self, side: list[int]) -> None:
+    def partition(self, side: list[int]) -> None:
         """No frame passes between the nodes of ``side`` and the others any more."""
 
     def heal(self) -> None: ...
@@ -85,10 +85,10 @@ class _Processes:
 
 
 class _Loopback(_Processes):
-    def cut(self, side: list[int]) -> None:
+    def partition(self, side: list[int]) -> None:
         names = [node.name for node in self._cluster.nodes]
         for index, api in enumerate(self.apis):
-            others = [name for at, name in enumerate(names) if (at in side) != (index in side)]
+            others = [name for position, name in enumerate(names) if (position in side) != (index in side)]
             _fault(api, "POST", {"drop_to": others, "drop_from": others})
 
     def heal(self) -> None:
@@ -101,8 +101,8 @@ class _Namespaces(_Processes):
         super().__init__(cluster)
         self._net = net
 
-    def cut(self, side: list[int]) -> None:
-        self._net.cut([index + 1 for index in side])
+    def partition(self, side: list[int]) -> None:
+        self._net.partition([index + 1 for index in side])
 
     def heal(self) -> None:
         self._net.heal()
@@ -110,8 +110,8 @@ class _Namespaces(_Processes):
 
 def _fault(api: str, method: str, rules: dict[str, list[str]] | None = None) -> None:
     body = None if rules is None else json.dumps(rules).encode()
-    with urlopen(Request(f"http://{api}/v1/faults", body, method=method), timeout=10.0) as answer:
-        answer.read()
+    with urlopen(Request(f"http://{api}/v1/faults", body, method=method), timeout=10.0) as response:
+        response.read()
 
 
 @contextmanager
@@ -142,7 +142,7 @@ class _Containers:
     def apis(self) -> list[str]:
         return [api.address for api in self._started.values()]
 
-    def cut(self, side: list[int]) -> None:
+    def partition(self, side: list[int]) -> None:
         self._cluster.partition("cut", ",".join(list(self._started)[index] for index in side))
 
     def heal(self) -> None:

@@ -9,10 +9,9 @@ from kvgossip.cli.main import main
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.transport.transport import Transport
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
-_RUMORS = m.RumorPush | m.RumorPull | m.RumorAnswer
+_RUMORS = messages.RumorPush | messages.RumorPull | messages.RumorAnswer
 _send = Transport.send
 
 

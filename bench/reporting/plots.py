@@ -17,16 +17,16 @@ DPI = 110
 SHADE = "#e8c9a0"
 
 
-def draw_all(results: dict[str, dict[str, Any]], folder: Path, wanted: Collection[str]) -> None:
+def draw_all(results: dict[str, dict[str, Any]], directory: Path, wanted: Collection[str]) -> None:
     """``wanted``: the file names of those plots that a page shows."""
-    folder.mkdir(exist_ok=True)
+    directory.mkdir(exist_ok=True)
 
-    def draw(name: str, fill: Any) -> None:
+    def draw(name: str, plot: Any) -> None:
         if name in wanted:
-            _draw(folder / name, fill)
+            _draw(directory / name, plot)
 
     if "healing.png" in wanted:
-        _draw_healing(folder / "healing.png", results["partition-divergence"], results["partition-nodes"])
+        _draw_healing(directory / "healing.png", results["partition-divergence"], results["partition-nodes"])
     for name, result in results.items():
         if not name.startswith("partition"):
             continue
@@ -37,12 +37,12 @@ def draw_all(results: dict[str, dict[str, Any]], folder: Path, wanted: Collectio
             draw(f"{name}.png", lambda axes, r=result: _by_difference(axes, r))
 
 
-def _draw(path: Path, fill: Any) -> None:
+def _draw(path: Path, plot: Any) -> None:
     from matplotlib.figure import Figure
 
     figure = Figure(figsize=SIZE_INCHES, dpi=DPI, layout="constrained")
     axes = figure.subplots()
-    fill(axes)
+    plot(axes)
     axes.grid(alpha=0.3)
     figure.savefig(path, metadata={"Software": None})
 
@@ -81,9 +81,9 @@ def _draw_healing(path: Path, by_differences: dict[str, Any], by_nodes: dict[str
     left, right = figure.subplots(1, 2, sharey=True)
     differing = [point["median"]["differing"] for point in by_differences["points"]]
     nodes = [point["parameters"]["nodes"] for point in by_nodes["points"]]
-    for axes, result, places in ((left, by_differences, differing), (right, by_nodes, nodes)):
+    for axes, result, x_values in ((left, by_differences, differing), (right, by_nodes, nodes)):
         for key, label in (("converged_s", "converged"), ("t_50_s", "half of the data replicated")):
-            axes.plot(places, [point["median"][key] for point in result["points"]], marker="o", label=label)
+            axes.plot(x_values, [point["median"][key] for point in result["points"]], marker="o", label=label)
         axes.grid(alpha=0.3)
     node_count = by_differences["points"][0]["parameters"]["nodes"]
     left.set(
@@ -101,20 +101,20 @@ def _draw_healing(path: Path, by_differences: dict[str, Any], by_nodes: dict[str
 
 
 def _by_difference(axes: "Axes", result: dict[str, Any]) -> None:
-    lacked = [point["median"]["lacked_bytes"] for point in result["points"]]
+    missing = [point["median"]["lacked_bytes"] for point in result["points"]]
     axes.plot(
-        lacked, [point["median"]["payload_bytes"] for point in result["points"]], marker="o", label="sent"
+        missing, [point["median"]["payload_bytes"] for point in result["points"]], marker="o", label="sent"
     )
-    axes.plot(lacked, lacked, linestyle="--", color="grey", label="missing data")
+    axes.plot(missing, missing, linestyle="--", color="grey", label="missing data")
     axes.set(xscale="log", yscale="log", xlabel="bytes missing", ylabel="bytes sent", title=_title(result))
     axes.legend()
 
 
 def _title(result: dict[str, Any]) -> str:
     first = result["points"][0] if "points" in result else result
-    shown = first["parameters"]
+    parameters = first["parameters"]
     return (
-        f"{shown['mode']}: {shown['nodes']} nodes, {shown['keys']:,} keys"
+        f"{parameters['mode']}: {parameters['nodes']} nodes, {parameters['keys']:,} keys"
         if "points" not in result
-        else shown["mode"]
+        else parameters["mode"]
     )

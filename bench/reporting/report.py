@@ -56,10 +56,10 @@ def main(arguments: list[str]) -> None:
         page.write_text(render_page(page.read_text(), results))
     from bench.reporting.plots import draw_all
 
-    draw_all(results, PLOTS, {name for page in PAGES for name in shown_plots(page.read_text())})
+    draw_all(results, PLOTS, {name for page in PAGES for name in referenced_plots(page.read_text())})
 
 
-def shown_plots(text: str) -> list[str]:
+def referenced_plots(text: str) -> list[str]:
     """The pictures of ``PLOTS`` that a page shows, by file name."""
     return re.findall(r"!\[[^]]*\]\([\w./]*plots/([\w.-]+)\)", text)
 
@@ -77,44 +77,44 @@ def render_page(text: str, results: dict[str, Result]) -> str:
         if name == "wan":  # one result for each row and congestion control
             return f"{head}{render_wan(results)}\n{end}"
         result = results[name.partition("-")[0] if name in VIEWS else name]
-        names = _names(chosen) if chosen else None
+        names = _parse_labels(chosen) if chosen else None
         if name in VIEWS:
             rows = render_comparison(name, result)
         elif name == "endpoints":
-            rows = _endpoints(result)
+            rows = _endpoints_table(result)
         else:
-            rows = _points(result, names) if "points" in result else _figures(result, names)
-        return f"{head}{rows}\n{_origin(result)}\n{end}"
+            rows = _sweep_table(result, names) if "points" in result else _figures_table(result, names)
+        return f"{head}{rows}\n{_provenance(result)}\n{end}"
 
     return _BLOCK.sub(render, text)
 
 
-def _names(chosen: str) -> dict[str, str]:
+def _parse_labels(chosen: str) -> dict[str, str]:
     """What a table calls the figures that were chosen for it, by their keys."""
     items = [item.partition("=") for item in chosen.split(",")]
     return {key.strip(): name.strip() or label(key.strip()) for key, _, name in items}
 
 
-def _figures(result: Result, names: dict[str, str] | None) -> str:
+def _figures_table(result: Result, names: dict[str, str] | None) -> str:
     """A row for each figure: its median, its least and greatest, and its target."""
     rows = ["| figure | median | range | target |", "|---|---|---|---|"]
     for key, name in (names or {key: label(key) for key in result["median"]}).items():
         values = [run[key] for run in result["runs"] if key in run]
-        low, high = show(key, min(values)), show(key, max(values))
+        low, high = format_value(key, min(values)), format_value(key, max(values))
         spread = low if low == high else f"{low} to {high}"
         rows.append(
-            f"| {name} | {show(key, statistics.median(values))} | {spread} | {_target(result, key)} |"
+            f"| {name} | {format_value(key, statistics.median(values))} | {spread} | {_target(result, key)} |"
         )
     return "\n".join(rows) + "\n"
 
 
-def _endpoints(result: Result) -> str:
+def _endpoints_table(result: Result) -> str:
     """A row for each endpoint: its longest stall, and the request that caused it."""
     rows = ["| endpoint | longest stall | request |", "|---|--:|---|"]
     for name, stall_ms in result["median"].items():
-        mark = " (missed)" if stall_ms > result["target_max"][name] else ""
+        suffix = " (missed)" if stall_ms > result["target_max"][name] else ""
         request = result["parameters"]["requests"].get(name, "–")
-        rows.append(f"| `{name}` | {show('stall_ms', stall_ms)}{mark} | {request} |")
+        rows.append(f"| `{name}` | {format_value('stall_ms', stall_ms)}{suffix} | {request} |")
     return "\n".join(rows) + "\n"
 
 
@@ -124,11 +124,11 @@ def _target(result: Result, key: str) -> str:
     for bound, words, sign in (("target_max", "at most", 1), ("target_min", "at least", -1)):
         target = result.get(bound, {}).get(key)
         if target is not None:
-            return f"{words} {show(key, target)}{' (missed)' if sign * (median - target) > 0 else ''}"
+            return f"{words} {format_value(key, target)}{' (missed)' if sign * (median - target) > 0 else ''}"
     return ""
 
 
-def _points(result: Result, names: dict[str, str] | None) -> str:
+def _sweep_table(result: Result, names: dict[str, str] | None) -> str:
     """A row for each setting: what differs between the settings, and the medians."""
     points = result["points"]
     varied = [
@@ -136,26 +136,26 @@ def _points(result: Result, names: dict[str, str] | None) -> str:
         for name in points[0]["parameters"]
         if len({json.dumps(point["parameters"][name]) for point in points}) > 1
     ]
-    shown = names or {key: label(key) for key in points[0]["median"]}
+    columns = names or {key: label(key) for key in points[0]["median"]}
     rows = [
-        f"| {' | '.join([*map(label, varied), *shown.values()])} |",
-        "|---" * (len(varied) + len(shown)) + "|",
+        f"| {' | '.join([*map(label, varied), *columns.values()])} |",
+        "|---" * (len(varied) + len(columns)) + "|",
     ]
     for point in points:
         cells = [_parameter(point["parameters"][name]) for name in varied]
-        cells += [show(key, point["median"].get(key, 0.0)) for key in shown]
+        cells += [format_value(key, point["median"].get(key, 0.0)) for key in columns]
         rows.append(f"| {' | '.join(cells)} |")
     return "\n".join(rows) + "\n"
 
 
-def _origin(result: Result) -> str:
+def _provenance(result: Result) -> str:
     """Under a table: how, when and where it was measured."""
-    where = result["environment"]
+    environment = result["environment"]
     runs = len(result["runs"]) if "runs" in result else result["points"][0]["runs"]
     count = f"{runs} {'run' if runs == 1 else 'runs'}{'' if 'runs' in result else ' per row'}"
-    load = where["load_average"][0]
+    load = environment["load_average"][0]
     command = re.sub(r" --before \S+", "", result["command"])  # no page shows the figures of another checkout
-    return f"`{command}`, {count}, {describe_machine(where)}, load average {load:g}."
+    return f"`{command}`, {count}, {describe_machine(environment)}, load average {load:g}."
 
 
 def label(key: str) -> str:
@@ -163,7 +163,7 @@ def label(key: str) -> str:
     return (key.removesuffix(unit) if unit else key).replace("_", " ")
 
 
-def show(key: str, value: float) -> str:
+def format_value(key: str, value: float) -> str:
     """With three digits, and thousands apart."""
     digits = f"{value:,.0f}" if abs(value) >= 1_000 else f"{value:.3g}"
     return digits + _UNITS.get(_unit(key) or "", "")

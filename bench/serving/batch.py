@@ -59,8 +59,8 @@ def measure(node: NodeProcess, keys: int, seconds: float, seed: int) -> Figures:
     def put() -> str:
         return f'{{"op":"put","key":"{name_of(rng.randrange(keys))}","value":"{value}"}}\n'
 
-    get_per_s, get_cpu = asyncio.run(lines_per_s(node, draw(get), b"200", seconds))
-    put_per_s, put_cpu = asyncio.run(lines_per_s(node, draw(put), b"204", seconds))
+    get_per_s, get_cpu = asyncio.run(lines_per_s(node, build_requests(get), b"200", seconds))
+    put_per_s, put_cpu = asyncio.run(lines_per_s(node, build_requests(put), b"204", seconds))
     return {
         "get_per_s": get_per_s,
         "put_per_s": put_per_s,
@@ -69,7 +69,7 @@ def measure(node: NodeProcess, keys: int, seconds: float, seed: int) -> Figures:
     }
 
 
-def draw(line: Callable[[], str]) -> list[bytes]:
+def build_requests(line: Callable[[], str]) -> list[bytes]:
     """Requests of ``LINES`` lines each."""
     bodies = ["".join([line() for _ in range(LINES)]).encode() for _ in range(BODIES)]
     head = "POST /v1/batch HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n"
@@ -80,7 +80,7 @@ async def lines_per_s(
     node: NodeProcess, requests: list[bytes], status: bytes, seconds: float
 ) -> tuple[float, float]:
     """Lines answered a second, and processor seconds of the node a line."""
-    mark = b'"status":' + status + b","
+    status_field = b'"status":' + status + b","
     lines = 0
     started_s, cpu_before_s = time.monotonic(), node.cpu_seconds
 
@@ -92,11 +92,11 @@ async def lines_per_s(
         while time.monotonic() < started_s + seconds:
             writer.write(requests[index % len(requests)])
             head = await reader.readuntil(b"\r\n\r\n")
-            answer = await reader.readuntil(b"\r\n0\r\n\r\n")
-            text = answer.replace(b'": ', b'":')
-            answered = text.count(mark)
-            if not head.startswith(b"HTTP/1.1 200 ") or answered < LINES * 0.97:
-                raise RuntimeError(f"a batch was answered {head!r} {answer[:300]!r} {answered}")
+            response = await reader.readuntil(b"\r\n0\r\n\r\n")
+            text = response.replace(b'": ', b'":')
+            success_count = text.count(status_field)
+            if not head.startswith(b"HTTP/1.1 200 ") or success_count < LINES * 0.97:
+                raise RuntimeError(f"a batch was answered {head!r} {response[:300]!r} {success_count}")
             lines += LINES
             index += CONNECTIONS
         writer.close()

@@ -17,13 +17,13 @@ from collections.abc import Iterable
 from bench.harness.environment import write_result
 from bench.serving.largest_requests import LIVE, TOMBSTONES, VALUE, WATCHERS, Case, cases, fill
 from bench.serving.loop_meter import Meter
-from kvgossip.api.routes.table import TABLE, find_place
+from kvgossip.api.routes.table import ROUTES, find_resource
 from kvgossip.cli.local_cluster import LocalCluster
 
 STALL_MS_MAX = 100.0
 IDLE_MS = 6.0
 """A node whose turns are shorter than this has finished what a request caused."""
-LOOK_S = 0.05
+POLL_S = 0.05
 SETTLE_S_MAX = 10.0
 TIMEOUT_S = 120.0
 _DAY_MS = 86_400_000
@@ -49,7 +49,9 @@ def main(arguments: list[str]) -> None:
     if not options.only:
         figures = {name: round(stall_ms, 1) for name, (stall_ms, _) in stalls.items()}
         parameters: dict[str, object] = {"live": LIVE, "tombstones": TOMBSTONES, "watchers": WATCHERS}
-        parameters["requests"] = {name: what for name, (_, what) in stalls.items() if what}
+        parameters["requests"] = {
+            name: description for name, (_, description) in stalls.items() if description
+        }
         write_result("endpoints", parameters, [figures], dict.fromkeys(figures, STALL_MS_MAX))
 
 
@@ -65,20 +67,20 @@ async def measure(cluster: LocalCluster, meters: list[Meter], only: str) -> dict
     found: dict[str, _Stall] = {}
     for case in cases(cluster.nodes[1].peer, dot):
         name = endpoint_of(case)
-        if only in f"{name} {case.what}":
+        if only in f"{name} {case.description}":
             await perform(api, case)
             stall_ms, peer_ms = await settle(meters)
-            print(f"{stall_ms:7.1f} ms (peer {peer_ms:5.1f} ms)  {name}  {case.what}", flush=True)
-            found[name] = max(found.get(name, (0.0, "")), (stall_ms, case.what))
+            print(f"{stall_ms:7.1f} ms (peer {peer_ms:5.1f} ms)  {name}  {case.description}", flush=True)
+            found[name] = max(found.get(name, (0.0, "")), (stall_ms, case.description))
     return {name: found[name] for name in endpoints() if name in found or not only}
 
 
 def endpoints() -> list[str]:
-    return [f"{route.method} {route.path}" for route in TABLE if route.method != "HEAD"]
+    return [f"{route.method} {route.path}" for route in ROUTES if route.method != "HEAD"]
 
 
 def endpoint_of(case: Case) -> str:
-    route = find_place(case.target.partition("?")[0]).routes[case.method]
+    route = find_resource(case.target.partition("?")[0]).routes[case.method]
     return f"{route.method} {route.path}"
 
 
@@ -87,7 +89,7 @@ async def settle(meters: Iterable[Meter]) -> list[float]:
     longest = [meter.take_ms() for meter in meters]
     until_s = time.monotonic() + SETTLE_S_MAX
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         latest = [meter.take_ms() for meter in meters]
         longest = list(map(max, longest, latest))
         if max(latest) < IDLE_MS or time.monotonic() > until_s:

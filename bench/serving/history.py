@@ -99,9 +99,9 @@ def _read_ms(node: Deployment) -> float:
     """The median time to read the history of a key that has its limit of versions."""
     times_ms = []
     for _ in range(READS):
-        began_s = time.perf_counter()
+        started_s = time.perf_counter()
         body = _request(node, "GET", f"kv/{name_of(0)}")
-        times_ms.append((time.perf_counter() - began_s) * 1_000)
+        times_ms.append((time.perf_counter() - started_s) * 1_000)
         assert body.count(b'"version"') == VERSIONS_DEFAULT
     return median(times_ms)
 

@@ -29,7 +29,7 @@ WATCHERS = 1_000
 TTL_S = 3_600
 VALUE = b"\x01" * VALUE_BYTES_MAX
 LONG_KEY = "k" * KEY_BYTES_MAX
-LINES = {"Accept": "application/x-ndjson"}
+ACCEPT_NDJSON = {"Accept": "application/x-ndjson"}
 _ETAGS = {"If-None-Match": ",".join(['"a"'] * (HEADER_BYTES_MAX // 4 - 10))}
 _SESSION = {"Kv-Session": "new"}
 _Line = Mapping[str, object]
@@ -44,7 +44,7 @@ class Case:
 
     method: str
     target: str
-    what: str = ""
+    description: str = ""
     body: bytes = b""
     headers: Mapping[str, str] = field(default_factory=dict)
     until: bytes = b""
@@ -84,19 +84,19 @@ def fill(context: str) -> Iterator[Case]:
 
 def cases(peer: str, dot: str) -> Iterator[Case]:
     """``peer``: the address of the other node. ``dot``: that of a write."""
-    yield from _of_all_kinds()
+    yield from _listing_cases()
     for kind in ("kv", "mv"):
-        yield from _of_keys(kind)
-    yield from _of_batches()
+        yield from _register_cases(kind)
+    yield from _batch_cases()
     for kind in ("set", "map"):
-        yield from _of_collections(kind)
+        yield from _collection_cases(kind)
     for kind in ("kv", "mv"):
-        yield from _of_history(kind)
-    yield from _of_operators(peer, dot)
+        yield from _history_cases(kind)
+    yield from _operator_cases(peer, dot)
 
 
-def _of_all_kinds() -> Iterator[Case]:
-    for query, what in (
+def _listing_cases() -> Iterator[Case]:
+    for query, description in (
         ("prefix=many", "a page behind tombstones"),
         ("prefix=small/", "a page of collections behind empty ones"),
         ("prefix=heavy", "a page of values of 1 MiB"),
@@ -104,10 +104,10 @@ def _of_all_kinds() -> Iterator[Case]:
         ("search=absent", "a search that finds nothing"),
         ("separator=/", "folders"),
     ):
-        yield Case("GET", f"/v1/keys?limit=1000&{query}", what)
+        yield Case("GET", f"/v1/keys?limit=1000&{query}", description)
 
 
-def _of_keys(kind: str) -> Iterator[Case]:
+def _register_cases(kind: str) -> Iterator[Case]:
     one, many = f"/v1/{kind}/{LONG_KEY}", f"/v1/{kind}?prefix="
     yield Case("PUT", f"{one}?ttl={TTL_S}&copies=2&max-wait=60", "1 MiB, with the longest key", VALUE)
     yield Case("PUT", one, "the longest `If-None-Match`", b"v", _ETAGS)
@@ -120,20 +120,20 @@ def _of_keys(kind: str) -> Iterator[Case]:
     yield Case("GET", f"/v1/{kind}/large/0", "200 clients read 1 MiB at once", clients=200)
     yield Case("DELETE", one, "the longest key")
     if kind == "kv":
-        what, path = f"{WATCHERS:,} watchers of 1 MiB", "/v1/kv/watched"
-        yield Case("GET", f"{path}?watch", what, until=b'"stamp"', clients=WATCHERS, trigger=path)
+        description, path = f"{WATCHERS:,} watchers of 1 MiB", "/v1/kv/watched"
+        yield Case("GET", f"{path}?watch", description, until=b'"stamp"', clients=WATCHERS, trigger=path)
         yield Case("POST", f"/v1/kv/large/0?ttl={TTL_S}", "reset the TTL of a 1 MiB value")
         yield Case("POST", f"/v1/kv/count?add={10**17}&ttl={TTL_S}", "add to a counter")
     else:
-        what = f"{SIBLINGS_MAX} siblings totaling 4 MiB"
-        yield Case("GET", "/v1/mv/siblings", what)
-        yield Case("GET", "/v1/mv/siblings?watch", f"watch {what}", until=b'"present"')
-        yield Case("GET", f"{many}siblings&values", what)
-        yield _batch([{"op": "get", "kind": "mv", "key": "siblings"}] * 16, f"16 gets of {what}")
-        yield Case("DELETE", "/v1/mv/siblings", what)
+        description = f"{SIBLINGS_MAX} siblings totaling 4 MiB"
+        yield Case("GET", "/v1/mv/siblings", description)
+        yield Case("GET", "/v1/mv/siblings?watch", f"watch {description}", until=b'"present"')
+        yield Case("GET", f"{many}siblings&values", description)
+        yield _batch([{"op": "get", "kind": "mv", "key": "siblings"}] * 16, f"16 gets of {description}")
+        yield Case("DELETE", "/v1/mv/siblings", description)
     for prefix, data in (("many/", "behind tombstones"), ("large/", "of 1 MiB")):
         yield Case("GET", f"{many}{prefix}&limit=1000&values", f"a page of values {data}", headers=_SESSION)
-        yield Case("GET", f"{many}{prefix}&values", f"a stream of values {data}", headers=LINES)
+        yield Case("GET", f"{many}{prefix}&values", f"a stream of values {data}", headers=ACCEPT_NDJSON)
         yield Case("GET", f"{many}{prefix}&watch", f"watch values {data}", until=b'"present"')
         yield Case("GET", f"{many}{prefix}&watch&wait=1", f"long poll of values {data}")
     yield Case("GET", f"{many}&count", "count all")
@@ -151,7 +151,7 @@ def _of_keys(kind: str) -> Iterator[Case]:
         yield Case("DELETE", f"{many}large/", "values of 1 MiB")
 
 
-def _of_batches() -> Iterator[Case]:
+def _batch_cases() -> Iterator[Case]:
     large = {"op": "put", "key": "batch", "value_base64": b64encode(VALUE).decode()}
     yield _batch([large] * 16, "16 puts of 1 MiB")
     yield _batch((_put("kv", f"batch/{n}") for n in range(LIVE)), f"{LIVE:,} puts")
@@ -165,14 +165,14 @@ def _of_batches() -> Iterator[Case]:
     yield _batch([{"siblings": [{}] * (LINE_BYTES_MAX // 3 - 10)}], "a line of 2 MiB of siblings")
 
 
-def _of_collections(kind: str) -> Iterator[Case]:
+def _collection_cases(kind: str) -> Iterator[Case]:
     many, name = f"/v1/{kind}/many", "member" if kind == "set" else "field"
     yield Case("GET", f"{many}?limit=1000", "a page behind tombstones")
     yield Case("GET", f"{many}?{'count' if kind == 'set' else 'sum'}", "count all")
-    yield Case("GET", many, "a stream of all", headers=LINES)
+    yield Case("GET", many, "a stream of all", headers=ACCEPT_NDJSON)
     yield Case("GET", f"{many}?watch", "watch all", until=b'"present"')
     yield Case("GET", f"/v1/{kind}?limit=1000", "a page behind empty ones")
-    yield Case("GET", f"/v1/{kind}", "a stream of all elements", headers=LINES)
+    yield Case("GET", f"/v1/{kind}", "a stream of all elements", headers=ACCEPT_NDJSON)
     yield Case("PUT", f"{many}?{name}={'e' * 500}&ttl={TTL_S}", "one element", VALUE * (kind == "map"))
     yield Case("POST", f"{many}?ttl={2 * TTL_S}", "reset the TTL")
     new, old = [f"{n:0500}" for n in range(CHANGES_MAX)], [f"b{n}" for n in range(CHANGES_MAX)]
@@ -183,7 +183,7 @@ def _of_collections(kind: str) -> Iterator[Case]:
         yield Case("POST", many, "too many members (rejected)", too_many, statuses=(413,))
     else:
         yield Case("GET", "/v1/map/large?limit=1000", "a page of fields of 1 MiB")
-        yield Case("GET", "/v1/map/large", "a stream of fields of 1 MiB", headers=LINES)
+        yield Case("GET", "/v1/map/large", "a stream of fields of 1 MiB", headers=ACCEPT_NDJSON)
         yield Case("POST", f"{many}?field=hits&add=1", "add to a field")
         yield Case("PATCH", many, f"store {CHANGES_MAX:,} long fields", _json(dict.fromkeys(new, "v" * 500)))
         yield Case("PATCH", many, f"remove {CHANGES_MAX:,} fields", _json(dict.fromkeys(old)))
@@ -196,7 +196,7 @@ def _of_collections(kind: str) -> Iterator[Case]:
     yield Case("DELETE", many, "all elements, behind tombstones")
 
 
-def _of_history(kind: str) -> Iterator[Case]:
+def _history_cases(kind: str) -> Iterator[Case]:
     history, revert = f"/v1/history/{kind}", f"/v1/revert/{kind}"
     yield Case("PUT", f"{history}?prefix=kept/&keep=1h&versions={VERSIONS_MAX}")
     yield Case("GET", "/v1/history")
@@ -216,7 +216,7 @@ def _of_history(kind: str) -> Iterator[Case]:
     yield Case("DELETE", f"{history}/kept/hot", f"purge {VERSIONS_MAX:,} versions")
 
 
-def _of_operators(peer: str, dot: str) -> Iterator[Case]:
+def _operator_cases(peer: str, dot: str) -> Iterator[Case]:
     for path in (
         *(
             "/",
@@ -260,8 +260,8 @@ def _element(op: str, kind: str, key: str, name: str) -> _Line:
     return {"op": op, "kind": kind, "key": key, "field": name} | ({"value": "1"} if op == "put" else {})
 
 
-def _batch(lines: Iterable[_Line], what: str = "", headers: Mapping[str, str] | None = None) -> Case:
-    return Case("POST", "/v1/batch", what, b"\n".join(map(_json, lines)), headers or {})
+def _batch(lines: Iterable[_Line], description: str = "", headers: Mapping[str, str] | None = None) -> Case:
+    return Case("POST", "/v1/batch", description, b"\n".join(map(_json, lines)), headers or {})
 
 
 def _lists(name: str, size: int) -> bytes:

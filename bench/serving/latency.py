@@ -115,14 +115,14 @@ def read_steal_ms() -> float:
 
 
 @contextmanager
-def started(node: NodeProcess, before: list[str]) -> Iterator[None]:
+def started(node: NodeProcess, wrapper: list[str]) -> Iterator[None]:
     """The node, on its core, behind a command that runs it."""
-    plain = list(node.command)
-    node.command[:0] = ["taskset", "-c", str(SERVER_CORE), *before]
+    original_command = list(node.command)
+    node.command[:0] = ["taskset", "-c", str(SERVER_CORE), *wrapper]
     try:
         node.start()
         node.wait_ready(60.0)
         yield
     finally:
         node.stop()
-        node.command[:] = plain
+        node.command[:] = original_command

@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 from bench.harness.environment import Figures, write_result
 from bench.harness.prefilled_store import fill_directory
-from bench.replication.idle import wait_calm
+from bench.replication.idle import wait_until_idle
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from tests.clients.tab import Tab, open_tab
 
@@ -27,25 +27,25 @@ def main(arguments: list[str]) -> None:
         fill_directory(node, options.keys)
         cluster.start()
         cluster.wait_ready()
-        wait_calm([node])
+        wait_until_idle([node])
         runs = [measure(node, tab, options.seconds) for _ in range(options.runs)]
     write_result("page", {"keys": options.keys, "seconds": options.seconds}, runs, TARGETS)
 
 
 def measure(node: NodeProcess, tab: Tab, seconds: float) -> Figures:
     """The share of a core that the node uses alone, and while each screen is open."""
-    figures = {"alone_cpu_share": share_of(node, seconds)}
+    figures = {"alone_cpu_share": cpu_share(node, seconds)}
     for name, screen in SCREENS.items():
         tab.open(f"{node.url}/ui{screen}")
         tab.until("document.querySelector('h1')")
-        figures[f"{name}_cpu_share"] = share_of(node, seconds)
-        asked = tab.run("performance.getEntriesByType('resource').length")
-        assert asked > seconds / 4, f"the page has asked only {asked} times"
+        figures[f"{name}_cpu_share"] = cpu_share(node, seconds)
+        request_count = tab.run("performance.getEntriesByType('resource').length")
+        assert request_count > seconds / 4, f"the page has asked only {request_count} times"
         tab.call("Page.navigate", url="about:blank")
     return figures
 
 
-def share_of(node: NodeProcess, seconds: float) -> float:
-    before, began_s = node.cpu_seconds, time.monotonic()
+def cpu_share(node: NodeProcess, seconds: float) -> float:
+    before, started_s = node.cpu_seconds, time.monotonic()
     time.sleep(seconds)
-    return (node.cpu_seconds - before) / (time.monotonic() - began_s)
+    return (node.cpu_seconds - before) / (time.monotonic() - started_s)

@@ -20,8 +20,8 @@ from typing import Any
 from bench.harness.environment import Figures, write_result
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
 
-FILLED_AT_ONCE = 1_000
-SMALL = 1_000
+FILL_BATCH = 1_000
+SMALL_SET_MEMBERS = 1_000
 """Members of the set beside the large one: an add must cost the same there."""
 
 
@@ -31,51 +31,53 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("--runs", type=int, default=7)
     parser.add_argument("--adds", type=int, default=500, help="of each run")
     options = parser.parse_args(arguments)
-    with LocalCluster(2) as cluster, redis(cluster.directory / "redis") as (other, aof):
+    with LocalCluster(2) as cluster, redis(cluster.directory / "redis") as (redis_client, aof):
         cluster.start()
         cluster.wait_ready()
-        node = Asker(cluster.nodes[0])
-        for name, count in (("small", SMALL), ("large", options.members)):
-            for start in range(0, count, FILLED_AT_ONCE):
-                members = [member_of(number) for number in range(start, min(start + FILLED_AT_ONCE, count))]
-                node.ask("POST", f"/v1/set/{name}", json.dumps({"add": members}).encode())
-                other.ask("SADD", name, *members)
-        until_equal(cluster)
-        disk = size_of(cluster.nodes[0].data_dir) / (options.members + SMALL)
-        aof_size = size_of(aof) / (options.members + SMALL)
+        node = NodeClient(cluster.nodes[0])
+        for name, count in (("small", SMALL_SET_MEMBERS), ("large", options.members)):
+            for start in range(0, count, FILL_BATCH):
+                members = [member_of(number) for number in range(start, min(start + FILL_BATCH, count))]
+                node.request("POST", f"/v1/set/{name}", json.dumps({"add": members}).encode())
+                redis_client.request("SADD", name, *members)
+        wait_until_converged(cluster)
+        disk = size_of(cluster.nodes[0].data_dir) / (options.members + SMALL_SET_MEMBERS)
+        aof_size = size_of(aof) / (options.members + SMALL_SET_MEMBERS)
         runs = [
-            measure(node, other, options.members + turn * options.adds, options.adds)
+            measure(node, redis_client, options.members + turn * options.adds, options.adds)
             | {"disk_bytes": disk, "redis_disk_bytes": aof_size}
             for turn in range(options.runs)
         ]
     write_result("sets", {"members": options.members, "adds": options.adds, "member_bytes": 20}, runs, {})
 
 
-def measure(node: "Asker", other: "Redis", first: int, adds: int) -> Figures:
+def measure(node: "NodeClient", redis_client: "Redis", first: int, adds: int) -> Figures:
     """``first``: the first member that is new."""
     names = [member_of(number) for number in range(first, first + adds)]
     sent = node.sent_bytes()
     found = {
-        "add_ms": median_ms(lambda name: node.ask("PUT", f"/v1/set/large?member={name}"), names),
-        "redis_add_ms": median_ms(lambda name: other.ask("SADD", "large", name), names),
+        "add_ms": median_ms(lambda name: node.request("PUT", f"/v1/set/large?member={name}"), names),
+        "redis_add_ms": median_ms(lambda name: redis_client.request("SADD", "large", name), names),
     }
     wire = (node.sent_bytes() - sent) / adds
     tail, few = names[: adds // 5], range(15)
     return found | {
-        "add_to_small_ms": median_ms(lambda name: node.ask("PUT", f"/v1/set/small?member=x{name}"), tail),
-        "page_ms": median_ms(lambda _: node.ask("GET", "/v1/set/large?limit=1000"), few),
-        "redis_page_ms": median_ms(lambda _: other.ask("SSCAN", "large", "0", "COUNT", "1000"), few),
-        "count_ms": median_ms(lambda _: node.ask("GET", "/v1/set/large?count"), range(1)),
-        "redis_count_ms": median_ms(lambda _: other.ask("SCARD", "large"), few),
+        "add_to_small_ms": median_ms(lambda name: node.request("PUT", f"/v1/set/small?member=x{name}"), tail),
+        "page_ms": median_ms(lambda _: node.request("GET", "/v1/set/large?limit=1000"), few),
+        "redis_page_ms": median_ms(
+            lambda _: redis_client.request("SSCAN", "large", "0", "COUNT", "1000"), few
+        ),
+        "count_ms": median_ms(lambda _: node.request("GET", "/v1/set/large?count"), range(1)),
+        "redis_count_ms": median_ms(lambda _: redis_client.request("SCARD", "large"), few),
         "wire_bytes": wire,
     }
 
 
-def median_ms(ask: Callable[[Any], object], items: Iterable[object]) -> float:
+def median_ms(request: Callable[[Any], object], items: Iterable[object]) -> float:
     times = []
     for item in items:
         started_s = time.perf_counter()
-        ask(item)
+        request(item)
         times.append(time.perf_counter() - started_s)
     return statistics.median(times) * 1_000
 
@@ -88,29 +90,29 @@ def size_of(directory: Path) -> int:
     return sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
 
 
-def until_equal(cluster: LocalCluster) -> None:
-    askers = [Asker(node) for node in cluster.nodes]
-    while len({str(asker.ask("GET", "/v1/status")["root"]) for asker in askers}) > 1:
+def wait_until_converged(cluster: LocalCluster) -> None:
+    clients = [NodeClient(node) for node in cluster.nodes]
+    while len({str(client.request("GET", "/v1/status")["root"]) for client in clients}) > 1:
         time.sleep(0.5)
 
 
-class Asker:
+class NodeClient:
     """One connection to a node."""
 
     def __init__(self, node: NodeProcess) -> None:
         host, _, port = node.api.partition(":")
         self._connection = HTTPConnection(host, int(port), timeout=300)
 
-    def ask(self, method: str, target: str, body: bytes | None = None) -> dict[str, object]:
-        answer = self.text(method, target, body)
-        return json.loads(answer) if answer else {}
+    def request(self, method: str, target: str, body: bytes | None = None) -> dict[str, object]:
+        response = self.text(method, target, body)
+        return json.loads(response) if response else {}
 
     def text(self, method: str, target: str, body: bytes | None = None) -> bytes:
         self._connection.request(method, target, body)
-        answer = self._connection.getresponse()
-        text = answer.read()
-        if answer.status >= 300:
-            raise RuntimeError(f"{target}: {answer.status} {text[:300]!r}")
+        response = self._connection.getresponse()
+        text = response.read()
+        if response.status >= 300:
+            raise RuntimeError(f"{target}: {response.status} {text[:300]!r}")
         return text
 
     def sent_bytes(self) -> float:
@@ -128,9 +130,9 @@ class Redis:
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout=60)
-        self._answers = self._socket.makefile("rb")
+        self._responses = self._socket.makefile("rb")
 
-    def ask(self, *words: str) -> object:
+    def request(self, *words: str) -> object:
         parts = [f"*{len(words)}\r\n".encode()]
         for word in words:
             parts.append(f"${len(word.encode())}\r\n{word}\r\n".encode())
@@ -138,13 +140,13 @@ class Redis:
         return self._read()
 
     def _read(self) -> object:
-        line = self._answers.readline().rstrip()
+        line = self._responses.readline().rstrip()
         kind, rest = line[:1], line[1:]
         if kind == b"-":
             raise RuntimeError(rest.decode())
         if kind == b"*":
             return [self._read() for _ in range(int(rest))]
-        return self._answers.read(int(rest) + 2)[:-2] if kind == b"$" else rest
+        return self._responses.read(int(rest) + 2)[:-2] if kind == b"$" else rest
 
 
 @contextmanager

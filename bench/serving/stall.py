@@ -23,11 +23,11 @@ from bench.harness.environment import Figures, write_result
 from bench.harness.open_loop import Flow, run_flows
 from bench.harness.prefilled_store import VALUE_BYTES, fill_directory, name_of
 from bench.replication.join import wait_equal
-from bench.serving.batch import draw, lines_per_s
+from bench.serving.batch import build_requests, lines_per_s
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
-HOLD_S_MAX = 0.02
+STALL_S_MAX = 0.02
 PROBE_HZ = 200.0
 PROBE_S = 0.5
 BATCH_S = 5.0
@@ -44,8 +44,8 @@ def main(arguments: list[str]) -> None:
     with LocalCluster(2) as cluster:
         node, joiner = cluster.nodes
         fill_directory(node, options.entries)
-        for served, core in ((node, SERVER_CORE), (joiner, GENERATOR_CORE)):
-            served.command[:0] = ["chrt", "-o", "0", "taskset", "-c", str(core)]
+        for server, core in ((node, SERVER_CORE), (joiner, GENERATOR_CORE)):
+            server.command[:0] = ["chrt", "-o", "0", "taskset", "-c", str(core)]
         node.start()
         node.wait_ready(60.0)
         os.sched_setaffinity(0, {GENERATOR_CORE})
@@ -53,7 +53,7 @@ def main(arguments: list[str]) -> None:
     parameters: dict[str, object] = {
         "entries": options.entries,
         "value_bytes": VALUE_BYTES,
-        "hold_ms_max": HOLD_S_MAX * 1e3,
+        "hold_ms_max": STALL_S_MAX * 1e3,
         "probe_hz": PROBE_HZ,
         "batch_s": BATCH_S,
     }
@@ -75,7 +75,7 @@ def measure(node: NodeProcess, joiner: NodeProcess, entries: int, seed: int) -> 
 
 def probe(node: NodeProcess, entries: int, phase: str, load: Callable[[], None]) -> Figures:
     """What the loop and a client notice while ``load`` goes on in another process."""
-    before = beats(node.api)
+    before = loop_lag_buckets(node.api)
     worker = get_context("fork").Process(target=_at_normal_priority, args=(load,))
     worker.start()
     latencies_ms: list[float] = []
@@ -89,9 +89,9 @@ def probe(node: NodeProcess, entries: int, phase: str, load: Callable[[], None])
     worker.join()
     if worker.exitcode:
         raise RuntimeError(f"the load of {phase} failed")
-    after = beats(node.api)
+    after = loop_lag_buckets(node.api)
     count = after["+Inf"] - before["+Inf"]
-    late = count - (after[str(HOLD_S_MAX)] - before[str(HOLD_S_MAX)])
+    late = count - (after[str(STALL_S_MAX)] - before[str(STALL_S_MAX)])
     return {
         f"{phase}_s": len(latencies_ms) / PROBE_HZ,
         f"{phase}_beats_late_share": late / count,
@@ -100,18 +100,18 @@ def probe(node: NodeProcess, entries: int, phase: str, load: Callable[[], None])
     }
 
 
-def beats(address: str) -> dict[str, float]:
+def loop_lag_buckets(address: str) -> dict[str, float]:
     """How many beats of the loop came at most so late, by seconds."""
-    with urlopen(f"http://{address}/metrics", timeout=10.0) as answer:
-        return {bound: float(count) for bound, count in _BUCKET.findall(answer.read().decode())}
+    with urlopen(f"http://{address}/metrics", timeout=10.0) as response:
+        return {bound: float(count) for bound, count in _BUCKET.findall(response.read().decode())}
 
 
 def list_all(address: str, entries: int) -> None:
     """Every key with its version, a thousand a page."""
     cursor, found = "", 0
     while True:
-        with urlopen(f"http://{address}/v1/kv?limit=1000{cursor}", timeout=30.0) as answer:
-            page = json.load(answer)
+        with urlopen(f"http://{address}/v1/kv?limit=1000{cursor}", timeout=30.0) as response:
+            page = json.load(response)
         found += len(page["items"])
         if page["cursor"] is None:
             break
@@ -143,7 +143,7 @@ def batches(node: NodeProcess, entries: int, seed: int, *, is_put: bool) -> None
             else f'{{"op":"get","key":"{name}"}}\n'
         )
 
-    asyncio.run(lines_per_s(node, draw(line), b"204" if is_put else b"200", BATCH_S))
+    asyncio.run(lines_per_s(node, build_requests(line), b"204" if is_put else b"200", BATCH_S))
 
 
 def _at_normal_priority(load: Callable[[], None]) -> None:

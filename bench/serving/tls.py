@@ -26,7 +26,7 @@ VALUE_BYTES = 100
 KEYS = 1_000
 SETTLE_S = 3.0
 """Until the members have found each other, and for the last lines of the traces."""
-Pair = tuple[str, LocalCluster]
+Variant = tuple[str, LocalCluster]
 """What its figures end in, and the nodes."""
 
 
@@ -46,13 +46,13 @@ def main(arguments: list[str]) -> None:
         )
         for node in tls.nodes:
             write_certificate(tls.directory / f"{node.name}.pem")
-        pairs: list[Pair] = [("", plain), ("_tls", tls)]
-        for _, cluster in pairs:
+        variants: list[Variant] = [("", plain), ("_tls", tls)]
+        for _, cluster in variants:
             cluster.start()
             cluster.wait_ready()
             asyncio.run(fill(cluster.nodes[0].api))
         time.sleep(SETTLE_S)
-        runs = [measure(pairs, options.seconds, options.rate) for _ in range(options.runs)]
+        runs = [measure(variants, options.seconds, options.rate) for _ in range(options.runs)]
     parameters: dict[str, object] = {
         "nodes": 2,
         "keys": KEYS,
@@ -64,33 +64,34 @@ def main(arguments: list[str]) -> None:
     write_result("tls", parameters, runs, {})
 
 
-def measure(pairs: list[Pair], seconds: int, rate_hz: float) -> Figures:
+def measure(variants: list[Variant], seconds: int, rate_hz: float) -> Figures:
     """One turn of each."""
     figures: Figures = {}
-    for ending, cluster in pairs:
-        address = f"{'https' if ending else 'http'}://{cluster.nodes[0].api}"
-        figures[f"get{ending}_per_s"] = ask(address, seconds)
-        figures[f"connect{ending}_per_s"] = ask(address, seconds, "-H", "Connection: close")
-    for ending, cluster in pairs:
+    for suffix, cluster in variants:
+        address = f"{'https' if suffix else 'http'}://{cluster.nodes[0].api}"
+        figures[f"get{suffix}_per_s"] = get_rate(address, seconds)
+        figures[f"connect{suffix}_per_s"] = get_rate(address, seconds, "-H", "Connection: close")
+    for suffix, cluster in variants:
         figures |= {
-            name + ending + unit: value for (name, unit), value in spread(cluster, seconds, rate_hz).items()
+            name + suffix + unit: value
+            for (name, unit), value in measure_gossip(cluster, seconds, rate_hz).items()
         }
     return figures
 
 
-def ask(address: str, seconds: int, *flags: str) -> float:
+def get_rate(address: str, seconds: int, *flags: str) -> float:
     """GETs a second. Raises ``RuntimeError`` if any failed."""
     return max_rate(address, keys=KEYS, reads=1, seconds=seconds, flags=flags)
 
 
-def spread(cluster: LocalCluster, seconds: float, rate_hz: float) -> dict[tuple[str, str], float]:
+def measure_gossip(cluster: LocalCluster, seconds: float, rate_hz: float) -> dict[tuple[str, str], float]:
     """How long rumors take, and what each costs both nodes, by name and unit."""
-    at_rest = cpu_seconds(cluster)
+    idle_cpu_s = cpu_seconds(cluster)
     time.sleep(seconds)
     before = cpu_seconds(cluster)
-    at_rest = before - at_rest
+    idle_cpu_s = before - idle_cpu_s
     dots = asyncio.run(write(cluster.nodes[0].api, seconds, rate_hz))
-    spent = cpu_seconds(cluster) - before - at_rest
+    spent = cpu_seconds(cluster) - before - idle_cpu_s
     time.sleep(SETTLE_S)
     first, second = (read_trace(cluster.directory / f"{node.name}.trace") for node in cluster.nodes)
     lags_ms = [(second[dot] - first[dot]) / 1e6 for dot in dots]
@@ -118,8 +119,8 @@ async def write(address: str, seconds: float, rate_hz: float) -> list[str]:
     started_s, dots = time.monotonic(), []
     for number in range(int(rate_hz * seconds)):
         await asyncio.sleep(started_s + number / rate_hz - time.monotonic())
-        answer = await connection.put(f"rumor/{number}", b"v" * VALUE_BYTES)
-        dots.append(answer.header("Kv-Dot"))
+        response = await connection.put(f"rumor/{number}", b"v" * VALUE_BYTES)
+        dots.append(response.header("Kv-Dot"))
     await connection.close()
     return dots
 

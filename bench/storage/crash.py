@@ -17,9 +17,9 @@ from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 NODES = 3
-WRITERS_A_NODE = 4
-KEYS_A_WRITER = 50
-UP_S = (0.3, 1.5)
+WRITERS_PER_NODE = 4
+KEYS_PER_WRITER = 50
+UPTIME_RANGE_S = (0.3, 1.5)
 CONVERGED_TIMEOUT_S = 60.0
 TARGETS = {"lost": 0.0, "clock_holes": 0.0}
 
@@ -42,15 +42,15 @@ class Writer:
                 async with connections([self.node.api]) as (connection,):
                     while True:
                         self._value += 1
-                        key = f"{self.prefix}/{self._value % KEYS_A_WRITER}"
+                        key = f"{self.prefix}/{self._value % KEYS_PER_WRITER}"
                         await self._put(connection, key, self._value)
             except (OSError, asyncio.IncompleteReadError, TimeoutError):
                 await asyncio.sleep(0.02)
 
     async def _put(self, connection: Connection, key: str, value: int) -> None:
         self.tried[key] = value
-        answer = await connection.put(key, b"%d" % value)
-        if answer.status in (201, 204):
+        response = await connection.put(key, b"%d" % value)
+        if response.status in (201, 204):
             self.acked[key] = value
             self.acked_count += 1
 
@@ -58,8 +58,8 @@ class Writer:
         """Keys whose acknowledged value a node does not show, nor the later one that was on its way."""
         lost = 0
         for key, value in self.acked.items():
-            answer = await connection.get(key)
-            lost += answer.status != 200 or not value <= int(answer.body) <= self.tried[key]
+            response = await connection.get(key)
+            lost += response.status != 200 or not value <= int(response.body) <= self.tried[key]
         return lost
 
 
@@ -74,7 +74,7 @@ def main(arguments: list[str]) -> None:
         "nodes": NODES,
         "kills": options.kills,
         "seed": options.seed,
-        "writers": NODES * WRITERS_A_NODE,
+        "writers": NODES * WRITERS_PER_NODE,
     }
     write_result("crash", parameters, runs, TARGETS)
 
@@ -84,12 +84,12 @@ async def measure(kills: int, seed: int) -> Figures:
     with LocalCluster(NODES) as cluster:
         cluster.start()
         cluster.wait_ready()
-        writers = [Writer(node, number) for node in cluster.nodes for number in range(WRITERS_A_NODE)]
+        writers = [Writer(node, number) for node in cluster.nodes for number in range(WRITERS_PER_NODE)]
         lost, ready_s = 0, []
         for _ in range(kills):
             victim = rng.choice(cluster.nodes)
             tasks = [asyncio.create_task(writer.run()) for writer in writers]
-            await asyncio.sleep(rng.uniform(*UP_S))
+            await asyncio.sleep(rng.uniform(*UPTIME_RANGE_S))
             victim.kill()
             await asyncio.sleep(0.05)  # the writers notice
             for task in tasks:
@@ -120,8 +120,8 @@ async def _converge(cluster: LocalCluster) -> tuple[float, int]:
     started_s = time.monotonic()
     async with asyncio.timeout(CONVERGED_TIMEOUT_S), connections([n.api for n in cluster.nodes]) as opened:
         while True:
-            answers = [await connection.request(b"GET", b"/v1/status") for connection in opened]
-            states = [json.loads(answer.body) for answer in answers]
+            responses = [await connection.request(b"GET", b"/v1/status") for connection in opened]
+            states = [json.loads(response.body) for response in responses]
             agreed = {(state["root"], json.dumps(state["clock"], sort_keys=True)) for state in states}
             if len(agreed) == 1:
                 return time.monotonic() - started_s, sum(state["clock_holes"] for state in states)

@@ -35,7 +35,7 @@ OPERATIONS = ("get", "list", "compare", "put", "merge")
 GROWTH_MAX = 2.5
 ROWS_LISTED_MAX = Tuning().rows_listed_max
 COMMIT_WRITES = 64
-LISTED = 100
+PAGE_ROWS = 100
 WARM_UP = 20_000
 
 
@@ -77,25 +77,25 @@ def _measure_one(path: Path, entries: int, operations: int) -> Figures:
         fill(store, SECRET.digest_seed, entries)
         pair = Pair([store, peer], entries, counter=entries)
 
-        def some_key() -> Key:
+        def random_key() -> Key:
             return key_of(rng.randrange(entries))
 
-        def list_some() -> None:
-            pair.replica.scan(some_key(), None, rows_max=LISTED, bytes_max=1 << 20)
+        def list_page() -> None:
+            pair.replica.scan(random_key(), None, rows_max=PAGE_ROWS, bytes_max=1 << 20)
 
-        def put_some() -> None:
+        def put_batch() -> None:
             for _ in range(COMMIT_WRITES):
-                pair.replica.write([Write(some_key(), Value(rng.randbytes(VALUE_BYTES)))], pair.now)
+                pair.replica.write([Write(random_key(), Value(rng.randbytes(VALUE_BYTES)))], pair.now)
             pair.commit()
 
         for _ in range(WARM_UP):
-            pair.replica.read(some_key())
+            pair.replica.read(random_key())
         merged = [rng.randrange(entries) for _ in range(operations)]
         return {
-            "get": _cost_us(operations, lambda: pair.replica.read(some_key())),
-            "list": _cost_us(operations // LISTED, list_some) / LISTED,
+            "get": _cost_us(operations, lambda: pair.replica.read(random_key())),
+            "list": _cost_us(operations // PAGE_ROWS, list_page) / PAGE_ROWS,
             "compare": _cost_us(operations // 20, lambda: _descend(store, rng.getrandbits(64))),
-            "put": _cost_us(operations // COMMIT_WRITES, put_some) / COMMIT_WRITES,
+            "put": _cost_us(operations // COMMIT_WRITES, put_batch) / COMMIT_WRITES,
             "merge": pair.receive(merged, pair.counter) / operations * 1e6,
         }
     finally:

@@ -17,14 +17,14 @@ from kvgossip.cli.local_cluster import LocalCluster
 
 PUT_ENTRIES = 100_000
 START_TIMEOUT_S = 120.0
-MANY = 1_000_000
+DEFAULT_ENTRIES = 1_000_000
 TARGETS = {"load_peak_mb": 200.0, "restart_peak_mb": 200.0, "restart_s": 2.0, "disk_ratio": 2.0}
-TARGETS_MORE = {"load_peak_mb": 600.0, "restart_peak_mb": 600.0, "restart_s": 15.0, "disk_ratio": 2.0}
+LARGE_STORE_TARGETS = {"load_peak_mb": 600.0, "restart_peak_mb": 600.0, "restart_s": 15.0, "disk_ratio": 2.0}
 
 
 def main(arguments: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench memory")
-    parser.add_argument("--entries", type=int, default=MANY)
+    parser.add_argument("--entries", type=int, default=DEFAULT_ENTRIES)
     parser.add_argument("--runs", type=int, default=5)
     options = parser.parse_args(arguments)
     runs = [asyncio.run(measure(options.entries)) for _ in range(options.runs)]
@@ -34,7 +34,7 @@ def main(arguments: list[str]) -> None:
         "key_bytes": KEY_BYTES,
         "value_bytes": VALUE_BYTES,
     }
-    targets = TARGETS if options.entries <= MANY else TARGETS_MORE
+    targets = TARGETS if options.entries <= DEFAULT_ENTRIES else LARGE_STORE_TARGETS
     write_result(f"memory-{options.entries}", parameters, runs, targets)
 
 

@@ -21,7 +21,7 @@ from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 TARGETS = {"get_p99_ms": 20.0, "forgotten_s": 300.0, "disk_left_share": 0.1}
 LINES = 1_000
-WIDTH = 4
+CONCURRENCY = 4
 GET_RATE_HZ = 100.0
 GETS_MIN = 1_000
 """Fewer GETs show nothing at p99."""
@@ -51,52 +51,52 @@ async def measure(keys: int, away_s: float, *, expire: bool) -> Figures:
     with LocalCluster(3) as cluster:
         cluster.start()
         cluster.wait_ready()
-        one, two, away = cluster.nodes
+        writer, reader, offline = cluster.nodes
         ttl = f',"ttl":{TTL_S}' if expire else ""
         value = "v" * VALUE_BYTES
-        await send(one, keys, lambda name: f'{{"op":"put","key":"{name}","value":"{value}"{ttl}}}\n')
+        await send(writer, keys, lambda name: f'{{"op":"put","key":"{name}","value":"{value}"{ttl}}}\n')
         if not expire:  # the first sessions expire before the last ones are written
             await wait_entries(cluster.nodes, keys)
-        full = max(disk_mib(node) for node in cluster.nodes)
-        away.kill()
-        left_s = time.monotonic()
+        full_mib = max(disk_mib(node) for node in cluster.nodes)
+        offline.kill()
+        killed_s = time.monotonic()
         if not expire:
-            await send(one, keys, lambda name: f'{{"op":"delete","key":"{name}"}}\n')
-        await asyncio.sleep(max(0.0, left_s + away_s - time.monotonic()))
-        alone = max(disk_mib(node) for node in (one, two))
+            await send(writer, keys, lambda name: f'{{"op":"delete","key":"{name}"}}\n')
+        await asyncio.sleep(max(0.0, killed_s + away_s - time.monotonic()))
+        during_outage_mib = max(disk_mib(node) for node in (writer, reader))
         latencies: list[float] = []
-        gets = asyncio.create_task(get_forever(two, latencies))
-        away.start()
-        await asyncio.to_thread(away.wait_ready)
+        gets = asyncio.create_task(get_forever(reader, latencies))
+        offline.start()
+        await asyncio.to_thread(offline.wait_ready)
         returned_s = time.monotonic()
-        equal_s, equal_mb = await wait_equal(cluster.nodes, away)
-        while_returning = latencies.copy()
+        equal_s, equal_mb = await wait_equal(cluster.nodes, offline)
+        during_repair = latencies.copy()
         latencies.clear()
         await wait_entries(cluster.nodes, 0)
-        forgotten_s = time.monotonic() - returned_s
-        while_forgetting = latencies.copy()
-        if len(while_forgetting) < GETS_MIN:
-            while_forgetting = while_returning + while_forgetting
-        while max(disk_mib(node) for node in cluster.nodes) > TARGETS["disk_left_share"] * full:
+        collected_s = time.monotonic() - returned_s
+        during_gc = latencies.copy()
+        if len(during_gc) < GETS_MIN:
+            during_gc = during_repair + during_gc
+        while max(disk_mib(node) for node in cluster.nodes) > TARGETS["disk_left_share"] * full_mib:
             if time.monotonic() > returned_s + TIMEOUT_S:
                 break
             await asyncio.sleep(1.0)
         free_s = time.monotonic() - returned_s
         gets.cancel()
-        left = max(disk_mib(node) for node in cluster.nodes)
+        remaining_mib = max(disk_mib(node) for node in cluster.nodes)
         return {
             "equal_s": equal_s,
             "equal_mb": equal_mb,
-            "returning_get_p50_ms": percentile(while_returning, 0.50),
-            "returning_get_p99_ms": percentile(while_returning, 0.99),
-            "forgotten_s": forgotten_s,
-            "get_p50_ms": percentile(while_forgetting, 0.50),
-            "get_p99_ms": percentile(while_forgetting, 0.99),
-            "get_max_ms": max(while_forgetting),
-            "disk_full_mib": full,
-            "disk_while_away_mib": alone,
-            "disk_left_mib": left,
-            "disk_left_share": left / full,
+            "returning_get_p50_ms": percentile(during_repair, 0.50),
+            "returning_get_p99_ms": percentile(during_repair, 0.99),
+            "forgotten_s": collected_s,
+            "get_p50_ms": percentile(during_gc, 0.50),
+            "get_p99_ms": percentile(during_gc, 0.99),
+            "get_max_ms": max(during_gc),
+            "disk_full_mib": full_mib,
+            "disk_while_away_mib": during_outage_mib,
+            "disk_left_mib": remaining_mib,
+            "disk_left_share": remaining_mib / full_mib,
             "free_s": free_s,
         }
 
@@ -115,13 +115,13 @@ async def send(node: NodeProcess, keys: int, line: Callable[[str], str]) -> None
                 b"POST /v1/batch HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % len(body) + body
             )
             await reader.readuntil(b"\r\n\r\n")
-            answers = (await reader.readuntil(b"\r\n0\r\n\r\n")).replace(b'": ', b'":')
-            answered = answers.count(b'"status":201,') + answers.count(b'"status":204,')
-            if answered < 0.97 * len(names):  # a few are cut by the borders of chunks
-                raise RuntimeError(f"a batch was answered {answers[:300]!r}")
+            responses = (await reader.readuntil(b"\r\n0\r\n\r\n")).replace(b'": ', b'":')
+            success_count = responses.count(b'"status":201,') + responses.count(b'"status":204,')
+            if success_count < 0.97 * len(names):  # a few are cut by the borders of chunks
+                raise RuntimeError(f"a batch was answered {responses[:300]!r}")
         writer.close()
 
-    await asyncio.gather(*[work() for _ in range(WIDTH)])
+    await asyncio.gather(*[work() for _ in range(CONCURRENCY)])
 
 
 async def wait_entries(nodes: Sequence[NodeProcess], count: int) -> None:
@@ -133,14 +133,14 @@ async def wait_entries(nodes: Sequence[NodeProcess], count: int) -> None:
 
 async def wait_equal(nodes: Sequence[NodeProcess], returned: NodeProcess) -> tuple[float, float]:
     """Until all nodes hold the same. How long that took, and the MB to and from the one that returned."""
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     async with asyncio.timeout(TIMEOUT_S), connections([node.api for node in nodes]) as opened:
         while True:
             statuses = [await read_status(connection) for connection in opened]
             if len({status["root"] for status in statuses}) == 1:
                 counters = statuses[nodes.index(returned)]["counters"]
                 sent, received = counters["frame_bytes_sent"], counters["frame_bytes_received"]
-                return time.monotonic() - began_s, (sent + received) / 1e6
+                return time.monotonic() - started_s, (sent + received) / 1e6
             await asyncio.sleep(0.1)
 
 

@@ -21,7 +21,7 @@ class Scenario(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class WanCase:
     """One setting.
 
     The cluster starts with ``keys`` keys, and has ``nodes`` nodes at each of its ``sites``. Each run makes
@@ -42,7 +42,7 @@ class Row:
     large_value_bytes: int = 1_000_000
     runs: int = 5
 
-    def shrunk(self) -> "Row":
+    def shrunk(self) -> "WanCase":
         """The same row with little data and one run, which only shows that the benchmark works."""
         return replace(
             self,
@@ -55,7 +55,7 @@ class Row:
 
 
 ROWS = {
-    "heal-10000": Row(
+    "heal-10000": WanCase(
         "heal 10,000 of 100,000 keys",
         Scenario.HEAL,
         keys=100_000,
@@ -63,7 +63,7 @@ ROWS = {
         timeout_s=90,
         targets={"converged_s": 5.0},
     ),
-    "heal-100": Row(
+    "heal-100": WanCase(
         "heal 100 of 100,000 keys",
         Scenario.HEAL,
         keys=100_000,
@@ -71,7 +71,7 @@ ROWS = {
         timeout_s=30,
         targets={"converged_s": 2.0},
     ),
-    "first-copy": Row(
+    "first-copy": WanCase(
         "bootstrap a node with 100,000 keys",
         Scenario.FIRST_COPY,
         keys=100_000,
@@ -79,7 +79,7 @@ ROWS = {
         timeout_s=180,
         targets={"converged_s": 12.0},
     ),
-    "large-values": Row(
+    "large-values": WanCase(
         "ten values of 1 MB at 1 Mbit/s",
         Scenario.LARGE_VALUES,
         keys=1_000,
@@ -88,7 +88,7 @@ ROWS = {
         targets={"converged_s": 100.0, "small_write_delay_s": 2.0},
         link=replace(LINK, mbit=1),
     ),
-    "windows": Row(
+    "windows": WanCase(
         "heal 200 keys in a 5-second window",
         Scenario.WINDOW,
         keys=100_000,
@@ -99,7 +99,7 @@ ROWS = {
         outage_s=60 - WINDOW_S,
         runs=6,
     ),
-    "two-zones": Row(
+    "two-zones": WanCase(
         "steady writes, 3+3 nodes",
         Scenario.STEADY_WRITES,
         keys=1_000,
@@ -108,7 +108,7 @@ ROWS = {
         targets={"crossings": 1.1},
         nodes=3,
     ),
-    "three-zones": Row(
+    "three-zones": WanCase(
         "steady writes, 3+3+3 nodes",
         Scenario.STEADY_WRITES,
         keys=1_000,
@@ -118,7 +118,7 @@ ROWS = {
         sites=3,
         nodes=3,
     ),
-    "two-zones-heal": Row(
+    "two-zones-heal": WanCase(
         "heal 1,000 of 10,000 keys, 3+3 nodes",
         Scenario.HEAL,
         keys=10_000,

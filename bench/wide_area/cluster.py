@@ -16,7 +16,7 @@ from typing import Any
 
 from bench.harness.checkout import use_checkout
 from bench.harness.prefilled_store import fill_directory, name_of, record_cluster
-from bench.wide_area.cases import Row
+from bench.wide_area.cases import WanCase
 from bench.wide_area.sites import Sites
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
@@ -48,10 +48,10 @@ def make_record(rng: Random) -> bytes:
     return json.dumps(record).encode()
 
 
-def wait_until(claim: Callable[[], bool], timeout_s: float) -> bool:
+def wait_until(condition: Callable[[], bool], timeout_s: float) -> bool:
     """Return False on a timeout. A long wait polls less often, which adds at most 1% to its duration."""
     started_s = time.monotonic()
-    while not claim():
+    while not condition():
         waited_s = time.monotonic() - started_s
         if waited_s > timeout_s:
             return False
@@ -141,7 +141,7 @@ class SiteNode:
 class SiteCluster:
     """The nodes of a row, ordered by site. None of them runs before ``restart``."""
 
-    def __init__(self, row: Row, sites: Sites, local: LocalCluster, checkout: Path | None) -> None:
+    def __init__(self, row: WanCase, sites: Sites, local: LocalCluster, checkout: Path | None) -> None:
         self.sites = sites
         self.nodes = [SiteNode(node, sites, index // row.nodes) for index, node in enumerate(local.nodes)]
         self._directory = local.directory
@@ -150,15 +150,15 @@ class SiteCluster:
         self.initial_bytes = 0
         """The size of all initial keys and values."""
         self._filled = self._fill(row.keys)
-        moved = {
+        address_map = {
             node.process.peer: node.process.peer.replace("127.0.0.1", sites.hosts[node.site])
             for node in self.nodes
         }
         for node in self.nodes:
             process = node.process
-            process.peer = moved[process.peer]
+            process.peer = address_map[process.peer]
             process.command = [
-                ",".join(moved.get(part, part) for part in argument.split(","))
+                ",".join(address_map.get(part, part) for part in argument.split(","))
                 for argument in process.command
             ]
             process.command += ["--zone", f"site-{node.site + 1}"]
@@ -231,7 +231,7 @@ class SiteCluster:
 
 
 @contextmanager
-def site_cluster(row: Row, checkout: Path | None, logs: Path | None) -> Iterator[SiteCluster]:
+def site_cluster(row: WanCase, checkout: Path | None, logs: Path | None) -> Iterator[SiteCluster]:
     """The nodes run the code in ``checkout``, if it is given. Their logs are finally copied to ``logs``."""
     with ExitStack() as cleanup:
         sites = Sites(row.sites, row.link, cleanup)

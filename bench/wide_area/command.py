@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.harness.environment import Figures, write_result
-from bench.wide_area.cases import ALGORITHMS, ROWS, Row, result_name
+from bench.wide_area.cases import ALGORITHMS, ROWS, WanCase, result_name
 from bench.wide_area.cluster import site_cluster
 from bench.wide_area.scenarios import measure_runs
 from bench.wide_area.sites import TUN
@@ -57,7 +57,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     return options
 
 
-def _measure(name: str, row: Row, algorithm: str, options: argparse.Namespace) -> None:
+def _measure(name: str, row: WanCase, algorithm: str, options: argparse.Namespace) -> None:
     """Print each run, and save the result. After Ctrl-C, the runs that were completed are saved."""
     runs: list[Figures] = []
     interrupt = None

@@ -11,7 +11,7 @@ from random import Random
 
 from bench.harness.environment import Figures
 from bench.harness.prefilled_store import name_of
-from bench.wide_area.cases import WINDOW_S, Row, Scenario
+from bench.wide_area.cases import WINDOW_S, Scenario, WanCase
 from bench.wide_area.cluster import POLL_S, START_TIMEOUT_S, SiteCluster, make_record, wait_until
 
 SETTLE_S = 3.0
@@ -22,7 +22,7 @@ STEADY_WRITES_HZ = 20.0
 SMALL_WRITE_INTERVAL_S = 1.0
 
 
-def measure_runs(row: Row, cluster: SiteCluster, algorithm: str) -> Iterator[Figures]:
+def measure_runs(row: WanCase, cluster: SiteCluster, algorithm: str) -> Iterator[Figures]:
     """Raises ``RuntimeError`` if a node has a wrong value, or if the connections use another algorithm."""
     needs_restart = True
     for seed in range(row.runs):
@@ -53,7 +53,7 @@ def _settle(cluster: SiteCluster) -> None:
 class _Meter:
     """Measures time, traffic and CPU time from its creation."""
 
-    def __init__(self, row: Row, cluster: SiteCluster) -> None:
+    def __init__(self, row: WanCase, cluster: SiteCluster) -> None:
         self._row = row
         self._cluster = cluster
         self._crossings = cluster.count_crossings()
@@ -85,9 +85,9 @@ class _Meter:
         return sum(node.process.cpu_seconds for node in self._cluster.nodes)
 
 
-def _heal(row: Row, cluster: SiteCluster, rng: Random) -> Figures:
+def _heal(row: WanCase, cluster: SiteCluster, rng: Random) -> Figures:
     """Overwrite random keys on all nodes during a partition, and measure from the moment that it ends."""
-    cluster.sites.cut()
+    cluster.sites.partition()
     heal_at_s = time.monotonic() + row.outage_s + rng.uniform(-OUTAGE_JITTER_S, OUTAGE_JITTER_S)
     written = {name_of(number): make_record(rng) for number in rng.sample(range(row.keys), row.writes)}
     site_bytes = [0] * row.sites
@@ -106,7 +106,7 @@ def _heal(row: Row, cluster: SiteCluster, rng: Random) -> Figures:
     return figures | {"limit_s": row.link.limit_s(max(site_bytes))}
 
 
-def _first_copy(row: Row, cluster: SiteCluster, _: Random) -> Figures:
+def _first_copy(row: WanCase, cluster: SiteCluster, _: Random) -> Figures:
     """Start an empty node, and measure from the moment that it listens."""
     joiner = cluster.nodes[1]
     joiner.start()
@@ -120,7 +120,7 @@ def _first_copy(row: Row, cluster: SiteCluster, _: Random) -> Figures:
     return figures | {"limit_s": row.link.limit_s(cluster.initial_bytes)}
 
 
-def _large_values(row: Row, cluster: SiteCluster, rng: Random) -> Figures:
+def _large_values(row: WanCase, cluster: SiteCluster, rng: Random) -> Figures:
     """Write incompressible values, and then a small one every second until the large ones have arrived."""
     writer, reader = cluster.nodes
     prefix = rng.randbytes(4).hex()
@@ -148,7 +148,7 @@ def _large_values(row: Row, cluster: SiteCluster, rng: Random) -> Figures:
     return figures | {"small_write_delay_s": max(delays_s), "limit_s": row.link.limit_s(_size_of(large))}
 
 
-def _steady_writes(row: Row, cluster: SiteCluster, rng: Random) -> Figures:
+def _steady_writes(row: WanCase, cluster: SiteCluster, rng: Random) -> Figures:
     """Write new keys at a fixed rate, to each node in turn."""
     written = {f"new/{rng.randbytes(8).hex()}": make_record(rng) for _ in range(row.writes)}
     meter = _Meter(row, cluster)
@@ -167,7 +167,7 @@ def _sleep_until(moment_s: float) -> None:
     time.sleep(max(0.0, moment_s - time.monotonic()))
 
 
-_SCENARIOS: dict[Scenario, Callable[[Row, SiteCluster, Random], Figures]] = {
+_SCENARIOS: dict[Scenario, Callable[[WanCase, SiteCluster, Random], Figures]] = {
     Scenario.HEAL: _heal,
     Scenario.WINDOW: _heal,
     Scenario.FIRST_COPY: _first_copy,

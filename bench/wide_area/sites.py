@@ -102,7 +102,7 @@ class Sites:
         """The size of all IP packets sent so far, on all links and in both directions."""
         return int(self._carried_bytes.value)
 
-    def cut(self) -> None:
+    def partition(self) -> None:
         """Silently drop all packets between sites."""
         self._is_up.value = False
 
@@ -112,7 +112,7 @@ class Sites:
     @contextmanager
     def inside(self, site: int) -> Iterator[None]:
         """Sockets and processes that this thread creates in the block belong to the site."""
-        with _returning_home():
+        with _restoring_namespace():
             _call_libc("setns", self._namespaces[site], _CLONE_NEWNET)
             yield
 
@@ -131,7 +131,7 @@ class Sites:
         return {algorithm for algorithm in found if algorithm is not None}
 
     def _add_site(self, host: str, cleanup: ExitStack) -> None:
-        with _returning_home():
+        with _restoring_namespace():
             _call_libc("unshare", _CLONE_NEWNET)
             for opened, path, mode in (
                 (self._namespaces, _OWN_NAMESPACE, os.O_RDONLY),
@@ -172,12 +172,12 @@ def busiest_algorithm(listing: str) -> str | None:
 
 
 @contextmanager
-def _returning_home() -> Iterator[None]:
-    with open(_OWN_NAMESPACE) as home:
+def _restoring_namespace() -> Iterator[None]:
+    with open(_OWN_NAMESPACE) as original:
         try:
             yield
         finally:
-            _call_libc("setns", home.fileno(), _CLONE_NEWNET)
+            _call_libc("setns", original.fileno(), _CLONE_NEWNET)
 
 
 def _call_libc(function: str, *arguments: int) -> None:

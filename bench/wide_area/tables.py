@@ -5,7 +5,7 @@ from statistics import median, median_high
 from typing import Any
 
 from bench.harness.environment import describe_machine
-from bench.wide_area.cases import ALGORITHMS, ROWS, Row, Scenario, result_name
+from bench.wide_area.cases import ALGORITHMS, ROWS, Scenario, WanCase, result_name
 
 NOT_MEASURED = "not measured"
 _FIGURES = {
@@ -33,36 +33,38 @@ def render_wan(results: Mapping[str, Result]) -> str:
     return "\n".join([*summary, "", *costs, "", f"`python -m bench wan`, {'; '.join(machines)}."])
 
 
-def _summary_line(row: Row, key: str, found: list[Result | None]) -> str:
+def _summary_line(row: WanCase, key: str, found: list[Result | None]) -> str:
     """The median run, or the slowest window: the target applies to every window."""
     is_window = row.scenario is Scenario.WINDOW
-    shown, target = [], f"at most {_show(key, row.targets[key])}"
+    cells, target = [], f"at most {_format_value(key, row.targets[key])}"
     for result in found:
         if result is None:
-            shown.append(NOT_MEASURED)
+            cells.append(NOT_MEASURED)
             continue
         values = [run[key] for run in result["runs"]]
         value = max(values) if is_window else median(values)
         is_bound = _is_timeout(result, key, max(values) if is_window else median_high(values))
-        shown.append(_show(key, value, is_bound=is_bound))
+        cells.append(_format_value(key, value, is_bound=is_bound))
         if result is found[0] and (is_bound or value > row.targets[key]):
             target += " (missed)"
     figure = _FIGURES[key] + (" in the slowest window" if is_window else "")
-    return f"| {' | '.join([row.title, figure, _limit(row, key, found), *shown, target])} |"
+    return f"| {' | '.join([row.title, figure, _limit(row, key, found), *cells, target])} |"
 
 
-def _limit(row: Row, key: str, found: list[Result | None]) -> str:
+def _limit(row: WanCase, key: str, found: list[Result | None]) -> str:
     if key == "crossings":
         return "1"
     if key == "small_write_delay_s":
-        return _show(key, row.link.rtt_ms / 2_000)
-    return next((_show(key, result["median"]["limit_s"]) for result in found if result), "–")
+        return _format_value(key, row.link.rtt_ms / 2_000)
+    return next((_format_value(key, result["median"]["limit_s"]) for result in found if result), "–")
 
 
-def _cost_line(row: Row, result: Result) -> str:
+def _cost_line(row: WanCase, result: Result) -> str:
     key, medians = next(iter(row.targets)), result["median"]
     values = [run[key] for run in result["runs"]]
-    ends = [_show(key, end, is_bound=_is_timeout(result, key, end)) for end in (min(values), max(values))]
+    ends = [
+        _format_value(key, end, is_bound=_is_timeout(result, key, end)) for end in (min(values), max(values))
+    ]
     timeouts = sum(run["timed_out"] for run in result["runs"])
     cells = [
         row.title,
@@ -80,5 +82,5 @@ def _is_timeout(result: Result, key: str, value: float) -> bool:
     return key == "converged_s" and bool(value >= result["parameters"]["timeout_s"])
 
 
-def _show(key: str, value: float, *, is_bound: bool = False) -> str:
+def _format_value(key: str, value: float, *, is_bound: bool = False) -> str:
     return f"{'more than ' if is_bound else ''}{value:.3g}{' s' if key.endswith('_s') else ''}"

@@ -22,7 +22,7 @@ from kvgossip.config import RumorDirection, RumorTargets, Tuning
 from kvgossip.node.interface.effects import Now
 
 READ_BYTES = 1 << 16
-_KINDS: dict[type, Callable[[str], object]] = {
+_PARSERS: dict[type, Callable[[str], object]] = {
     kind: kind for kind in (int, float, RumorDirection, RumorTargets)
 }
 
@@ -30,34 +30,34 @@ _KINDS: dict[type, Callable[[str], object]] = {
 def main(argv: Sequence[str] | None = None) -> None:
     """Run until stdin ends."""
     arguments = _parser().parse_args(argv)
-    messages = _Lines(0)
-    came: list[Message] = []
-    while (init := next(filter(_is_init, came), None)) is None:
+    messages = _MessageReader(0)
+    received: list[Message] = []
+    while (init := next(filter(_is_init, received), None)) is None:
         if messages.has_ended:
             return
-        came += messages.wait(None)  # frames of nodes that started earlier may come first
-    came.remove(init)
+        received += messages.wait(None)  # frames of nodes that started earlier may come first
+    received.remove(init)
     node = MaelstromNode(
         init, workload=arguments.workload, tuning=_tuning(arguments.tuning), rng=SystemRandom(), now=_now()
     )
     while not messages.has_ended:
-        for message in came:
+        for message in received:
             node.handle(message, _now())
         deadline_ms = node.next_deadline_ms()
         if deadline_ms is not None and deadline_ms <= _now().monotonic_ms:
             node.handle_timer(_now())
             deadline_ms = node.next_deadline_ms()
         _write_outputs(node)
-        came = messages.wait(None if deadline_ms is None else max(0, deadline_ms - _now().monotonic_ms))
+        received = messages.wait(None if deadline_ms is None else max(0, deadline_ms - _now().monotonic_ms))
 
 
-class _Lines:
+class _MessageReader:
     """The messages of a pipe."""
 
     def __init__(self, descriptor: int) -> None:
         self.has_ended = False
         self._descriptor = descriptor
-        self._rest = b""
+        self._partial_line = b""
 
     def wait(self, timeout_ms: int | None) -> list[Message]:
         """The messages that came in time, perhaps none. Without a time-out, wait for one or for the end."""
@@ -70,12 +70,12 @@ class _Lines:
             if not data:
                 self.has_ended = True
                 return []
-            found = list(self._split(data))
-            if found or timeout_ms is not None:
-                return found
+            messages = list(self._split(data))
+            if messages or timeout_ms is not None:
+                return messages
 
     def _split(self, data: bytes) -> Iterator[Message]:
-        *lines, self._rest = (self._rest + data).split(b"\n")
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         return map(json.loads, filter(None, lines))
 
 
@@ -109,15 +109,15 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _tuning(given: Sequence[str]) -> Tuning:
+def _tuning(overrides: Sequence[str]) -> Tuning:
     """The tuning with these changes. Raises ``SystemExit`` for an unknown field or a wrong value."""
     defaults = {field.name: field.default for field in fields(Tuning)}
     changes: dict[str, Any] = {}
-    for text in given:
+    for text in overrides:
         name, _, value = text.partition("=")
         default = defaults.get(name)
         try:
-            changes[name] = value == "true" if isinstance(default, bool) else _KINDS[type(default)](value)
+            changes[name] = value == "true" if isinstance(default, bool) else _PARSERS[type(default)](value)
         except (KeyError, ValueError):
             raise SystemExit(f"--tuning {text}: there is no such setting or value") from None
     return Tuning(**changes)

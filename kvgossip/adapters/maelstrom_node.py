@@ -15,7 +15,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send
 from kvgossip.node.interface.identity import NodeProfile
-from kvgossip.node.interface.results import Outcomes, Ticket, Written
+from kvgossip.node.interface.results import Ticket, WriteOutcomes, Written
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.store.memory import MemoryStore
@@ -43,7 +43,7 @@ class MaelstromNode:
         self._store = MemoryStore(secret.digest_seed)
         self._outputs: list[Message] = []
         self._events: list[Event] = []
-        self._waiting: dict[Ticket, tuple[Message, Put]] = {}
+        self._pending: dict[Ticket, tuple[Message, Put]] = {}
         self._next_message = 0
         address = _address(self._id)
         self._replica = Replica(
@@ -55,11 +55,11 @@ class MaelstromNode:
             now=now,
         )
         self._workload = make_workload(workload, self._id, self._rows)
-        self._perform(now)
+        self._perform_effects(now)
         for peer in self._peers:
             self._replica.handle_connected(peer, now)
-        self._perform(now)
-        self._answer(init, {"type": "init_ok"})
+        self._perform_effects(now)
+        self._reply(init, {"type": "init_ok"})
 
     # -- inputs
 
@@ -69,14 +69,14 @@ class MaelstromNode:
         if body["type"] == FRAME:
             self._replica.receive(_address(str(message["src"])), b64decode(str(body["frame"])), now)
         elif body["type"] == "topology":  # ignored: every node talks to every other
-            self._answer(message, {"type": "topology_ok"})
+            self._reply(message, {"type": "topology_ok"})
         else:
             self._handle_request(message, body, now)
-        self._perform(now)
+        self._perform_effects(now)
 
     def handle_timer(self, now: Now) -> None:
         self._replica.handle_timer(now)
-        self._perform(now)
+        self._perform_effects(now)
 
     # -- outputs
 
@@ -96,38 +96,38 @@ class MaelstromNode:
 
     def _handle_request(self, message: Message, body: Body, now: Now) -> None:
         try:
-            asked = self._workload.handle(body)
+            action = self._workload.handle(body)
         except (BadRequestError, KeyError) as error:
-            self._answer(message, {"type": "error", "code": NOT_SUPPORTED, "text": str(error)})
+            self._reply(message, {"type": "error", "code": NOT_SUPPORTED, "text": str(error)})
             return
-        if isinstance(asked, Put):
-            self._waiting[self._replica.write([Write(asked.key, asked.value)], now)] = (message, asked)
+        if isinstance(action, Put):
+            self._pending[self._replica.write([Write(action.key, action.value)], now)] = (message, action)
         else:
-            self._answer(message, asked)
+            self._reply(message, action)
 
-    def _perform(self, now: Now) -> None:
+    def _perform_effects(self, now: Now) -> None:
         while effects := self._replica.take_effects():
             for effect in effects:
                 match effect:
                     case Send(to, data):
                         frame = b64encode(data).decode()
-                        self._say(self._peers[to], {"type": FRAME, "frame": frame})
+                        self._send(self._peers[to], {"type": FRAME, "frame": frame})
                     case Commit(batch):
                         self._store.write(batch)
                         self._replica.handle_committed(batch, now)
                     case Done():
-                        self._end(effect)
+                        self._finish_write(effect)
                     case Notify(Event() as event):
                         self._events.append(event)
 
-    def _end(self, done: Done) -> None:
-        message, put = self._waiting.pop(done.ticket)
-        assert isinstance(done.result, Outcomes)
-        (outcome,) = done.result.of_each
+    def _finish_write(self, done: Done) -> None:
+        message, put = self._pending.pop(done.ticket)
+        assert isinstance(done.result, WriteOutcomes)
+        (outcome,) = done.result.per_change
         if isinstance(outcome, Written):
-            self._answer(message, put.answer(outcome))
+            self._reply(message, put.make_response(outcome))
         else:
-            self._answer(message, {"type": "error", "code": CRASH, "text": str(outcome)})
+            self._reply(message, {"type": "error", "code": CRASH, "text": str(outcome)})
 
     def _rows(self) -> list[tuple[Key, bytes]]:
         rows = self._replica.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=ROWS_MAX)
@@ -137,10 +137,10 @@ class MaelstromNode:
             if isinstance(entry, LwwRegister) and entry.value is not None
         ]
 
-    def _answer(self, message: Message, body: Body) -> None:
-        self._say(str(message["src"]), body | {"in_reply_to": _body_of(message)["msg_id"]})
+    def _reply(self, message: Message, body: Body) -> None:
+        self._send(str(message["src"]), body | {"in_reply_to": _body_of(message)["msg_id"]})
 
-    def _say(self, to: str, body: Body) -> None:
+    def _send(self, to: str, body: Body) -> None:
         self._next_message += 1
         self._outputs.append({"src": self._id, "dest": to, "body": body | {"msg_id": self._next_message}})
 

@@ -35,7 +35,7 @@ class Put:
 
     key: Key
     value: Value
-    answer: Callable[[Written], Body]
+    make_response: Callable[[Written], Body]
 
 
 class Workload:
@@ -52,26 +52,28 @@ class Workload:
         raise BadRequestError(f"{body['type']} is not supported here")
 
 
-class Elements(Workload):
+class SetWorkload(Workload):
     """``broadcast`` and ``g-set``: they differ only in the names of fields."""
 
-    def __init__(self, node_id: str, rows: Rows, *, add: str, element: str, listed: str) -> None:
+    def __init__(
+        self, node_id: str, rows: Rows, *, add_type: str, element_field: str, read_field: str
+    ) -> None:
         super().__init__(node_id, rows)
-        self._add, self._element, self._listed = add, element, listed
+        self._add_type, self._element_field, self._read_field = add_type, element_field, read_field
 
     def handle(self, body: Body) -> Put | Body:
         if body["type"] == "read":
-            return {"type": "read_ok", self._listed: [json.loads(value) for _, value in self._rows()]}
-        if body["type"] != self._add:
+            return {"type": "read_ok", self._read_field: [json.loads(value) for _, value in self._rows()]}
+        if body["type"] != self._add_type:
             return super().handle(body)
-        text = json.dumps(body[self._element], sort_keys=True).encode()
+        text = json.dumps(body[self._element_field], sort_keys=True).encode()
         if len(text) >= KEY_BYTES_MAX:
             raise BadRequestError("an element is a key, and this one is too long for one")
-        answer: Body = {"type": f"{self._add}_ok"}
-        return Put(make_key(Kind.KV, text), Value(text), lambda written: answer)
+        response: Body = {"type": f"{self._add_type}_ok"}
+        return Put(make_key(Kind.KV, text), Value(text), lambda written: response)
 
 
-class Counter(Workload):
+class CounterWorkload(Workload):
     """``g-counter`` and ``pn-counter``."""
 
     def __init__(self, node_id: str, rows: Rows) -> None:
@@ -97,9 +99,9 @@ class UniqueIds(Workload):
     def handle(self, body: Body) -> Put | Body:
         if body["type"] != "generate":
             return super().handle(body)
-        return Put(make_key(Kind.KV, self._node_id.encode()), Value(b""), self._answer)
+        return Put(make_key(Kind.KV, self._node_id.encode()), Value(b""), self._make_response)
 
-    def _answer(self, written: Written) -> Body:
+    def _make_response(self, written: Written) -> Body:
         return {"type": "generate_ok", "id": f"{format_id(written.dot.writer)}-{written.dot.counter}"}
 
 
@@ -109,10 +111,10 @@ def make_workload(name: str, node_id: str, rows: Rows) -> Workload:
 
 
 WORKLOADS: dict[str, Callable[[str, Rows], Workload]] = {
-    "broadcast": partial(Elements, add="broadcast", element="message", listed="messages"),
+    "broadcast": partial(SetWorkload, add_type="broadcast", element_field="message", read_field="messages"),
     "echo": Workload,
-    "g-counter": Counter,
-    "g-set": partial(Elements, add="add", element="element", listed="value"),
-    "pn-counter": Counter,
+    "g-counter": CounterWorkload,
+    "g-set": partial(SetWorkload, add_type="add", element_field="element", read_field="value"),
+    "pn-counter": CounterWorkload,
     "unique-ids": UniqueIds,
 }

@@ -11,27 +11,27 @@ from functools import partial
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request, RequestKey
-from kvgossip.service.access import UNRESTRICTED, Access, Permit
+from kvgossip.service.access import UNRESTRICTED, AccessControl, Permit
 from kvgossip.service.errors import OperationError
 
 GRACE_S = 1.0
-REFUSALS = frozenset(
+ACCESS_PROBLEMS = frozenset(
     {Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST, Problem.MISSING_RIGHT}
 )
 """What a request may be answered with before its body is read."""
-ACT_DETAILS = RequestKey[dict[str, str | int]]("act-details")
+AUDIT_DETAILS = RequestKey[dict[str, str | int]]("act-details")
 _PERMIT = RequestKey[Permit]("permit")
 
 
-async def authenticate(access: Access, request: Request) -> Permit:
+async def authenticate(access: AccessControl, request: Request) -> Permit:
     """Return the permit of a request, which must be released. Raises 400, 401 or 429."""
-    sent = request.headers.getall("Authorization", [])
-    if len(sent) > 1:
+    credentials = request.headers.getall("Authorization", [])
+    if len(credentials) > 1:
         detail = "the request has several Authorization headers; send only one"
         raise ProblemError(Problem.BAD_REQUEST, detail)
-    on_revoked = partial(_end, access, request)
+    on_revoked = partial(_on_revoked, access, request)
     permit = request[_PERMIT] = await access.authenticate(
-        sent[0] if sent else None, request.remote, on_revoked
+        credentials[0] if credentials else None, request.remote, on_revoked
     )
     return permit
 
@@ -41,16 +41,16 @@ def permit_of(request: Request) -> Permit:
     return request.get(_PERMIT, UNRESTRICTED)
 
 
-def note_details(request: Request, **details: str | int) -> None:
+def record_audit_details(request: Request, **details: str | int) -> None:
     """Add fields to the ``operator-acted`` line that the router logs once the request has succeeded."""
-    request[ACT_DETAILS] = details
+    request[AUDIT_DETAILS] = details
 
 
-def _end(access: Access, request: Request, permit: Permit, error: OperationError) -> None:
-    def cut_off() -> None:
+def _on_revoked(access: AccessControl, request: Request, permit: Permit, error: OperationError) -> None:
+    def abort_if_active() -> None:
         if access.is_active(permit):
             request.connection.abort()
 
     if not request.content.at_eof():
         request.content.set_exception(problem_of(error))  # whoever reads the body gets it
-    asyncio.get_running_loop().call_later(GRACE_S, cut_off)
+    asyncio.get_running_loop().call_later(GRACE_S, abort_if_active)

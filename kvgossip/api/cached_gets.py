@@ -8,19 +8,19 @@ cache and answers the misses, so a hit equals its response byte for byte.
 from collections.abc import Callable
 from time import time
 
-from kvgossip.api.http.head import PlainHead
-from kvgossip.api.http.response import date
-from kvgossip.api.http_server.head_parser import END
-from kvgossip.api.http_server.header_validation import HEADS_KEPT_MAX, Heads
-from kvgossip.api.session import HEADER
+from kvgossip.api.http.head import SimpleHeaders
+from kvgossip.api.http.response import http_date
+from kvgossip.api.http_server.head_parser import HEAD_TERMINATOR
+from kvgossip.api.http_server.header_validation import CACHED_HEADS_MAX, HeadCache
+from kvgossip.api.session import SESSION_HEADER
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import NO_CONDITION
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.read_cache import Cached
-from kvgossip.service.cached_reads import is_cacheable, take_hit
+from kvgossip.runtime.read_cache import CachedResponse
+from kvgossip.service.cached_reads import accept_hit, is_cacheable
 from kvgossip.service.caller import Caller
 
-_SESSION = f"\r\n{HEADER}: ".encode()
+_SESSION = f"\r\n{SESSION_HEADER}: ".encode()
 _LABELS = {status: ("/v1/kv/", "GET", status) for status in (200, 404)}
 
 
@@ -28,33 +28,33 @@ class CachedGets:
     """``find_caller`` returns the caller for some headers and an address, or None if it cannot tell."""
 
     def __init__(
-        self, node: Node, heads: Heads, find_caller: Callable[[PlainHead, str], Caller | None]
+        self, node: Node, head_cache: HeadCache, find_caller: Callable[[SimpleHeaders, str], Caller | None]
     ) -> None:
         self._node = node
         self._cache = node.read_cache
-        self._heads = heads
+        self._head_cache = head_cache
         self._find_caller = find_caller
         self._requests = node.measures.requests
-        self._usable: dict[bytes, tuple[PlainHead, bool]] = {}
+        self._eligible_headers: dict[bytes, tuple[SimpleHeaders, bool]] = {}
         """What follows the request line of a hit, and whether its caller needs checks."""
         self._second = 0.0
         self._date = b""
 
-    def answer(self, cached: Cached, rest: bytes, client: str) -> bytes | None:
+    def respond(self, cached: CachedResponse, rest: bytes, client: str) -> bytes | None:
         """Return the response to a request line that is cached, if the ``rest`` of the request allows it."""
-        usable = self._usable.get(rest) or self._examine(rest)
-        if usable is None:
+        eligible = self._eligible_headers.get(rest) or self._check_headers(rest)
+        if eligible is None:
             return None
         head = cached.head
-        if usable[1] or cached.expires_ms:
-            caller = self._find_caller(usable[0], client)
-            if caller is None or not take_hit(caller, cached):
+        if eligible[1] or cached.expires_ms:
+            caller = self._find_caller(eligible[0], client)
+            if caller is None or not accept_hit(caller, cached):
                 return None
             if caller.has_session:
-                at = head.index(b"\r\nVary:" if self._node.allowed_origins else b"\r\nCache-Control:")
-                head = b"".join((head[:at], _SESSION, caller.token().encode(), head[at:]))
+                offset = head.index(b"\r\nVary:" if self._node.allowed_origins else b"\r\nCache-Control:")
+                head = b"".join((head[:offset], _SESSION, caller.token().encode(), head[offset:]))
         if not 0.0 <= time() - self._second < 1.0:
-            self._second, self._date = time() // 1, date().encode()
+            self._second, self._date = time() // 1, http_date().encode()
         cached.is_used = True
         self._cache.hit_count += 1
         self._requests[cached.label] += 1
@@ -63,20 +63,22 @@ class CachedGets:
     def store(self, target: bytes, view: View, status: int, response: bytes) -> None:
         """Keep the response to an unconditional GET, as it is for a client without a session."""
         if is_cacheable(self._node, view):
-            end = response.index(END)
+            end = response.index(HEAD_TERMINATOR)
             head = response[: response.rindex(b"\r\nDate: ", 0, end) + len(b"\r\nDate: ")]
-            if (at := head.find(_SESSION)) >= 0:
-                head = head[:at] + head[head.index(b"\r\n", at + 2) :]
+            if (offset := head.find(_SESSION)) >= 0:
+                head = head[:offset] + head[head.index(b"\r\n", offset + 2) :]
             expires_ms = 0 if view.value is None else view.value.expires_ms
-            cached = Cached(view.key, head, response[end:], _LABELS[status], view.dots(), expires_ms)
+            cached = CachedResponse(view.key, head, response[end:], _LABELS[status], view.dots(), expires_ms)
             self._cache.store(b"GET %b HTTP/1.1" % target, cached)
 
-    def _examine(self, rest: bytes) -> tuple[PlainHead, bool] | None:
-        head = self._heads.find(rest[: -len(END)]) if rest.endswith(END) else None
-        if head is None or head.has_body or head.plain is None or head.plain.condition is not NO_CONDITION:
+    def _check_headers(self, rest: bytes) -> tuple[SimpleHeaders, bool] | None:
+        head = (
+            self._head_cache.find(rest[: -len(HEAD_TERMINATOR)]) if rest.endswith(HEAD_TERMINATOR) else None
+        )
+        if head is None or head.has_body or head.simple is None or head.simple.condition is not NO_CONDITION:
             return None
-        if len(self._usable) >= HEADS_KEPT_MAX:
-            self._usable.clear()
-        is_guarded = self._node.guard is not None or self._node.settings.tls_cert is not None
-        usable = self._usable[rest] = head.plain, is_guarded or bool(head.plain.session)
-        return usable
+        if len(self._eligible_headers) >= CACHED_HEADS_MAX:
+            self._eligible_headers.clear()
+        has_access_checks = self._node.guard is not None or self._node.settings.tls_cert is not None
+        eligible = self._eligible_headers[rest] = head.simple, has_access_checks or bool(head.simple.session)
+        return eligible

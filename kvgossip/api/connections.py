@@ -8,12 +8,12 @@ import asyncio
 from operator import attrgetter
 
 from kvgossip.api.fast_path import FastPath
-from kvgossip.api.http.keep_alive import closing_time_s
+from kvgossip.api.http.keep_alive import enforced_idle_timeout_s
 from kvgossip.api.http_server import connection
 from kvgossip.api.http_server.connection import Connection
-from kvgossip.api.http_server.header_validation import Heads
+from kvgossip.api.http_server.header_validation import HeadCache
 from kvgossip.api.router import Router
-from kvgossip.runtime.listeners.listener import LAST_LINGER_S, RECLAIM_AFTER_S, watches_max
+from kvgossip.runtime.listeners.listener import RECLAIM_AFTER_S, SHUTDOWN_LINGER_S, watches_max
 from kvgossip.runtime.node import Node
 from kvgossip.service.service import Service
 
@@ -32,16 +32,16 @@ class Connections:
         service = Service(node)
         self.node = node
         self.handle = Router(service).handle
-        self.heads = Heads()
-        self.closes_after_s = closing_time_s(node.settings.tuning.connection_idle_ms)
-        self.short_path = FastPath(service, self.heads, closes_after_s=self.closes_after_s)
-        self.is_ending = False
+        self.head_cache = HeadCache()
+        self.idle_timeout_s = enforced_idle_timeout_s(node.settings.tuning.connection_idle_ms)
+        self.fast_path = FastPath(service, self.head_cache, idle_timeout_s=self.idle_timeout_s)
+        self.is_shutting_down = False
         self.watches_max = watches_max()
         self.opened: set[Connection] = set()
         """All that are not lost."""
         self._watching: set[Connection] = set()
         """Those of ``_served`` whose answer has no end."""
-        self._served: set[Connection] = set()
+        self._active: set[Connection] = set()
         self._lingering: set[Connection] = set()
 
     def __call__(self) -> Connection:
@@ -49,67 +49,67 @@ class Connections:
 
     @property
     def count(self) -> int:
-        return len(self._served) - len(self._watching)
+        return len(self._active) - len(self._watching)
 
-    def note_watching(self, watching: Connection) -> bool:
+    def on_watch_started(self, conn: Connection) -> bool:
         """The answer on a connection is a stream without an end. False if there is no room for it."""
         if len(self._watching) >= self.watches_max:
             return False
-        self._watching.add(watching)
+        self._watching.add(conn)
         return True
 
-    def note_watched(self, watched: Connection) -> None:
-        self._watching.discard(watched)
+    def on_watch_ended(self, conn: Connection) -> None:
+        self._watching.discard(conn)
 
-    def note_open(self, opened: Connection) -> bool:
+    def on_opened(self, conn: Connection) -> bool:
         """Count a connection. False if there is no room for it."""
-        self.opened.add(opened)
-        self._served.add(opened)
-        return self.count <= connection.CONNECTIONS_MAX or self._reclaim()
+        self.opened.add(conn)
+        self._active.add(conn)
+        return self.count <= connection.CONNECTIONS_MAX or self._evict_idle()
 
-    def part_with(self, closed: Connection) -> bool:
+    def on_closing(self, conn: Connection) -> bool:
         """The node closes a connection. True if it may linger until its client has closed it too."""
         may_linger = len(self._lingering) < LINGERING_MAX
         if may_linger:
-            self._lingering.add(closed)
-        self._served.discard(closed)
-        self._watching.discard(closed)
+            self._lingering.add(conn)
+        self._active.discard(conn)
+        self._watching.discard(conn)
         return may_linger
 
-    def note_closed(self, closed: Connection) -> None:
-        self.opened.discard(closed)
-        self._lingering.discard(closed)
-        self._served.discard(closed)
-        self._watching.discard(closed)
+    def on_closed(self, conn: Connection) -> None:
+        self.opened.discard(conn)
+        self._lingering.discard(conn)
+        self._active.discard(conn)
+        self._watching.discard(conn)
 
-    def announce_end(self) -> None:
+    def begin_shutdown(self) -> None:
         """From now on each answer says that it is the last one of its connection."""
-        self.is_ending = True
-        self.short_path.announce_end()
+        self.is_shutting_down = True
+        self.fast_path.begin_shutdown()
 
-    async def end(self) -> None:
+    async def close_when_idle(self) -> None:
         """Close each connection once it is idle. Returns when no client needs one any more."""
-        while self._served:
-            for served in list(self._served):
-                if not served.awaits_first_request:
-                    served.end_if_idle()
+        while self._active:
+            for conn in list(self._active):
+                if not conn.awaits_first_request:
+                    conn.close_if_idle()
             await asyncio.sleep(_POLL_S)
-        lingers_until_s = asyncio.get_running_loop().time() + LAST_LINGER_S
-        while any(one.has_unsent for one in self._lingering) or (
+        lingers_until_s = asyncio.get_running_loop().time() + SHUTDOWN_LINGER_S
+        while any(conn.has_unsent for conn in self._lingering) or (
             self._lingering and asyncio.get_running_loop().time() < lingers_until_s
         ):
             await asyncio.sleep(_POLL_S)
 
     def abort(self) -> None:
-        for left in list(self.opened):
-            left.abort()
+        for conn in list(self.opened):
+            conn.abort()
 
-    def _reclaim(self) -> bool:
+    def _evict_idle(self) -> bool:
         """Close the connection that has been idle for longest. False if each was in use a moment ago."""
-        latest_s = asyncio.get_running_loop().time() - RECLAIM_AFTER_S
-        for served in sorted(self._served, key=attrgetter("free_since_s")):
-            if served.free_since_s > latest_s:
+        cutoff_s = asyncio.get_running_loop().time() - RECLAIM_AFTER_S
+        for conn in sorted(self._active, key=attrgetter("free_since_s")):
+            if conn.free_since_s > cutoff_s:
                 return False
-            if served.end_if_idle():
+            if conn.close_if_idle():
                 return True
         return False

@@ -6,24 +6,24 @@ become problem documents here.
 
 from typing import NoReturn
 
-from kvgossip.api.access import ACT_DETAILS, REFUSALS, authenticate, permit_of
+from kvgossip.api.access import ACCESS_PROBLEMS, AUDIT_DETAILS, authenticate, permit_of
 from kvgossip.api.http.allowed_hosts import AllowedHosts
-from kvgossip.api.http.cors import READING, answer_preflight, check_name, check_page
+from kvgossip.api.http.cors import SAFE_METHODS, check_allowed_host, check_origin, preflight_response
 from kvgossip.api.http.errors import drop_tracebacks, problem_of
-from kvgossip.api.http.finalize import end_request
+from kvgossip.api.http.finalize import finalize_request
 from kvgossip.api.http.methods import check_method
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
 from kvgossip.api.http.target import split_target
-from kvgossip.api.migration_hints import advise_on_path
-from kvgossip.api.routes.route import NOBODY_ASKS
-from kvgossip.api.routes.table import METHODS, NOWHERE, Place, find_place
+from kvgossip.api.migration_hints import hint_for_path
+from kvgossip.api.routes.route import PUBLIC
+from kvgossip.api.routes.table import METHODS, UNKNOWN_RESOURCE, Resource, find_resource
 from kvgossip.errors import KvGossipError
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.service.service import Service
 
-METRICS = "/metrics"
+METRICS_PATH = "/metrics"
 OTHER_METHOD = "other"
 """The label of methods that no path has. Clients cannot invent labels."""
 
@@ -34,85 +34,89 @@ class Router:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._node = service.node
-        self._names = AllowedHosts(service.node)
+        self._allowed_hosts = AllowedHosts(service.node)
 
     async def handle(self, request: Request) -> Response:
         path, _, query = request.raw_path.partition("?")
-        place = find_place(path)
+        resource = find_resource(path)
         method = request.method if request.method in METHODS else OTHER_METHOD
         try:
-            answer = await self._let_in(request, place, path, query)
+            response = await self._admit(request, resource, path, query)
         except (ProblemError, KvGossipError) as error:
             problem = problem_of(error)
             drop_tracebacks(error)
-            answer = problem.answer()
-            if problem.problem in REFUSALS and not request.content.is_eof():
-                answer.force_close()  # nobody reads the rest of the body
+            response = problem.to_response()
+            if problem.problem in ACCESS_PROBLEMS and not request.content.is_eof():
+                response.force_close()  # nobody reads the rest of the body
         except ConnectionError:
             raise  # the client has gone
         except Exception:
-            self._node.measures.requests[place.label, method, 500] += 1  # as ``connection.py`` will answer
+            self._node.measures.requests[resource.label, method, 500] += 1  # as ``connection.py`` will answer
             raise
-        end_request(self._node, place.label, method, answer, request.headers)
-        return answer
+        finalize_request(self._node, resource.label, method, response, request.headers)
+        return response
 
-    async def _let_in(self, request: Request, place: Place, path: str, query: str) -> Response:
+    async def _admit(self, request: Request, resource: Resource, path: str, query: str) -> Response:
         """Find out who asks, and whether that may be; then answer."""
-        pages, method, target = self._node.allowed_origins, request.method, request.raw_path
+        origins, method, target = self._node.allowed_origins, request.method, request.raw_path
         if request.version.major != 1:
             raise ProblemError(
                 Problem.HTTP_VERSION, "only HTTP/1.1 and HTTP/1.0 are supported", must_close=True
             )
-        names = self._names if self._names.are_checked else None
-        check_page(method, target, request.headers, pages, names)
-        if method not in place.routes:
-            preflight = answer_preflight(method, request.headers, pages)
+        allowed_hosts = self._allowed_hosts if self._allowed_hosts.is_enforced else None
+        check_origin(method, target, request.headers, origins, allowed_hosts)
+        if method not in resource.routes:
+            preflight = preflight_response(method, request.headers, origins)
             if preflight is not None:
                 return preflight
             check_method(method)
         if "#" in target or not target.startswith("/"):
             path, query = split_target(target)
-            place = find_place(path)
-        if names is None or self._is_open(place, method):
-            return await self._answer(request, place, path, query)
-        check_name(target, request.headers, names)
+            resource = find_resource(path)
+        if allowed_hosts is None or self._is_public(resource, method):
+            return await self._dispatch(request, resource, path, query)
+        check_allowed_host(target, request.headers, allowed_hosts)
         if self._node.guard is None:
-            return await self._answer(request, place, path, query)
+            return await self._dispatch(request, resource, path, query)
         permit = await authenticate(self._service.access, request)
         try:
-            return await self._answer(request, place, path, query)
+            return await self._dispatch(request, resource, path, query)
         finally:
             self._service.access.release(permit)
 
-    def _is_open(self, place: Place, method: str) -> bool:
+    def _is_public(self, resource: Resource, method: str) -> bool:
         """True if everybody may ask for it, under whatever name they call the node."""
-        if place.label == METRICS and self._node.settings.open_metrics:
-            return method in place.routes
-        route = place.routes.get(method)
-        return route is not None and route.rights is NOBODY_ASKS
+        if resource.label == METRICS_PATH and self._node.settings.open_metrics:
+            return method in resource.routes
+        route = resource.routes.get(method)
+        return route is not None and route.permissions is PUBLIC
 
-    async def _answer(self, request: Request, place: Place, path: str, query: str) -> Response:
+    async def _dispatch(self, request: Request, resource: Resource, path: str, query: str) -> Response:
         """Let the route answer. What an operator has changed is written to the log."""
         method = request.method
-        route = place.routes.get(method)
+        route = resource.routes.get(method)
         if route is None:
-            _refuse(place, path, method)
-        rest = path[len(place.label) :]
-        answer = await route.adapter.answer(self._service, route, request, rest, query)
-        if method not in READING and Act.OPERATE in (route.rights or ()) and answer.status < 400:
+            _raise_no_route(resource, path, method)
+        path_suffix = path[len(resource.label) :]
+        response = await route.adapter.dispatch(self._service, route, request, path_suffix, query)
+        if (
+            method not in SAFE_METHODS
+            and Action.OPERATE in (route.permissions or ())
+            and response.status < 400
+        ):
             self._node.note_act(
-                f"{method} {path}", permit_of(request).account_name, **(request.get(ACT_DETAILS) or {})
+                f"{method} {path}", permit_of(request).account_name, **(request.get(AUDIT_DETAILS) or {})
             )
-        return answer
+        return response
 
 
-def _refuse(place: Place, path: str, method: str) -> NoReturn:
+def _raise_no_route(resource: Resource, path: str, method: str) -> NoReturn:
     """Raise ``ProblemError``: 404 for an unknown path, 405 for a method that a path does not have."""
-    if place is NOWHERE:
-        advice = advise_on_path(path) or "see /openapi.json for the list of endpoints"
-        raise ProblemError(Problem.UNKNOWN_PATH, advice)
-    allowed = ", ".join(place.routes)
+    if resource is UNKNOWN_RESOURCE:
+        hint = hint_for_path(path) or "see /openapi.json for the list of endpoints"
+        raise ProblemError(Problem.UNKNOWN_PATH, hint)
+    allowed = ", ".join(resource.routes)
     detail = f"this endpoint supports {allowed}, but not {method}"
-    if method == "POST" and "PUT" in place.routes:
+    if method == "POST" and "PUT" in resource.routes:
         detail += "; to store a value, use PUT (curl -T FILE, or curl -X PUT -d TEXT)"
     raise ProblemError(Problem.METHOD_NOT_ALLOWED, detail, headers={"Allow": allowed})

@@ -9,11 +9,13 @@ from kvgossip.runtime.node import Node
 
 ApiServer = ClientListener
 
-_WITHOUT_TLS = raw_problem(
+_TLS_REQUIRED_RESPONSE = raw_problem(
     Problem.BAD_REQUEST, "this port requires TLS; use https:// instead of http:// in the URL"
 )
 
 
-async def start_api(node: Node, listening: socket.socket) -> ApiServer:
+async def start_api(node: Node, listening_socket: socket.socket) -> ApiServer:
     """Serve ``node`` on a socket that listens already. The socket is closed with the server."""
-    return await listen(listening, Connections(node), node.client_tls, without_tls=_WITHOUT_TLS)
+    return await listen(
+        listening_socket, Connections(node), node.client_tls, tls_required_response=_TLS_REQUIRED_RESPONSE
+    )

@@ -13,12 +13,12 @@ from typing import NamedTuple
 from kvgossip.api.http.request import Request, RequestKey
 from kvgossip.errors import TokenError
 from kvgossip.service.caller import Caller
-from kvgossip.service.sessions import NEW, Sessions, SessionToken
+from kvgossip.service.sessions import NEW, SessionCache, SessionToken
 
-HEADER = "Kv-Session"
-COOKIE = "kv-session"
-HELD_S = 0.1
-HELD_BYTES = 64 << 10
+SESSION_HEADER = "Kv-Session"
+SESSION_COOKIE = "kv-session"
+HEADER_DELAY_S = 0.1
+HEADER_DELAY_BYTES = 64 << 10
 """A stream with a session begins after this time, or when it has this many bytes or has ended."""
 
 
@@ -31,7 +31,9 @@ class SessionReply(NamedTuple):
 
     def headers(self) -> dict[str, str]:
         token = self.caller.token()
-        return ({HEADER: token} if self.in_header else {}) | (_cookie(token) if self.in_cookie else {})
+        return ({SESSION_HEADER: token} if self.in_header else {}) | (
+            _cookie(token) if self.in_cookie else {}
+        )
 
     def headers_when_behind(self) -> dict[str, str]:
         """A web page cannot replace its cookie, so there a new session begins."""
@@ -45,14 +47,14 @@ class SessionReply(NamedTuple):
 SESSION = RequestKey[SessionReply]("session")
 
 
-def find_session(sessions: Sessions, request: Request) -> tuple[SessionToken | None, bool, bool]:
+def find_session(sessions: SessionCache, request: Request) -> tuple[SessionToken | None, bool, bool]:
     """Return the session of a request, and whether it has the header and the cookie.
 
     Raises ``TokenError``."""
-    token, cookies = request.headers.get(HEADER), request.headers.get("Cookie", "")
+    token, cookies = request.headers.get(SESSION_HEADER), request.headers.get("Cookie", "")
     cookie = None
-    if COOKIE in cookies:
-        cookie = dict(part.strip().partition("=")[::2] for part in cookies.split(";")).get(COOKIE)
+    if SESSION_COOKIE in cookies:
+        cookie = dict(part.strip().partition("=")[::2] for part in cookies.split(";")).get(SESSION_COOKIE)
     if token is not None:
         return sessions.read(token.strip()), True, cookie is not None
     if cookie is None:
@@ -64,4 +66,4 @@ def find_session(sessions: Sessions, request: Request) -> tuple[SessionToken | N
 
 
 def _cookie(token: str) -> dict[str, str]:
-    return {"Set-Cookie": f"{COOKIE}={token}; Path=/; HttpOnly; SameSite=Lax"}
+    return {"Set-Cookie": f"{SESSION_COOKIE}={token}; Path=/; HttpOnly; SameSite=Lax"}

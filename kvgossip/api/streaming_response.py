@@ -22,54 +22,64 @@ from contextlib import contextmanager
 from math import inf
 from time import monotonic
 
-from kvgossip.api.http.cors import page_headers
+from kvgossip.api.http.cors import cors_headers
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.keep_alive import keep_alive_lines
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import CONNECTION_CLOSE, REVALIDATED, STARTS, Answer, Response, date, lines_of
+from kvgossip.api.http.response import (
+    CONNECTION_CLOSE,
+    NO_CACHE_HEADERS,
+    RESPONSE_PREFIXES,
+    BufferedResponse,
+    Response,
+    format_headers,
+    http_date,
+)
 from kvgossip.api.session import SESSION
 from kvgossip.runtime.node import Node
 from kvgossip.service.errors import OperationError
 
-EVENTS_MEDIA = "text/event-stream"
-RETRY = b"retry: 1000\n\n"
+EVENT_STREAM_TYPE = "text/event-stream"
+SSE_RETRY = b"retry: 1000\n\n"
 """How many milliseconds a browser waits before it comes back."""
-PIECE_BYTES = 128 << 10
+CHUNK_BYTES = 128 << 10
 UNCOUNTED_BYTES_MAX = 2 << 10
 """The usual event of a watch. It takes less memory than its connection, so the budget leaves it out."""
 
 
-def wants_events(request: Request) -> bool:
+def accepts_event_stream(request: Request) -> bool:
     """True if the client names server-sent events, as browsers do for an ``EventSource``."""
-    return EVENTS_MEDIA in ",".join(request.headers.getall("Accept", ())).lower()
+    return EVENT_STREAM_TYPE in ",".join(request.headers.getall("Accept", ())).lower()
 
 
 @contextmanager
-def coming_back(request: Request) -> Iterator[None]:
+def sse_retry_on_503(request: Request) -> Iterator[None]:
     """Let a client of server-sent events come back after a problem with status 503."""
     try:
         yield
     except (ProblemError, OperationError) as cause:
         error = problem_of(cause)
-        if error.problem.status != 503 or request.method != "GET" or not wants_events(request):
+        if error.problem.status != 503 or request.method != "GET" or not accepts_event_stream(request):
             raise
-        raise _PassingError(error) from None
+        raise _SseRetryError(error) from None
 
 
-class _PassingError(ProblemError):
+class _SseRetryError(ProblemError):
     """Its answer is a stream whose only event is the end, with the problem."""
 
     def __init__(self, error: ProblemError) -> None:
         super().__init__(error.problem, str(error), must_close=True)
 
-    def answer(self) -> Answer:
-        end = json.dumps({"event": "end", "problem": self.document})
-        headers = {"Content-Type": EVENTS_MEDIA, "Cache-Control": "no-store"}
-        return Answer(200, headers, RETRY + f"event: end\ndata: {end}\n\n".encode(), must_close=True)
+    def to_response(self) -> BufferedResponse:
+        end_event = json.dumps({"event": "end", "problem": self.document})
+        headers = {"Content-Type": EVENT_STREAM_TYPE, "Cache-Control": "no-store"}
+        return BufferedResponse(
+            200, headers, SSE_RETRY + f"event: end\ndata: {end_event}\n\n".encode(), must_close=True
+        )
 
 
-class Stream(Response):
+class StreamingResponse(Response):
     """Status and headers; the body follows by ``write``, and ends with ``write_eof``."""
 
     __slots__ = ("_has_ended", "_headers", "_is_chunked", "_node", "_request")
@@ -94,21 +104,21 @@ class Stream(Response):
         self._has_ended = not has_body
         if not self._is_chunked and has_body:
             self.force_close()
-        if self._headers["Content-Type"] == EVENTS_MEDIA and has_body:
-            connection.end_with_client()
-        request.has_answer = True
-        connection.write(f"{STARTS[self.status]}{self._lines(request)}\r\n".encode())
+        if self._headers["Content-Type"] == EVENT_STREAM_TYPE and has_body:
+            connection.close_on_client_eof()
+        request.is_response_started = True
+        connection.write(f"{RESPONSE_PREFIXES[self.status]}{self._header_lines(request)}\r\n".encode())
         await connection.drain()
 
     async def write(self, data: bytes) -> None:
         """Send a part of the body, and wait while the client is slow to read it."""
-        if len(data) > PIECE_BYTES:
-            await self.write_buffers((data,), PIECE_BYTES)
+        if len(data) > CHUNK_BYTES:
+            await self.write_buffers((data,), CHUNK_BYTES)
         elif data and not self._has_ended:
             self._write_chunk((data,))
             await self._drain()
 
-    async def write_buffers(self, buffers: Sequence[bytes], piece_bytes: int) -> None:
+    async def write_buffers(self, buffers: Sequence[bytes], chunk_bytes: int) -> None:
         """Send buffers, which other streams may share, in pieces of at most ``piece_bytes``.
 
         Raises ``ConnectionResetError`` if the client has gone, or was disconnected to make room for others.
@@ -121,14 +131,14 @@ class Stream(Response):
             await self._drain()
             return
         budget = self._node.streams
-        with budget.holding(buffers, self._request.connection.abort) as hold:
-            for index, piece in enumerate(_pieces(buffers, piece_bytes)):
+        with budget.reserve(buffers, self._request.connection.abort) as reservation:
+            for index, chunk in enumerate(_rechunk(buffers, chunk_bytes)):
                 if index:
-                    await budget.turns.take()
-                self._write_chunk(piece)
-                hold.blocked_since_s = monotonic()
+                    await budget.time_slices.take()
+                self._write_chunk(chunk)
+                reservation.blocked_since_s = monotonic()
                 await self._drain()
-                hold.blocked_since_s = inf
+                reservation.blocked_since_s = inf
 
     async def write_eof(self) -> None:
         """Send the end. Without it, the client knows that the body is not whole."""
@@ -153,36 +163,34 @@ class Stream(Response):
         assert self._request is not None  # ``prepare`` comes first
         await self._request.connection.drain()
 
-    def _lines(self, request: Request) -> str:
+    def _header_lines(self, request: Request) -> str:
         """All header lines. Several may have one name."""
-        lines = lines_of({**REVALIDATED, **self._headers, "X-Accel-Buffering": "no"})
+        lines = format_headers({**NO_CACHE_HEADERS, **self._headers, "X-Accel-Buffering": "no"})
         correction_ms = self._node.replica.clock_correction_ms
         if correction_ms:
             lines += f"Kv-Clock-Correction: {correction_ms}\r\n"
         if SESSION in request:
-            lines += lines_of(request[SESSION].headers())
+            lines += format_headers(request[SESSION].headers())
         if self._is_chunked:
             lines += "Transfer-Encoding: chunked\r\n"
         if request.head.keep_alive and not self.must_close:
-            lines += keep_alive_lines(request.connection.closes_after_s)
+            lines += keep_alive_lines(request.connection.idle_timeout_s)
         else:
             lines += CONNECTION_CLOSE
-        return (
-            f"{lines}{lines_of(page_headers(request.headers, self._node.allowed_origins))}Date: {date()}\r\n"
-        )
+        return f"{lines}{format_headers(cors_headers(request.headers, self._node.allowed_origins))}Date: {http_date()}\r\n"
 
 
-def _pieces(buffers: Sequence[bytes], piece_bytes: int) -> Iterator[list[memoryview]]:
+def _rechunk(buffers: Sequence[bytes], chunk_bytes: int) -> Iterator[list[memoryview]]:
     """Cut and group ``buffers`` into pieces of ``piece_bytes``, without copying. The last may be shorter."""
-    piece: list[memoryview] = []
-    room = piece_bytes
+    chunk: list[memoryview] = []
+    free_bytes = chunk_bytes
     for buffer in buffers:
         rest = memoryview(buffer)
-        while len(rest) >= room:
-            yield [*piece, rest[:room]]
-            piece, room, rest = [], piece_bytes, rest[room:]
+        while len(rest) >= free_bytes:
+            yield [*chunk, rest[:free_bytes]]
+            chunk, free_bytes, rest = [], chunk_bytes, rest[free_bytes:]
         if rest:
-            piece.append(rest)
-            room -= len(rest)
-    if piece:
-        yield piece
+            chunk.append(rest)
+            free_bytes -= len(rest)
+    if chunk:
+        yield chunk

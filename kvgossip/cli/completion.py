@@ -12,8 +12,8 @@ from kvgossip.cli.flags.parser import (
     ALIASES,
     OFFERED_ALIASES,
     completed_commands,
+    completion_words,
     positionals,
-    words_of,
 )
 from kvgossip.cli.terminal.exit_code import ExitCode
 
@@ -84,12 +84,13 @@ def _script(parser: argparse.ArgumentParser) -> str:
             words.setdefault(path[:-1], ["--help"]).append(path[-1])
     for path, command in leaves.items():
         words[path] = [flag for action in command._actions for flag in action.option_strings]
-        words[path] += [word for action in positionals(command) for word in words_of(action, parser)]
+        words[path] += [word for action in positionals(command) for word in completion_words(action, parser)]
     return _SCRIPT % {
         "commands": " | ".join(f'"{" ".join(path)}"' for path in paths),
         "values": "\n".join(line for path, command in leaves.items() for line in _value_lines(path, command)),
         "words": "\n".join(
-            f'        "{" ".join(path)}") words="{" ".join(known)}" ;;' for path, known in words.items()
+            f'        "{" ".join(path)}") words="{" ".join(candidates)}" ;;'
+            for path, candidates in words.items()
         ),
         "files": "\n".join(
             f'            "{" ".join(path)}") {_compgen(action)}; return ;;'

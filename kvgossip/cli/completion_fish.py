@@ -11,8 +11,8 @@ from kvgossip.cli.flags.parser import (
     ALIASES,
     OFFERED_ALIASES,
     completed_commands,
+    completion_words,
     positionals,
-    words_of,
 )
 
 _HEAD = """\
@@ -48,9 +48,9 @@ def fish_script(parser: argparse.ArgumentParser) -> str:
 def _command_rules(parser: argparse.ArgumentParser, path: tuple[str, ...]) -> Iterator[str]:
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            for listed in action._choices_actions:
-                yield f"{_rule(path)} -a {listed.dest} -d {_quoted(listed.help or '')}"
-                yield from _command_rules(action.choices[listed.dest], (*path, listed.dest))
+            for choice in action._choices_actions:
+                yield f"{_rule(path)} -a {choice.dest} -d {_quoted(choice.help or '')}"
+                yield from _command_rules(action.choices[choice.dest], (*path, choice.dest))
 
 
 def _flag_rule(path: tuple[str, ...], action: argparse.Action) -> str:
@@ -62,7 +62,7 @@ def _flag_rule(path: tuple[str, ...], action: argparse.Action) -> str:
 
 
 def _argument_rule(path: tuple[str, ...], action: argparse.Action, parser: argparse.ArgumentParser) -> str:
-    return _rule(path) + _values(action, words_of(action, parser))
+    return _rule(path) + _values(action, completion_words(action, parser))
 
 
 def _values(action: argparse.Action, words: list[str]) -> str:

@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.flags.parser import ALIASES, choices_of
+from kvgossip.cli.flags.parser import ALIASES, subcommands_of
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -25,9 +25,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     parser: argparse.ArgumentParser = arguments.build()
     path: list[str] = []
-    for given in arguments.command:
-        word = given if path else ALIASES.get(given, given)
-        known = choices_of(parser)
+    for name in arguments.command:
+        word = name if path else ALIASES.get(name, name)
+        known = subcommands_of(parser)
         if not known:
             parser.error(f"`{parser.prog}` has no subcommands")
         if word not in known:

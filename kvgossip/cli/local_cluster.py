@@ -28,7 +28,7 @@ TUNING_PREFIX = f"{PREFIX}TUNING_"
 STOP_TIMEOUT_S = 10.0
 LOG_LINES_SHOWN = 10
 PORTS = range(20_000, 32_000)
-PROCESSES_MAX = 16
+PORT_POOL_COUNT = 16
 """How many processes choose from ports of their own."""
 
 
@@ -174,10 +174,10 @@ class LocalCluster:
 
     def advertise(self, addresses: Sequence[str]) -> None:
         """Make the nodes reach each other only at ``addresses``, such as relays. Call it before starting."""
-        for node, own in zip(self.nodes, addresses, strict=True):
-            node.command += ["--advertise-peer", own]
+        for node, advertised in zip(self.nodes, addresses, strict=True):
+            node.command += ["--advertise-peer", advertised]
             if "--seeds" in node.command:
-                seeds = ",".join(address for address in addresses if address != own)
+                seeds = ",".join(address for address in addresses if address != advertised)
                 node.command[node.command.index("--seeds") + 1] = seeds
 
     def start(self) -> None:
@@ -237,9 +237,9 @@ def free_addresses(count: int) -> list[str]:
 
 
 @cache
-def _ports_of(process: int) -> Iterator[int]:
+def _ports_of(pid: int) -> Iterator[int]:
     """The ports that a process chooses from, in an order of its own, again and again."""
-    ports = PORTS[process % PROCESSES_MAX :: PROCESSES_MAX]
+    ports = PORTS[pid % PORT_POOL_COUNT :: PORT_POOL_COUNT]
     return cycle(SystemRandom().sample(ports, len(ports)))
 
 
@@ -258,10 +258,10 @@ def _environment(tuning: Mapping[str, int] = MappingProxyType({})) -> dict[str, 
     """
     package_parent = str(Path(kvgossip.__file__).parents[1])
     path = os.pathsep.join([package_parent, *filter(None, [os.environ.get("PYTHONPATH")])])
-    kept = {
+    inherited = {
         name: text
         for name, text in os.environ.items()
         if not name.startswith(PREFIX) or name.startswith(TUNING_PREFIX)
     }
     tuned = {f"{TUNING_PREFIX}{name.upper()}": str(value) for name, value in tuning.items()}
-    return {**kept, **tuned, "PYTHONPATH": path}
+    return {**inherited, **tuned, "PYTHONPATH": path}

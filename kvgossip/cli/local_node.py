@@ -10,16 +10,16 @@ from typing import NamedTuple
 
 from kvgossip.cli.flags.arguments import DEFAULT_URL
 
-_EVERYWHERE = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}
+_LOOPBACK_FOR_WILDCARD = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}
 
 
-class ThisMachine(NamedTuple):
+class LocalNode(NamedTuple):
     url: str
     certificate: Path | None
     """The one that the node shows."""
 
 
-def node_of(settings: Mapping[str, object], *, has_authority: bool) -> ThisMachine:
+def find_local_node(settings: Mapping[str, object], *, has_ca_file: bool) -> LocalNode:
     """``settings``: those that are set. An address on which no node could listen is ignored.
 
     ``has_authority``: the user names one, and so expects that the node has a certificate.
@@ -29,19 +29,19 @@ def node_of(settings: Mapping[str, object], *, has_authority: bool) -> ThisMachi
     host, _, port = str(settings.get("listen", "")).strip().rpartition(":")
     address = DEFAULT_URL.removeprefix("http://")
     if port.isdigit() and int(port):
-        address = f"{_EVERYWHERE.get(host) or _address_of(host)}:{port}"
-    scheme = "https" if certificate or has_authority else "http"
-    return ThisMachine(f"{scheme}://{address}", certificate)
+        address = f"{_LOOPBACK_FOR_WILDCARD.get(host) or _address_of(host)}:{port}"
+    scheme = "https" if certificate or has_ca_file else "http"
+    return LocalNode(f"{scheme}://{address}", certificate)
 
 
 def _address_of(host: str) -> str:
     """``host``, or the address that it stands for as the name of an interface, or as a subnet."""
-    from kvgossip.runtime.addresses.interfaces import address_meant_by
+    from kvgossip.runtime.addresses.interfaces import resolve_interface_or_subnet
 
     try:
-        found = address_meant_by(host.strip("[]"))
+        address = resolve_interface_or_subnet(host.strip("[]"))
     except (OSError, ValueError):
         return host
-    if found is None:
+    if address is None:
         return host
-    return f"[{found}]" if ":" in found else found
+    return f"[{address}]" if ":" in address else address

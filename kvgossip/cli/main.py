@@ -13,23 +13,23 @@ from io import TextIOWrapper
 
 from kvgossip import __version__
 from kvgossip.cli.flags.configuration import (
-    Found,
+    ResolvedSetting,
     Setting,
-    cleaned,
-    complete,
+    add_configuration,
+    clean_environment,
     configure,
     print_config,
     settings_of_node,
 )
-from kvgossip.cli.flags.help_format import describe
-from kvgossip.cli.flags.nodes import ABOUT_ONE_NODE, FLAGS, Nodes
-from kvgossip.cli.flags.parser import ALIASES, Parser, arranged, check_known
+from kvgossip.cli.flags.help_format import prepend_summaries
+from kvgossip.cli.flags.nodes import FLAGS, SINGLE_NODE_COMMANDS, Nodes
+from kvgossip.cli.flags.parser import ALIASES, Parser, move_command_first, reject_unknown_arguments
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.stdout import StdoutError, checked_stdout
 from kvgossip.client.errors import RequestError
-from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, Access, find_token
-from kvgossip.client.nodes.node_url import without_secrets
-from kvgossip.service.version_check import why_mixed
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, find_token
+from kvgossip.client.nodes.node_url import redact_secrets
+from kvgossip.service.version_check import version_mismatch_reason
 
 GROUPS = {
     "Keys": {
@@ -99,11 +99,11 @@ GROUPS = {
 }
 """Every command in its group of ``--help`` and docs/CLI.md, with its module below this package."""
 COMMANDS = {name: module for group in GROUPS.values() for name, module in group.items()}
-ABOUT_ALL = ("completion", "help")
+NEEDS_FULL_PARSER = ("completion", "help")
 """Commands that tell of all others."""
-_TAKE_A_PREFIX = ("diff", "export", "restore", "run", "watch")
+_PREFIX_COMMANDS = ("diff", "export", "restore", "run", "watch")
 """Commands that warn of a wildcard before they start. The others do so if nothing matches their prefix."""
-OF_A_NODE = ("listen", "tls_cert")
+LOCAL_NODE_SETTINGS = ("listen", "tls_cert")
 """What a command must know of the node of this machine to ask it."""
 
 
@@ -122,38 +122,38 @@ def _run(argv: Sequence[str] | None) -> int:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):  # a test may have put something else there
             stream.reconfigure(errors="backslashreplace")  # a terminal may be ASCII or Latin-1
-    mixed = why_mixed()
-    if mixed is not None:
-        print(f"kvgossip: {mixed}", file=sys.stderr)
+    install_problem = version_mismatch_reason()
+    if install_problem is not None:
+        print(f"kvgossip: {install_problem}", file=sys.stderr)
         return ExitCode.FAILURE
-    given = sys.argv[1:] if argv is None else argv
-    command = ALIASES.get(given[0], given[0]) if given else ""
-    is_plain = command in COMMANDS and command not in ABOUT_ALL
-    parser = build_parser(only=command if is_plain else None)
-    words = arranged(parser, given)
+    raw_words = sys.argv[1:] if argv is None else argv
+    command = ALIASES.get(raw_words[0], raw_words[0]) if raw_words else ""
+    needs_one_parser = command in COMMANDS and command not in NEEDS_FULL_PARSER
+    parser = build_parser(only=command if needs_one_parser else None)
+    words = move_command_first(parser, raw_words)
     arguments, unknown = parser.parse_known_args(words)
-    check_known(arguments, unknown)
+    reject_unknown_arguments(arguments, unknown)
     try:
-        found = configure(arguments, os.environ)
+        settings = configure(arguments, os.environ)
         if arguments.print_config:
             print_config(
-                _without_secrets(found), arguments.find_defaults() if "find_defaults" in arguments else {}
+                _without_secrets(settings), arguments.find_defaults() if "find_defaults" in arguments else {}
             )
             return ExitCode.OK
         if "url" in arguments:
-            arguments.url = _nodes(arguments, arguments.url, found)
+            arguments.url = _connection_settings(arguments, arguments.url, settings)
         if getattr(arguments, "explicit_url", None) is not None:
-            arguments.explicit_url = _nodes(arguments, arguments.explicit_url, found)
-        if arguments.path[0] in _TAKE_A_PREFIX:
+            arguments.explicit_url = _connection_settings(arguments, arguments.explicit_url, settings)
+        if arguments.path[0] in _PREFIX_COMMANDS:
             from kvgossip.cli.flags.key_selection import warn_of_patterns
 
             warn_of_patterns(arguments.prefix)
         code: ExitCode = arguments.run(arguments)
     except (CommandError, RequestError) as error:
         from kvgossip.cli.client.reply import command_error
-        from kvgossip.cli.terminal.output import note
+        from kvgossip.cli.terminal.output import print_note
 
-        note(str(error))
+        print_note(str(error))
         return error.code if isinstance(error, CommandError) else command_error(error).code
     except KeyboardInterrupt:
         return ExitCode.INTERRUPTED
@@ -169,8 +169,8 @@ def build_parser(only: str | None = None) -> argparse.ArgumentParser:
     commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=Parser)
     for name in COMMANDS if only is None else (only,):
         import_module(f"kvgossip.cli.{COMMANDS[name]}").add_command(commands)
-    describe(parser)
-    complete(parser)
+    prepend_summaries(parser)
+    add_configuration(parser)
     parser.set_defaults(build=build_parser)
     return parser
 
@@ -187,32 +187,36 @@ class _TopParser(Parser):
         return self.format_usage() + overview(self, GROUPS)
 
 
-def _nodes(arguments: argparse.Namespace, url: str, found: Mapping[Setting, Found]) -> Nodes:
+def _connection_settings(
+    arguments: argparse.Namespace, url: str, settings: Mapping[Setting, ResolvedSetting]
+) -> Nodes:
     """Whom the command asks, and how. Raises ``CommandError``."""
-    sources = {setting.key: given.source for setting, given in found.items()}
+    sources = {setting.key: resolved.source for setting, resolved in settings.items()}
     ca_file, token_file, certificate = arguments.ca_file, arguments.token_file, None
     if sources.get("url") == "default":
-        from kvgossip.cli.local_node import node_of
+        from kvgossip.cli.local_node import find_local_node
 
-        here = settings_of_node(arguments, os.environ, OF_A_NODE)
-        url, certificate = node_of(here, has_authority=ca_file is not None)
+        local_settings = settings_of_node(arguments, os.environ, LOCAL_NODE_SETTINGS)
+        url, certificate = find_local_node(local_settings, has_ca_file=ca_file is not None)
         if certificate is not None and not sources["ca_file"].startswith("flag"):
             ca_file = None  # the certificate itself says more
-    token = cleaned(os.environ).get(TOKEN_VARIABLE, "")
+    token = clean_environment(os.environ).get(TOKEN_VARIABLE, "")
     if token and not sources["token_file"].startswith("flag"):
         token_file = None
 
-    def read_access() -> Access:
+    def read_access() -> ClientCredentials:
         found_token = find_token(token_file, token)
-        return Access(FLAGS, ca_file=ca_file, own_certificate=certificate, token=found_token)
+        return ClientCredentials(FLAGS, ca_file=ca_file, pinned_certificate=certificate, token=found_token)
 
-    is_one = arguments.path[0] in ABOUT_ONE_NODE
-    return Nodes(url, arguments.timeout, is_one=is_one, access=read_access(), read_access=read_access)
+    first_only = arguments.path[0] in SINGLE_NODE_COMMANDS
+    return Nodes(url, arguments.timeout, first_only=first_only, access=read_access(), read_access=read_access)
 
 
-def _without_secrets(found: Mapping[Setting, Found]) -> dict[Setting, Found]:
+def _without_secrets(settings: Mapping[Setting, ResolvedSetting]) -> dict[Setting, ResolvedSetting]:
     """The settings as people may see them."""
     return {
-        setting: Found(without_secrets(given.value), given.source) if isinstance(given.value, str) else given
-        for setting, given in found.items()
+        setting: ResolvedSetting(redact_secrets(resolved.value), resolved.source)
+        if isinstance(resolved.value, str)
+        else resolved
+        for setting, resolved in settings.items()
     }

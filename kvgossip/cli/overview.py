@@ -31,7 +31,7 @@ timed out, 5 unhealthy or not converged, 6 conflict, 7 too few replicas.
 def overview(parser: argparse.ArgumentParser, groups: Mapping[str, Iterable[str]]) -> str:
     """``parser`` has all commands, and ``groups`` their names by the title of their group."""
     (commands,) = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
-    summaries = {listed.dest: listed.help or "" for listed in commands._choices_actions}
+    summaries = {choice.dest: choice.help or "" for choice in commands._choices_actions}
     indent = max(map(len, summaries)) + 4
     width = max(get_terminal_size().columns, indent + 20)
     sections = [_HEAD]

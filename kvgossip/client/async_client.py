@@ -13,12 +13,12 @@ from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
 from kvgossip.client.following.async_follower import AsyncFollower
 from kvgossip.client.following.async_watch_loop import watch
-from kvgossip.client.following.change_tracker import Mirror
+from kvgossip.client.following.change_tracker import ChangeTracker
 from kvgossip.client.history.async_handle import AsyncHistory
-from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.async_pool import AsyncConnectionPool
 from kvgossip.client.http.request import Call
 from kvgossip.client.http.session import Session
-from kvgossip.client.settings import TIMEOUT_S, find_nodes
+from kvgossip.client.settings import TIMEOUT_S, resolve_settings
 
 T = TypeVar("T")
 
@@ -61,8 +61,10 @@ class AsyncClient:
 
         Raises ``SettingError`` if a URL or the token is invalid.
         """
-        turn, access = find_nodes(url, token, ca_file)
-        self._asker = AsyncAsker(turn, timeout_s=seconds_or_forever(timeout), access=access)
+        node_order, credentials = resolve_settings(url, token, ca_file)
+        self._pool = AsyncConnectionPool(
+            node_order, timeout_s=seconds_or_forever(timeout), credentials=credentials
+        )
         self._session = Session(session, is_strict=strict_session)
 
     def resume(self, session: str | None = "") -> Self:
@@ -82,7 +84,7 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Close the idle connections."""
-        self._asker.close()
+        self._pool.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -91,7 +93,7 @@ class AsyncClient:
         await self.close()
 
     def __repr__(self) -> str:
-        return f"AsyncClient({', '.join(url.shown for url in self._asker.turn.order())!r})"
+        return f"AsyncClient({', '.join(url.redacted for url in self._pool.node_order.order())!r})"
 
     # -- one key
 
@@ -101,7 +103,7 @@ class AsyncClient:
         The value comes back as it was stored: a string, bytes or decoded JSON. With ``max_staleness``, the
         node responds only if it was in sync with a peer that recently. Otherwise ``Unavailable`` is raised.
         """
-        return await self._do(calls.get_value(key, default, max_staleness))
+        return await self._execute(calls.get_value(key, default, max_staleness))
 
     async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
         """Return the value of a key with its content type, ETag and expiry time, or None if it has none.
@@ -109,7 +111,7 @@ class AsyncClient:
         With ``max_staleness``, the node responds only if it was in sync with a peer that recently. Otherwise
         ``Unavailable`` is raised.
         """
-        return await self._do(calls.get(key, max_staleness))
+        return await self._execute(calls.get(key, max_staleness))
 
     async def set(
         self,
@@ -140,7 +142,7 @@ class AsyncClient:
 
         Only the node that receives the write checks ``if_absent`` and ``if_match``, so they are not a lock.
         """
-        return await self._do(
+        return await self._execute(
             calls.put(
                 key,
                 value,
@@ -171,7 +173,7 @@ class AsyncClient:
             repeat: Retry on another node if the outcome is unknown. The retry may delete what another client
                 has written in between.
         """
-        written = await self._do(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
+        written = await self._execute(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
         calls.warn_if_unrecorded(written.is_unrecorded)
 
     async def touch(self, key: str, ttl: Duration | None, *, if_match: Entry | Written | str = "") -> bool:
@@ -180,22 +182,22 @@ class AsyncClient:
         Return False if the key has no value. This never overwrites a concurrent write. With ``if_match``,
         ``Conflict`` is raised if the key has changed since that version.
         """
-        return await self._do(element_calls.touch("kv", key, ttl, if_match))
+        return await self._execute(element_calls.touch("kv", key, ttl, if_match))
 
     # -- many keys
 
     def list(self, prefix: str = "") -> AsyncIterator[str]:
         """Iterate over the keys that start with ``prefix``, in sorted order, fetching a page at a time."""
-        return iterate(self._do, listings.keys("kv", prefix))
+        return iterate(self._execute, listings.keys("kv", prefix))
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        async for entry in iterate(self._do, listings.stored("kv", prefix, calls.stored_of)):
+        async for entry in iterate(self._execute, listings.entries("kv", prefix, calls.parse_listing_item)):
             yield entry.key, entry.value
 
     async def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with ``prefix``."""
-        return await self._do(listings.count("kv", prefix))
+        return await self._execute(listings.count("kv", prefix))
 
     async def delete_prefix(self, prefix: str) -> int:
         """Delete all keys that start with ``prefix``, and return how many were deleted.
@@ -203,14 +205,14 @@ class AsyncClient:
         This is not atomic, and covers only keys that have reached the node. An empty prefix raises
         ``ValueError``.
         """
-        return await self._do(calls.delete_prefix("kv", prefix))
+        return await self._execute(calls.delete_prefix("kv", prefix))
 
     def batch(self) -> AsyncBatch:
         """Start a batch, which sends many operations in one request and is not a transaction.
 
         >>> await kv.batch().set("a", 1).get("b").run()
         """
-        return AsyncBatch(self._do)
+        return AsyncBatch(self._execute)
 
     # -- changes
 
@@ -220,7 +222,7 @@ class AsyncClient:
         ``only_new`` skips the existing keys. If a key changes quickly, you may get only its latest value. A
         failure of the first request raises ``RequestError``. After that, the watch reconnects forever.
         """
-        return watch(self._asker, Mirror(prefix, only_new=only_new))
+        return watch(self._pool, ChangeTracker(prefix, only_new=only_new))
 
     def follow(
         self,
@@ -245,7 +247,7 @@ class AsyncClient:
                 copy. With 0, the mapping starts empty and fills later. None means no limit.
         """
         wait_s = seconds_or_forever(wait)
-        return AsyncFollower(self._asker, prefix, json=json, on_change=on_change, saved=saved, wait_s=wait_s)
+        return AsyncFollower(self._pool, prefix, json=json, on_change=on_change, saved=saved, wait_s=wait_s)
 
     # -- counters, sets and maps
 
@@ -255,24 +257,24 @@ class AsyncClient:
         >>> await kv.counter("visits").add()
         1
         """
-        return AsyncCounter(self._do, key)
+        return AsyncCounter(self._execute, key)
 
     @property
     def sets(self) -> AsyncNamed[AsyncSet]:
         """The cluster's sets, by name: ``await kv.sets["admins"].add("ada")``."""
-        return AsyncNamed(self._do, "set", AsyncSet)
+        return AsyncNamed(self._execute, "set", AsyncSet)
 
     @property
     def maps(self) -> AsyncNamed[AsyncMap]:
         """The cluster's maps, by name: ``await kv.maps["site"].set("theme", "dark")``."""
-        return AsyncNamed(self._do, "map", AsyncMap)
+        return AsyncNamed(self._execute, "map", AsyncMap)
 
     # -- earlier versions
 
     @property
     def history(self) -> AsyncHistory:
         """The earlier versions of keys, and reverts: ``await kv.history.versions("config/db/host")``."""
-        return AsyncHistory(self._do, "kv")
+        return AsyncHistory(self._execute, "kv")
 
     # -- keys that keep concurrent values
 
@@ -283,8 +285,8 @@ class AsyncClient:
 
     # --
 
-    async def _do(self, call: Call[T]) -> T:
-        return call.read(await self._asker.ask_in_session(self._session, call.request))
+    async def _execute(self, call: Call[T]) -> T:
+        return call.read(await self._pool.send_in_session(self._session, call.request))
 
 
 class AsyncMv:
@@ -302,14 +304,14 @@ class AsyncMv:
     @property
     def history(self) -> AsyncHistory:
         """The earlier versions of ``mv`` keys, and reverts. They have policies of their own."""
-        return AsyncHistory(self._client._do, "mv")
+        return AsyncHistory(self._client._execute, "mv")
 
     async def get(self, key: str) -> Siblings:
         """Return the siblings of a key, and the causal context for the next write.
 
         For a missing key, ``values`` is empty.
         """
-        return await self._client._do(calls.get_siblings(key))
+        return await self._client._execute(calls.get_siblings(key))
 
     async def set(
         self,
@@ -333,7 +335,7 @@ class AsyncMv:
             type: The content type to store. By default it follows from the type of ``value``.
             repeat: Retry on another node if the outcome is unknown. The value may then appear twice.
         """
-        return await self._client._do(
+        return await self._client._execute(
             calls.put(
                 key,
                 value,
@@ -351,14 +353,16 @@ class AsyncMv:
 
         ``copies`` waits until that many nodes have the delete, and raises ``TooFewCopies`` otherwise.
         """
-        return await self._client._do(calls.delete(key, kind="mv", copies=copies, context=context))
+        return await self._client._execute(calls.delete(key, kind="mv", copies=copies, context=context))
 
     def list(self, prefix: str = "") -> AsyncIterator[str]:
         """Iterate over the ``mv`` keys that start with ``prefix``, in order."""
-        return iterate(self._client._do, listings.keys("mv", prefix))
+        return iterate(self._client._execute, listings.keys("mv", prefix))
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        async for item in iterate(self._client._do, listings.stored("mv", prefix, calls.stored_of)):
+        async for item in iterate(
+            self._client._execute, listings.entries("mv", prefix, calls.parse_listing_item)
+        ):
             siblings = await self.get(item) if isinstance(item, str) else item
             yield siblings.key, siblings

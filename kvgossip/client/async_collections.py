@@ -17,7 +17,7 @@ from kvgossip.client.async_handles import (
     AsyncCounterHandle,
     AsyncMapHandle,
     AsyncSetHandle,
-    Do,
+    Execute,
     Operand,
     as_iterable,
     iterate,
@@ -26,7 +26,7 @@ from kvgossip.client.async_handles import (
 from kvgossip.client.durations import Duration
 from kvgossip.client.procedures import MISSING
 
-Of = TypeVar("Of")
+CollectionT = TypeVar("CollectionT")
 
 
 class AsyncCounter(AsyncCounterHandle):
@@ -36,34 +36,36 @@ class AsyncCounter(AsyncCounterHandle):
         return f"<async counter {self.key!r}>"
 
 
-class AsyncNamed(Generic[Of]):
+class AsyncNamed(Generic[CollectionT]):
     """All sets or all maps of a client, by name. A collection exists while it has an element."""
 
     __iter__ = None  # otherwise ``in`` and ``for`` would index it with 0, 1, 2, ... without end
 
-    def __init__(self, do: Do, kind: str, make: Callable[[Do, str], Of]) -> None:
-        self._do = do
+    def __init__(
+        self, execute: Execute, kind: str, make_handle: Callable[[Execute, str], CollectionT]
+    ) -> None:
+        self._execute = execute
         self._kind = kind
-        self._make = make
+        self._make_handle = make_handle
 
-    def __getitem__(self, name: str) -> Of:
-        return self._make(self._do, name)
+    def __getitem__(self, name: str) -> CollectionT:
+        return self._make_handle(self._execute, name)
 
     def __aiter__(self) -> AsyncIterator[str]:
         """Iterate over the names in order, a page at a time."""
-        return iterate(self._do, listings.keys(self._kind))
+        return iterate(self._execute, listings.keys(self._kind))
 
     async def has(self, name: str) -> bool:
         """Return whether the collection has an element."""
-        return await run(self._do, procedures.exists(self._kind, name))
+        return await run(self._execute, procedures.exists(self._kind, name))
 
     async def count(self) -> int:
         """Count the collections, which requires listing all their names."""
-        return await run(self._do, procedures.count_names(self._kind))
+        return await run(self._execute, procedures.count_names(self._kind))
 
     async def delete(self, name: str) -> None:
         """Remove all elements of a collection, if it has any."""
-        await self._do(element_calls.clear(self._kind, name))
+        await self._execute(element_calls.clear(self._kind, name))
 
 
 class AsyncSet(AsyncSetHandle):
@@ -78,11 +80,11 @@ class AsyncSet(AsyncSetHandle):
 
     async def has(self, member: str) -> bool:
         """Return whether a member is present."""
-        return await run(self._do, procedures.has_member(self.name, member))
+        return await run(self._execute, procedures.has_member(self.name, member))
 
     async def count(self) -> int:
         """Return the number of members."""
-        count: int = await self._do(element_calls.number("set", self.name, "count"))
+        count: int = await self._execute(element_calls.aggregate("set", self.name, "count"))
         return count
 
     async def add(self, member: str, *, ttl: Duration | None = None) -> None:
@@ -95,7 +97,7 @@ class AsyncSet(AsyncSetHandle):
 
     async def remove(self, member: str) -> None:
         """Remove a member. Raises ``KeyError`` if it is not present."""
-        await run(self._do, procedures.remove_member(self.name, member))
+        await run(self._execute, procedures.remove_member(self.name, member))
 
     async def issubset(self, other: Operand) -> bool:
         """Return whether every member is in ``other``."""
@@ -117,7 +119,7 @@ class AsyncMap(AsyncMapHandle):
 
     def keys(self) -> AsyncIterator[str]:
         """Iterate over the fields in order, a page at a time."""
-        pairs = iterate(self._do, listings.elements("map", self.name))
+        pairs = iterate(self._execute, listings.elements("map", self.name))
         return (field async for field, _ in pairs)
 
     def items(self) -> AsyncIterator[tuple[str, Any]]:
@@ -134,26 +136,26 @@ class AsyncMap(AsyncMapHandle):
 
     async def has(self, field: str) -> bool:
         """Return whether a field exists."""
-        return await run(self._do, procedures.find_field(self.name, field)) is not None
+        return await run(self._execute, procedures.find_field(self.name, field)) is not None
 
     async def get(self, field: str, default: Any = None) -> Any:
         """Return the value of a field, or ``default`` if it is missing."""
-        entry = await run(self._do, procedures.find_field(self.name, field))
+        entry = await run(self._execute, procedures.find_field(self.name, field))
         return default if entry is None else entry.value
 
     async def setdefault(self, field: str, default: Any = None) -> Any:
         """Return the value of a field, after storing ``default`` if it is missing."""
-        return await run(self._do, procedures.set_default(self.name, field, default))
+        return await run(self._execute, procedures.set_default(self.name, field, default))
 
     async def delete(self, field: str) -> None:
         """Remove a field if it exists."""
-        await self._do(element_calls.delete_field(self.name, field))
+        await self._execute(element_calls.delete_field(self.name, field))
 
     async def pop(self, field: str, default: Any = MISSING) -> Any:
         """Remove a field and return its value. If it is missing, return ``default`` or raise ``KeyError``."""
-        return await run(self._do, procedures.pop_field(self.name, field, default))
+        return await run(self._execute, procedures.pop_field(self.name, field, default))
 
     async def count(self) -> int:
         """Return the number of fields."""
-        count: int = await self._do(element_calls.number("map", self.name, "count"))
+        count: int = await self._execute(element_calls.aggregate("map", self.name, "count"))
         return count

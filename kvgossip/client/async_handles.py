@@ -9,18 +9,18 @@ from typing import Any, TypeVar
 from kvgossip.client import element_calls, listings, procedures
 from kvgossip.client.durations import Duration
 from kvgossip.client.http.request import Call
-from kvgossip.client.procedures import MISSING, Procedure, joined, send_all
+from kvgossip.client.procedures import MISSING, Procedure, flatten, send_all
 
 T = TypeVar("T")
-Do = Callable[[Call[Any]], Awaitable[Any]]
+Execute = Callable[[Call[Any]], Awaitable[Any]]
 """Sends a call to a node, and returns its result."""
 Operand = Iterable[Any] | AsyncIterable[Any]
 """The other side of an operation, which may itself be stored in kvgossip."""
 
 
 class AsyncCounterHandle:
-    def __init__(self, do: Do, key: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, key: str) -> None:
+        self._execute = do
         self.key = key
 
     async def add(self, amount: int = 1, *, ttl: Duration | None = None, name: str | None = None) -> int:
@@ -29,62 +29,62 @@ class AsyncCounterHandle:
         ``ttl`` applies only if this call creates the counter. ``name`` is an idempotency key: a node applies
         an increment with the same name only once, so it is safe to retry.
         """
-        added: int = await self._do(element_calls.add("kv", self.key, amount, ttl=ttl, name=name))
-        return added
+        new_value: int = await self._execute(element_calls.add("kv", self.key, amount, ttl=ttl, name=name))
+        return new_value
 
     async def get(self) -> int:
         """Return the value, or 0 if the key is missing. Raises ``Conflict`` if it is not an integer."""
-        number: int = await self._do(element_calls.get_number(self.key))
-        return number
+        value: int = await self._execute(element_calls.get_counter(self.key))
+        return value
 
 
 class AsyncSetHandle:
-    def __init__(self, do: Do, name: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, name: str) -> None:
+        self._execute = do
         self.name = name
 
     async def __aiter__(self) -> AsyncIterator[str]:
         """Iterate over the members in order, a page at a time."""
-        async for member in iterate(self._do, listings.elements("set", self.name)):
+        async for member in iterate(self._execute, listings.elements("set", self.name)):
             yield member
 
     async def pop(self) -> str:
         """Remove and return the first member. Raises ``KeyError`` if the set is empty."""
-        return await run(self._do, procedures.pop_member(self.name))
+        return await run(self._execute, procedures.pop_member(self.name))
 
     async def update(self, members: Operand = (), *others: Operand, ttl: Duration | None = None) -> int:
         """Add the members of all iterables, each with the TTL ``ttl``, and return how many were new."""
-        calls = element_calls.add_members(self.name, joined(await _read_all(members, *others)), ttl)
-        return await run(self._do, send_all(calls))
+        calls = element_calls.add_members(self.name, flatten(await _read_all(members, *others)), ttl)
+        return await run(self._execute, send_all(calls))
 
     async def difference_update(self, members: Operand = (), *others: Operand) -> int:
         """Remove the members of all iterables, and return how many were present."""
-        calls = element_calls.remove_members(self.name, joined(await _read_all(members, *others)))
-        return await run(self._do, send_all(calls))
+        calls = element_calls.remove_members(self.name, flatten(await _read_all(members, *others)))
+        return await run(self._execute, send_all(calls))
 
     async def intersection_update(self, *others: Operand) -> int:
         """Keep only the members that are in every iterable, and return how many were removed."""
-        return await run(self._do, procedures.keep_members(self.name, await _read_all(*others)))
+        return await run(self._execute, procedures.keep_members(self.name, await _read_all(*others)))
 
     async def symmetric_difference_update(self, other: Operand) -> None:
         """Remove the members of ``other`` that are present, and add the rest."""
-        await run(self._do, procedures.toggle_members(self.name, await as_iterable(other)))
+        await run(self._execute, procedures.toggle_members(self.name, await as_iterable(other)))
 
     async def replace(self, members: Operand) -> None:
         """Add these members, then remove all others. Readers may briefly see both old and new members."""
-        await run(self._do, procedures.replace_members(self.name, await as_iterable(members)))
+        await run(self._execute, procedures.replace_members(self.name, await as_iterable(members)))
 
     async def clear(self) -> None:
         """Remove all members."""
-        await self._do(element_calls.clear("set", self.name))
+        await self._execute(element_calls.clear("set", self.name))
 
     async def touch(self, ttl: Duration | None) -> bool:
         """Set the TTL of the whole set, or clear it with None. Return False if the set is empty."""
-        return bool(await self._do(element_calls.touch("set", self.name, ttl)))
+        return bool(await self._execute(element_calls.touch("set", self.name, ttl)))
 
     async def copy(self) -> set[str]:
         """Return the members as a built-in set."""
-        return await run(self._do, procedures.members(self.name))
+        return await run(self._execute, procedures.members(self.name))
 
     async def union(self, *others: Operand) -> set[Any]:
         """Return the values that are in this set or in any of the iterables."""
@@ -95,7 +95,7 @@ class AsyncSetHandle:
         if not others:
             return await self.copy()
         first, *rest = await _read_all(*others)
-        return await run(self._do, procedures.common(self.name, set(first).intersection(*rest)))
+        return await run(self._execute, procedures.intersection(self.name, set(first).intersection(*rest)))
 
     async def difference(self, *others: Operand) -> set[str]:
         """Return the members that are in none of the iterables."""
@@ -116,17 +116,17 @@ class AsyncSetHandle:
 
 
 class AsyncMapHandle:
-    def __init__(self, do: Do, name: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, name: str) -> None:
+        self._execute = do
         self.name = name
 
     async def set(self, field: str, value: Any, *, ttl: Duration | None = None) -> None:
         """Store a value in a field. With ``ttl``, the field expires after that time."""
-        await self._do(element_calls.put_field(self.name, field, value, ttl))
+        await self._execute(element_calls.put_field(self.name, field, value, ttl))
 
     async def popitem(self) -> tuple[str, Any]:
         """Remove and return the first field with its value. Raises ``KeyError`` if the map is empty."""
-        return await run(self._do, procedures.pop_item(self.name))
+        return await run(self._execute, procedures.pop_item(self.name))
 
     async def add(self, field: str, amount: int = 1, *, name: str | None = None) -> int:
         """Increment a counter field by ``amount``, and return its new value.
@@ -134,36 +134,36 @@ class AsyncMapHandle:
         ``name`` is an idempotency key: a node applies an increment with the same name only once.
         """
         call = element_calls.add("map", self.name, amount, ttl=None, name=name, field=field)
-        added: int = await self._do(call)
-        return added
+        new_value: int = await self._execute(call)
+        return new_value
 
     async def sum(self) -> int:
         """Return the sum of all fields that are integers."""
-        total: int = await self._do(element_calls.number("map", self.name, "sum"))
+        total: int = await self._execute(element_calls.aggregate("map", self.name, "sum"))
         return total
 
     async def update(self, fields: Any = MISSING, /, **named: Any) -> None:
         """Store the fields of a mapping or of pairs, and the keyword arguments, up to 500 per request."""
-        await run(self._do, procedures.update(self.name, await _read_pairs(fields, named)))
+        await run(self._execute, procedures.update(self.name, await _read_pairs(fields, named)))
 
     async def replace(self, fields: Mapping[str, Any] | Operand) -> None:
         """Store these fields, then remove all others. Readers may briefly see both old and new fields."""
-        await run(self._do, procedures.replace_fields(self.name, await _read_pairs(fields, {})))
+        await run(self._execute, procedures.replace_fields(self.name, await _read_pairs(fields, {})))
 
     async def clear(self) -> None:
         """Remove all fields."""
-        await self._do(element_calls.clear("map", self.name))
+        await self._execute(element_calls.clear("map", self.name))
 
     async def touch(self, ttl: Duration | None) -> bool:
         """Set the TTL of the whole map, or clear it with None. Return False if the map is empty."""
-        return bool(await self._do(element_calls.touch("map", self.name, ttl)))
+        return bool(await self._execute(element_calls.touch("map", self.name, ttl)))
 
     def _pairs(self) -> AsyncIterator[tuple[str, Any]]:
         pages = listings.elements("map", self.name)
-        return iterate(lambda page: run(self._do, procedures.typed_items(self.name, page)), pages)
+        return iterate(lambda page: run(self._execute, procedures.typed_items(self.name, page)), pages)
 
 
-async def run(do: Do, procedure: Procedure[T]) -> T:
+async def run(execute: Execute, procedure: Procedure[T]) -> T:
     """Send the calls of a procedure, and return its result."""
     result = None
     while True:
@@ -171,13 +171,13 @@ async def run(do: Do, procedure: Procedure[T]) -> T:
             call = procedure.send(result)
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
-        result = await do(call)
+        result = await execute(call)
 
 
-async def iterate(do: Do, listing: listings.Listing) -> AsyncIterator[Any]:
+async def iterate(execute: Execute, listing: listings.Listing) -> AsyncIterator[Any]:
     """Yield the items of a listing, holding one page at a time."""
     for page in listing:
-        for item in await do(page):
+        for item in await execute(page):
             yield item
 
 

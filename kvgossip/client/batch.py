@@ -11,58 +11,60 @@ from kvgossip.client.arguments import duration_text
 from kvgossip.client.calls import ELEMENT_NAMES
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
-from kvgossip.client.errors import NotReached, Refused, refused
-from kvgossip.client.http.operation import Operation
-from kvgossip.client.http.request import Call, Reply, Request, describe_problem, expect
+from kvgossip.client.errors import NotReached, Refused, rejection_error
+from kvgossip.client.http.operation import ClientOperation
+from kvgossip.client.http.request import Call, HttpResponse, Request, describe_problem, expect_status
 from kvgossip.client.http.urls import key_text
 from kvgossip.client.values import encode
 
 T = TypeVar("T")
 _ESCAPED = re.compile(rb'[\x00-\x1f"\\]')
-SMALL_BYTES = 32 << 10
+SMALL_BODY_BYTES_MAX = 32 << 10
 """The sockets on both sides hold so much, so it can be sent before an answer is read."""
-Line = tuple[bytes, Operation]
+BatchLine = tuple[bytes, ClientOperation]
 """An operation, and its part of the body of a request."""
 
 
-class Operations:
+class BatchBuilder:
     """Collects operations in order. An argument of the wrong type raises at once, before anything is sent."""
 
     def __init__(self) -> None:
-        self._lines: list[Line] = []
+        self._lines: list[BatchLine] = []
         self._defaults: dict[int, Any] = {}
         """Those of the reads, by position."""
 
     def get(self, key: str, default: Any = None) -> Self:
         """Add a read to the batch. Its result is the value, or ``default`` if the key has none."""
-        self._add(Operation("get", "kv", key_text(key)))
+        self._add(ClientOperation("get", "kv", key_text(key)))
         self._defaults[len(self) - 1] = default
         return self
 
     def set(self, key: str, value: object, *, ttl: Duration | None = None, type: str | None = None) -> Self:  # noqa: A002
         """Add a write to the batch, with an optional TTL and content type. Its result is a ``Written``."""
-        body, own_type = encode(value)
+        body, inferred_type = encode(value)
         duration = None if ttl is None else duration_text("ttl", ttl)  # the node checks its range
-        return self._add(Operation("put", "kv", key_text(key), None, body, type or own_type, duration))
+        return self._add(
+            ClientOperation("put", "kv", key_text(key), None, body, type or inferred_type, duration)
+        )
 
     def delete(self, key: str) -> Self:
         """Add a delete to the batch. Its result is a ``Written``."""
-        return self._add(Operation("delete", "kv", key_text(key)))
+        return self._add(ClientOperation("delete", "kv", key_text(key)))
 
     def __len__(self) -> int:
         return len(self._lines)
 
-    def _add(self, operation: Operation) -> Self:
-        self._lines.append(line_of(operation))
+    def _add(self, operation: ClientOperation) -> Self:
+        self._lines.append(encode_line(operation))
         return self
 
-    def _call(self, *, raise_errors: bool) -> Call[list[Any]]:
+    def _build_call(self, *, raise_errors: bool) -> Call[list[Any]]:
         defaults = dict(self._defaults)
 
         def values_of(results: list[Any]) -> list[Any]:
             return [
-                one.value if isinstance(one, Entry) else defaults[index] if one is None else one
-                for index, one in enumerate(results)
+                result.value if isinstance(result, Entry) else defaults[index] if result is None else result
+                for index, result in enumerate(results)
             ]
 
         return batch_call(
@@ -70,7 +72,7 @@ class Operations:
         )
 
 
-class Batch(Operations):
+class Batch(BatchBuilder):
     """Operations that are sent in one request. It is not a transaction: each succeeds or fails by itself.
 
     >>> kv.batch().set("a", 1).get("b").run()
@@ -78,7 +80,7 @@ class Batch(Operations):
 
     def __init__(self, do: Callable[[Call[list[Any]]], list[Any]]) -> None:
         super().__init__()
-        self._do = do
+        self._execute = do
 
     def run(self, *, raise_errors: bool = True) -> list[Any]:
         """Send the batch, and return one result for each operation, in order.
@@ -86,10 +88,10 @@ class Batch(Operations):
         Every operation is attempted, and then the first error is raised. With ``raise_errors=False``, each
         error appears in the list in place of its result.
         """
-        return self._do(self._call(raise_errors=raise_errors)) if self._lines else []
+        return self._execute(self._build_call(raise_errors=raise_errors)) if self._lines else []
 
 
-class AsyncBatch(Operations):
+class AsyncBatch(BatchBuilder):
     """Operations that are sent in one request. It is not a transaction: each succeeds or fails by itself.
 
     >>> await kv.batch().set("a", 1).get("b").run()
@@ -97,7 +99,7 @@ class AsyncBatch(Operations):
 
     def __init__(self, do: Callable[[Call[list[Any]]], Awaitable[list[Any]]]) -> None:
         super().__init__()
-        self._do = do
+        self._execute = do
 
     async def run(self, *, raise_errors: bool = True) -> list[Any]:
         """Send the batch, and return one result for each operation, in order.
@@ -105,10 +107,10 @@ class AsyncBatch(Operations):
         Every operation is attempted, and then the first error is raised. With ``raise_errors=False``, each
         error appears in the list in place of its result.
         """
-        return await self._do(self._call(raise_errors=raise_errors)) if self._lines else []
+        return await self._execute(self._build_call(raise_errors=raise_errors)) if self._lines else []
 
 
-def line_of(operation: Operation) -> Line:
+def encode_line(operation: ClientOperation) -> BatchLine:
     fields: dict[str, Any] = {"op": operation.action, "key": operation.key}
     if operation.element is not None:
         fields |= {"kind": operation.kind, ELEMENT_NAMES[operation.kind]: operation.element}
@@ -122,29 +124,29 @@ def line_of(operation: Operation) -> Line:
 def _value_field(body: bytes) -> dict[str, str]:
     """Base64 is for what is not text, and for a large value that escaping could make too long."""
     with suppress(UnicodeDecodeError):
-        if len(body) <= SMALL_BYTES or not _ESCAPED.search(body):
+        if len(body) <= SMALL_BODY_BYTES_MAX or not _ESCAPED.search(body):
             return {"value": body.decode()}
     return {"value_base64": b64encode(body).decode()}
 
 
 def batch_call(
-    lines: Sequence[Line],
+    lines: Sequence[BatchLine],
     convert: Callable[[list[Any]], T],
     *,
     raise_errors: bool = True,
     may_repeat: bool = False,
 ) -> Call[T]:
     """Send operations in one request. ``convert`` is given the result of each, or its error."""
-    encoded, parts = [line for line, _ in lines], [operation for _, operation in lines]
-    is_small = sum(map(len, encoded)) <= SMALL_BYTES
+    encoded, operations = [line for line, _ in lines], [operation for _, operation in lines]
+    is_small = sum(map(len, encoded)) <= SMALL_BODY_BYTES_MAX
     request = Request(
         "POST",
         "/v1/batch",
         b"".join(encoded) if is_small else None,
         {"Content-Type": "application/x-ndjson"},
-        parts=None if is_small else encoded,
+        body_chunks=None if is_small else encoded,
         may_repeat=may_repeat,
-        operation=Operation("batch", "", "", parts=parts),
+        operation=ClientOperation("batch", "", "", parts=operations),
     )
 
     def finish(results: list[Any]) -> T:
@@ -153,23 +155,23 @@ def batch_call(
             raise errors[0]
         return convert(results)
 
-    def read(reply: Reply) -> T:
-        expect(reply, 200)
-        answers = [json.loads(line) for line in reply.body.splitlines()]
-        found = [_result(answer, parts[answer["line"] - 1]) for answer in answers if "line" in answer]
-        if len(found) < len(parts):
-            message = f"the batch response ended early, with {len(found)} of {len(parts)} results"
+    def read(response: HttpResponse) -> T:
+        expect_status(response, 200)
+        items = [json.loads(line) for line in response.body.splitlines()]
+        results = [_parse_result(item, operations[item["line"] - 1]) for item in items if "line" in item]
+        if len(results) < len(operations):
+            message = f"the batch response ended early, with {len(results)} of {len(operations)} results"
             raise NotReached(message, may_be_done=True)
-        return finish(found)
+        return finish(results)
 
     return Call(request, read, finish)
 
 
-def _result(answer: dict[str, Any], operation: Operation) -> Entry | Written | Refused | None:
-    problem, status = answer.get("problem"), answer["status"]
+def _parse_result(item: dict[str, Any], operation: ClientOperation) -> Entry | Written | Refused | None:
+    problem, status = item.get("problem"), item["status"]
     if problem is not None and status != 404:
         name = str(problem["type"]).removeprefix("/problems/")
-        return refused(describe_problem(problem), status=status, problem=name)
+        return rejection_error(describe_problem(problem), status=status, problem=name)
     if operation.action != "get":
-        return Written(status == 201, answer.get("etag", ""), is_unrecorded=answer.get("unrecorded", False))
-    return None if status == 404 else Entry.of_json(answer.get("field", operation.key), answer)
+        return Written(status == 201, item.get("etag", ""), is_unrecorded=item.get("unrecorded", False))
+    return None if status == 404 else Entry.of_json(item.get("field", operation.key), item)

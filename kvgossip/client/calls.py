@@ -8,8 +8,8 @@ from kvgossip.client.arguments import duration_text, encode_value, ttl_text
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Siblings, Written
 from kvgossip.client.errors import InvalidArgument, TooFewCopies
-from kvgossip.client.http.operation import Operation
-from kvgossip.client.http.request import Call, Reply, Request, expect
+from kvgossip.client.http.operation import ClientOperation
+from kvgossip.client.http.request import Call, HttpResponse, Request, expect_status
 from kvgossip.client.http.urls import Text, prefix_target, prefix_text, target_of
 from kvgossip.client.values import BYTES, decode
 
@@ -24,10 +24,10 @@ def get(key: str, max_staleness: Duration | None) -> Call[Entry | None]:
 def get_value(key: str, default: Any, max_staleness: Duration | None) -> Call[Any]:
     """Read only the value of a key, which is cheaper than its ``Entry``."""
 
-    def read(reply: Reply) -> Any:
-        if reply.status == 200:
-            return decode(reply.body, reply.headers.get("Content-Type", BYTES))
-        expect(reply, 404)
+    def read(response: HttpResponse) -> Any:
+        if response.status == 200:
+            return decode(response.body, response.headers.get("Content-Type", BYTES))
+        expect_status(response, 404)
         return default
 
     return Call(
@@ -37,24 +37,24 @@ def get_value(key: str, default: Any, max_staleness: Duration | None) -> Call[An
 
 def _get_request(key: str, max_staleness: Duration | None) -> Request:
     if max_staleness is None:
-        return Request("GET", target_of("kv", key), operation=Operation("get", "kv", key))
+        return Request("GET", target_of("kv", key), operation=ClientOperation("get", "kv", key))
     staleness = duration_text("max_staleness", max_staleness)
     target = target_of("kv", key, {"max-staleness": staleness})
-    return Request("GET", target, operation=Operation("get", "kv", key, duration=staleness))
+    return Request("GET", target, operation=ClientOperation("get", "kv", key, duration=staleness))
 
 
 def entry_call(key: str, request: Request) -> Call[Entry | None]:
     """Read the value of a key or a field, which the result calls ``key``."""
 
-    def read(reply: Reply) -> Entry | None:
-        if reply.status == 404:
+    def read(response: HttpResponse) -> Entry | None:
+        if response.status == 404:
             return None
-        expect(reply, 200)
-        headers = reply.headers
+        expect_status(response, 200)
+        headers = response.headers
         expires = headers.get("Kv-Expires")
         return Entry(
             key,
-            reply.body,
+            response.body,
             headers.get("Content-Type", BYTES),
             headers.get("ETag", ""),
             None if expires is None else int(expires),
@@ -76,20 +76,20 @@ def put(
     context: str | None = None,
     repeat: bool = False,
 ) -> Call[Written]:
-    body, own_type = encode_value(key, value)
-    content_type, duration = content_type or own_type, None if ttl is None else ttl_text(ttl)
+    body, inferred_type = encode_value(key, value)
+    content_type, duration = content_type or inferred_type, None if ttl is None else ttl_text(ttl)
     if kind == "kv" and if_match == "" and not if_absent and copies is None and context is None:
         # The usual write, which costs much less without the general steps below.
-        operation = Operation("put", kind, key, None, body, content_type, duration)
+        operation = ClientOperation("put", kind, key, None, body, content_type, duration)
         target = target_of(kind, key) if duration is None else f"{target_of(kind, key)}?ttl={duration}"
         headers = {"Content-Type": content_type}
         request = Request("PUT", target, body, headers, None, False, False, repeat, False, operation)
-        return Call(request, _read_stored)
+        return Call(request, _read_simple_put)
     etag, if_absent = etag_of(if_match), if_absent or if_match is None
-    operation = Operation(
+    operation = ClientOperation(
         "put", kind, key, None, body, content_type, duration, 0, context, etag, if_absent, False, copies
     )
-    return Call(request_of(operation, may_repeat=repeat), read_written)
+    return Call(build_write_request(operation, may_repeat=repeat), read_written)
 
 
 def delete(
@@ -104,13 +104,13 @@ def delete(
     if not isinstance(context, str):  # without a context, all siblings would be deleted
         raise TypeError(f"context must be a string, not {type(context).__name__}")
     etag = etag_of(if_match)
-    operation = Operation(
+    operation = ClientOperation(
         "delete", kind, key, token=context, if_match=etag, if_absent=if_match is None, copies=copies
     )
-    return Call(request_of(operation, may_repeat=repeat), read_written)
+    return Call(build_write_request(operation, may_repeat=repeat), read_written)
 
 
-def request_of(operation: Operation, *, may_repeat: bool = False) -> Request:
+def build_write_request(operation: ClientOperation, *, may_repeat: bool = False) -> Request:
     """Return the request for a write of one key, element or TTL."""
     action, kind, key, element = operation[:4]
     query: dict[str, object] = {ELEMENT_NAMES.get(kind, ""): element}
@@ -132,13 +132,13 @@ def request_of(operation: Operation, *, may_repeat: bool = False) -> Request:
 
 
 def get_siblings(key: str) -> Call[Siblings]:
-    def read(reply: Reply) -> Siblings:
-        if reply.status == 404:
-            return Siblings(key, (), reply.context or "")
-        expect(reply, 200, 300)
-        return Siblings.of_json(key, json.loads(reply.body), reply.context or "")
+    def read(response: HttpResponse) -> Siblings:
+        if response.status == 404:
+            return Siblings(key, (), response.context or "")
+        expect_status(response, 200, 300)
+        return Siblings.of_json(key, json.loads(response.body), response.context or "")
 
-    headers, operation = {"Accept": "application/json"}, Operation("get", "mv", key)
+    headers, operation = {"Accept": "application/json"}, ClientOperation("get", "mv", key)
     return Call(Request("GET", target_of("mv", key), headers=headers, operation=operation), read)
 
 
@@ -147,11 +147,11 @@ def delete_prefix(kind: str, prefix: str) -> Call[int]:
     prefix = prefix_text(prefix)
     if not prefix:
         raise ValueError("an empty prefix would delete every key; pass a non-empty prefix")
-    request = Request("DELETE", prefix_target(kind, prefix), operation=Operation("clear", kind, prefix))
+    request = Request("DELETE", prefix_target(kind, prefix), operation=ClientOperation("clear", kind, prefix))
 
-    def read(reply: Reply) -> int:
-        expect(reply, 200)
-        document = reply.json()
+    def read(response: HttpResponse) -> int:
+        expect_status(response, 200)
+        document = response.json()
         warn_if_unrecorded(document.get("unrecorded", 0))
         return int(document["deleted"])
 
@@ -167,35 +167,35 @@ def warn_if_unrecorded(count: int) -> None:
         logging.getLogger("kvgossip.client").warning(message, count)
 
 
-def stored_of(item: Mapping[str, Any]) -> Entry | Siblings | str:
+def parse_listing_item(item: Mapping[str, Any]) -> Entry | Siblings | str:
     """Convert an item of a listing with values. For an ``mv`` key that is too large for one, its name."""
     key = item["key"]
     if "siblings" not in item:
         return Entry.of_json(key, item)
     if "problem" in item:
         return str(key)
-    return Siblings(key, tuple(Entry.of_json(key, one) for one in item["values"]), item["context"])
+    return Siblings(key, tuple(Entry.of_json(key, sibling) for sibling in item["values"]), item["context"])
 
 
-def read_written(reply: Reply) -> Written:
-    expect(reply, 200, 201, 202, 204)
-    headers = reply.headers
-    said = headers.get("Kv-Copies")
+def read_written(response: HttpResponse) -> Written:
+    expect_status(response, 200, 201, 202, 204)
+    headers = response.headers
+    copies_header = headers.get("Kv-Copies")
     copies = members = None
-    if said is not None:
-        copies, members = map(int, said.split("/"))
-        if reply.status == 202:
+    if copies_header is not None:
+        copies, members = map(int, copies_header.split("/"))
+        if response.status == 202:
             raise too_few_copies(copies, members)
     etag, is_unrecorded = headers.get("ETag", ""), "Kv-Unrecorded" in headers
-    return Written(reply.status == 201, etag, copies, reply.context or "", is_unrecorded)
+    return Written(response.status == 201, etag, copies, response.context or "", is_unrecorded)
 
 
-def _read_stored(reply: Reply) -> Written:
+def _read_simple_put(response: HttpResponse) -> Written:
     """Like ``read_written``, for the usual write, whose response has neither copies nor a causal context."""
-    status = reply.status
-    if status not in (201, 204) or "nrecorded:" in reply.headers.text:  # Kv-Unrecorded, in either case
-        return read_written(reply)
-    return Written(status == 201, reply.headers.get("ETag", ""))
+    status = response.status
+    if status not in (201, 204) or "nrecorded:" in response.headers.text:  # Kv-Unrecorded, in either case
+        return read_written(response)
+    return Written(status == 201, response.headers.get("ETag", ""))
 
 
 def too_few_copies(copies: int, members: int) -> TooFewCopies:

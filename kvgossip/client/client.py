@@ -12,15 +12,15 @@ from kvgossip.client.batch import Batch
 from kvgossip.client.collections import Counter, Map, Named, Set
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
-from kvgossip.client.following.change_tracker import Mirror
+from kvgossip.client.following.change_tracker import ChangeTracker
 from kvgossip.client.following.follower import Follower
 from kvgossip.client.following.watch_loop import watch
 from kvgossip.client.handles import iterate
 from kvgossip.client.history.handle import History
-from kvgossip.client.http.pool import Asker
+from kvgossip.client.http.pool import ConnectionPool
 from kvgossip.client.http.request import Call
 from kvgossip.client.http.session import Session
-from kvgossip.client.settings import TIMEOUT_S, find_nodes
+from kvgossip.client.settings import TIMEOUT_S, resolve_settings
 
 T = TypeVar("T")
 
@@ -63,8 +63,10 @@ class Client:
 
         Raises ``SettingError`` if a URL or the token is invalid.
         """
-        turn, access = find_nodes(url, token, ca_file)
-        self._asker = Asker(turn, timeout_s=seconds_or_forever(timeout), access=access)
+        node_order, credentials = resolve_settings(url, token, ca_file)
+        self._pool = ConnectionPool(
+            node_order, timeout_s=seconds_or_forever(timeout), credentials=credentials
+        )
         self._session = Session(session, is_strict=strict_session)
 
     def resume(self, session: str | None = "") -> Self:
@@ -84,7 +86,7 @@ class Client:
 
     def close(self) -> None:
         """Close the idle connections."""
-        self._asker.close()
+        self._pool.close()
 
     def __enter__(self) -> Self:
         return self
@@ -93,7 +95,7 @@ class Client:
         self.close()
 
     def __repr__(self) -> str:
-        return f"Client({', '.join(url.shown for url in self._asker.turn.order())!r})"
+        return f"Client({', '.join(url.redacted for url in self._pool.node_order.order())!r})"
 
     # -- one key
 
@@ -103,7 +105,7 @@ class Client:
         The value comes back as it was stored: a string, bytes or decoded JSON. With ``max_staleness``, the
         node responds only if it was in sync with a peer that recently. Otherwise ``Unavailable`` is raised.
         """
-        return self._do(calls.get_value(key, default, max_staleness))
+        return self._execute(calls.get_value(key, default, max_staleness))
 
     def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
         """Return the value of a key with its content type, ETag and expiry time, or None if it has none.
@@ -111,7 +113,7 @@ class Client:
         With ``max_staleness``, the node responds only if it was in sync with a peer that recently. Otherwise
         ``Unavailable`` is raised.
         """
-        return self._do(calls.get(key, max_staleness))
+        return self._execute(calls.get(key, max_staleness))
 
     def set(
         self,
@@ -142,7 +144,7 @@ class Client:
 
         Only the node that receives the write checks ``if_absent`` and ``if_match``, so they are not a lock.
         """
-        return self._do(
+        return self._execute(
             calls.put(
                 key,
                 value,
@@ -173,7 +175,7 @@ class Client:
             repeat: Retry on another node if the outcome is unknown. The retry may delete what another client
                 has written in between.
         """
-        written = self._do(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
+        written = self._execute(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
         calls.warn_if_unrecorded(written.is_unrecorded)
 
     def touch(self, key: str, ttl: Duration | None, *, if_match: Entry | Written | str = "") -> bool:
@@ -182,22 +184,22 @@ class Client:
         Return False if the key has no value. This never overwrites a concurrent write. With ``if_match``,
         ``Conflict`` is raised if the key has changed since that version.
         """
-        return self._do(element_calls.touch("kv", key, ttl, if_match))
+        return self._execute(element_calls.touch("kv", key, ttl, if_match))
 
     # -- many keys
 
     def list(self, prefix: str = "") -> Iterator[str]:
         """Iterate over the keys that start with ``prefix``, in sorted order, fetching a page at a time."""
-        return iterate(self._do, listings.keys("kv", prefix))
+        return iterate(self._execute, listings.keys("kv", prefix))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        for entry in iterate(self._do, listings.stored("kv", prefix, calls.stored_of)):
+        for entry in iterate(self._execute, listings.entries("kv", prefix, calls.parse_listing_item)):
             yield entry.key, entry.value
 
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with ``prefix``."""
-        return self._do(listings.count("kv", prefix))
+        return self._execute(listings.count("kv", prefix))
 
     def delete_prefix(self, prefix: str) -> int:
         """Delete all keys that start with ``prefix``, and return how many were deleted.
@@ -205,14 +207,14 @@ class Client:
         This is not atomic, and covers only keys that have reached the node. An empty prefix raises
         ``ValueError``.
         """
-        return self._do(calls.delete_prefix("kv", prefix))
+        return self._execute(calls.delete_prefix("kv", prefix))
 
     def batch(self) -> Batch:
         """Start a batch, which sends many operations in one request and is not a transaction.
 
         >>> kv.batch().set("a", 1).get("b").run()
         """
-        return Batch(self._do)
+        return Batch(self._execute)
 
     # -- changes
 
@@ -222,7 +224,7 @@ class Client:
         ``only_new`` skips the existing keys. If a key changes quickly, you may get only its latest value. A
         failure of the first request raises ``RequestError``. After that, the watch reconnects forever.
         """
-        return watch(self._asker, Mirror(prefix, only_new=only_new))
+        return watch(self._pool, ChangeTracker(prefix, only_new=only_new))
 
     def follow(
         self,
@@ -245,7 +247,7 @@ class Client:
                 copy. With 0, the mapping starts empty and fills later. None means no limit.
         """
         wait_s = seconds_or_forever(wait)
-        return Follower(self._asker, prefix, json=json, on_change=on_change, saved=saved, wait_s=wait_s)
+        return Follower(self._pool, prefix, json=json, on_change=on_change, saved=saved, wait_s=wait_s)
 
     # -- counters, sets and maps
 
@@ -255,24 +257,24 @@ class Client:
         >>> kv.counter("visits").add()
         1
         """
-        return Counter(self._do, key)
+        return Counter(self._execute, key)
 
     @property
     def sets(self) -> Named[Set]:
         """The cluster's sets, by name: ``kv.sets["admins"].add("ada")``."""
-        return Named(self._do, "set", Set)
+        return Named(self._execute, "set", Set)
 
     @property
     def maps(self) -> Named[Map]:
         """The cluster's maps, by name: ``kv.maps["site"]["theme"] = "dark"``."""
-        return Named(self._do, "map", Map)
+        return Named(self._execute, "map", Map)
 
     # -- earlier versions
 
     @property
     def history(self) -> History:
         """The earlier versions of keys, and reverts: ``kv.history.versions("config/db/host")``."""
-        return History(self._do, "kv")
+        return History(self._execute, "kv")
 
     # -- keys that keep concurrent values
 
@@ -283,8 +285,8 @@ class Client:
 
     # --
 
-    def _do(self, call: Call[T]) -> T:
-        return call.read(self._asker.ask_in_session(self._session, call.request))
+    def _execute(self, call: Call[T]) -> T:
+        return call.read(self._pool.send_in_session(self._session, call.request))
 
 
 class Mv:
@@ -302,14 +304,14 @@ class Mv:
     @property
     def history(self) -> History:
         """The earlier versions of ``mv`` keys, and reverts. They have policies of their own."""
-        return History(self._client._do, "mv")
+        return History(self._client._execute, "mv")
 
     def get(self, key: str) -> Siblings:
         """Return the siblings of a key, and the causal context for the next write.
 
         For a missing key, ``values`` is empty.
         """
-        return self._client._do(calls.get_siblings(key))
+        return self._client._execute(calls.get_siblings(key))
 
     def set(
         self,
@@ -333,7 +335,7 @@ class Mv:
             type: The content type to store. By default it follows from the type of ``value``.
             repeat: Retry on another node if the outcome is unknown. The value may then appear twice.
         """
-        return self._client._do(
+        return self._client._execute(
             calls.put(
                 key,
                 value,
@@ -351,14 +353,14 @@ class Mv:
 
         ``copies`` waits until that many nodes have the delete, and raises ``TooFewCopies`` otherwise.
         """
-        return self._client._do(calls.delete(key, kind="mv", copies=copies, context=context))
+        return self._client._execute(calls.delete(key, kind="mv", copies=copies, context=context))
 
     def list(self, prefix: str = "") -> Iterator[str]:
         """Iterate over the ``mv`` keys that start with ``prefix``, in order."""
-        return iterate(self._client._do, listings.keys("mv", prefix))
+        return iterate(self._client._execute, listings.keys("mv", prefix))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        for item in iterate(self._client._do, listings.stored("mv", prefix, calls.stored_of)):
+        for item in iterate(self._client._execute, listings.entries("mv", prefix, calls.parse_listing_item)):
             siblings = self.get(item) if isinstance(item, str) else item
             yield siblings.key, siblings

@@ -18,11 +18,11 @@ from typing import Any, Self, TypeVar
 from kvgossip.client import element_calls, listings, procedures
 from kvgossip.client.arguments import field_text
 from kvgossip.client.durations import Duration
-from kvgossip.client.handles import CounterHandle, Do, MapHandle, SetHandle, iterate, run
+from kvgossip.client.handles import CounterHandle, Execute, MapHandle, SetHandle, iterate, run
 from kvgossip.client.procedures import MISSING
 from kvgossip.client.views import MapItems, MapValues
 
-Of = TypeVar("Of", "Set", "Map")
+CollectionT = TypeVar("CollectionT", "Set", "Map")
 
 
 class Counter(CounterHandle):
@@ -51,14 +51,14 @@ class Set(SetHandle, MutableSet[str]):
     """
 
     def __contains__(self, member: object) -> bool:
-        return run(self._do, procedures.has_member(self.name, member))
+        return run(self._execute, procedures.has_member(self.name, member))
 
     def __len__(self) -> int:
-        count: int = self._do(element_calls.number("set", self.name, "count"))
+        count: int = self._execute(element_calls.aggregate("set", self.name, "count"))
         return count
 
     def __bool__(self) -> bool:
-        return run(self._do, procedures.first("set", self.name)) is not None
+        return run(self._execute, procedures.first("set", self.name)) is not None
 
     def __repr__(self) -> str:
         return f"<set {self.name!r}>"
@@ -75,7 +75,7 @@ class Set(SetHandle, MutableSet[str]):
 
     def remove(self, value: str) -> None:
         """Remove a member. Raises ``KeyError`` if it is not present."""
-        run(self._do, procedures.remove_member(self.name, value))
+        run(self._execute, procedures.remove_member(self.name, value))
 
     def __ior__(self, other: Iterable[Any]) -> Self:  # type: ignore[misc]
         self.update(iter(other))
@@ -138,26 +138,26 @@ class Map(MapHandle, MutableMapping[str, Any]):
         self.set(field, value)
 
     def __delitem__(self, field: str) -> None:
-        if not run(self._do, procedures.delete_field(self.name, field)):
+        if not run(self._execute, procedures.delete_field(self.name, field)):
             raise KeyError(field)
 
     def __contains__(self, field: object) -> bool:
-        return run(self._do, procedures.find_field(self.name, field)) is not None
+        return run(self._execute, procedures.find_field(self.name, field)) is not None
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the fields in order, a page at a time."""
-        pairs = iterate(self._do, listings.elements("map", self.name))
+        pairs = iterate(self._execute, listings.elements("map", self.name))
         return (field for field, _ in pairs)
 
     def __reversed__(self) -> Iterator[str]:
         return reversed(list(iter(self)))
 
     def __len__(self) -> int:
-        count: int = self._do(element_calls.number("map", self.name, "count"))
+        count: int = self._execute(element_calls.aggregate("map", self.name, "count"))
         return count
 
     def __bool__(self) -> bool:
-        return run(self._do, procedures.first("map", self.name)) is not None
+        return run(self._execute, procedures.first("map", self.name)) is not None
 
     def __or__(self, other: Mapping[Any, Any]) -> dict[Any, Any]:
         return self.copy() | dict(other.items()) if isinstance(other, Mapping) else NotImplemented
@@ -174,7 +174,7 @@ class Map(MapHandle, MutableMapping[str, Any]):
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the value of a field, or ``default`` if it is missing."""
-        entry = run(self._do, procedures.find_field(self.name, key))
+        entry = run(self._execute, procedures.find_field(self.name, key))
         return default if entry is None else entry.value
 
     def items(self) -> MapItems:
@@ -191,50 +191,52 @@ class Map(MapHandle, MutableMapping[str, Any]):
 
     def setdefault(self, key: str, default: Any = None) -> Any:
         """Return the value of a field, after storing ``default`` if it is missing."""
-        return run(self._do, procedures.set_default(self.name, key, default))
+        return run(self._execute, procedures.set_default(self.name, key, default))
 
     def pop(self, key: str, default: Any = MISSING) -> Any:
         """Remove a field and return its value. If it is missing, return ``default`` or raise ``KeyError``."""
-        return run(self._do, procedures.pop_field(self.name, key, default))
+        return run(self._execute, procedures.pop_field(self.name, key, default))
 
 
-class Named(Mapping[str, Of]):
+class Named(Mapping[str, CollectionT]):
     """All sets or all maps of a client, by name.
 
     A collection exists while it has an element. As with a ``defaultdict``, indexing works for any name.
     """
 
-    def __init__(self, do: Do, kind: str, make: Callable[[Do, str], Of]) -> None:
-        self._do = do
+    def __init__(
+        self, execute: Execute, kind: str, make_handle: Callable[[Execute, str], CollectionT]
+    ) -> None:
+        self._execute = execute
         self._kind = kind
-        self._make: Callable[[Do, str], Of] = make
+        self._make_handle: Callable[[Execute, str], CollectionT] = make_handle
 
-    def __getitem__(self, name: str) -> Of:
-        return self._make(self._do, name)
+    def __getitem__(self, name: str) -> CollectionT:
+        return self._make_handle(self._execute, name)
 
     def __setitem__(self, name: str, elements: Iterable[Any]) -> None:
         """Replace the contents of a collection."""
         target = self[name]
         # ``kv.sets[name] |= other`` ends by assigning the collection to its own name.
-        if isinstance(elements, type(target)) and (elements._do, elements.name) == (self._do, name):
+        if isinstance(elements, type(target)) and (elements._do, elements.name) == (self._execute, name):
             return
         target.replace(elements)
 
     def __delitem__(self, name: str) -> None:
         """Remove all elements of a collection. Raises ``KeyError`` if it had none."""
-        if not self._do(element_calls.clear(self._kind, name)):
+        if not self._execute(element_calls.clear(self._kind, name)):
             raise KeyError(name)
 
     def __contains__(self, name: object) -> bool:
-        return run(self._do, procedures.exists(self._kind, name))
+        return run(self._execute, procedures.exists(self._kind, name))
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names in order, a page at a time."""
-        return iterate(self._do, listings.keys(self._kind))
+        return iterate(self._execute, listings.keys(self._kind))
 
     def __len__(self) -> int:
         """Count the collections, which requires listing all their names."""
-        return run(self._do, procedures.count_names(self._kind))
+        return run(self._execute, procedures.count_names(self._kind))
 
     def __bool__(self) -> bool:
         return next(iter(self), None) is not None

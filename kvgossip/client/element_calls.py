@@ -20,19 +20,19 @@ from kvgossip.client.arguments import (
     member_text,
     ttl_text,
 )
-from kvgossip.client.batch import Line, batch_call, line_of
-from kvgossip.client.calls import etag_of, read_written, request_of
+from kvgossip.client.batch import BatchLine, batch_call, encode_line
+from kvgossip.client.calls import build_write_request, etag_of, read_written
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
 from kvgossip.client.errors import Conflict
-from kvgossip.client.http.operation import Operation
-from kvgossip.client.http.request import Call, Reply, Request, expect, number_call
+from kvgossip.client.http.operation import ClientOperation
+from kvgossip.client.http.request import Call, HttpResponse, Request, expect_status, integer_call
 from kvgossip.client.http.urls import FLAG, Text, key_text, target_of
 
 CHANGES_MAX = 500
 """How many elements one request changes. A node accepts twice as many, in at most 1 MiB."""
-_WHOLE_NUMBER = re.compile(rb"\s*[+-]?[0-9]+\s*")
-_PART_BYTES_MAX = VALUE_BYTES_MAX - len('{"remove":[]}')
+_INTEGER = re.compile(rb"\s*[+-]?[0-9]+\s*")
+_GROUP_BYTES_MAX = VALUE_BYTES_MAX - len('{"remove":[]}')
 
 # -- counters
 
@@ -44,32 +44,32 @@ def add(
     if not isinstance(amount, int) or isinstance(amount, bool):
         raise TypeError(f"{key}: the amount of an increment must be an integer, not {type(amount).__name__}")
 
-    def read(reply: Reply) -> int:
-        expect(reply, 200)
-        return int(reply.body)
+    def read(response: HttpResponse) -> int:
+        expect_status(response, 200)
+        return int(response.body)
 
     token = None if name is None else idempotency_key_text(name)
-    field = _field(key, element["field"]) if element else None
+    field = _validate_field(key, element["field"]) if element else None
     return Call(
-        request_of(
-            Operation("add", kind, key, field, duration=ttl_text(ttl), number=int(amount), token=token)
+        build_write_request(
+            ClientOperation("add", kind, key, field, duration=ttl_text(ttl), number=int(amount), token=token)
         ),
         read,
     )
 
 
-def get_number(key: str) -> Call[int]:
+def get_counter(key: str) -> Call[int]:
     """Read a counter; a missing one is 0. Raises ``Conflict``, as ``add`` does, for any other value."""
     get = calls.get(key, None)
 
     def finish(entry: Entry | None) -> int:
         if entry is None:
             return 0
-        if not _WHOLE_NUMBER.fullmatch(entry.body):
+        if not _INTEGER.fullmatch(entry.body):
             raise Conflict(f"{key}: the value is not an integer", status=409, problem="not-a-number")
         return int(entry.body)
 
-    return Call(get.request, lambda reply: finish(get.read(reply)), finish)
+    return Call(get.request, lambda response: finish(get.read(response)), finish)
 
 
 # -- keys, sets and maps as a whole
@@ -78,135 +78,149 @@ def get_number(key: str) -> Call[int]:
 def touch(kind: str, key: str, ttl: Duration | None, if_match: Entry | Written | str = "") -> Call[bool]:
     """Set or remove the TTL. The result is False if there is nothing to renew."""
     duration = None if str(ttl) == "never" else ttl_text(ttl)
-    operation = Operation(
+    operation = ClientOperation(
         "touch", kind, key, duration=duration, if_match=etag_of(if_match), if_absent=if_match is None
     )
-    return Call(request_of(operation, may_repeat=True), _read_is_found)
+    return Call(build_write_request(operation, may_repeat=True), _read_is_found)
 
 
-def number(kind: str, name: str, question: Literal["count", "sum"]) -> Call[int]:
+def aggregate(kind: str, name: str, function: Literal["count", "sum"]) -> Call[int]:
     """Read the ``count`` of the elements, or the ``sum`` of the fields."""
-    target = target_of(kind, name, {question: FLAG})
-    return number_call(Request("GET", target, operation=Operation(question, kind, name, "")), question)
+    target = target_of(kind, name, {function: FLAG})
+    return integer_call(Request("GET", target, operation=ClientOperation(function, kind, name, "")), function)
 
 
 def clear(kind: str, name: Text) -> Call[int]:
     """Delete all elements. The result is how many there were."""
-    return number_call(
-        Request("DELETE", target_of(kind, name), operation=Operation("clear", kind, name, "")), "deleted"
+    return integer_call(
+        Request("DELETE", target_of(kind, name), operation=ClientOperation("clear", kind, name, "")),
+        "deleted",
     )
 
 
 def delete_if(kind: str, name: str, element: str, etag: str = "*") -> Call[bool]:
     """Delete an element if it has this ETag, or any. The result is False if it did not."""
-    checked = _member(name, element) if kind == "set" else _field(name, element)
+    checked = _validate_member(name, element) if kind == "set" else _validate_field(name, element)
     etag = etag.removeprefix("W/") or "*"  # a compressing proxy weakens ETags
-    operation = Operation("delete", kind, name, checked, if_match=etag, is_optional=True)
-    return Call(request_of(operation), _read_is_applied, bool)
+    operation = ClientOperation("delete", kind, name, checked, if_match=etag, is_optional=True)
+    return Call(build_write_request(operation), _read_is_applied, bool)
 
 
 # -- sets
 
 
 def has(name: str, member: str) -> Call[bool]:
-    member = _member(name, member)
+    member = _validate_member(name, member)
     request = Request(
-        "GET", target_of("set", name, {"member": member}), operation=Operation("get", "set", name, member)
+        "GET",
+        target_of("set", name, {"member": member}),
+        operation=ClientOperation("get", "set", name, member),
     )
     return Call(request, _read_is_found, bool)
 
 
-def checked_members(name: str, members: Iterable[object]) -> list[str]:
+def validate_members(name: str, members: Iterable[object]) -> list[str]:
     """Return the members as they are stored, each once. Raises ``TypeError`` or ``InvalidArgument``."""
-    return list(dict.fromkeys(_member(name, member) for member in members))
+    return list(dict.fromkeys(_validate_member(name, member) for member in members))
 
 
-def possible_members(name: str, members: Iterable[object]) -> list[str]:
+def storable_members(name: str, members: Iterable[object]) -> list[str]:
     """Like ``checked_members``, but leave out what no set can hold: a lookup finds nothing for it."""
     key_text(name)
-    found: dict[str, None] = {}
+    valid: dict[str, None] = {}
     for member in members:
         try:
-            found[_member(name, member)] = None
+            valid[_validate_member(name, member)] = None
         except (TypeError, ValueError):
             continue
-    return list(found)
+    return list(valid)
 
 
 def add_members(name: str, members: Iterable[object], ttl: Duration | None = None) -> list[Call[int]]:
     """Add members. The result of each call is how many were new."""
-    ttl_s, texts = ttl_text(ttl), checked_members(name, members)
+    ttl_s, texts = ttl_text(ttl), validate_members(name, members)
     if ttl_s is None:
         return change_members(name, texts, "add", "added")
     target_of("set", name)  # validates the name
-    lines = [line_of(Operation("put", "set", name, text, duration=ttl_s)) for text in texts]
-    return [_put_lines(part, may_repeat=True) for part in _parts(lines)]
+    lines = [encode_line(ClientOperation("put", "set", name, text, duration=ttl_s)) for text in texts]
+    return [_put_lines(group, may_repeat=True) for group in _split_into_requests(lines)]
 
 
 def remove_members(name: str, members: Iterable[object]) -> list[Call[int]]:
     """Remove members. The result of each call is how many were present."""
-    return change_members(name, possible_members(name, members), "remove", "removed")
+    return change_members(name, storable_members(name, members), "remove", "removed")
 
 
-def change_members(name: Text, members: list[str], action: str, counted: str) -> list[Call[int]]:
+def change_members(name: Text, members: list[str], action: str, count_field: str) -> list[Call[int]]:
     """``add`` or ``remove`` validated members. Each result is the field ``counted`` of a response."""
     target, is_add = target_of("set", name), action == "add"
     lines = [
-        (json.dumps(one).encode(), Operation("put" if is_add else "delete", "set", name, one))
-        for one in members
+        (json.dumps(item).encode(), ClientOperation("put" if is_add else "delete", "set", name, item))
+        for item in members
     ]
 
     def count(results: list[Written | None]) -> int:
-        return sum(one is not None and (one.is_new or not is_add) for one in results)
+        return sum(result is not None and (result.is_new or not is_add) for result in results)
 
-    requests = [_write("POST", target, b'{"%s":[%%s]}' % action.encode(), part) for part in _parts(lines)]
-    return [number_call(one._replace(may_repeat=True), counted)._replace(finish=count) for one in requests]
+    requests = [
+        _multi_write_request("POST", target, b'{"%s":[%%s]}' % action.encode(), group)
+        for group in _split_into_requests(lines)
+    ]
+    return [
+        integer_call(item._replace(may_repeat=True), count_field)._replace(finish=count) for item in requests
+    ]
 
 
 # -- maps
 
 
-def is_possible_field(name: str, field: object) -> bool:
+def is_storable_field(name: str, field: object) -> bool:
     """Return False for what no map can hold, such as None: a lookup finds nothing for it."""
     key_text(name)
     try:
-        _field(name, field)
+        _validate_field(name, field)
     except (TypeError, ValueError):
         return False
     return True
 
 
 def get_field(name: str, field: str) -> Call[Entry | None]:
-    text = _field(name, field)
+    text = _validate_field(name, field)
     target = target_of("map", name, {"field": text})
-    return calls.entry_call(field, Request("GET", target, operation=Operation("get", "map", name, text)))
+    return calls.entry_call(
+        field, Request("GET", target, operation=ClientOperation("get", "map", name, text))
+    )
 
 
 def get_fields(name: str, fields: Sequence[str]) -> Call[list[Entry | None]]:
     """Read several fields with their content types, in one request."""
     return batch_call(
-        [line_of(Operation("get", "map", name, field)) for field in fields], list, may_repeat=True
+        [encode_line(ClientOperation("get", "map", name, field)) for field in fields], list, may_repeat=True
     )
 
 
 def put_field(name: str, field: str, value: object, ttl: Duration | None) -> Call[Written]:
-    return Call(request_of(_put_field(name, field, value, ttl)), read_written)
+    return Call(build_write_request(_put_field(name, field, value, ttl)), read_written)
 
 
 def put_field_if_absent(name: str, field: str, value: object) -> Call[bool]:
     """The result is False if the field exists."""
     operation = _put_field(name, field, value)._replace(if_absent=True, is_optional=True)
-    return Call(request_of(operation), _read_is_applied, bool)
+    return Call(build_write_request(operation), _read_is_applied, bool)
 
 
 def delete_field(name: str, field: str) -> Call[Written]:
-    return Call(request_of(Operation("delete", "map", name, _field(name, field))), read_written)
+    return Call(
+        build_write_request(ClientOperation("delete", "map", name, _validate_field(name, field))),
+        read_written,
+    )
 
 
-def checked_fields(name: str, pairs: Iterable[tuple[object, object]]) -> dict[str, object]:
+def validate_fields(name: str, pairs: Iterable[tuple[object, object]]) -> dict[str, object]:
     """Return values by field name. Raises ``TypeError`` or ``InvalidArgument`` for a bad field."""
     return {
-        _field(name, key_text(field) if isinstance(field, str) else field): value for field, value in pairs
+        _validate_field(name, key_text(field) if isinstance(field, str) else field): value
+        for field, value in pairs
     }
 
 
@@ -218,36 +232,42 @@ def merge(name: str, fields: Mapping[str, object]) -> list[Call[Any]]:
     """
     target, patched, lines = target_of("map", name), [], []
     for field, value in fields.items():
-        operation, piece = _put_field(name, field, value), _patch_piece(field, value)
-        if piece is not None and len(piece) < _PART_BYTES_MAX:
-            patched.append((piece, operation))
+        operation, fragment = _put_field(name, field, value), _patch_fragment(field, value)
+        if fragment is not None and len(fragment) < _GROUP_BYTES_MAX:
+            patched.append((fragment, operation))
         else:
-            lines.append(line_of(operation))
-    return [*(_patch(target, part) for part in _parts(patched)), *map(_put_lines, _parts(lines))]
+            lines.append(encode_line(operation))
+    return [
+        *(_patch(target, group) for group in _split_into_requests(patched)),
+        *map(_put_lines, _split_into_requests(lines)),
+    ]
 
 
 def delete_fields(name: str, fields: Iterable[str]) -> list[Call[None]]:
-    pieces = [(json.dumps(one).encode() + b":null", Operation("delete", "map", name, one)) for one in fields]
-    return [_patch(target_of("map", name), part) for part in _parts(pieces)]
+    fragments = [
+        (json.dumps(field).encode() + b":null", ClientOperation("delete", "map", name, field))
+        for field in fields
+    ]
+    return [_patch(target_of("map", name), group) for group in _split_into_requests(fragments)]
 
 
 # --
 
 
-def _field(name: str, field: object) -> str:
+def _validate_field(name: str, field: object) -> str:
     return check_element(name, field_text(field))
 
 
-def _member(name: str, member: object) -> str:
+def _validate_member(name: str, member: object) -> str:
     return check_element(name, member_text(member))
 
 
-def _put_field(name: str, field: str, value: object, ttl: Duration | None = None) -> Operation:
-    text, duration = _field(name, field), ttl_text(ttl)
-    return Operation("put", "map", name, text, *encode_value(field, value), duration)
+def _put_field(name: str, field: str, value: object, ttl: Duration | None = None) -> ClientOperation:
+    text, duration = _validate_field(name, field), ttl_text(ttl)
+    return ClientOperation("put", "map", name, text, *encode_value(field, value), duration)
 
 
-def _patch_piece(field: str, value: object) -> bytes | None:
+def _patch_fragment(field: str, value: object) -> bytes | None:
     """Return ``"field":value`` for a merge patch, or None if a patch cannot express the value."""
     if value is None or isinstance(value, dict):
         return None
@@ -256,42 +276,49 @@ def _patch_piece(field: str, value: object) -> bytes | None:
     return f"{json.dumps(field)}:{json.dumps(value)}".encode()
 
 
-def _patch(target: str, lines: list[Line]) -> Call[None]:
-    return Call(_write("PATCH", target, b"{%s}", lines), lambda reply: expect(reply, 204), lambda _: None)
-
-
-def _write(method: str, target: str, frame: bytes, lines: list[Line]) -> Request:
-    """Change several elements in one commit. ``frame`` is the JSON around their pieces."""
-    body = frame % b",".join([piece for piece, _ in lines])
-    return Request(
-        method, target, body, operation=Operation("write", "", "", parts=[one for _, one in lines])
+def _patch(target: str, lines: list[BatchLine]) -> Call[None]:
+    return Call(
+        _multi_write_request("PATCH", target, b"{%s}", lines),
+        lambda response: expect_status(response, 204),
+        lambda _: None,
     )
 
 
-def _put_lines(lines: list[Line], *, may_repeat: bool = False) -> Call[int]:
+def _multi_write_request(method: str, target: str, template: bytes, lines: list[BatchLine]) -> Request:
+    """Change several elements in one commit. ``frame`` is the JSON around their pieces."""
+    body = template % b",".join([fragment for fragment, _ in lines])
+    return Request(
+        method,
+        target,
+        body,
+        operation=ClientOperation("write", "", "", parts=[operation for _, operation in lines]),
+    )
+
+
+def _put_lines(lines: list[BatchLine], *, may_repeat: bool = False) -> Call[int]:
     """Send puts as a batch. The result is how many elements were new."""
-    return batch_call(lines, lambda results: sum(one.is_new for one in results), may_repeat=may_repeat)
+    return batch_call(lines, lambda results: sum(result.is_new for result in results), may_repeat=may_repeat)
 
 
-def _parts(lines: list[Line]) -> Iterator[list[Line]]:
+def _split_into_requests(lines: list[BatchLine]) -> Iterator[list[BatchLine]]:
     """Group encoded elements so that each group fits into one request."""
-    part: list[Line] = []
+    group: list[BatchLine] = []
     size = 0
-    for piece, operation in lines:
-        if part and (len(part) == CHANGES_MAX or size + len(piece) > _PART_BYTES_MAX):
-            yield part
-            part, size = [], 0
-        part.append((piece, operation))
-        size += len(piece) + 1
-    if part:
-        yield part
+    for fragment, operation in lines:
+        if group and (len(group) == CHANGES_MAX or size + len(fragment) > _GROUP_BYTES_MAX):
+            yield group
+            group, size = [], 0
+        group.append((fragment, operation))
+        size += len(fragment) + 1
+    if group:
+        yield group
 
 
-def _read_is_found(reply: Reply) -> bool:
-    expect(reply, 204, 404)
-    return reply.status == 204
+def _read_is_found(response: HttpResponse) -> bool:
+    expect_status(response, 204, 404)
+    return response.status == 204
 
 
-def _read_is_applied(reply: Reply) -> bool:
-    expect(reply, 201, 204, 412)
-    return reply.status != 412
+def _read_is_applied(response: HttpResponse) -> bool:
+    expect_status(response, 201, 204, 412)
+    return response.status != 412

@@ -53,8 +53,8 @@ class Siblings:
     def of_json(cls, key: str, values: list[dict[str, Any]], context: str) -> "Siblings":
         """Build the siblings from the JSON response to a GET, whose values are in base64."""
         entries = (
-            Entry(key, b64decode(one["value"]), one["type"], expires_ms=one.get("expires_ms"))
-            for one in values
+            Entry(key, b64decode(sibling["value"]), sibling["type"], expires_ms=sibling.get("expires_ms"))
+            for sibling in values
         )
         return cls(key, tuple(entries), context)
 

@@ -8,10 +8,10 @@ from kvgossip.client.client import Client
 from kvgossip.client.entry import Change, Entry
 from kvgossip.client.errors import RequestError
 from kvgossip.client.following.follower import Follower
-from kvgossip.client.following.reconnect_policy import Reconnecting
+from kvgossip.client.following.reconnect_policy import ReconnectPolicy
 
 
-class Stored(NamedTuple):
+class RawEntry(NamedTuple):
     entry: Entry
 
     def __repr__(self) -> str:
@@ -31,22 +31,22 @@ class EntryFollower(Follower):
         on_state: Callable[["EntryFollower", RequestError | None], None],
     ) -> None:
         self._on_state = on_state
-        super().__init__(client._asker, prefix, on_change=on_change, saved=saved, wait_s=0)
+        super().__init__(client._pool, prefix, on_change=on_change, saved=saved, wait_s=0)
 
     @property
     def is_interrupted(self) -> bool:
-        return self._problem is not None
+        return self._last_error is not None
 
-    def _decode(self, name: str, entry: Entry) -> Stored:
-        return Stored(entry)
+    def _decode(self, name: str, entry: Entry) -> RawEntry:
+        return RawEntry(entry)
 
     def _apply(self, changes: list[Change]) -> None:
         super()._apply(changes)
-        if self._mirror.is_present:
+        if self._tracker.has_initial_keys:
             self._on_state(self, None)
 
-    def _interrupted(self, reconnecting: Reconnecting, error: RequestError | None) -> float:
-        pause_s = super()._interrupted(reconnecting, error)
-        if self._problem is not None:
-            self._on_state(self, self._problem)
+    def _on_interrupted(self, reconnect_policy: ReconnectPolicy, error: RequestError | None) -> float:
+        pause_s = super()._on_interrupted(reconnect_policy, error)
+        if self._last_error is not None:
+            self._on_state(self, self._last_error)
         return pause_s

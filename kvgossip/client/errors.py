@@ -83,7 +83,7 @@ class TooFewCopies(RequestError):
         """The number of nodes in the cluster."""
 
 
-_BY_STATUS: dict[int, type[Refused]] = {
+_ERROR_CLASS_BY_STATUS: dict[int, type[Refused]] = {
     401: NotAllowed,
     403: NotAllowed,
     409: Conflict,
@@ -94,7 +94,9 @@ _BY_STATUS: dict[int, type[Refused]] = {
 }
 
 
-def refused(message: str, *, status: int, problem: str) -> Refused:
+def rejection_error(message: str, *, status: int, problem: str) -> Refused:
     """The error for a status and the name of a problem."""
-    kind = OutcomeUnknown if problem == "outcome-unknown" else _BY_STATUS.get(status, Refused)
-    return kind(message, status=status, problem=problem)
+    error_class = (
+        OutcomeUnknown if problem == "outcome-unknown" else _ERROR_CLASS_BY_STATUS.get(status, Refused)
+    )
+    return error_class(message, status=status, problem=problem)

@@ -39,11 +39,11 @@ def call_after_fork(callback: Callable[[], None]) -> None:
         os.register_at_fork(after_in_child=callback)
     if is_uwsgi_loader():
         uwsgi = sys.modules["uwsgi"]
-        earlier = getattr(uwsgi, "post_fork_hook", None)
+        previous_hook = getattr(uwsgi, "post_fork_hook", None)
 
         def call_both() -> None:
             callback()
-            if earlier is not None:
-                earlier()
+            if previous_hook is not None:
+                previous_hook()
 
         vars(uwsgi)["post_fork_hook"] = call_both

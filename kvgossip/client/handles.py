@@ -11,18 +11,18 @@ from typing import Any, TypeVar
 from kvgossip.client import element_calls, listings, procedures
 from kvgossip.client.durations import Duration
 from kvgossip.client.http.request import Call
-from kvgossip.client.procedures import MISSING, Procedure, joined, send_all
+from kvgossip.client.procedures import MISSING, Procedure, flatten, send_all
 
 T = TypeVar("T")
-Do = Callable[[Call[Any]], Any]
+Execute = Callable[[Call[Any]], Any]
 """Sends a call to a node, and returns its result."""
 Operand = Iterable[Any]
 """The other side of an operation, which may itself be stored in kvgossip."""
 
 
 class CounterHandle:
-    def __init__(self, do: Do, key: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, key: str) -> None:
+        self._execute = do
         self.key = key
 
     def add(self, amount: int = 1, *, ttl: Duration | None = None, name: str | None = None) -> int:
@@ -31,61 +31,61 @@ class CounterHandle:
         ``ttl`` applies only if this call creates the counter. ``name`` is an idempotency key: a node applies
         an increment with the same name only once, so it is safe to retry.
         """
-        added: int = self._do(element_calls.add("kv", self.key, amount, ttl=ttl, name=name))
-        return added
+        new_value: int = self._execute(element_calls.add("kv", self.key, amount, ttl=ttl, name=name))
+        return new_value
 
     def get(self) -> int:
         """Return the value, or 0 if the key is missing. Raises ``Conflict`` if it is not an integer."""
-        number: int = self._do(element_calls.get_number(self.key))
-        return number
+        value: int = self._execute(element_calls.get_counter(self.key))
+        return value
 
 
 class SetHandle:
-    def __init__(self, do: Do, name: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, name: str) -> None:
+        self._execute = do
         self.name = name
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the members in order, a page at a time."""
-        yield from iterate(self._do, listings.elements("set", self.name))
+        yield from iterate(self._execute, listings.elements("set", self.name))
 
     def pop(self) -> str:
         """Remove and return the first member. Raises ``KeyError`` if the set is empty."""
-        return run(self._do, procedures.pop_member(self.name))
+        return run(self._execute, procedures.pop_member(self.name))
 
     def update(self, members: Operand = (), *others: Operand, ttl: Duration | None = None) -> int:
         """Add the members of all iterables, each with the TTL ``ttl``, and return how many were new."""
-        calls = element_calls.add_members(self.name, joined(_read_all(members, *others)), ttl)
-        return run(self._do, send_all(calls))
+        calls = element_calls.add_members(self.name, flatten(_read_all(members, *others)), ttl)
+        return run(self._execute, send_all(calls))
 
     def difference_update(self, members: Operand = (), *others: Operand) -> int:
         """Remove the members of all iterables, and return how many were present."""
-        calls = element_calls.remove_members(self.name, joined(_read_all(members, *others)))
-        return run(self._do, send_all(calls))
+        calls = element_calls.remove_members(self.name, flatten(_read_all(members, *others)))
+        return run(self._execute, send_all(calls))
 
     def intersection_update(self, *others: Operand) -> int:
         """Keep only the members that are in every iterable, and return how many were removed."""
-        return run(self._do, procedures.keep_members(self.name, _read_all(*others)))
+        return run(self._execute, procedures.keep_members(self.name, _read_all(*others)))
 
     def symmetric_difference_update(self, other: Operand) -> None:
         """Remove the members of ``other`` that are present, and add the rest."""
-        run(self._do, procedures.toggle_members(self.name, as_iterable(other)))
+        run(self._execute, procedures.toggle_members(self.name, as_iterable(other)))
 
     def replace(self, members: Operand) -> None:
         """Add these members, then remove all others. Readers may briefly see both old and new members."""
-        run(self._do, procedures.replace_members(self.name, as_iterable(members)))
+        run(self._execute, procedures.replace_members(self.name, as_iterable(members)))
 
     def clear(self) -> None:
         """Remove all members."""
-        self._do(element_calls.clear("set", self.name))
+        self._execute(element_calls.clear("set", self.name))
 
     def touch(self, ttl: Duration | None) -> bool:
         """Set the TTL of the whole set, or clear it with None. Return False if the set is empty."""
-        return bool(self._do(element_calls.touch("set", self.name, ttl)))
+        return bool(self._execute(element_calls.touch("set", self.name, ttl)))
 
     def copy(self) -> set[str]:
         """Return the members as a built-in set."""
-        return run(self._do, procedures.members(self.name))
+        return run(self._execute, procedures.members(self.name))
 
     def union(self, *others: Operand) -> set[Any]:
         """Return the values that are in this set or in any of the iterables."""
@@ -96,7 +96,7 @@ class SetHandle:
         if not others:
             return self.copy()
         first, *rest = _read_all(*others)
-        return run(self._do, procedures.common(self.name, set(first).intersection(*rest)))
+        return run(self._execute, procedures.intersection(self.name, set(first).intersection(*rest)))
 
     def difference(self, *others: Operand) -> set[str]:
         """Return the members that are in none of the iterables."""
@@ -117,17 +117,17 @@ class SetHandle:
 
 
 class MapHandle:
-    def __init__(self, do: Do, name: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, name: str) -> None:
+        self._execute = do
         self.name = name
 
     def set(self, field: str, value: Any, *, ttl: Duration | None = None) -> None:
         """Store a value in a field. With ``ttl``, the field expires after that time."""
-        self._do(element_calls.put_field(self.name, field, value, ttl))
+        self._execute(element_calls.put_field(self.name, field, value, ttl))
 
     def popitem(self) -> tuple[str, Any]:
         """Remove and return the first field with its value. Raises ``KeyError`` if the map is empty."""
-        return run(self._do, procedures.pop_item(self.name))
+        return run(self._execute, procedures.pop_item(self.name))
 
     def add(self, field: str, amount: int = 1, *, name: str | None = None) -> int:
         """Increment a counter field by ``amount``, and return its new value.
@@ -135,36 +135,36 @@ class MapHandle:
         ``name`` is an idempotency key: a node applies an increment with the same name only once.
         """
         call = element_calls.add("map", self.name, amount, ttl=None, name=name, field=field)
-        added: int = self._do(call)
-        return added
+        new_value: int = self._execute(call)
+        return new_value
 
     def sum(self) -> int:
         """Return the sum of all fields that are integers."""
-        total: int = self._do(element_calls.number("map", self.name, "sum"))
+        total: int = self._execute(element_calls.aggregate("map", self.name, "sum"))
         return total
 
     def update(self, fields: Any = MISSING, /, **named: Any) -> None:
         """Store the fields of a mapping or of pairs, and the keyword arguments, up to 500 per request."""
-        run(self._do, procedures.update(self.name, _read_pairs(fields, named)))
+        run(self._execute, procedures.update(self.name, _read_pairs(fields, named)))
 
     def replace(self, fields: Mapping[str, Any] | Operand) -> None:
         """Store these fields, then remove all others. Readers may briefly see both old and new fields."""
-        run(self._do, procedures.replace_fields(self.name, _read_pairs(fields, {})))
+        run(self._execute, procedures.replace_fields(self.name, _read_pairs(fields, {})))
 
     def clear(self) -> None:
         """Remove all fields."""
-        self._do(element_calls.clear("map", self.name))
+        self._execute(element_calls.clear("map", self.name))
 
     def touch(self, ttl: Duration | None) -> bool:
         """Set the TTL of the whole map, or clear it with None. Return False if the map is empty."""
-        return bool(self._do(element_calls.touch("map", self.name, ttl)))
+        return bool(self._execute(element_calls.touch("map", self.name, ttl)))
 
     def _pairs(self) -> Iterator[tuple[str, Any]]:
         pages = listings.elements("map", self.name)
-        return iterate(lambda page: run(self._do, procedures.typed_items(self.name, page)), pages)
+        return iterate(lambda page: run(self._execute, procedures.typed_items(self.name, page)), pages)
 
 
-def run(do: Do, procedure: Procedure[T]) -> T:
+def run(execute: Execute, procedure: Procedure[T]) -> T:
     """Send the calls of a procedure, and return its result."""
     result = None
     while True:
@@ -172,13 +172,13 @@ def run(do: Do, procedure: Procedure[T]) -> T:
             call = procedure.send(result)
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
-        result = do(call)
+        result = execute(call)
 
 
-def iterate(do: Do, listing: listings.Listing) -> Iterator[Any]:
+def iterate(execute: Execute, listing: listings.Listing) -> Iterator[Any]:
     """Yield the items of a listing, holding one page at a time."""
     for page in listing:
-        yield from do(page)
+        yield from execute(page)
 
 
 def as_iterable(operand: Operand) -> Iterable[Any]:

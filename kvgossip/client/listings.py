@@ -11,8 +11,8 @@ A cursor is a position that every node understands, so a listing continues where
 from collections.abc import Callable, Iterator
 from typing import Any, TypeAlias
 
-from kvgossip.client.http.operation import Operation
-from kvgossip.client.http.request import Call, Reply, Request, expect, number_call
+from kvgossip.client.http.operation import ClientOperation
+from kvgossip.client.http.request import Call, HttpResponse, Request, expect_status, integer_call
 from kvgossip.client.http.urls import (
     FLAG,
     RawText,
@@ -33,9 +33,9 @@ Listing: TypeAlias = Iterator[Page]
 
 def keys(kind: str, prefix: Text = "", *, limit: int | None = None, **parameters: object) -> Listing:
     """List the names of keys, sets or maps. ``parameters``, such as ``start``, are those of docs/HTTP.md."""
-    only_names = FLAG if kind in ("kv", "mv") else None
-    target = prefix_target(kind, prefix, {"keys": only_names, **parameters})
-    return _pages(target, "keys", limit, Operation("names", kind, _checked(prefix)))
+    keys_only = FLAG if kind in ("kv", "mv") else None
+    target = prefix_target(kind, prefix, {"keys": keys_only, **parameters})
+    return _pages(target, "keys", limit, ClientOperation("names", kind, _validate_prefix(prefix)))
 
 
 def items(kind: str, prefix: Text = "", *, limit: int | None = None, **parameters: object) -> Listing:
@@ -43,24 +43,26 @@ def items(kind: str, prefix: Text = "", *, limit: int | None = None, **parameter
     return _pages(prefix_target(kind, prefix, parameters), "items", limit)
 
 
-def stored(kind: str, prefix: str, convert: Callable[[Any], Any]) -> Listing:
+def entries(kind: str, prefix: str, convert: Callable[[Any], Any]) -> Listing:
     """List keys with their values. ``convert`` turns a JSON item into an ``Entry`` or ``Siblings``."""
     target = prefix_target(kind, prefix, {"values": FLAG})
-    return _pages(target, "items", None, Operation("items", kind, _checked(prefix)), convert)
+    return _pages(target, "items", None, ClientOperation("items", kind, _validate_prefix(prefix)), convert)
 
 
 def elements(kind: str, name: Text, *, limit: int | None = None) -> Listing:
     """List the members of a set, or the ``(field, value)`` pairs of a map with the values as JSON."""
-    operation = Operation("names" if kind == "set" else "items", kind, name, "")
+    operation = ClientOperation("names" if kind == "set" else "items", kind, name, "")
     return _pages(target_of(kind, name), "members" if kind == "set" else "fields", limit, operation)
 
 
 def count(kind: str, prefix: Text = "", **parameters: object) -> Call[int]:
     target = prefix_target(kind, prefix, {"count": FLAG, **parameters})
-    return number_call(Request("GET", target, operation=Operation("count", kind, _checked(prefix))), "count")
+    return integer_call(
+        Request("GET", target, operation=ClientOperation("count", kind, _validate_prefix(prefix))), "count"
+    )
 
 
-def _checked(prefix: Text) -> Text:
+def _validate_prefix(prefix: Text) -> Text:
     return prefix if isinstance(prefix, RawText) else read_prefix_text(prefix)
 
 
@@ -68,32 +70,37 @@ def _pages(
     target: str,
     field: str,
     limit: int | None,
-    operation: Operation | None = None,
+    operation: ClientOperation | None = None,
     convert: Callable[[Any], Any] = lambda item: item,
 ) -> Listing:
     """A page may be empty although more follow, if the node found only tombstones."""
     cursor: str | None = None
-    listed = 0
+    item_count = 0
 
     def finish(page: tuple[list[Any], str | None]) -> list[Any]:
-        nonlocal cursor, listed
-        cursor, listed = page[1], listed + len(page[0])
+        nonlocal cursor, item_count
+        cursor, item_count = page[1], item_count + len(page[0])
         return page[0]
 
-    def read(reply: Reply) -> list[Any]:
-        expect(reply, 200)
-        document = reply.json()
-        found = document[field]
+    def read(response: HttpResponse) -> list[Any]:
+        expect_status(response, 200)
+        document = response.json()
+        page_items = document[field]
         return finish(
-            ([*map(convert, found.items() if isinstance(found, dict) else found)], document["cursor"])
+            (
+                [*map(convert, page_items.items() if isinstance(page_items, dict) else page_items)],
+                document["cursor"],
+            )
         )
 
     start = target + ("&" if "?" in target else "?")
-    while limit is None or listed < limit:
-        size = PAGE_MAX if limit is None else min(limit - listed, PAGE_MAX)
-        step = operation and operation._replace(number=size, token=cursor)
+    while limit is None or item_count < limit:
+        size = PAGE_MAX if limit is None else min(limit - item_count, PAGE_MAX)
+        page_operation = operation and operation._replace(number=size, token=cursor)
         yield Call(
-            Request("GET", start + query_of({"limit": size, "cursor": cursor}), operation=step), read, finish
+            Request("GET", start + query_of({"limit": size, "cursor": cursor}), operation=page_operation),
+            read,
+            finish,
         )
         if cursor is None:
             return

@@ -35,15 +35,15 @@ def send_all(calls: Iterable[Call[Any]]) -> Procedure[int]:
 
 def first(kind: str, name: str) -> Procedure[Any]:
     """Return the first item of a listing, or None if the collection is empty."""
-    found = yield from _collect(listings.elements(kind, name, limit=1))
-    return found[0] if found else None
+    items = yield from _collect(listings.elements(kind, name, limit=1))
+    return items[0] if items else None
 
 
 def exists(kind: str, name: object) -> Procedure[bool]:
     """Return whether a set or map of this name has an element that the account may read."""
     if not isinstance(name, str) or not name or "\0" in name:
         return False
-    if not element_calls.is_possible_field(name, ""):
+    if not element_calls.is_storable_field(name, ""):
         return False
     return (yield from _collect(listings.keys(kind, name, limit=1))) == [name]
 
@@ -55,14 +55,14 @@ def count_names(kind: str) -> Procedure[int]:
 # -- sets
 
 
-def joined(operands: Iterable[Iterable[Any]]) -> list[Any]:
+def flatten(operands: Iterable[Iterable[Any]]) -> list[Any]:
     """Return the elements of all operands. Raises ``TypeError`` for a string in place of a collection."""
-    found: list[Any] = []
+    elements: list[Any] = []
     for operand in operands:
         if isinstance(operand, str | bytes | bytearray | memoryview):
             raise TypeError("pass a list of members; a single string would be split into its characters")
-        found.extend(iter(operand))  # iter() avoids a request for the length of a stored set
-    return found
+        elements.extend(iter(operand))  # iter() avoids a request for the length of a stored set
+    return elements
 
 
 def members(name: str) -> Procedure[set[str]]:
@@ -70,20 +70,20 @@ def members(name: str) -> Procedure[set[str]]:
 
 
 def has_member(name: str, member: object) -> Procedure[bool]:
-    for text in element_calls.possible_members(name, [member]):
+    for text in element_calls.storable_members(name, [member]):
         return bool((yield element_calls.has(name, text)))
     return False
 
 
-def common(name: str, values: Iterable[object]) -> Procedure[set[str]]:
+def intersection(name: str, values: Iterable[object]) -> Procedure[set[str]]:
     """Return the intersection with ``values``, which are not converted. It never lists a large set."""
-    wanted = element_calls.possible_members(name, [value for value in values if isinstance(value, str)])
+    candidates = element_calls.storable_members(name, [value for value in values if isinstance(value, str)])
     found: set[str] = set()
-    if len(wanted) > PROBES_MAX:
+    if len(candidates) > PROBES_MAX:
         pages = listings.elements("set", name)
-        found = set((yield next(pages))).intersection(wanted)
-        wanted = [] if next(pages, None) is None else [text for text in wanted if text not in found]
-    for text in wanted:
+        found = set((yield next(pages))).intersection(candidates)
+        candidates = [] if next(pages, None) is None else [text for text in candidates if text not in found]
+    for text in candidates:
         if (yield element_calls.has(name, text)):
             found.add(text)
     return found
@@ -105,22 +105,22 @@ def pop_member(name: str) -> Procedure[str]:
 
 def keep_members(name: str, operands: Iterable[Iterable[object]]) -> Procedure[int]:
     """Remove the members that are missing from any operand, and return how many these were."""
-    kept = [set(element_calls.possible_members(name, joined([operand]))) for operand in operands]
+    kept = [set(element_calls.storable_members(name, flatten([operand]))) for operand in operands]
     present = yield from members(name)
     return (yield from send_all(element_calls.remove_members(name, present - present.intersection(*kept))))
 
 
 def toggle_members(name: str, values: Iterable[object]) -> Procedure[None]:
     """Remove the values that are present, and add the others."""
-    texts = element_calls.checked_members(name, joined([values]))
-    present = yield from common(name, texts)
+    texts = element_calls.validate_members(name, flatten([values]))
+    present = yield from intersection(name, texts)
     yield from send_all(element_calls.add_members(name, [text for text in texts if text not in present]))
     yield from send_all(element_calls.remove_members(name, present))
 
 
 def replace_members(name: str, values: Iterable[object]) -> Procedure[None]:
     """Add before removing, so that a member that stays is never absent."""
-    texts = element_calls.checked_members(name, joined([values]))
+    texts = element_calls.validate_members(name, flatten([values]))
     present = yield from members(name)
     yield from send_all(element_calls.add_members(name, texts))
     yield from send_all(element_calls.remove_members(name, present.difference(texts)))
@@ -129,28 +129,28 @@ def replace_members(name: str, values: Iterable[object]) -> Procedure[None]:
 # -- maps
 
 
-def pairs_of(source: Any, named: dict[str, Any]) -> list[tuple[Any, Any]]:
+def pairs_of(source: Any, keywords: dict[str, Any]) -> list[tuple[Any, Any]]:
     """Return the pairs that ``dict.update(source, **named)`` would store."""
     if source is MISSING:
         # In 0.3.0 the mapping could be passed by keyword: update(fields={...}).
-        is_keyword = named.keys() == {"fields"} and hasattr(named["fields"], "items")
-        return list((named["fields"] if is_keyword else named).items())
+        is_keyword = keywords.keys() == {"fields"} and hasattr(keywords["fields"], "items")
+        return list((keywords["fields"] if is_keyword else keywords).items())
     if isinstance(source, str | bytes):  # an empty one would pass for no pairs
         raise TypeError(f"expected a mapping or (field, value) pairs, not {type(source).__name__}")
     if hasattr(source, "items"):
         source = source.items()
     elif hasattr(source, "keys"):
         source = [(key, source[key]) for key in source.keys()]  # noqa: SIM118
-    return [*((field, value) for field, value in source), *named.items()]
+    return [*((field, value) for field, value in source), *keywords.items()]
 
 
 def update(name: str, pairs: Iterable[tuple[object, object]]) -> Procedure[None]:
-    yield from send_all(element_calls.merge(name, element_calls.checked_fields(name, pairs)))
+    yield from send_all(element_calls.merge(name, element_calls.validate_fields(name, pairs)))
 
 
 def replace_fields(name: str, pairs: Iterable[tuple[object, object]]) -> Procedure[None]:
     """Store before removing, so that a field that stays is never absent."""
-    fields = element_calls.checked_fields(name, pairs)
+    fields = element_calls.validate_fields(name, pairs)
     writes = element_calls.merge(name, fields)
     present = yield from _collect(listings.elements("map", name))
     yield from send_all(writes)
@@ -180,7 +180,7 @@ def typed_items(name: str, page: listings.Page) -> Procedure[list[tuple[str, Any
 
 def find_field(name: str, field: Any) -> Procedure[Entry | None]:
     """Read a field. Nothing is found, and nothing is sent, for what cannot be a field."""
-    if not element_calls.is_possible_field(name, field):
+    if not element_calls.is_storable_field(name, field):
         return None
     entry: Entry | None = yield element_calls.get_field(name, field)
     return entry
@@ -189,29 +189,29 @@ def find_field(name: str, field: Any) -> Procedure[Entry | None]:
 def delete_field(name: str, field: object) -> Procedure[bool]:
     """Delete a field, and return whether it existed. Raises ``TypeError`` for None."""
     text = field_text(field)
-    return element_calls.is_possible_field(name, text) and (yield element_calls.delete_if("map", name, text))
+    return element_calls.is_storable_field(name, text) and (yield element_calls.delete_if("map", name, text))
 
 
 def pop_field(name: str, field: Any, default: Any) -> Procedure[Any]:
     """Delete exactly the version that is returned, and start again if the field changed in between."""
-    tried = None
+    last_etag = None
     while (entry := (yield from find_field(name, field))) is not None:
-        if entry.etag == tried:
+        if entry.etag == last_etag:
             message = f"{field}: the node rejects the ETag that it sent; does a proxy rewrite ETags?"
             raise Conflict(message, status=412, problem="precondition-failed")
         if (yield element_calls.delete_if("map", name, field, entry.etag)):
             return entry.value
-        tried = entry.etag
+        last_etag = entry.etag
     if default is MISSING:
         raise KeyError(field)
     return default
 
 
 def pop_item(name: str) -> Procedure[tuple[str, Any]]:
-    gone = object()
+    absent = object()
     while (item := (yield from first("map", name))) is not None:
-        value = yield from pop_field(name, item[0], gone)
-        if value is not gone:
+        value = yield from pop_field(name, item[0], absent)
+        if value is not absent:
             return item[0], value
     raise KeyError("popitem(): the map is empty")
 
@@ -225,7 +225,7 @@ def set_default(name: str, field: str, default: Any) -> Procedure[Any]:
 
 
 def _collect(listing: listings.Listing) -> Procedure[list[Any]]:
-    found = []
+    items = []
     for page in listing:
-        found += yield page
-    return found
+        items += yield page
+    return items

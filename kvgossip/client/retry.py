@@ -73,7 +73,7 @@ def put_if_absent(client: Client, key: str, body: bytes, content_type: str, ttl:
 def add_to_existing(client: Client, key: str, amount: int) -> int:
     """Increment a counter, or raise ``Conflict`` where ``Counter.add`` would create it. Never retries."""
     call = element_calls.add("kv", key, amount, ttl=None, name=None)
-    return client._do(call._replace(request=call.request._replace(headers={"If-Match": "*"})))
+    return client._execute(call._replace(request=call.request._replace(headers={"If-Match": "*"})))
 
 
 def remove(client: Client, key: str) -> bool:

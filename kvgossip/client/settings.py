@@ -5,29 +5,31 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from kvgossip.client.http.node_order import NodeOrder
-from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, Access, find_token
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, find_token
 from kvgossip.client.nodes.node_url import parse_urls
 
 DEFAULT_URL = "http://127.0.0.1:7700"
 TIMEOUT_S = 10.0
 
 
-def find_nodes(
+def resolve_settings(
     url: str | Iterable[str] | None, token: str | None, ca_file: str | os.PathLike[str] | None
-) -> tuple[NodeOrder, Access]:
+) -> tuple[NodeOrder, ClientCredentials]:
     """Raises ``SettingError``."""
-    authority = ca_file or _variable("KVGOSSIP_CA_FILE")
+    ca_path = ca_file or _getenv("KVGOSSIP_CA_FILE")
     if token is None:
-        file = _variable("KVGOSSIP_TOKEN_FILE")
-        variable = _variable(TOKEN_VARIABLE)
-        token = find_token(Path(file).expanduser() if file and not variable else None, variable)
+        token_file = _getenv("KVGOSSIP_TOKEN_FILE")
+        environment_token = _getenv(TOKEN_VARIABLE)
+        token = find_token(
+            Path(token_file).expanduser() if token_file and not environment_token else None, environment_token
+        )
     else:
         token = find_token(None, token)
-    access = Access(ca_file=Path(authority).expanduser() if authority else None, token=token)
-    text = _variable("KVGOSSIP_URL") or DEFAULT_URL if url is None else url
-    urls = parse_urls(text if isinstance(text, str) else ",".join(text), access.scheme)
-    return NodeOrder(urls), access
+    credentials = ClientCredentials(ca_file=Path(ca_path).expanduser() if ca_path else None, token=token)
+    text = _getenv("KVGOSSIP_URL") or DEFAULT_URL if url is None else url
+    urls = parse_urls(text if isinstance(text, str) else ",".join(text), credentials.default_scheme)
+    return NodeOrder(urls), credentials
 
 
-def _variable(name: str) -> str:
+def _getenv(name: str) -> str:
     return os.environ.get(name, "").strip()

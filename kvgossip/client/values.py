@@ -22,14 +22,14 @@ def encode(value: object) -> tuple[bytes, str]:
 
 def decode(body: bytes, content_type: str) -> Any:
     """JSON as what it stands for, text as ``str``, everything else as ``bytes``."""
-    media, _, parameters = content_type.partition(";")
-    media = media.strip().lower()
+    media_type, _, parameters = content_type.partition(";")
+    media_type = media_type.strip().lower()
     try:
-        if media == JSON or media.endswith("+json"):
+        if media_type == JSON or media_type.endswith("+json"):
             return json.loads(body)
-        if media.startswith("text/"):
+        if media_type.startswith("text/"):
             return body.decode(_charset(parameters) if parameters else "utf-8")
-        if media == FORM and 0 not in body:
+        if media_type == FORM and 0 not in body:
             return body.decode()
     except (ValueError, LookupError, RecursionError):  # it is not what its type says
         pass

@@ -11,37 +11,37 @@ from typing import Any
 from kvgossip.client.procedures import MISSING
 
 
-class _Paged:
+class _PagedView:
     def __init__(self, mapping: Mapping[str, Any], read: Callable[[], Iterator[Any]]) -> None:
         self._mapping = mapping
         self._read = read
-        self._started: Iterator[Any] | None = None
+        self._iterator: Iterator[Any] | None = None
 
     def __iter__(self) -> Iterator[Any]:
-        return self._read() if self._started is None else self._started
+        return self._read() if self._iterator is None else self._iterator
 
     def __next__(self) -> Any:
-        if self._started is None:
-            self._started = self._read()
-        return next(self._started)
+        if self._iterator is None:
+            self._iterator = self._read()
+        return next(self._iterator)
 
     def __reversed__(self) -> Iterator[Any]:
-        found: list[object] = list(self._read())
-        return reversed(found)
+        items: list[object] = list(self._read())
+        return reversed(items)
 
 
-class MapItems(_Paged, ItemsView[str, Any]):
+class MapItems(_PagedView, ItemsView[str, Any]):
     """The fields of a map with their values."""
 
     def __contains__(self, item: object) -> bool:
         if not isinstance(item, tuple) or len(item) != 2:
             return False
-        found = self._mapping.get(item[0], MISSING)
-        return found is not MISSING and bool(found == item[1])
+        stored = self._mapping.get(item[0], MISSING)
+        return stored is not MISSING and bool(stored == item[1])
 
 
-class MapValues(_Paged, ValuesView[Any]):
+class MapValues(_PagedView, ValuesView[Any]):
     """The values of a map, in the order of its fields."""
 
     def __contains__(self, value: object) -> bool:
-        return any(found == value for found in self._read())
+        return any(stored == value for stored in self._read())

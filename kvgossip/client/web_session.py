@@ -38,7 +38,7 @@ def hash_id(id_: str) -> str:
     return sha256(id_.encode(errors="surrogatepass")).hexdigest()
 
 
-def read_for(client: Client, token: str, key: str) -> tuple[Entry | None, Client]:
+def read_with_token(client: Client, token: str, key: str) -> tuple[Entry | None, Client]:
     """Read ``key`` for a browser with this token. Return the value and the client to continue with.
 
     If no node has all the writes that the token names, it is dropped even by a strict client: the browser
@@ -54,7 +54,7 @@ def read_for(client: Client, token: str, key: str) -> tuple[Entry | None, Client
     return resumed.get_entry(key), resumed
 
 
-class Visitor:
+class WebSession:
     """One session in the store, as one request sees it."""
 
     def __init__(self, client: Client, token: str, key: str, legacy_key: str | None = None) -> None:
@@ -68,12 +68,12 @@ class Visitor:
 
     def load(self) -> Entry | None:
         """Return the session, or None if it never existed, has expired or was revoked."""
-        token, began_s = self.client.session, time.monotonic()
+        token, started_s = self.client.session, time.monotonic()
         for key in self._keys():
-            entry, self.client = read_for(self.client, self.client.session, key)
+            entry, self.client = read_with_token(self.client, self.client.session, key)
             if entry is not None:
                 break
-        if token and time.monotonic() - began_s >= STALLED_READ_S:
+        if token and time.monotonic() - started_s >= STALLED_READ_S:
             self.has_stalled = True
         if entry is None:
             return None
@@ -111,8 +111,8 @@ class Visitor:
         """
         for key in dict.fromkeys(self._keys()):
             self.client.delete(key, repeat=True)
-        left_s = self._expires_ms / 1_000 - time.time()
-        ttl = clamp_ttl(max(lifetime_s, left_s, 0) + MARKER_MARGIN_S)
+        remaining_s = self._expires_ms / 1_000 - time.time()
+        ttl = clamp_ttl(max(lifetime_s, remaining_s, 0) + MARKER_MARGIN_S)
         with suppress(TooFewCopies):
             self.client.mv.set(self.key, "revoked", ttl=ttl, copies=2, repeat=True)
 

@@ -25,10 +25,10 @@ def writes_legacy_format() -> bool:
     return bool(getattr(settings, "KVGOSSIP_LEGACY_FORMAT", False))
 
 
-def _forget_clients(*, setting: str, **_: object) -> None:
+def _clear_cached_clients(*, setting: str, **_: object) -> None:
     """Make ``override_settings(KVGOSSIP=...)`` take effect in an application's tests."""
     if setting == "KVGOSSIP":
         client.cache_clear()
 
 
-setting_changed.connect(_forget_clients)
+setting_changed.connect(_clear_cached_clients)

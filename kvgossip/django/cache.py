@@ -48,9 +48,9 @@ COUNTER_MAX = (1 << 59) - 1
 
 _PICKLED = "application/x-python-pickle"
 _HOST_AND_PORT = re.compile(r"[\w.-]+:\d{4,5}([,;].*)?")
-_NUMBER = re.compile(rb"-?[0-9]{1,18}")
+_INTEGER = re.compile(rb"-?[0-9]{1,18}")
 _log = logging.getLogger("kvgossip.django")
-_outages: set[str | None] = set()
+_logged_outages: set[str | None] = set()
 """The locations whose outage has been logged. Django makes a back end per thread, so this is shared."""
 
 
@@ -65,23 +65,23 @@ class Cache(BaseCache):
         self._ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        name = self._name(key, version)
+        name = self._storage_key(key, version)
         with self._connected() as kv:
             if (entry := kv.get_entry(name)) is not None:
                 return _decode(entry.value)
         return default
 
     def has_key(self, key: str, version: int | None = None) -> bool:
-        name = self._name(key, version)
+        name = self._storage_key(key, version)
         with self._connected() as kv:
             return kv.get_entry(name) is not None
         return False
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """Store a value. If it is too large or is rejected, the previous value is deleted as stale."""
-        name, ttl, (body, content_type) = self._name(key, version), self._ttl(timeout), _encode(value)
+        name, ttl, (body, content_type) = self._storage_key(key, version), self._ttl(timeout), _encode(value)
         with self._connected() as kv:
-            if ttl == 0 or not _fits(name, body):
+            if ttl == 0 or not _fits_size_limit(name, body):
                 kv.delete(name, repeat=True)
                 return
             try:
@@ -93,16 +93,16 @@ class Cache(BaseCache):
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store a value unless the key has one. Concurrent calls on different nodes may both return True."""
-        name, ttl, (body, content_type) = self._name(key, version), self._ttl(timeout), _encode(value)
+        name, ttl, (body, content_type) = self._storage_key(key, version), self._ttl(timeout), _encode(value)
         with self._connected() as kv:
             if ttl == 0:
                 return kv.get_entry(name) is None
-            return _fits(name, body) and put_if_absent(kv, name, body, content_type, ttl)
+            return _fits_size_limit(name, body) and put_if_absent(kv, name, body, content_type, ttl)
         return False
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Give a value a new timeout. Return False if there is no value."""
-        name, ttl = self._name(key, version), self._ttl(timeout)
+        name, ttl = self._storage_key(key, version), self._ttl(timeout)
         with self._connected() as kv:
             if ttl == 0:
                 return remove(kv, name)
@@ -114,7 +114,7 @@ class Cache(BaseCache):
 
         If the node fails before it responds, ``NotReached`` is raised, because a retry could count twice.
         """
-        name = self._name(key, version)
+        name = self._storage_key(key, version)
         with self._connected() as kv:
             if (total := _increment(kv, name, delta)) is not None:
                 return total
@@ -122,7 +122,7 @@ class Cache(BaseCache):
 
     def delete(self, key: str, version: int | None = None) -> bool:
         """Delete a key. Return False if it had no value."""
-        name = self._name(key, version)
+        name = self._storage_key(key, version)
         with self._connected() as kv:
             return remove(kv, name)
         return False
@@ -133,7 +133,7 @@ class Cache(BaseCache):
             retry_if_unknown(lambda: kv.delete_prefix(self._prefix))
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        names, found = {key: self._name(key, version) for key in keys}, {}
+        names, found = {key: self._storage_key(key, version) for key in keys}, {}
         with self._connected() as kv:
             batch = kv.batch()
             for name in names.values():
@@ -149,12 +149,12 @@ class Cache(BaseCache):
         if ttl == 0:
             self.delete_many(data, version)
             return []
-        writes = {key: (self._name(key, version), *_encode(value)) for key, value in data.items()}
+        writes = {key: (self._storage_key(key, version), *_encode(value)) for key, value in data.items()}
         failed = list(data)
         with self._connected() as kv:
             batch, sent = kv.batch(), []
             for key, (name, body, content_type) in writes.items():
-                if _fits(name, body):
+                if _fits_size_limit(name, body):
                     batch.set(name, body, ttl=ttl, type=content_type)
                     sent.append(key)
             results = dict(zip(sent, retry_if_unknown(lambda: batch.run(raise_errors=False)), strict=True))
@@ -163,7 +163,7 @@ class Cache(BaseCache):
         return failed
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        names = [self._name(key, version) for key in keys]
+        names = [self._storage_key(key, version) for key in keys]
         with self._connected() as kv:
             _delete_all(kv, names, raise_errors=True)
 
@@ -194,21 +194,21 @@ class Cache(BaseCache):
         except (NotReached, NoNode, Unavailable) as error:
             if not self._ignores_outages:
                 raise
-            if self._url not in _outages:
-                _outages.add(self._url)
+            if self._url not in _logged_outages:
+                _logged_outages.add(self._url)
                 _log.warning("the cache is unavailable, so reads miss and writes are dropped: %s", error)
         else:
-            _outages.discard(self._url)
+            _logged_outages.discard(self._url)
 
     def _ttl(self, timeout: Any) -> float | None:
         """Return seconds, 0 if the value expires at once, or None if it never does."""
-        chosen = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        if chosen is None:
+        effective = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+        if effective is None:
             return None
-        ttl = float(seconds(chosen))
+        ttl = float(seconds(effective))
         return clamp_ttl(ttl) if ttl > 0 else 0
 
-    def _name(self, key: str, version: int | None) -> str:
+    def _storage_key(self, key: str, version: int | None) -> str:
         name = self._prefix + str(self.make_and_validate_key(key, version=version))
         encoded = name.encode()
         return (
@@ -236,13 +236,13 @@ def _parse_location(location: str | Sequence[str]) -> tuple[str | None, str]:
     return ",".join(urls) or None, PREFIX
 
 
-def _is_countable(value: object) -> bool:
+def _fits_counter(value: object) -> bool:
     """Subclasses of ``int``, such as ``bool`` and enums, are pickled so that they keep their type."""
     return type(value) is int and abs(value) <= COUNTER_MAX
 
 
 def _encode(value: object) -> tuple[bytes, str]:
-    if _is_countable(value) and not writes_legacy_format():
+    if _fits_counter(value) and not writes_legacy_format():
         return str(value).encode(), JSON
     return pickle.dumps(value), _PICKLED
 
@@ -252,7 +252,7 @@ def _decode(stored: Any) -> Any:
     return pickle.loads(stored) if isinstance(stored, bytes) else int(stored)
 
 
-def _fits(name: str, body: bytes) -> bool:
+def _fits_size_limit(name: str, body: bytes) -> bool:
     if len(body) > VALUE_BYTES_MAX:
         _log.warning(
             "%r is not cached: its %d bytes exceed the limit of %d", name, len(body), VALUE_BYTES_MAX
@@ -271,7 +271,7 @@ def _increment(kv: Client, name: str, delta: int) -> int | None:
     """Return the sum, or None if the key has no value."""
     while True:
         is_pickled = False
-        if _is_countable(delta):
+        if _fits_counter(delta):
             try:
                 return add_to_existing(kv, name, delta)
             except Refused as error:
@@ -285,10 +285,10 @@ def _increment(kv: Client, name: str, delta: int) -> int | None:
             return None
         value = _decode(entry.value)
         with suppress(Conflict):  # another process has written meanwhile: start again
-            if is_pickled and _is_countable(value) and not writes_legacy_format():
+            if is_pickled and _fits_counter(value) and not writes_legacy_format():
                 # Convert first and add afterwards: two nodes that convert at once write the same number, and
                 # both increments count on top of it.
-                if not _NUMBER.fullmatch(entry.body):  # else another process has just converted it
+                if not _INTEGER.fullmatch(entry.body):  # else another process has just converted it
                     _replace(kv, entry, value, repeat=True)
                 continue
             total: int = value + delta

@@ -19,7 +19,7 @@ from django.utils.crypto import get_random_string
 from kvgossip.client.errors import Conflict
 from kvgossip.client.retry import clamp_ttl, put_if_absent, version_of
 from kvgossip.client.values import TEXT
-from kvgossip.client.web_session import Visitor, hash_id, split_cookie
+from kvgossip.client.web_session import WebSession, hash_id, split_cookie
 from kvgossip.django import client, writes_legacy_format
 
 PREFIX = "django-sessions/"
@@ -35,7 +35,7 @@ class SessionStore(SessionBase):
 
     _session_key: str | None
     # These defaults belong to the class, because a session that 0.3.0 pickled lacks the attributes.
-    _opened: tuple[str, Visitor] | None = None
+    _opened: tuple[str, WebSession] | None = None
     _stored: bytes | None = None
     """The serialized data that this object last read or wrote."""
     _may_recreate = False
@@ -46,13 +46,13 @@ class SessionStore(SessionBase):
         return {**vars(self), "_opened": None}
 
     def load(self) -> dict[str, Any]:
-        entry = None if self.session_key is None else self._visitor().load()
+        entry = None if self.session_key is None else self._web_session().load()
         if entry is None:
             self._session_key = None
             return {}
         data: dict[str, Any] = self.decode(entry.body.decode(errors="replace"))
         self._stored = self.serializer().dumps(data)
-        if self._visitor().has_stalled:
+        if self._web_session().has_stalled:
             self.modified = True  # the middleware then sets a cookie with a current token
         return data
 
@@ -78,30 +78,30 @@ class SessionStore(SessionBase):
         data = self._get_session(no_load=must_create)
         if self.session_key is None:  # loading found no such session
             raise UpdateError
-        visitor, serialized = self._visitor(), self.serializer().dumps(data)
+        web_session, serialized = self._web_session(), self.serializer().dumps(data)
         if must_create:
             self._insert(data)
         elif not self._update(data, is_changed=serialized != self._stored):
             # A new record may have been lost with its node before it was replicated.
-            if not self._may_recreate or visitor.is_revoked():
+            if not self._may_recreate or web_session.is_revoked():
                 raise UpdateError
             with suppress(CreateError):
                 self._insert(data)
         self._stored = serialized
-        self._session_key = f"{self._id()}.{visitor.client.session}"
+        self._session_key = f"{self._id()}.{web_session.client.session}"
 
     def exists(self, session_key: str | None) -> bool:
-        return bool(session_key and self._visitor(session_key).load())
+        return bool(session_key and self._web_session(session_key).load())
 
     def delete(self, session_key: str | None = None) -> None:
         cookie = self.session_key if session_key is None else session_key
         if cookie:
-            self._visitor(cookie).revoke(self.get_session_cookie_age())
+            self._web_session(cookie).revoke(self.get_session_cookie_age())
 
     def cycle_key(self) -> None:
         """Move the data to a new session, and revoke the old one."""
         self._get_session()
-        old = None if self.session_key is None else self._visitor()  # it knows the old session's expiry
+        old = None if self.session_key is None else self._web_session()  # it knows the old session's expiry
         self.create()
         if old is not None:
             old.revoke(self.get_session_cookie_age())
@@ -132,32 +132,32 @@ class SessionStore(SessionBase):
         return moved
 
     def _insert(self, data: dict[str, Any]) -> None:
-        visitor, age_s = self._visitor(), self.get_expiry_age()
+        web_session, age_s = self._web_session(), self.get_expiry_age()
         legacy_key = _legacy_key(self._id())
-        if legacy_key is not None and visitor.client.get_entry(legacy_key) is not None:
+        if legacy_key is not None and web_session.client.get_entry(legacy_key) is not None:
             raise CreateError
-        key = legacy_key if legacy_key is not None and writes_legacy_format() else visitor.key
+        key = legacy_key if legacy_key is not None and writes_legacy_format() else web_session.key
         if age_s > 0:
-            if not put_if_absent(visitor.client, key, self.encode(data).encode(), TEXT, clamp_ttl(age_s)):
+            if not put_if_absent(web_session.client, key, self.encode(data).encode(), TEXT, clamp_ttl(age_s)):
                 raise CreateError
-        elif visitor.load() is not None:
+        elif web_session.load() is not None:
             raise CreateError
-        if visitor.is_revoked():  # the application deliberately reuses a key
-            visitor.client.mv.delete(visitor.key)
+        if web_session.is_revoked():  # the application deliberately reuses a key
+            web_session.client.mv.delete(web_session.key)
         self._may_recreate = True
 
     def _update(self, data: dict[str, Any], *, is_changed: bool) -> bool:
         """Return False if the session does not exist."""
-        visitor, age_s = self._visitor(), self.get_expiry_age()
+        web_session, age_s = self._web_session(), self.get_expiry_age()
         if age_s <= 0:
-            entry = visitor.load()
+            entry = web_session.load()
             if entry is not None:
-                visitor.client.delete(entry.key, repeat=True)
+                web_session.client.delete(entry.key, repeat=True)
                 self._may_recreate = True
             return entry is not None
-        if is_changed or (self.modified and not visitor.has_stalled):
-            return visitor.update(self.encode(data).encode(), TEXT, clamp_ttl(age_s))
-        return visitor.renew(clamp_ttl(age_s))
+        if is_changed or (self.modified and not web_session.has_stalled):
+            return web_session.update(self.encode(data).encode(), TEXT, clamp_ttl(age_s))
+        return web_session.renew(clamp_ttl(age_s))
 
     def _get_new_session_key(self) -> str:
         """Skip the base class's existence check: the insert is conditional."""
@@ -167,15 +167,15 @@ class SessionStore(SessionBase):
     def _id(self) -> str:
         return split_cookie(self.session_key)[0]
 
-    def _visitor(self, cookie: str | None = None) -> Visitor:
+    def _web_session(self, cookie: str | None = None) -> WebSession:
         """Open the session that ``cookie`` names. This object's own, the default, is opened only once."""
         id_, token = split_cookie(cookie or self.session_key)
         if self._opened is not None and self._opened[0] == id_:
             return self._opened[1]
-        visitor = Visitor(client(), token, _hashed_key(id_), _legacy_key(id_))
+        web_session = WebSession(client(), token, _hashed_key(id_), _legacy_key(id_))
         if cookie is None:
-            self._opened, self._stored, self._may_recreate = (id_, visitor), None, False
-        return visitor
+            self._opened, self._stored, self._may_recreate = (id_, web_session), None, False
+        return web_session
 
 
 def _hashed_key(id_: str) -> str:

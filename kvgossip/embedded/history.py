@@ -7,83 +7,91 @@ from typing import Any
 from kvgossip.client.entry import Entry
 from kvgossip.client.history.calls import NO_VALUE_PROBLEMS
 from kvgossip.client.history.results import HistoryPolicy, Reverted, RevertedKey, Version, VersionPage
-from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.operation import ClientOperation
 from kvgossip.model.causality.hlc import format_stamp
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Key, Kind, kind_of, make_key, name_of
-from kvgossip.node.history import reader as reading
-from kvgossip.node.read_path.view import shown_type
+from kvgossip.node.history import reader
+from kvgossip.node.read_path.view import response_content_type
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
 from kvgossip.service.history import policies, revert, versions
 from kvgossip.service.history.parsing import format_time
 
 
-async def run(caller: Caller, operation: Operation) -> Any:
+async def run(caller: Caller, operation: ClientOperation) -> Any:
     """Return the result that ``Operation`` describes. The caller has entered. Raises ``KvGossipError``."""
     if operation.action == "policies":
-        return [_policy_of(policy) for policy in policies.list_policies(caller)]
+        return [_convert_policy(policy) for policy in policies.list_policies(caller)]
     kind, name = Kind[operation.kind.upper()], str(operation.key).encode()
     if operation.action in ("set-policy", "scan-versions", "revert-prefix"):
         return await _run_on_prefix(caller, operation, policies.prefix_key(kind, name))
     return await _run_on_key(caller, operation, make_key(kind, name))
 
 
-async def _run_on_key(caller: Caller, operation: Operation, key: Key) -> Any:
-    given = operation.parameters
+async def _run_on_key(caller: Caller, operation: ClientOperation, key: Key) -> Any:
+    parameters = operation.parameters
     if operation.action == "purge":
         await policies.purge(caller, key)
         return None
     if operation.action == "revert":
-        is_dry = "dry-run" in given
-        return _reverted(
-            await revert.revert_key(caller, key, given["to"], ttl=given.get("ttl"), is_dry=is_dry)
+        is_dry_run = "dry-run" in parameters
+        return _convert_revert_result(
+            await revert.revert_key(
+                caller, key, parameters["to"], ttl=parameters.get("ttl"), is_dry_run=is_dry_run
+            )
         )
-    selection = versions.select(caller, given.get("since"), only_conflicts="conflicts" in given)
-    found = (await versions.read_history(caller, key)).versions
+    selection = versions.parse_filter(
+        caller, parameters.get("since"), only_conflicts="conflicts" in parameters
+    )
+    history = (await versions.read_history(caller, key)).versions
     if operation.action == "versions":
-        return _page(caller, key, [(key, one) for one in selection.apply(found)], selection, None)
+        return _build_page(caller, key, [(key, item) for item in selection.apply(history)], selection, None)
     try:
-        value = versions.value_of(caller, key, versions.find_version(found, given["version"]))
+        value = versions.value_of(caller, key, versions.find_version(history, parameters["version"]))
     except OperationError as error:
         if operation.is_optional and error.reason.value in NO_VALUE_PROBLEMS:
             return error.reason.value
         raise
-    return Entry(name_of(key).decode(), value.body, shown_type(value), "", value.expires_ms or None)
+    return Entry(
+        name_of(key).decode(), value.body, response_content_type(value), "", value.expires_ms or None
+    )
 
 
-async def _run_on_prefix(caller: Caller, operation: Operation, prefix: Key) -> Any:
-    given, cursor = operation.parameters, operation.parameters.get("cursor")
+async def _run_on_prefix(caller: Caller, operation: ClientOperation, prefix: Key) -> Any:
+    parameters, cursor = operation.parameters, operation.parameters.get("cursor")
     if operation.action == "set-policy":
-        await policies.set_policy(caller, prefix, given["keep"], given.get("versions"))
-        return _policy_of(policies.find_policy(caller, prefix))
+        await policies.set_policy(caller, prefix, parameters["keep"], parameters.get("versions"))
+        return _convert_policy(policies.find_policy(caller, prefix))
     if operation.action == "revert-prefix":
-        done = await revert.revert_prefix(
-            caller, prefix, given["to"], cursor=cursor, is_dry="dry-run" in given
+        result = await revert.revert_prefix(
+            caller, prefix, parameters["to"], cursor=cursor, is_dry_run="dry-run" in parameters
         )
-        return _reverted(done), done.cursor
-    selection = versions.select(caller, given.get("since"), only_conflicts="conflicts" in given)
-    found, cursor = await versions.read_page(caller, prefix, selection, cursor, given["limit"])
-    return _page(caller, prefix, found, selection, cursor)
+        return _convert_revert_result(result), result.cursor
+    selection = versions.parse_filter(
+        caller, parameters.get("since"), only_conflicts="conflicts" in parameters
+    )
+    history, cursor = await versions.read_page(caller, prefix, selection, cursor, parameters["limit"])
+    return _build_page(caller, prefix, history, selection, cursor)
 
 
-def _page(
+def _build_page(
     caller: Caller,
     key: Key,
-    found: Iterable[tuple[Key, reading.Version]],
-    selection: versions.Selection,
+    history: Iterable[tuple[Key, reader.Version]],
+    selection: versions.VersionFilter,
     cursor: str | None,
 ) -> VersionPage:
     since = format_time(selection.since_ms) if selection.since_ms else None
-    policy = _policy_of(policies.find_policy(caller, key))
-    return VersionPage([_version_of(*one) for one in found], policy, since, cursor)
+    policy = _convert_policy(policies.find_policy(caller, key))
+    return VersionPage([_convert_version(*item) for item in history], policy, since, cursor)
 
 
-def _version_of(key: Key, version: reading.Version) -> Version:
+def _convert_version(key: Key, version: reader.Version) -> Version:
     record, value = version.record, version.record.value
-    has_body = not record.is_purged and version.size <= reading.INLINE_BYTES_MAX
+    has_body = not record.is_purged and version.size <= reader.INLINE_BYTES_MAX
     source: Any = record.source.name.lower()
     return Version(
         key=name_of(key).decode(),
@@ -104,17 +112,17 @@ def _version_of(key: Key, version: reading.Version) -> Version:
     )
 
 
-def _policy_of(policy: Policy | None) -> HistoryPolicy | None:
+def _convert_policy(policy: Policy | None) -> HistoryPolicy | None:
     if policy is None:
         return None
     keep_ms, versions_max = policy.retention.keep_ms, policy.retention.versions_max
-    return HistoryPolicy(*_named(policy.prefix), keep_ms, versions_max, policy.since_ms)
+    return HistoryPolicy(*_kind_and_name(policy.prefix), keep_ms, versions_max, policy.since_ms)
 
 
-def _reverted(result: revert.Reverted) -> Reverted:
+def _convert_revert_result(result: revert.RevertResult) -> Reverted:
     keys = (
         RevertedKey(
-            _named(step.key)[1], step.action.value, tuple(map(str, step.versions)), step.is_unrecorded
+            _kind_and_name(step.key)[1], step.action.value, tuple(map(str, step.versions)), step.is_unrecorded
         )
         for step in result.steps
     )
@@ -122,11 +130,11 @@ def _reverted(result: revert.Reverted) -> Reverted:
         None if result.to_ms is None else datetime.fromisoformat(format_time(result.to_ms)),
         tuple(keys),
         tuple(result.unsynchronized),
-        tuple(map(_named, result.collections)),
+        tuple(map(_kind_and_name, result.collections)),
         result.is_beyond_retention,
         result.is_partly_covered,
     )
 
 
-def _named(key: Key) -> tuple[str, str]:
+def _kind_and_name(key: Key) -> tuple[str, str]:
     return kind_of(key).name.lower(), name_of(key).decode()

@@ -11,10 +11,10 @@ from errno import EADDRINUSE
 from kvgossip.runtime.addresses.endpoint import PEER_PORT, Endpoint, EndpointError
 from kvgossip.runtime.transport.websocket import bind
 
-PORTS = range(PEER_PORT, PEER_PORT + 16)
+DISCOVERY_PORTS = range(PEER_PORT, PEER_PORT + 16)
 
 
-def all_seeds(seeds: Iterable[str]) -> Iterator[str]:
+def expand_seeds(seeds: Iterable[str]) -> Iterator[str]:
     """``seeds``, and for one on this machine without a port all that it may mean.
 
     Raises ``EndpointError`` for what is no address.
@@ -22,18 +22,18 @@ def all_seeds(seeds: Iterable[str]) -> Iterator[str]:
     for seed in seeds:
         endpoint = Endpoint.parse_seed(seed)
         if endpoint.is_loopback and str(endpoint) != seed.strip():
-            yield from (str(Endpoint(endpoint.host, port)) for port in PORTS)
+            yield from (str(Endpoint(endpoint.host, port)) for port in DISCOVERY_PORTS)
         else:
             yield seed
 
 
-def is_scanned(address: str) -> bool:
+def is_discovery_address(address: str) -> bool:
     """True for a loopback address with one of ``PORTS``."""
     try:
         endpoint = Endpoint.parse(address)
     except EndpointError:  # a peer has advertised it
         return False
-    return endpoint.is_loopback and endpoint.port in PORTS
+    return endpoint.is_loopback and endpoint.port in DISCOVERY_PORTS
 
 
 def bind_free_port(host: str) -> socket.socket:
@@ -41,7 +41,7 @@ def bind_free_port(host: str) -> socket.socket:
 
     The caller must use this very socket: once it is closed, another process can take the port.
     """
-    for port in PORTS:
+    for port in DISCOVERY_PORTS:
         try:
             return bind(Endpoint(host, port))
         except OSError as error:

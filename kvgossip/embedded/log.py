@@ -3,7 +3,7 @@
 import logging
 from io import StringIO
 
-from kvgossip.embedded.local_discovery import is_scanned
+from kvgossip.embedded.local_discovery import is_discovery_address
 from kvgossip.runtime.telemetry.log import Level, Log
 
 _LEVELS = {Level.INFO: logging.INFO, Level.WARNING: logging.WARNING, Level.ERROR: logging.ERROR}
@@ -19,7 +19,7 @@ class EmbeddedLog(Log):
         super().__init__(node=node, cluster=cluster, stream=StringIO())  # not a terminal: lines are JSON
 
     def _level(self, name: str, fields: dict[str, str | int]) -> Level:
-        if self._scans_ports and name == "peer-unreachable" and is_scanned(str(fields["peer"])):
+        if self._scans_ports and name == "peer-unreachable" and is_discovery_address(str(fields["peer"])):
             return Level.INFO
         if self._scans_ports and name == "node-left" and "seeds" in fields:  # the only worker there was
             return Level.INFO

@@ -15,15 +15,15 @@ from kvgossip.client.async_client import AsyncClient
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import RequestError
-from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.operation import ClientOperation
 from kvgossip.client.http.request import Call
 from kvgossip.client.http.session import Session
 from kvgossip.client.settings import TIMEOUT_S
 from kvgossip.embedded import operations as direct
-from kvgossip.embedded.local_discovery import all_seeds, bind_free_port
+from kvgossip.embedded.local_discovery import bind_free_port, expand_seeds
 from kvgossip.embedded.log import EmbeddedLog
-from kvgossip.embedded.results import entry_of, error_of
-from kvgossip.embedded.watch import DirectWatches, wait_until_ready
+from kvgossip.embedded.results import entry_of, to_client_error
+from kvgossip.embedded.watch import InProcessWatchPool, wait_until_ready
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.member import NODE_NAME_CHARS_MAX
@@ -34,8 +34,8 @@ from kvgossip.runtime.settings import Settings, default_node_name
 from kvgossip.service import operations
 from kvgossip.service.caller import STALENESS_S_MAX, Caller, parse_seconds
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.sessions import Sessions
-from kvgossip.service.version_check import why_mixed
+from kvgossip.service.sessions import SessionCache
+from kvgossip.service.version_check import version_mismatch_reason
 
 T = TypeVar("T")
 NOT_RUNNING = "the node is not running; use it inside its `async with` block"
@@ -74,25 +74,25 @@ class Node(AsyncClient):
 
         Raises ``SettingsError`` if a setting is invalid.
         """
-        mixed = why_mixed()
-        if mixed is not None:
-            raise ImportError(mixed)
-        named_seeds = seeds.split(",") if isinstance(seeds, str) else list(seeds)
+        installation_error = version_mismatch_reason()
+        if installation_error is not None:
+            raise ImportError(installation_error)
+        given_seeds = seeds.split(",") if isinstance(seeds, str) else list(seeds)
         self._settings = Settings(
             node=node or _process_name(),
             listen=listen or "127.0.0.1:0",
             peer_listen=peer_listen,
-            seeds=tuple(all_seeds(named_seeds)),
+            seeds=tuple(expand_seeds(given_seeds)),
             data_dir=None if data_dir is None else Path(data_dir),
             secret_file=None if secret_file is None else Path(secret_file),
             **settings,
         )
-        self._scans_ports = len(self._settings.seeds) > len(named_seeds)
+        self._scans_ports = len(self._settings.seeds) > len(given_seeds)
         """True if a seed such as ``127.0.0.1`` stands for a range of local ports."""
-        self._is_named = bool(node)
-        self._is_served = listen is not None
+        self._has_explicit_name = bool(node)
+        self._serves_http = listen is not None
         self._node: runtime.Node | None = None
-        self._ends = AsyncExitStack()
+        self._cleanup = AsyncExitStack()
         """How to stop what runs, in order."""
         self.unreplicated_writes = 0
         """After ``close``, the number of writes that no remaining node has confirmed. They may exist only in
@@ -116,31 +116,33 @@ class Node(AsyncClient):
 
         Raises ``SettingsError``, ``StoreError`` or ``OSError`` if it cannot start.
         """
-        if not self._is_named:  # the process may have forked since this object was made
+        if not self._has_explicit_name:  # the process may have forked since this object was made
             self._settings = replace(self._settings, node=_process_name())
         settings = self._settings
-        async with AsyncExitStack() as ends:
+        async with AsyncExitStack() as cleanup:
             log = EmbeddedLog(node=settings.node, cluster=settings.cluster, scans_ports=self._scans_ports)
-            ends.callback(log.close)
-            ports = ClientPorts(settings.listen if self._is_served else None)
-            ends.push_async_callback(ports.close)
+            cleanup.callback(log.close)
+            ports = ClientPorts(settings.listen if self._serves_http else None)
+            cleanup.push_async_callback(ports.close)
             ports.bind_redis(settings.redis_listen)
             peer_socket = None
             if settings.peer_listen is None:
                 host = Endpoint.parse(settings.peer_place).host
-                peer_socket = ends.enter_context(bind_free_port(host))
-                settings = replace(settings, peer_listen=str(Endpoint(host, Endpoint.of(peer_socket).port)))
+                peer_socket = cleanup.enter_context(bind_free_port(host))
+                settings = replace(
+                    settings, peer_listen=str(Endpoint(host, Endpoint.from_socket(peer_socket).port))
+                )
             node = runtime.Node(settings, log=log, api_bound=ports.http_bound)
             await node.start(peer_socket)
-            ends.push_async_callback(node.stop)
+            cleanup.push_async_callback(node.stop)
             await ports.serve(node)
-            ends.push_async_callback(ports.close)
-            ends.push_async_callback(node.drain)
+            cleanup.push_async_callback(ports.close)
+            cleanup.push_async_callback(node.drain)
             await wait_until_ready(node)
-            self._node, self._asker, self._sessions = node, DirectWatches(node), Sessions(node)
+            self._node, self._pool, self._sessions = node, InProcessWatchPool(node), SessionCache(node)
             self._session = Session()
             self._caller = self._caller_for(node)
-            self._ends = ends.pop_all()
+            self._cleanup = cleanup.pop_all()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -155,8 +157,8 @@ class Node(AsyncClient):
         node, self._node = self._node, None
         if node is not None:
             self._session = Session(self.session)
-            del self._asker, self._caller
-            await self._ends.aclose()
+            del self._pool, self._caller
+            await self._cleanup.aclose()
             self.unreplicated_writes = node.unreplicated_count
 
     @property
@@ -165,7 +167,7 @@ class Node(AsyncClient):
         if self._node is None:
             raise RuntimeError(NOT_RUNNING)
         now = self._node.now()
-        return {one.member.name: one.state for one in self._node.replica.members(now)}
+        return {status.member.name: status.state for status in self._node.replica.members(now)}
 
     def resume(self, session: str | None = "") -> Self:
         """Return a client of this node that continues the given session, as ``AsyncClient.resume`` does."""
@@ -185,25 +187,25 @@ class Node(AsyncClient):
 
     async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
         caller = self._caller
-        if max_staleness is not None or type(key) is not str or not key or not caller.may_enter():
+        if max_staleness is not None or type(key) is not str or not key or not caller.can_serve_now():
             return await super().get_entry(key, max_staleness=max_staleness)
         try:
             return entry_of(key, operations.read(caller, make_key(Kind.KV, key.encode())))
         except KvGossipError as error:
-            raise error_of(error) from None
+            raise to_client_error(error) from None
 
-    async def _do(self, call: Call[T]) -> T:
+    async def _execute(self, call: Call[T]) -> T:
         operation = call.request.operation
         assert operation is not None, "every call of the client has one"
         try:
-            result = await direct.run(await self._enter(operation), operation)
+            result = await direct.run(await self._admit(operation), operation)
         except RequestError:
             raise
         except KvGossipError as error:
-            raise error_of(error) from None
+            raise to_client_error(error) from None
         return cast(T, result) if call.finish is None else call.finish(result)
 
-    async def _enter(self, operation: Operation) -> Caller:
+    async def _admit(self, operation: ClientOperation) -> Caller:
         """Wait until the node can serve. Like a client, give up a session whose writes do not arrive."""
         caller, staleness = self._caller, operation.duration if operation.action == "get" else None
         await wait_until_ready(caller.node, TIMEOUT_S)
@@ -211,22 +213,22 @@ class Node(AsyncClient):
             None if staleness is None else parse_seconds("max-staleness", staleness, STALENESS_S_MAX)
         )
         try:
-            await caller.enter(staleness_s=staleness_s)
+            await caller.wait_until_servable(staleness_s=staleness_s)
         except OperationError as error:
             if error.reason is not Reason.BEHIND:
                 raise
             if self._caller is caller:  # otherwise another call has given it up already
-                self._session.give_up()
+                self._session.abandon()
                 self._caller = self._caller_for(caller.node)
         return self._caller
 
     def _caller_for(self, node: runtime.Node) -> Caller:
         """Continue ``_session`` without the tokens that are not of this cluster."""
-        valid = []
+        valid_tokens = []
         for token in self._session.text.split(", "):
             with suppress(TokenError):
-                valid.append(self._sessions.read(token).text)
-        return Caller(node, session=self._sessions.read(",".join(valid)))
+                valid_tokens.append(self._sessions.read(token).text)
+        return Caller(node, session=self._sessions.read(",".join(valid_tokens)))
 
 
 def _process_name() -> str:

@@ -1,15 +1,15 @@
 """Turns the results and errors of the service into those of the client."""
 
 from kvgossip.client.entry import Entry, Siblings
-from kvgossip.client.errors import Refused, refused
+from kvgossip.client.errors import Refused, rejection_error
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import element_name, is_element, name_of
 from kvgossip.model.tokens.causal_context import encode_context
-from kvgossip.node.read_path.view import View, shown_type
+from kvgossip.node.read_path.view import View, response_content_type
 from kvgossip.service.errors import Reason, classify
 
-_STATUSES = {
+_REASONS_BY_STATUS = {
     401: "unknown-account",
     403: "missing-right",
     404: "unknown-version",
@@ -24,18 +24,18 @@ _STATUSES = {
     503: "not-ready incomplete overloaded behind stale read-only disk-failed row-unreadable outcome-unknown",
     507: "disk-full",
 }
-STATUS = dict.fromkeys(Reason, 400) | {
-    Reason(one): n for n, names in _STATUSES.items() for one in names.split()
+STATUS_BY_REASON = dict.fromkeys(Reason, 400) | {
+    Reason(name): status for status, names in _REASONS_BY_STATUS.items() for name in names.split()
 }
 """The client's errors have the status that a remote node would have returned."""
 
 
-def error_of(error: Exception) -> Refused:
+def to_client_error(error: Exception) -> Refused:
     cause = classify(error)
-    return refused(str(cause), status=STATUS[cause.reason], problem=cause.reason.value)
+    return rejection_error(str(cause), status=STATUS_BY_REASON[cause.reason], problem=cause.reason.value)
 
 
-def name_in(view: View) -> str:
+def key_or_element_name(view: View) -> str:
     return (element_name(view.key) if is_element(view.key) else name_of(view.key)).decode()
 
 
@@ -43,13 +43,15 @@ def entry_of(name: str, view: View) -> Entry | None:
     value = view.value
     if value is None:
         return None
-    return Entry(name, value.body, shown_type(value), f'"{view.version}"', value.expires_ms or None)
+    return Entry(
+        name, value.body, response_content_type(value), f'"{view.version}"', value.expires_ms or None
+    )
 
 
 def siblings_of(secret: ClusterSecret, view: View) -> Siblings:
-    name, cover = name_in(view), view.context
+    name, context = key_or_element_name(view), view.context
     entries = tuple(
         Entry(name, value.body, value.content_type or DEFAULT_CONTENT_TYPE, "", value.expires_ms or None)
         for value in view.values
     )
-    return Siblings(name, entries, "" if cover is None else encode_context(secret, view.key, cover))
+    return Siblings(name, entries, "" if context is None else encode_context(secret, view.key, context))

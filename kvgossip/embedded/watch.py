@@ -6,61 +6,64 @@ from math import inf
 from time import monotonic
 
 from kvgossip.client.following.subscription import Event
-from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.async_pool import AsyncConnectionPool
 from kvgossip.client.http.headers import Headers
 from kvgossip.client.http.node_order import NodeOrder
-from kvgossip.client.http.request import Reply, Request
-from kvgossip.client.nodes.credentials import Access
+from kvgossip.client.http.request import HttpResponse, Request
+from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.client.settings import TIMEOUT_S
-from kvgossip.embedded.results import entry_of, error_of, name_in
+from kvgossip.embedded.results import entry_of, key_or_element_name, to_client_error
 from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Kind
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import Caller
 from kvgossip.service.watch import HEARTBEAT_S, Watcher, keys_target
 
-POLL_S = 0.01
+POLL_INTERVAL_S = 0.01
 _THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
 
 
-async def wait_until_ready(node: Node, limit_s: float = inf) -> None:
+async def wait_until_ready(node: Node, timeout_s: float = inf) -> None:
     """A node that has just found others copies their data, and serves nothing meanwhile."""
-    until_s = monotonic() + limit_s
-    while not node.is_ready and monotonic() < until_s:
-        await asyncio.sleep(POLL_S)
+    deadline_s = monotonic() + timeout_s
+    while not node.is_ready and monotonic() < deadline_s:
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
-class DirectWatches(AsyncAsker):
+class InProcessWatchPool(AsyncConnectionPool):
     """Takes the place of the connections, which only watches still use."""
 
     def __init__(self, node: Node) -> None:
-        super().__init__(NodeOrder([_THIS_NODE]), timeout_s=TIMEOUT_S, access=Access())
+        super().__init__(NodeOrder([_THIS_NODE]), timeout_s=TIMEOUT_S, credentials=ClientCredentials())
         self._caller = Caller(node)
 
-    async def ask(self, request: Request) -> Reply:
+    async def send(self, request: Request) -> HttpResponse:
         assert request.operation is not None
         prefix, token = request.operation.key, request.operation.token or ""
         await wait_until_ready(self._caller.node, TIMEOUT_S)
         events = self._events(str(prefix).encode(), token)
         await anext(events)  # a watch that cannot begin fails here
-        return Reply(200, Headers(), b"", events)
+        return HttpResponse(200, Headers(), b"", events)
 
     async def _events(self, prefix: bytes, token: str) -> AsyncIterator[Event]:
         watcher = None
         try:
             watcher = Watcher(self._caller, keys_target(self._caller, (Kind.KV,), prefix), token=token)
             yield {}
-            while watcher.ended is None:
+            while watcher.end_reason is None:
                 events = await watcher.next_events(HEARTBEAT_S)
                 for name, token_after, view, *_ in [watcher.heartbeat()] if events is None else events:
                     event: Event = {"event": name, "token": token_after or ""}
                     if view is not None:
-                        event |= {"key": name_in(view), "entry": entry_of(name_in(view), view)}
+                        event |= {
+                            "key": key_or_element_name(view),
+                            "entry": entry_of(key_or_element_name(view), view),
+                        }
                     yield event
             yield {"event": "end"}
         except KvGossipError as error:
-            raise error_of(error) from None
+            raise to_client_error(error) from None
         finally:
             if watcher is not None:
                 watcher.close()

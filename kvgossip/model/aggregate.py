@@ -15,7 +15,7 @@ from dataclasses import dataclass, fields
 from math import isfinite
 
 from kvgossip.errors import EncodingError
-from kvgossip.model.member import NUMBER_MAX, Load
+from kvgossip.model.member import METRIC_VALUE_MAX, Load
 
 METRICS = tuple(field.name for field in fields(Load))
 """What is aggregated: the numbers of a ``Load``, in its order."""
@@ -48,7 +48,7 @@ class Mass:
         return Mass(
             self.weight + other.weight,
             self.count + other.count,
-            tuple(one + two for one, two in zip(self.sums, other.sums, strict=True)),
+            tuple(left + right for left, right in zip(self.sums, other.sums, strict=True)),
             tuple(map(min, self.least, other.least)),
             tuple(map(max, self.greatest, other.greatest)),
         )
@@ -70,13 +70,13 @@ class Mass:
                 raise EncodingError("a sum that no values between the least and the greatest can have")
 
 
-NO_MASS = Mass(0.0, 0.0, (0.0,) * len(METRICS), (NUMBER_MAX,) * len(METRICS), (0,) * len(METRICS))
+NO_MASS = Mass(0.0, 0.0, (0.0,) * len(METRICS), (METRIC_VALUE_MAX,) * len(METRICS), (0,) * len(METRICS))
 """The mass that changes nothing when it is added."""
 
 
-def mass_of(load: Load, *, is_starter: bool) -> Mass:
+def initial_mass(load: Load, *, is_starter: bool) -> Mass:
     """What a node brings into an epoch."""
-    values = tuple(min(getattr(load, metric), NUMBER_MAX) for metric in METRICS)
+    values = tuple(min(getattr(load, metric), METRIC_VALUE_MAX) for metric in METRICS)
     return Mass(float(is_starter), 1.0, tuple(map(float, values)), values, values)
 
 
@@ -156,9 +156,9 @@ class Estimate:
         return min(2 * spread + (share * max(skew, 1.0) if share else 0.0), ERROR_MAX)
 
 
-def _spread(held: float, seen: Iterable[float]) -> float:
-    return max((abs(other - held) / held for other in seen), default=0.0) if held else 0.0
+def _spread(final: float, recent: Iterable[float]) -> float:
+    return max((abs(other - final) / final for other in recent), default=0.0) if final else 0.0
 
 
-def _ratio(one: float, two: float) -> float:
-    return one / two if two else 0.0
+def _ratio(numerator: float, denominator: float) -> float:
+    return numerator / denominator if denominator else 0.0

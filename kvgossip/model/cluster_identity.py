@@ -13,7 +13,7 @@ from random import Random
 from kvgossip.errors import EncodingError
 
 ID_BYTES = 16
-FIRST_BIRTH_MS = 1_577_836_800_000
+CREATED_MS_MIN = 1_577_836_800_000
 """2020-01-01. A wall clock that shows less is wrong, so a cluster that is born by it is younger than all
 others. Else a new node without a clock would make a whole cluster take over its identity."""
 _TIME_BYTES = 6
@@ -31,12 +31,12 @@ class ClusterIdentity:
     """64 bits, of which all hashes and digests are made. Never changes with the secret."""
 
     @staticmethod
-    def born(rng: Random, *, wall_ms: int, digest_seed: int) -> "ClusterIdentity":
+    def generate(rng: Random, *, wall_ms: int, digest_seed: int) -> "ClusterIdentity":
         """A new identity. ``wall_ms`` is 0 for a cluster that is older than identities."""
-        is_wrong = wall_ms < 0 or 0 < wall_ms < FIRST_BIRTH_MS
-        time = _TIME_MAX if is_wrong else min(wall_ms, _TIME_MAX)
-        chance = rng.getrandbits(8 * (ID_BYTES - _TIME_BYTES))
-        raw = time.to_bytes(_TIME_BYTES, "big") + chance.to_bytes(ID_BYTES - _TIME_BYTES, "big")
+        is_clock_wrong = wall_ms < 0 or 0 < wall_ms < CREATED_MS_MIN
+        time = _TIME_MAX if is_clock_wrong else min(wall_ms, _TIME_MAX)
+        random_part = rng.getrandbits(8 * (ID_BYTES - _TIME_BYTES))
+        raw = time.to_bytes(_TIME_BYTES, "big") + random_part.to_bytes(ID_BYTES - _TIME_BYTES, "big")
         return ClusterIdentity(raw, digest_seed)
 
     def renamed(self, name: str) -> "ClusterIdentity":
@@ -44,8 +44,8 @@ class ClusterIdentity:
 
         A copy under another name is another cluster, and one under the old name still has the old identity.
         """
-        chance = blake2b(self.id + name.encode(), digest_size=ID_BYTES - _TIME_BYTES).digest()
-        return ClusterIdentity(self.id[:_TIME_BYTES] + chance, self.digest_seed)
+        random_part = blake2b(self.id + name.encode(), digest_size=ID_BYTES - _TIME_BYTES).digest()
+        return ClusterIdentity(self.id[:_TIME_BYTES] + random_part, self.digest_seed)
 
     @staticmethod
     def restored(id_: bytes, rng: Random) -> "ClusterIdentity":
@@ -70,9 +70,9 @@ class ClusterRecord:
     @staticmethod
     def decode(raw: bytes) -> "ClusterRecord":
         """Raises ``EncodingError``."""
-        name_at = ID_BYTES + _SEED.size
+        name_offset = ID_BYTES + _SEED.size
         try:
             (digest_seed,) = _SEED.unpack_from(raw, ID_BYTES)
-            return ClusterRecord(raw[name_at:].decode(), ClusterIdentity(raw[:ID_BYTES], digest_seed))
+            return ClusterRecord(raw[name_offset:].decode(), ClusterIdentity(raw[:ID_BYTES], digest_seed))
         except (struct.error, UnicodeDecodeError):
             raise EncodingError("the cluster identity record in the data directory is corrupt") from None

@@ -30,7 +30,7 @@ class ClusterSecret:
     context_key: bytes
     check: bytes
     """Kept in the data directory, to notice that the secret has changed. Reveals nothing."""
-    plain_key: bytes
+    handshake_key: bytes
     """What nodes prove to each other: made of the plain secret."""
     context_keys: tuple[bytes, ...]
     """Those of all nodes with the same plain secret, or with one of ``others``. Contexts of any of them are
@@ -44,31 +44,31 @@ class ClusterSecret:
 
         Without a secret they come from its name: that guards against accidents only.
         """
-        own = secret or cluster.encode()
-        plain = _plain(own)
-        accepted_too = tuple(ClusterSecret.derive(cluster, other) for other in others)
+        raw = secret or cluster.encode()
+        normalized = _normalize(raw)
+        secondary = tuple(ClusterSecret.derive(cluster, other) for other in others)
 
-        def key(label: bytes, material: bytes = own) -> bytes:
+        def derive_key(label: bytes, material: bytes = raw) -> bytes:
             root = blake2b(material, digest_size=32, person=b"kvgossip").digest()
             return blake2b(label + b":" + cluster.encode(), key=root, digest_size=32).digest()
 
         return ClusterSecret(
             cluster=cluster,
-            digest_seed=int.from_bytes(key(b"digest")[:8], "big"),
-            context_key=key(b"context"),
-            check=key(b"check"),
-            plain_key=key(b"plain", plain),
+            digest_seed=int.from_bytes(derive_key(b"digest")[:8], "big"),
+            context_key=derive_key(b"context"),
+            check=derive_key(b"check"),
+            handshake_key=derive_key(b"plain", normalized),
             context_keys=(
-                *(key(b"context", reading) for reading in (own, plain, BOM_UTF8 + plain)),
-                *(accepted for other in accepted_too for accepted in other.context_keys),
+                *(derive_key(b"context", variant) for variant in (raw, normalized, BOM_UTF8 + normalized)),
+                *(accepted for other in secondary for accepted in other.context_keys),
             ),
-            others=accepted_too,
+            others=secondary,
         )
 
     @property
-    def plain_keys(self) -> tuple[bytes, ...]:
+    def handshake_keys(self) -> tuple[bytes, ...]:
         """The ``plain_key`` of each secret that is accepted, that of this one first."""
-        return (self.plain_key, *(other.plain_key for other in self.others))
+        return (self.handshake_key, *(other.handshake_key for other in self.others))
 
 
 def mac(key: bytes, data: bytes) -> bytes:
@@ -81,7 +81,7 @@ def mac_is_valid(key: bytes, data: bytes, code: bytes) -> bool:
     return compare_digest(mac(key, data), code)
 
 
-def _plain(secret: bytes) -> bytes:
+def _normalize(secret: bytes) -> bytes:
     """The secret that was typed, in UTF-8: without what an editor has added."""
     if secret.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         text = secret.decode("utf-16", "ignore").strip()  # the last line end may be cut in half

@@ -14,12 +14,12 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.ids import Key, Kind, ReplicaId
 
-RECEIPT_MS = 3_600_000
+IDEMPOTENCY_TTL_MS = 3_600_000
 """How long a receipt is kept."""
 _HASH_CHARS = 32
 
 
-class Answer(Protocol):
+class IncrementResult(Protocol):
     """What a client was told of its ``add``."""
 
     @property
@@ -31,7 +31,7 @@ class Answer(Protocol):
     @property
     def created(self) -> bool: ...
     @property
-    def number(self) -> int | None: ...
+    def counter_value(self) -> int | None: ...
     @property
     def expires_ms(self) -> int: ...
 
@@ -41,7 +41,7 @@ class IdempotencyRecord:
     """An ``add`` of ``amount``, and its answer."""
 
     amount: int
-    number: int
+    counter_value: int
     dot: Dot
     stamp: Stamp
     etag: str
@@ -49,14 +49,22 @@ class IdempotencyRecord:
     expires_ms: int
 
     @staticmethod
-    def of(amount: int, answer: Answer) -> "IdempotencyRecord":
-        number = answer.number or 0
+    def from_result(amount: int, result: IncrementResult) -> "IdempotencyRecord":
+        number = result.counter_value or 0
         return IdempotencyRecord(
-            amount, number, answer.dot, answer.stamp, answer.etag, answer.created, answer.expires_ms
+            amount, number, result.dot, result.stamp, result.etag, result.created, result.expires_ms
         )
 
     def encode(self) -> bytes:
-        fields = (self.amount, self.number, *self.dot, self.stamp, self.etag, self.created, self.expires_ms)
+        fields = (
+            self.amount,
+            self.counter_value,
+            *self.dot,
+            self.stamp,
+            self.etag,
+            self.created,
+            self.expires_ms,
+        )
         packed: bytes = msgpack.packb(fields)
         return packed
 
@@ -67,7 +75,7 @@ class IdempotencyRecord:
         return IdempotencyRecord(amount, number, dot, Stamp(stamp), etag, created, expires_ms)
 
 
-def receipt_key(name: str, key: Key) -> Key:
+def idempotency_record_key(idempotency_key: str, key: Key) -> Key:
     """Where the receipt of an ``add`` to ``key`` lies. ``name``: what its client calls the request."""
     hashed = sha256(key).hexdigest()[:_HASH_CHARS]
-    return Key(bytes([Kind.RECEIPT]) + name.encode("ascii") + b"\0" + hashed.encode("ascii"))
+    return Key(bytes([Kind.RECEIPT]) + idempotency_key.encode("ascii") + b"\0" + hashed.encode("ascii"))

@@ -46,14 +46,14 @@ class Kind(IntEnum):
 
 
 COLLECTIONS = (Kind.SET, Kind.MAP)
-OF_CLIENTS = (Kind.KV, Kind.MV, *COLLECTIONS)
+CLIENT_KINDS = (Kind.KV, Kind.MV, *COLLECTIONS)
 """Kinds that clients name."""
 RECORD_SUFFIX_BYTES = 26
 """What follows the key in the name of a history record."""
 ROW_KEY_BYTES_MAX = 2 + KEY_BYTES_MAX + RECORD_SUFFIX_BYTES
-_FIRST_OF_HISTORY = int(Kind.RECORD)
+_FIRST_HISTORY_KIND = int(Kind.RECORD)
 _FIRST_COLLECTION, _LAST_COLLECTION = int(Kind.SET), int(Kind.MAP)
-_BORDER = 0
+_SEPARATOR = 0
 """The byte between the name of a set or map and the element."""
 _KIND_BYTES = {kind: bytes([kind]) for kind in Kind}
 _KINDS = {int(kind): kind for kind in Kind}
@@ -81,14 +81,14 @@ def make_key(kind: Kind, name: bytes) -> Key:
 
 def make_collection_key(kind: Kind, name: bytes) -> Key:
     """The key of a set or map as a whole. Raises as ``make_key`` does, and for a name with a zero byte."""
-    if _BORDER in name:
+    if _SEPARATOR in name:
         raise KeyNameError("the name of a set or map must not contain a zero byte")
     return make_key(kind, name)
 
 
-def make_element(whole: Key, element: bytes) -> Key:
+def make_element_key(collection: Key, element: bytes) -> Key:
     """The key of a member or field of ``whole``. Raises as ``make_key`` does."""
-    name = whole[1:] + bytes([_BORDER]) + element
+    name = collection[1:] + bytes([_SEPARATOR]) + element
     if len(name) > KEY_BYTES_MAX:
         raise LimitError(
             f"the collection name and the element name total {len(name) - 1} bytes, but the limit is"
@@ -96,41 +96,41 @@ def make_element(whole: Key, element: bytes) -> Key:
             limit="element_bytes_max",
             limit_value=KEY_BYTES_MAX - 1,
         )
-    return make_key(kind_of(whole), name)
+    return make_key(kind_of(collection), name)
 
 
 def is_element(key: Key) -> bool:
     """True for a member of a set or a field of a map."""
-    return _FIRST_COLLECTION <= key[0] <= _LAST_COLLECTION and _BORDER in key
+    return _FIRST_COLLECTION <= key[0] <= _LAST_COLLECTION and _SEPARATOR in key
 
 
-def is_whole(key: Key) -> bool:
+def is_collection_key(key: Key) -> bool:
     """True for the key of a set or map as a whole."""
-    return _FIRST_COLLECTION <= key[0] <= _LAST_COLLECTION and _BORDER not in key
+    return _FIRST_COLLECTION <= key[0] <= _LAST_COLLECTION and _SEPARATOR not in key
 
 
 def collection_of(element: Key) -> Key:
     """The key of the set or map that an element is in."""
-    return Key(element[: element.index(_BORDER)])
+    return Key(element[: element.index(_SEPARATOR)])
 
 
-def elements_of(whole: Key) -> tuple[Key, Key]:
+def element_bounds(collection: Key) -> tuple[Key, Key]:
     """The bounds of the elements of a set or map: the least possible key, and one above all."""
-    return Key(whole + bytes([_BORDER])), Key(whole + bytes([_BORDER + 1]))
+    return Key(collection + bytes([_SEPARATOR])), Key(collection + bytes([_SEPARATOR + 1]))
 
 
 def element_name(element: Key) -> bytes:
     """The member or field, as clients call it."""
-    return element[element.index(_BORDER) + 1 :]
+    return element[element.index(_SEPARATOR) + 1 :]
 
 
 def check_key(raw: bytes) -> Key:
     """``raw``, which came from a peer or a disk, as a key. Raises ``EncodingError`` if it is not one."""
     if not raw or raw[0] not in _KINDS:
         raise EncodingError(f"not a key of a known kind: {raw[:16]!r}")
-    if raw[0] >= _FIRST_OF_HISTORY:
+    if raw[0] >= _FIRST_HISTORY_KIND:
         return _check_history_key(raw)
-    if len(raw) > 1 and raw[1] == _BORDER and _FIRST_COLLECTION <= raw[0] <= _LAST_COLLECTION:
+    if len(raw) > 1 and raw[1] == _SEPARATOR and _FIRST_COLLECTION <= raw[0] <= _LAST_COLLECTION:
         raise EncodingError("an element of a set or map without a name")
     if 1 < len(raw) <= KEY_BYTES_MAX and raw.isascii():  # nearly always
         return Key(raw)
@@ -143,7 +143,7 @@ def check_key(raw: bytes) -> Key:
 
 def is_history(key: Key) -> bool:
     """True for the row of a record, a policy or a purge marker."""
-    return key[0] >= _FIRST_OF_HISTORY
+    return key[0] >= _FIRST_HISTORY_KIND
 
 
 def _check_history_key(raw: bytes) -> Key:

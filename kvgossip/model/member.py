@@ -29,9 +29,9 @@ TAGS_MAX = 16
 """Tags of a member."""
 TAG_KEY_CHARS_MAX = 32
 TAG_VALUE_CHARS_MAX = 64
-TROUBLES_MAX = 8
+HEALTH_PROBLEMS_MAX = 8
 """Troubles that a member tells at a time."""
-TROUBLE_CHARS_MAX = 32
+HEALTH_PROBLEM_CHARS_MAX = 32
 STARTING = "starting"
 """The trouble of an empty member that does not know yet whether its cluster holds data."""
 DATA_INCOMPLETE = "data-incomplete"
@@ -40,7 +40,7 @@ STOPPING = "stopping"
 """The trouble of a member that has begun to leave."""
 TEXT_BYTES_MAX = 3 << 10
 """For all texts of a member together. A record must fit into half a message, or it could never be sent."""
-TROUBLES_BYTES = TROUBLES_MAX * TROUBLE_CHARS_MAX
+HEALTH_PROBLEMS_BYTES = HEALTH_PROBLEMS_MAX * HEALTH_PROBLEM_CHARS_MAX
 """The part of ``TEXT_BYTES_MAX`` that is kept free for troubles. Without it, a node with many tags would send
 a record that all others refuse, just when it is in trouble."""
 EPHEMERAL_TAG = ("kvgossip.ephemeral", "true")
@@ -48,7 +48,7 @@ EPHEMERAL_TAG = ("kvgossip.ephemeral", "true")
 VERSION_MAX = (1 << 48) - 1
 INCARNATION_MAX = (1 << 24) - 1
 """One a second, for half a year without a restart: whoever claims more is lying."""
-NUMBER_MAX = (1 << 63) - 1
+METRIC_VALUE_MAX = (1 << 63) - 1
 
 
 class MemberState(IntEnum):
@@ -156,28 +156,28 @@ class Member:
 
     def differs_durably(self, old: "Member") -> bool:
         """True if a field that is kept on disk differs: then the row on disk must be written."""
-        return self._durable() != old._durable()
+        return self._persisted_fields() != old._persisted_fields()
 
     def check(self) -> None:
         """Raise ``EncodingError`` unless every field is within its bounds. Used for records from peers."""
-        needed = (
+        required = (
             (self.name, NODE_NAME_CHARS_MAX),
             (self.peer, ADDRESS_CHARS_MAX),
             (self.api, ADDRESS_CHARS_MAX),
             (self.software, NODE_NAME_CHARS_MAX),
-            *((trouble, TROUBLE_CHARS_MAX) for trouble in self.troubles),
+            *((problem, HEALTH_PROBLEM_CHARS_MAX) for problem in self.troubles),
         )
-        if not all(text for text, _ in needed):
+        if not all(text for text, _ in required):
             raise EncodingError("a node's name, address or health problem is empty")
-        if not all(_fits(text, limit) for text, limit in (*needed, (self.zone, ZONE_CHARS_MAX))):
+        if not all(_is_valid_text(text, limit) for text, limit in (*required, (self.zone, ZONE_CHARS_MAX))):
             raise EncodingError("a node's name, address or other metadata is too long or not printable")
-        if len(self.troubles) > TROUBLES_MAX:
-            raise EncodingError(f"a member has more than {TROUBLES_MAX} troubles")
+        if len(self.troubles) > HEALTH_PROBLEMS_MAX:
+            raise EncodingError(f"a member has more than {HEALTH_PROBLEMS_MAX} troubles")
         check_tags(self.tags)
         names = (self.name, self.peer, self.api, self.software, self.zone)
-        bytes_count = _bytes(names) + sum(map(_bytes, self.tags))
-        bytes_max = TEXT_BYTES_MAX - TROUBLES_BYTES
-        if bytes_count > bytes_max or bytes_count + _bytes(self.troubles) > TEXT_BYTES_MAX:
+        bytes_count = _utf8_size(names) + sum(map(_utf8_size, self.tags))
+        bytes_max = TEXT_BYTES_MAX - HEALTH_PROBLEMS_BYTES
+        if bytes_count > bytes_max or bytes_count + _utf8_size(self.troubles) > TEXT_BYTES_MAX:
             raise EncodingError(
                 f"a node's name, addresses, tags and other metadata total more than {bytes_max:,} bytes"
             )
@@ -186,15 +186,22 @@ class Member:
         if not (0 <= self.version <= VERSION_MAX and 0 <= self.features < 1 << 16):
             raise EncodingError("a member's version is out of range")
 
-    def _durable(self) -> tuple[object, ...]:
+    def _persisted_fields(self) -> tuple[object, ...]:
         texts = (self.name, self.peer, self.api, self.software, self.zone)
         return (self.generation, texts, self.features, self.tags)
 
     def _rank(self) -> tuple[object, ...]:
         load = self.load
-        numbers = (load.keys, load.writes_per_s, load.cpu_permille, load.memory_bytes, load.disk_free_bytes)
-        held = (self.root, self.entries, self.staleness_ms)
-        return (self.generation, self.version, self._durable()[1:], self.troubles, numbers, held)
+        metrics = (load.keys, load.writes_per_s, load.cpu_permille, load.memory_bytes, load.disk_free_bytes)
+        data_summary = (self.root, self.entries, self.staleness_ms)
+        return (
+            self.generation,
+            self.version,
+            self._persisted_fields()[1:],
+            self.troubles,
+            metrics,
+            data_summary,
+        )
 
 
 def check_tags(tags: tuple[tuple[str, str], ...]) -> None:
@@ -202,18 +209,20 @@ def check_tags(tags: tuple[tuple[str, str], ...]) -> None:
     if len(tags) > TAGS_MAX:
         raise EncodingError(f"there are {len(tags)} tags, but the limit is {TAGS_MAX}")
     for key, value in tags:
-        if not (key and _fits(key, TAG_KEY_CHARS_MAX) and _fits(value, TAG_VALUE_CHARS_MAX)):
+        if not (
+            key and _is_valid_text(key, TAG_KEY_CHARS_MAX) and _is_valid_text(value, TAG_VALUE_CHARS_MAX)
+        ):
             raise EncodingError(
                 f"a tag's key must be 1 to {TAG_KEY_CHARS_MAX} printable characters, and its value at most"
                 f" {TAG_VALUE_CHARS_MAX}"
             )
 
 
-def _bytes(texts: Iterable[str]) -> int:
+def _utf8_size(texts: Iterable[str]) -> int:
     return sum(len(text.encode()) for text in texts)
 
 
-def _fits(text: str, chars_max: int) -> bool:
+def _is_valid_text(text: str, chars_max: int) -> bool:
     return len(text) <= chars_max and text.isprintable()
 
 
@@ -222,5 +231,5 @@ class MemberRow:
     """What a node keeps of a member on its disk. ``since_wall_ms``: since when it is gone, or 0."""
 
     member: Member
-    standing: MemberClaim
+    claim: MemberClaim
     since_wall_ms: int

@@ -13,11 +13,11 @@ from enum import StrEnum
 from kvgossip.errors import LocalError
 
 
-class RightError(LocalError):
+class InvalidPermissionError(LocalError):
     """A text is not a right. State is unchanged."""
 
 
-class Act(StrEnum):
+class Action(StrEnum):
     """What a right is about: the values of keys, the state of the cluster, or its running."""
 
     READ = "read"
@@ -26,14 +26,14 @@ class Act(StrEnum):
     OPERATE = "operate"
 
 
-_KEYED = (Act.READ, Act.WRITE)
+_KEY_ACTIONS = (Action.READ, Action.WRITE)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Permission:
     """One right. ``prefix`` is empty unless ``act`` is about keys."""
 
-    act: Act
+    action: Action
     prefix: str = ""
 
     @staticmethod
@@ -41,36 +41,38 @@ class Permission:
         """A prefix with a space at an end or a line break is written as JSON. Raises ``RightError``."""
         word, _, rest = line.strip().partition(" ")
         try:
-            act = Act(word)
+            action = Action(word)
         except ValueError:
-            raise RightError(
+            raise InvalidPermissionError(
                 f"{line.strip()!r} is not a permission; use 'read PREFIX', 'write PREFIX', 'observe' or"
                 " 'operate'"
             ) from None
         prefix = rest.strip()
-        if prefix and act not in _KEYED:
-            raise RightError(
-                f"{line.strip()!r} is invalid, because {act} does not apply to keys and takes no prefix"
+        if prefix and action not in _KEY_ACTIONS:
+            raise InvalidPermissionError(
+                f"{line.strip()!r} is invalid, because {action} does not apply to keys and takes no prefix"
             )
         if prefix.startswith('"'):
             try:
                 prefix = json.loads(prefix)
             except ValueError:
-                raise RightError(
+                raise InvalidPermissionError(
                     f"{line.strip()!r} has a prefix that starts with a quotation mark but is not a valid"
                     " JSON string"
                 ) from None
-        return Permission(act, prefix)
+        return Permission(action, prefix)
 
     def __str__(self) -> str:
         prefix = self.prefix
-        is_plain = prefix.isprintable() and prefix == prefix.strip() and not prefix.startswith('"')
+        is_bare = prefix.isprintable() and prefix == prefix.strip() and not prefix.startswith('"')
         return (
-            f"{self.act} {prefix if is_plain else json.dumps(prefix)}".rstrip() if prefix else str(self.act)
+            f"{self.action} {prefix if is_bare else json.dumps(prefix)}".rstrip()
+            if prefix
+            else str(self.action)
         )
 
 
-def _shortest(prefixes: Iterable[str]) -> tuple[bytes, ...]:
+def _minimal_prefixes(prefixes: Iterable[str]) -> tuple[bytes, ...]:
     """The prefixes that are not within another one, sorted."""
     kept: list[bytes] = []
     for prefix in sorted(prefix.encode() for prefix in prefixes):
@@ -82,31 +84,35 @@ def _shortest(prefixes: Iterable[str]) -> tuple[bytes, ...]:
 class Permissions:
     """All rights of one account."""
 
-    __slots__ = ("_lines", "may_observe", "may_operate", "readable", "writable")
+    __slots__ = ("_permissions", "may_observe", "may_operate", "readable", "writable")
 
-    def __init__(self, rights: Iterable[Permission]) -> None:
-        self._lines = tuple(sorted(set(rights)))
-        acts = {right.act for right in self._lines}
-        self.may_operate = Act.OPERATE in acts
-        self.may_observe = self.may_operate or Act.OBSERVE in acts
-        self.writable = _shortest(right.prefix for right in self._lines if right.act is Act.WRITE)
+    def __init__(self, permissions: Iterable[Permission]) -> None:
+        self._permissions = tuple(sorted(set(permissions)))
+        actions = {permission.action for permission in self._permissions}
+        self.may_operate = Action.OPERATE in actions
+        self.may_observe = self.may_operate or Action.OBSERVE in actions
+        self.writable = _minimal_prefixes(
+            permission.prefix for permission in self._permissions if permission.action is Action.WRITE
+        )
         """The prefixes of the keys that may be written, sorted, none of them within another."""
-        self.readable = _shortest(right.prefix for right in self._lines if right.act in _KEYED)
+        self.readable = _minimal_prefixes(
+            permission.prefix for permission in self._permissions if permission.action in _KEY_ACTIONS
+        )
         """The prefixes of the keys that may be read, in the same form. ``(b"",)`` means all keys."""
 
     def __iter__(self) -> Iterator[Permission]:
-        return iter(self._lines)
+        return iter(self._permissions)
 
-    def allows(self, needed: Permission) -> bool:
+    def allows(self, required: Permission) -> bool:
         """True if every act of ``needed`` is allowed; for a prefix: that on every key that starts with it."""
-        match needed.act:
-            case Act.READ:
-                return needed.prefix.encode().startswith(self.readable)
-            case Act.WRITE:
-                return needed.prefix.encode().startswith(self.writable)
-            case Act.OBSERVE:
+        match required.action:
+            case Action.READ:
+                return required.prefix.encode().startswith(self.readable)
+            case Action.WRITE:
+                return required.prefix.encode().startswith(self.writable)
+            case Action.OBSERVE:
                 return self.may_observe
-            case Act.OPERATE:
+            case Action.OPERATE:
                 return self.may_operate
 
     def may_read(self, name: bytes) -> bool:
@@ -117,5 +123,5 @@ class Permissions:
         return name.startswith(self.writable)
 
 
-EVERYTHING = Permissions((Permission(Act.WRITE), Permission(Act.OPERATE)))
+ALL_PERMISSIONS = Permissions((Permission(Action.WRITE), Permission(Action.OPERATE)))
 """What everybody may do on a node without accounts."""

@@ -15,7 +15,7 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 
-OVERTAKEN_MAX = 256
+SUPERSEDED_DOTS_MAX = 256
 """A key that is written without a break would collect them for ever. So the latest ones are kept."""
 
 
@@ -24,43 +24,49 @@ class SupersededDots(NamedTuple):
 
     dots: tuple[Dot, ...]
     stamp: Stamp
-    cover: VersionVector | None
+    version_vector: VersionVector | None
     """None for a plain ``kv`` entry."""
-    overtaken: tuple[Dot, ...]
+    superseded: tuple[Dot, ...]
 
     def includes(self, other: "SupersededDots") -> bool:
         """True if this version has the effect of ``other``, which is no later one."""
-        if self.cover is not None:
-            return all(map(self.cover.covers, other.dots))
+        if self.version_vector is not None:
+            return all(map(self.version_vector.covers, other.dots))
         is_touch = len(self.dots) > 1 and self.dots[:1] == other.dots[:1]
-        return other.cover is None and (self.stamp > other.stamp or is_touch)
+        return other.version_vector is None and (self.stamp > other.stamp or is_touch)
 
-    def after(self, earlier: "SupersededDots") -> "SupersededDots":
+    def superseding(self, earlier: "SupersededDots") -> "SupersededDots":
         """This version, which took the place of ``earlier``.
 
         It may lack that one's effect: a node that has lost a row writes without knowing it.
         """
-        dots, stamp, cover, overtaken = self
+        dots, stamp, version_vector, superseded = self
         if not self.includes(earlier):
             return self
         return SupersededDots(
-            dots, stamp, cover, (*earlier.overtaken, *earlier.dots, *overtaken)[-OVERTAKEN_MAX:]
+            dots,
+            stamp,
+            version_vector,
+            (*earlier.superseded, *earlier.dots, *superseded)[-SUPERSEDED_DOTS_MAX:],
         )
 
 
-NO_TRAIL = SupersededDots((), STAMP_ZERO, None, ())
+NO_SUPERSEDED_DOTS = SupersededDots((), STAMP_ZERO, None, ())
 
 
-def trail_of(entry: Entry, overtaken: tuple[Dot, ...] = ()) -> SupersededDots:
+def superseded_dots_of(entry: Entry, superseded: tuple[Dot, ...] = ()) -> SupersededDots:
     if isinstance(entry, LwwRegister):
         dots = (entry.dot,) if entry.touch is None else entry.dots()
-        return SupersededDots(dots, entry.stamp, None, overtaken)
+        return SupersededDots(dots, entry.stamp, None, superseded)
     dots = entry.dots()
     if isinstance(entry, MvRegister):
-        return SupersededDots(dots, entry.stamp, entry.cover, overtaken)
+        return SupersededDots(dots, entry.stamp, entry.version_vector, superseded)
     # Whoever adds builds on all that its node holds of the key, its own earlier writes included.
-    cover = VersionVector.up_to(dots)
-    plain = entry.plain if isinstance(entry, CounterEntry) else None
+    version_vector = VersionVector.up_to(dots)
+    register = entry.register if isinstance(entry, CounterEntry) else None
     return SupersededDots(
-        dots, entry.stamp, cover.join(plain.cover) if isinstance(plain, MvRegister) else cover, overtaken
+        dots,
+        entry.stamp,
+        version_vector.join(register.version_vector) if isinstance(register, MvRegister) else version_vector,
+        superseded,
     )

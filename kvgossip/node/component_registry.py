@@ -17,17 +17,17 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import PendingBatch
 
 
-class Machine(Protocol):
+class Component(Protocol):
     """Whatever has a state of its own has invariants, which the simulator checks."""
 
     def check_invariants(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
-class Role:
+class ComponentHooks:
     """A machine, and how it is told what concerns it. What does not concern it is None."""
 
-    machine: Machine
+    component: Component
     next_deadline_ms: Callable[[], int | None] | None = None
     """On the monotonic clock; None while nothing is due."""
     handle_timer: Callable[[Now], None] | None = None
@@ -47,77 +47,79 @@ class Role:
 class ComponentRegistry:
     """All machines of a node, each with its role."""
 
-    def __init__(self, roles: Sequence[Role]) -> None:
-        self._roles = roles
-        self._timed = [(r.machine, r.next_deadline_ms) for r in roles if r.next_deadline_ms is not None]
-        self._reactions = [(role.has_work, role.react) for role in roles if role.react is not None]
-        self._work = [role.has_work for role in roles if role.has_work is not None]
-        self._deadlines_ms: dict[Machine, int | None] = {}
+    def __init__(self, all_hooks: Sequence[ComponentHooks]) -> None:
+        self._all_hooks = all_hooks
+        self._deadline_hooks = [
+            (r.component, r.next_deadline_ms) for r in all_hooks if r.next_deadline_ms is not None
+        ]
+        self._react_hooks = [(hooks.has_work, hooks.react) for hooks in all_hooks if hooks.react is not None]
+        self._work_checks = [hooks.has_work for hooks in all_hooks if hooks.has_work is not None]
+        self._deadlines_ms: dict[Component, int | None] = {}
         """Of those machines that were given nothing to do since they were asked."""
 
     # -- time
 
     def handle_timer(self, now: Now) -> None:
         """Let every machine do what is due."""
-        for role in self._roles:
-            if role.handle_timer is not None:
-                role.handle_timer(now)
+        for hooks in self._all_hooks:
+            if hooks.handle_timer is not None:
+                hooks.handle_timer(now)
 
-    def is_due_alone(self, machine: Machine, now_ms: int) -> bool:
+    def is_only_due(self, component: Component, now_ms: int) -> bool:
         """True if it is known that ``machine`` has something to do by now, and no other one."""
-        known = self._deadlines_ms
-        due = [other for other, at_ms in known.items() if at_ms is not None and at_ms <= now_ms]
-        return len(known) == len(self._timed) and due == [machine]
+        cached = self._deadlines_ms
+        due = [other for other, at_ms in cached.items() if at_ms is not None and at_ms <= now_ms]
+        return len(cached) == len(self._deadline_hooks) and due == [component]
 
     def next_deadline_ms(self) -> int | None:
-        known = self._deadlines_ms
-        if len(known) < len(self._timed):
-            for machine, next_deadline_ms in self._timed:
-                if machine not in known:
-                    known[machine] = next_deadline_ms()
-        return min([deadline_ms for deadline_ms in known.values() if deadline_ms is not None], default=None)
+        cached = self._deadlines_ms
+        if len(cached) < len(self._deadline_hooks):
+            for component, next_deadline_ms in self._deadline_hooks:
+                if component not in cached:
+                    cached[component] = next_deadline_ms()
+        return min([deadline_ms for deadline_ms in cached.values() if deadline_ms is not None], default=None)
 
     # -- inputs
 
-    def note_input(self, *machines: Machine) -> None:
+    def invalidate_deadlines(self, *components: Component) -> None:
         """These machines were given something to do, and no other ones."""
-        for machine in machines:
-            self._deadlines_ms.pop(machine, None)
+        for component in components:
+            self._deadlines_ms.pop(component, None)
 
-    def note_any_input(self) -> None:
+    def invalidate_all_deadlines(self) -> None:
         """Any machine may have been given something to do."""
         self._deadlines_ms.clear()
 
     def has_work(self) -> bool:
         """True if a machine has something to react to."""
-        return any(map(call, self._work))
+        return any(map(call, self._work_checks))
 
     def react(self, now: Now) -> None:
         """Let the machines react to an input, and to each other."""
-        self.note_any_input()
-        for has_work, react in self._reactions:
+        self.invalidate_all_deadlines()
+        for has_work, react in self._react_hooks:
             if has_work is None or has_work():
                 react(now)
 
     # -- commits
 
-    def handle_committed(self, staged: PendingBatch) -> None:
+    def handle_committed(self, committed: PendingBatch) -> None:
         """``staged`` is durable."""
-        for role in self._roles:
-            if role.handle_committed is not None:
-                role.handle_committed(staged)
+        for hooks in self._all_hooks:
+            if hooks.handle_committed is not None:
+                hooks.handle_committed(committed)
 
     def stage(self) -> None:
         """Write the records of all machines again. Those that paused after a failed commit go on."""
-        self.note_any_input()
-        for role in self._roles:
-            if role.stage is not None:
-                role.stage()
+        self.invalidate_all_deadlines()
+        for hooks in self._all_hooks:
+            if hooks.stage is not None:
+                hooks.stage()
 
     def check_invariants(self) -> None:
-        for role in self._roles:
-            role.machine.check_invariants()
-        for machine, next_deadline_ms in self._timed:
-            if machine in self._deadlines_ms:
-                is_known = self._deadlines_ms[machine] == next_deadline_ms()
-                assert is_known, f"{machine} was given something to do, and nobody has asked when"
+        for hooks in self._all_hooks:
+            hooks.component.check_invariants()
+        for component, next_deadline_ms in self._deadline_hooks:
+            if component in self._deadlines_ms:
+                is_current = self._deadlines_ms[component] == next_deadline_ms()
+                assert is_current, f"{component} was given something to do, and nobody has asked when"

@@ -10,51 +10,51 @@ from random import Random
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.clocks.cluster_time import AgreedTime
+from kvgossip.node.clocks.cluster_time import ClusterTime
 from kvgossip.node.clocks.wall_clock import WallClock
-from kvgossip.node.component_registry import ComponentRegistry, Role
+from kvgossip.node.component_registry import ComponentHooks, ComponentRegistry
 from kvgossip.node.gc.coordinator import GcCoordinator
 from kvgossip.node.gc.counter_resets import CounterResets
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.gc.tombstone_collector import META_EXPIRED, TombstoneCollector
-from kvgossip.node.health import VitalSigns
+from kvgossip.node.health import HealthReporter
 from kvgossip.node.history.policy_table import PolicyTable
-from kvgossip.node.history.recorder import Recorder
-from kvgossip.node.history.retention import Cleanup
+from kvgossip.node.history.recorder import HistoryRecorder
+from kvgossip.node.history.retention import HistoryCleaner
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.last_backup import LastBackup
-from kvgossip.node.lifecycle.bootstrap import Bootstrap, Stage
+from kvgossip.node.lifecycle.bootstrap import Bootstrap, BootstrapPhase
 from kvgossip.node.lifecycle.graceful_leave import GracefulLeave
-from kvgossip.node.lifecycle.writer_id_check import WriterProof
-from kvgossip.node.membership.full_disks import is_full
+from kvgossip.node.lifecycle.writer_id_check import WriterIdCheck
+from kvgossip.node.membership.full_disks import has_full_disk
 from kvgossip.node.membership.local_member import LocalMember
-from kvgossip.node.membership.peer_registry import Peers
+from kvgossip.node.membership.peer_registry import PeerRegistry
 from kvgossip.node.membership.zone_members import as_zone_member
-from kvgossip.node.peer_events import MemberReactions
-from kvgossip.node.replication.anti_entropy import Exchanges
+from kvgossip.node.peer_events import PeerEventHandler
+from kvgossip.node.replication.anti_entropy import ExchangeManager
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.node.replication.disseminator import Disseminator
 from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.repair_limits import RepairLimits
-from kvgossip.node.replication.write_acks import CopyChecks
+from kvgossip.node.replication.write_acks import WriteAckTracker
 from kvgossip.node.scrubber import Scrubber
-from kvgossip.node.traffic_stats import Traffic
+from kvgossip.node.traffic_stats import TrafficStats
 from kvgossip.node.watches.registry import WatchRegistry
 from kvgossip.node.write_path.admission import Admission
-from kvgossip.node.write_path.committed_rows import Rows
+from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.writer_id import Writer
+from kvgossip.node.write_path.writer_id import DotIssuer
 from kvgossip.protocol.aggregation.epochs import Aggregation
-from kvgossip.protocol.chunk_fetcher import Transfers
+from kvgossip.protocol.chunk_fetcher import ChunkFetcher
 from kvgossip.protocol.chunk_server import ChunkServer
 from kvgossip.protocol.cross_zone.sender import ZoneSender
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Store
-from kvgossip.wire.messages import Carried, Offer
+from kvgossip.wire.messages import InlineEntry, Offer
 
 
 class Components:
@@ -75,379 +75,420 @@ class Components:
         tuning, now_ms = profile.tuning, now.monotonic_ms
         self.profile, self.store = profile, store
         self.outbox = outbox = Outbox()
-        self.journal = journal = EffectQueue()
-        self.traffic = Traffic()
-        self.staging = staging = GroupCommit(
+        self.effects = effects = EffectQueue()
+        self.traffic = TrafficStats()
+        self.group_commit = group_commit = GroupCommit(
             store,
-            lambda clock: Writer(
+            lambda clock: DotIssuer(
                 store,
                 clock,
                 identity,
-                place=profile.place or profile.peer,
+                location=profile.location or profile.peer,
                 rng=rng,
                 lost_rows=lost_rows,
                 handle_renewed=self._handle_renewed_writer,
             ),
             tuning=tuning,
         )
-        self.frontiers = frontiers = GcHorizonState(store, staging, lost_rows=lost_rows)
-        self.admission = admission = Admission(staging, tuning.staged_bytes_max)
-        self.rows = rows = Rows(store)
-        self.clock = clock = WallClock(store, staging, journal, drift_ms_max=tuning.clock_drift_ms_max)
-        self.me = me = LocalMember(identity, staging, profile, rng)
-        self.peers = peers = Peers(
-            me,
+        self.horizon_state = horizon_state = GcHorizonState(store, group_commit, lost_rows=lost_rows)
+        self.admission = admission = Admission(group_commit, tuning.staged_bytes_max)
+        self.rows = rows = RowReader(store)
+        self.clock = clock = WallClock(store, group_commit, effects, drift_ms_max=tuning.clock_drift_ms_max)
+        self.local_member = local_member = LocalMember(identity, group_commit, profile, rng)
+        self.peers = peers = PeerRegistry(
+            local_member,
             store,
-            staging,
+            group_commit,
             cluster=cluster,
             clock=clock,
             tuning=tuning,
             rng=rng,
             outbox=outbox,
-            journal=journal,
+            effects=effects,
             now=now,
         )
         membership, table = peers.membership, peers.membership.table
         self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)
-        load_hot = partial(self._load_hot, tuning.rumor_inline_bytes_max)
-        self.rumors = rumors = RumorMonger(tuning, rng, outbox, load_hot)
-        across = ZoneSender(
-            tuning, outbox, partial(self._load_hot, tuning.inline_bytes_max), partial(self._load_hot, 0)
+        load_rumor = partial(self._load_rumor, tuning.rumor_inline_bytes_max)
+        self.rumors = rumors = RumorMonger(tuning, rng, outbox, load_rumor)
+        cross_zone = ZoneSender(
+            tuning, outbox, partial(self._load_rumor, tuning.inline_bytes_max), partial(self._load_rumor, 0)
         )
-        self.spreading = spreading = Disseminator(
-            table, rumors, across, outbox, tuning, identity.start_number, limits.is_limited
+        self.disseminator = disseminator = Disseminator(
+            table, rumors, cross_zone, outbox, tuning, identity.start_number, limits.is_limited
         )
-        self.chunks = ChunkServer(staging.digest_of, outbox)
-        transfers = Transfers(tuning, staging.digest_of, outbox)
-        kinship = peers.kinship
+        self.chunk_server = ChunkServer(group_commit.digest_of, outbox)
+        chunk_fetcher = ChunkFetcher(tuning, group_commit.digest_of, outbox)
+        cluster_check = peers.cluster_check
 
-        def has_met() -> bool:
+        def has_found_cluster() -> bool:
             """False while this node knows nobody of its cluster and looks for it."""
-            return bool(table.peers) or not set(kinship.wanted) - {table.me.peer}
+            return bool(table.peers) or not set(cluster_check.contact_addresses) - {table.local_member.peer}
 
-        self.has_met = has_met
-        expired = store.get_meta(META_EXPIRED)
-        expired_ms = 0 if expired is None else int.from_bytes(expired, "big")
-        resets = CounterResets(staging)
-        self.policy_table = policy_table = PolicyTable(store, staging, journal)
-        self.cleanup = Cleanup(
+        self.has_found_cluster = has_found_cluster
+        expired_record = store.get_meta(META_EXPIRED)
+        expired_ms = 0 if expired_record is None else int.from_bytes(expired_record, "big")
+        resets = CounterResets(group_commit)
+        self.policy_table = policy_table = PolicyTable(store, group_commit, effects)
+        self.history_cleaner = HistoryCleaner(
             store,
-            staging,
+            group_commit,
             policy_table,
             admission,
-            journal,
+            effects,
             tuning=tuning,
             replica=identity.replica,
             now_ms=now_ms,
         )
-        self.recorder = recorder = Recorder(
+        self.history_recorder = history_recorder = HistoryRecorder(
             store,
-            staging,
-            frontiers,
+            group_commit,
+            horizon_state,
             policy_table,
-            journal,
+            effects,
             node=profile.name,
-            request_cleanup=self.cleanup.request,
+            request_cleanup=self.history_cleaner.request,
         )
-        self.forgetting = forgetting = TombstoneCollector(
+        self.tombstone_collector = tombstone_collector = TombstoneCollector(
             store,
-            staging,
-            frontiers,
-            AgreedTime(
+            group_commit,
+            horizon_state,
+            ClusterTime(
                 table,
                 clock,
-                has_met=has_met,
+                has_found_cluster=has_found_cluster,
                 jump_ms_max=tuning.clock_drift_ms_max,
-                known_ms=expired_ms,
+                initial_ms=expired_ms,
                 now=now,
             ),
             resets=resets,
             admission=admission,
-            journal=journal,
+            effects=effects,
             tuning=tuning,
-            want_exchange=self._want_any_exchange,
-            note_collected=lambda key, entry, now: recorder.note_collected(key, entry, clock.corrected(now)),
+            request_exchange=self._request_any_exchange,
+            on_collected=lambda key, entry, now: history_recorder.on_collected(
+                key, entry, clock.corrected(now)
+            ),
             expired_ms=expired_ms,
             now_ms=now_ms,
         )
-        self.merging = merging = Merger(
-            staging,
-            frontiers,
-            transfers,
+        self.merger = merger = Merger(
+            group_commit,
+            horizon_state,
+            chunk_fetcher,
             rumors,
-            journal,
+            effects,
             resets,
             limits,
-            traceless_ms=forgetting.traceless_ms,
+            swept_until_ms=tombstone_collector.swept_until_ms,
         )
-        self.exchanges = exchanges = Exchanges(
+        self.exchanges = exchanges = ExchangeManager(
             store,
-            staging,
-            merging,
-            frontiers,
-            forgetting=forgetting,
-            is_healing=spreading.is_healing,
-            is_delivering=spreading.is_delivering,
-            is_full=lambda address: is_full(peers, address),
-            handle_equal=self._handle_equal,
+            group_commit,
+            merger,
+            horizon_state,
+            tombstone_collector=tombstone_collector,
+            is_replaying_log=disseminator.is_replaying_log,
+            is_delivering=disseminator.is_delivering,
+            has_full_disk=lambda address: has_full_disk(peers, address),
+            handle_synced=self._handle_synced,
             admission=admission,
             limits=limits,
-            journal=journal,
-            me=profile.peer,
-            read_me=lambda: as_zone_member(table.me),
+            effects=effects,
+            local_address=profile.peer,
+            read_local_member=lambda: as_zone_member(table.local_member),
             load=lambda keys: rows.load_many(keys, tuning.inline_bytes_max),
             tuning=tuning,
             rng=rng,
             outbox=outbox,
             now_ms=now_ms,
         )
-        self.catching_up = catching_up = Bootstrap(
+        self.bootstrap = bootstrap = Bootstrap(
             store,
-            staging,
-            journal,
+            group_commit,
+            effects,
             table=table,
-            kinship=kinship,
-            schedule=exchanges.schedule,
-            greet=peers.request_hello,
+            cluster_check=cluster_check,
+            scheduler=exchanges.scheduler,
+            send_hello=peers.request_hello,
             wait_for_seeds_ms=profile.wait_for_seeds_ms,
             now_ms=now_ms,
         )
         self.lag = LagMeter(
             table,
             store,
-            staging,
+            group_commit,
             clock=clock,
-            transfers=transfers,
-            read_stage=lambda: catching_up.stage,
+            chunk_fetcher=chunk_fetcher,
+            read_bootstrap_phase=lambda: bootstrap.phase,
             tuning=tuning,
             now_ms=now_ms,
         )
-        self.last_backup = LastBackup(store, staging)
-        self.watching = WatchRegistry(
+        self.last_backup = LastBackup(store, group_commit)
+        self.watches = WatchRegistry(
             store,
-            staging,
-            frontiers,
+            group_commit,
+            horizon_state,
             rows,
             clock,
-            traceless_ms=forgetting.traceless_ms,
-            may_reset=lambda: profile.serves_incomplete or not catching_up.is_incomplete,
+            swept_until_ms=tombstone_collector.swept_until_ms,
+            may_reset=lambda: profile.serves_incomplete or not bootstrap.is_incomplete,
             tuning=tuning,
         )
-        self.retirement = GcCoordinator(
+        self.gc_coordinator = GcCoordinator(
             table,
-            frontiers,
-            staging,
+            horizon_state,
+            group_commit,
             store,
-            schedule=exchanges.schedule,
+            scheduler=exchanges.scheduler,
             outbox=outbox,
-            has_met=has_met,
-            is_copying=lambda: catching_up.stage is Stage.COPYING,
-            read_closed_ms=lambda: forgetting.closed_ms,
+            has_found_cluster=has_found_cluster,
+            is_bootstrapping=lambda: bootstrap.phase is BootstrapPhase.COPYING,
+            read_cleared_ms=lambda: tombstone_collector.cleared_ms,
             tuning=tuning,
             now_ms=now_ms,
         )
-        self.recount = recount = Scrubber(store, staging, admission, journal, tuning, now_ms)
-        self.vitals = vitals = VitalSigns(
+        self.scrubber = scrubber = Scrubber(store, group_commit, admission, effects, tuning, now_ms)
+        self.health = health = HealthReporter(
             table,
             store,
-            staging,
+            group_commit,
             admission=admission,
             offsets=clock.offsets,
-            recount=recount,
-            catching_up=catching_up,
+            scrubber=scrubber,
+            bootstrap=bootstrap,
             read_staleness=self.staleness_ms,
         )
         self.aggregation = Aggregation(
             tuning,
             rng,
             outbox,
-            read_me=lambda: table.me.replica,
+            read_local_id=lambda: table.local_member.replica,
             read_live=lambda: [peer.member.replica for peer in table.live()],
             count_members=lambda: table.present_count,
-            choose=membership.choice.addresses,
-            read_load=vitals.read_load,
+            choose_peers=membership.sampler.addresses,
+            read_load=health.read_load,
             now_ms=now_ms,
         )
-        replica_at = peers.acquaintances.replica_at
-        self.proof = proof = WriterProof(
-            table, staging, outbox, clock, start_number=identity.start_number, replica_at=replica_at
+        replica_at = peers.address_book.replica_at
+        self.writer_id_check = writer_id_check = WriterIdCheck(
+            table, group_commit, outbox, clock, start_number=identity.start_number, replica_at=replica_at
         )
-        self.checks = ConvergenceChecks(membership, replica_at, outbox, journal, store=store, staging=staging)
-        self.copies = CopyChecks(
+        self.convergence_checks = ConvergenceChecks(
+            membership, replica_at, outbox, effects, store=store, group_commit=group_commit
+        )
+        self.write_acks = WriteAckTracker(
             table,
             replica_at,
-            staging,
-            has_met=has_met,
+            group_commit,
+            has_found_cluster=has_found_cluster,
             outbox=outbox,
-            journal=journal,
+            effects=effects,
             rng=rng,
             start_number=identity.start_number,
         )
-        self.leaving = GracefulLeave(
+        self.graceful_leave = GracefulLeave(
             peers,
-            staging,
-            spreading=spreading,
+            group_commit,
+            disseminator=disseminator,
             exchanges=exchanges,
             outbox=outbox,
-            journal=journal,
+            effects=effects,
         )
-        self.reactions = MemberReactions(
+        self.peer_events = PeerEventHandler(
             peers,
-            me,
-            staging,
+            local_member,
+            group_commit,
             admission=admission,
-            proof=proof,
-            spreading=spreading,
+            writer_id_check=writer_id_check,
+            disseminator=disseminator,
             exchanges=exchanges,
-            catching_up=catching_up,
-            journal=journal,
+            bootstrap=bootstrap,
+            effects=effects,
         )
-        self.roster = self._make_roster()
+        self.registry = self._build_registry()
 
     def staleness_ms(self, now: Now) -> int | None:
         """How long ago this node had all that some other node had: an estimate of how old its data may be.
 
         None if it has not compared its data since it started, 0 if there is no other node.
         """
-        if self.has_met() and not self.peers.membership.table.waited_for():
+        if self.has_found_cluster() and not self.peers.membership.table.expected_members():
             return 0
-        equal_ms = self.exchanges.schedule.equal_ms
-        return None if equal_ms is None else now.monotonic_ms - equal_ms
+        synced_ms = self.exchanges.scheduler.synced_ms
+        return None if synced_ms is None else now.monotonic_ms - synced_ms
 
-    def _make_roster(self) -> ComponentRegistry:
+    def _build_registry(self) -> ComponentRegistry:
         """Each machine with all that it is called for, in the order in which they react."""
-        staging, admission, frontiers, clock = self.staging, self.admission, self.frontiers, self.clock
-        peers, reactions, proof = self.peers, self.reactions, self.proof
-        membership, search, strangers = peers.membership, peers.kinship.search, peers.kinship.strangers
-        spreading, merging, chunks, exchanges = self.spreading, self.merging, self.chunks, self.exchanges
-        forgetting, retirement, watching = self.forgetting, self.retirement, self.watching
-        aggregation, recount, copies, checks = self.aggregation, self.recount, self.copies, self.checks
-        schedule, catching_up, leaving = exchanges.schedule, self.catching_up, self.leaving
-        last_backup, policy_table, cleanup = self.last_backup, self.policy_table, self.cleanup
+        group_commit, admission, horizon_state, clock = (
+            self.group_commit,
+            self.admission,
+            self.horizon_state,
+            self.clock,
+        )
+        peers, peer_events, writer_id_check = self.peers, self.peer_events, self.writer_id_check
+        membership, seed_discovery, foreign_nodes = (
+            peers.membership,
+            peers.cluster_check.seed_discovery,
+            peers.cluster_check.foreign_nodes,
+        )
+        disseminator, merger, chunk_server, exchanges = (
+            self.disseminator,
+            self.merger,
+            self.chunk_server,
+            self.exchanges,
+        )
+        tombstone_collector, gc_coordinator, watches = (
+            self.tombstone_collector,
+            self.gc_coordinator,
+            self.watches,
+        )
+        aggregation, scrubber, write_acks, convergence_checks = (
+            self.aggregation,
+            self.scrubber,
+            self.write_acks,
+            self.convergence_checks,
+        )
+        scheduler, bootstrap, graceful_leave = exchanges.scheduler, self.bootstrap, self.graceful_leave
+        last_backup, policy_table, history_cleaner = self.last_backup, self.policy_table, self.history_cleaner
         return ComponentRegistry(
             (
-                Role(staging, stage=staging.stage_writer),
-                Role(admission, handle_committed=lambda _: admission.handle_committed()),
-                Role(frontiers, stage=frontiers.stage),
-                Role(clock, stage=clock.stage),
-                Role(
+                ComponentHooks(group_commit, stage=group_commit.stage_writer),
+                ComponentHooks(admission, handle_committed=lambda _: admission.handle_committed()),
+                ComponentHooks(horizon_state, stage=horizon_state.stage),
+                ComponentHooks(clock, stage=clock.stage),
+                ComponentHooks(
                     peers,
                     membership.next_deadline_ms,
                     peers.handle_timer,
-                    has_work=lambda: reactions.are_due,
-                    react=reactions.react,
+                    has_work=lambda: peer_events.has_work,
+                    react=peer_events.react,
                     stage=peers.stage,
                 ),
-                Role(strangers, strangers.next_deadline_ms, _in_ms(strangers.handle_timer)),
-                Role(
-                    spreading,
-                    spreading.next_deadline_ms,
-                    _in_ms(spreading.handle_timer),
-                    has_work=lambda: spreading.was_dropped,
-                    react=lambda now: spreading.replace_dropped(schedule, now.monotonic_ms),
+                ComponentHooks(
+                    foreign_nodes,
+                    foreign_nodes.next_deadline_ms,
+                    _with_monotonic_ms(foreign_nodes.handle_timer),
                 ),
-                Role(exchanges, exchanges.next_deadline_ms, exchanges.handle_timer),
-                Role(chunks, chunks.next_deadline_ms, _in_ms(chunks.handle_timer)),
-                Role(aggregation, aggregation.next_deadline_ms, _in_ms(aggregation.handle_timer)),
-                Role(proof, proof.next_deadline_ms, proof.handle_timer),
-                Role(
-                    forgetting,
-                    forgetting.next_deadline_ms,
-                    forgetting.handle_timer,
-                    has_work=lambda: forgetting.has_new_frontier or forgetting.has_late_rows,
-                    react=forgetting.react,
-                    handle_committed=forgetting.handle_committed,
-                    stage=forgetting.stage,
+                ComponentHooks(
+                    disseminator,
+                    disseminator.next_deadline_ms,
+                    _with_monotonic_ms(disseminator.handle_timer),
+                    has_work=lambda: disseminator.has_dropped_updates,
+                    react=lambda now: disseminator.repair_dropped(scheduler, now.monotonic_ms),
                 ),
-                Role(
-                    watching,
-                    watching.next_deadline_ms,
-                    watching.handle_timer,
-                    handle_committed=watching.handle_committed,
+                ComponentHooks(exchanges, exchanges.next_deadline_ms, exchanges.handle_timer),
+                ComponentHooks(
+                    chunk_server, chunk_server.next_deadline_ms, _with_monotonic_ms(chunk_server.handle_timer)
                 ),
-                Role(
-                    retirement,
-                    retirement.next_deadline_ms,
-                    lambda now: retirement.handle_timer(clock.corrected(now)),
-                    has_work=lambda: retirement.has_work,
-                    react=retirement.react,
-                    handle_committed=lambda _: retirement.handle_committed(),
+                ComponentHooks(
+                    aggregation, aggregation.next_deadline_ms, _with_monotonic_ms(aggregation.handle_timer)
                 ),
-                Role(policy_table, handle_committed=policy_table.handle_committed),
-                Role(
-                    cleanup,
-                    cleanup.next_deadline_ms,
-                    lambda now: cleanup.handle_timer(clock.corrected(now)),
-                    has_work=lambda: cleanup.has_news,
-                    react=cleanup.react,
-                    handle_committed=cleanup.handle_committed,
+                ComponentHooks(
+                    writer_id_check, writer_id_check.next_deadline_ms, writer_id_check.handle_timer
                 ),
-                Role(recount, recount.next_deadline_ms, recount.handle_timer),
-                Role(
-                    merging,
-                    merging.next_deadline_ms,
-                    lambda now: merging.handle_timer(clock.corrected(now)),
-                    has_work=lambda: merging.has_doubted,
-                    react=self._ask_doubted,
+                ComponentHooks(
+                    tombstone_collector,
+                    tombstone_collector.next_deadline_ms,
+                    tombstone_collector.handle_timer,
+                    has_work=lambda: tombstone_collector.has_new_horizon or tombstone_collector.has_late_rows,
+                    react=tombstone_collector.react,
+                    handle_committed=tombstone_collector.handle_committed,
+                    stage=tombstone_collector.stage,
                 ),
-                Role(
-                    copies,
-                    copies.next_deadline_ms,
-                    _in_ms(copies.handle_timer),
-                    handle_committed=lambda _: copies.handle_committed(),
+                ComponentHooks(
+                    watches,
+                    watches.next_deadline_ms,
+                    watches.handle_timer,
+                    handle_committed=watches.handle_committed,
                 ),
-                Role(schedule, has_work=lambda: schedule.has_next, react=_in_ms(schedule.handle_progress)),
-                Role(
-                    catching_up,
-                    catching_up.next_deadline_ms,
-                    react=_in_ms(catching_up.look),
-                    stage=catching_up.write_record,
+                ComponentHooks(
+                    gc_coordinator,
+                    gc_coordinator.next_deadline_ms,
+                    lambda now: gc_coordinator.handle_timer(clock.corrected(now)),
+                    has_work=lambda: gc_coordinator.has_work,
+                    react=gc_coordinator.react,
+                    handle_committed=lambda _: gc_coordinator.handle_committed(),
                 ),
-                Role(last_backup, stage=last_backup.stage),
-                Role(search, react=lambda _: search.look()),
-                Role(
-                    checks,
-                    checks.next_deadline_ms,
-                    has_work=lambda: bool(checks.tickets),
-                    react=_in_ms(checks.end),
+                ComponentHooks(policy_table, handle_committed=policy_table.handle_committed),
+                ComponentHooks(
+                    history_cleaner,
+                    history_cleaner.next_deadline_ms,
+                    lambda now: history_cleaner.handle_timer(clock.corrected(now)),
+                    has_work=lambda: history_cleaner.has_work,
+                    react=history_cleaner.react,
+                    handle_committed=history_cleaner.handle_committed,
                 ),
-                Role(
-                    leaving,
-                    leaving.next_deadline_ms,
-                    has_work=lambda: leaving.is_on,
-                    react=_in_ms(leaving.proceed),
+                ComponentHooks(scrubber, scrubber.next_deadline_ms, scrubber.handle_timer),
+                ComponentHooks(
+                    merger,
+                    merger.next_deadline_ms,
+                    lambda now: merger.handle_timer(clock.corrected(now)),
+                    has_work=lambda: merger.has_peers_to_sync,
+                    react=self._sync_with_stale_senders,
+                ),
+                ComponentHooks(
+                    write_acks,
+                    write_acks.next_deadline_ms,
+                    _with_monotonic_ms(write_acks.handle_timer),
+                    handle_committed=lambda _: write_acks.handle_committed(),
+                ),
+                ComponentHooks(
+                    scheduler,
+                    has_work=lambda: scheduler.has_next,
+                    react=_with_monotonic_ms(scheduler.handle_progress),
+                ),
+                ComponentHooks(
+                    bootstrap,
+                    bootstrap.next_deadline_ms,
+                    react=_with_monotonic_ms(bootstrap.advance),
+                    stage=bootstrap.stage_records,
+                ),
+                ComponentHooks(last_backup, stage=last_backup.stage),
+                ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
+                ComponentHooks(
+                    convergence_checks,
+                    convergence_checks.next_deadline_ms,
+                    has_work=lambda: bool(convergence_checks.tickets),
+                    react=_with_monotonic_ms(convergence_checks.finish_due),
+                ),
+                ComponentHooks(
+                    graceful_leave,
+                    graceful_leave.next_deadline_ms,
+                    has_work=lambda: graceful_leave.is_active,
+                    react=_with_monotonic_ms(graceful_leave.advance),
                 ),
             )
         )
 
-    def _want_any_exchange(self, now_ms: int) -> None:
-        self.exchanges.schedule.want_any(now_ms)
+    def _request_any_exchange(self, now_ms: int) -> None:
+        self.exchanges.scheduler.request_any(now_ms)
 
-    def _handle_equal(self, peer: Address, at_ms: int) -> None:
+    def _handle_synced(self, peer: Address, at_ms: int) -> None:
         """This node has all that ``peer`` had at ``at_ms``."""
-        self.catching_up.handle_equal(peer, at_ms)
-        self.lag.note_equal(peer, at_ms)
-        self.checks.note_equal(peer, at_ms)
+        self.bootstrap.handle_synced(peer, at_ms)
+        self.lag.record_synced(peer, at_ms)
+        self.convergence_checks.record_synced(peer, at_ms)
 
-    def _ask_doubted(self, now: Now) -> None:
+    def _sync_with_stale_senders(self, now: Now) -> None:
         """Somebody has sent what was forgotten here. An exchange tells who is right."""
-        for peer in self.merging.take_doubted():
-            self.exchanges.schedule.want(peer, now.monotonic_ms)
+        for peer in self.merger.take_peers_to_sync():
+            self.exchanges.scheduler.request(peer, now.monotonic_ms)
 
-    def _handle_renewed_writer(self, why: str) -> None:
+    def _handle_renewed_writer(self, reason: str) -> None:
         """Dots are issued under another id now, which needs no proof."""
-        self.journal.log("writer-renewed", reason=why)
-        self.roster.note_input(self.proof)
+        self.effects.log("writer-renewed", reason=reason)
+        self.registry.invalidate_deadlines(self.writer_id_check)
 
-    def _load_hot(self, inline_bytes_max: int, key: Key) -> Carried | Offer | None:
+    def _load_rumor(self, inline_bytes_max: int, key: Key) -> InlineEntry | Offer | None:
         """What a rumor carries. It is over if its row cannot be read: exchanges repair the row."""
         try:
             return self.rows.load(key, inline_bytes_max)
         except CorruptRowError as error:
-            self.journal.log_corrupt_row(error)
+            self.effects.log_corrupt_row(error)
             return None
 
 
-def _in_ms(handle: Callable[[int], None]) -> Callable[[Now], None]:
+def _with_monotonic_ms(handle: Callable[[int], None]) -> Callable[[Now], None]:
     """For a machine that needs the monotonic clock alone."""
     return lambda now: handle(now.monotonic_ms)

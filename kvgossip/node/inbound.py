@@ -9,25 +9,24 @@ from kvgossip.model.ids import Address
 from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.merge_job import RumorOrigin
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
-_SPREADING = (m.RumorPush, m.RumorAnswer)
+_GOSSIP_MESSAGES = (messages.RumorPush, messages.RumorAnswer)
 
 
-class Dispatch:
+class InboundDispatcher:
     """Knows which machine takes which message, and when none does."""
 
-    def __init__(self, machines: Components) -> None:
-        self._machines = machines
-        self._reactions = machines.reactions
-        self._peers = machines.peers
-        self._rumors = machines.rumors
-        self._spreading = machines.spreading
-        self._exchanges = machines.exchanges
-        self._merging = machines.merging
-        self._clock = machines.clock
-        self._journal = machines.journal
+    def __init__(self, components: Components) -> None:
+        self._components = components
+        self._peer_events = components.peer_events
+        self._peers = components.peers
+        self._rumors = components.rumors
+        self._disseminator = components.disseminator
+        self._exchanges = components.exchanges
+        self._merger = components.merger
+        self._clock = components.clock
+        self._effects = components.effects
 
     def receive(self, sender: Address, data: bytes, now: Now) -> bool:
         """A frame from the peer at ``sender``. Never raises for what is in it.
@@ -35,102 +34,114 @@ class Dispatch:
         True if all it had was a push or the answer to one.
         """
         try:
-            message, news = codec.decode_frame(data)
-            is_far = self._peers.is_far(sender)
-            self._machines.traffic.count_received(message, len(data), is_far=is_far)
-            self._machines.outbox.backlog.note_frame(sender, len(data), now.monotonic_ms)
-            self._receive(sender, message, news, now)
-            return news is None and isinstance(message, _SPREADING)
+            message, member_updates = codec.decode_frame(data)
+            is_cross_zone = self._peers.is_cross_zone(sender)
+            self._components.traffic.count_received(message, len(data), is_cross_zone=is_cross_zone)
+            self._components.outbox.backlog.record_frame(sender, len(data), now.monotonic_ms)
+            self._receive(sender, message, member_updates, now)
+            return member_updates is None and isinstance(message, _GOSSIP_MESSAGES)
         except RemoteError as error:
-            self._journal.count("frames_refused")
-            self._journal.log("frame-refused", peer=sender, reason=str(error))
+            self._effects.count("frames_refused")
+            self._effects.log("frame-refused", peer=sender, reason=str(error))
         except CorruptRowError as error:
-            self._journal.log_corrupt_row(error, peer=sender)
+            self._effects.log_corrupt_row(error, peer=sender)
         return False
 
-    def _receive(self, sender: Address, message: m.Message, news: m.MemberNews | None, now: Now) -> None:
+    def _receive(
+        self, sender: Address, message: messages.Message, member_updates: messages.MemberNews | None, now: Now
+    ) -> None:
         now_ms = now.monotonic_ms
-        if isinstance(message, m.Hello):
-            self._machines.repair_limits.handle_hello(sender, message)
-            self._reactions.receive_hello(sender, message, now_ms)
-            self._machines.lag.note_hello(sender, message)
-            if self._peers.acquaintances.has_word_of(sender):
-                self._end_silence(sender, now_ms)
+        if isinstance(message, messages.Hello):
+            self._components.repair_limits.handle_hello(sender, message)
+            self._peer_events.receive_hello(sender, message, now_ms)
+            self._components.lag.on_hello(sender, message)
+            if self._peers.address_book.is_handshake_complete(sender):
+                self._mark_reachable(sender, now_ms)
             return
         if not self._peers.accepts(sender, message):
-            self._journal.count("frames_before_hello")
-            self._peers.greet(sender)
+            self._effects.count("frames_before_hello")
+            self._peers.send_hello(sender)
             return
-        self._end_silence(sender, now_ms)
-        self._exchanges.handle_heard(sender, now_ms)
-        self._exchanges.zones.observe(sender, message, now_ms)
-        self._peers.handle_heard(sender, now_ms)
-        if news is not None:
-            self._peers.receive(sender, news, now)
+        self._mark_reachable(sender, now_ms)
+        self._exchanges.handle_peer_activity(sender, now_ms)
+        self._exchanges.zone_router.observe(sender, message, now_ms)
+        self._peers.handle_peer_activity(sender, now_ms)
+        if member_updates is not None:
+            self._peers.receive(sender, member_updates, now)
         self._dispatch(sender, message, now)
 
-    def _end_silence(self, sender: Address, now_ms: int) -> None:
+    def _mark_reachable(self, sender: Address, now_ms: int) -> None:
         """``sender`` can be reached. If news was not sent to it, an exchange brings that."""
-        if self._spreading.handle_heard(sender, now_ms):
-            self._exchanges.schedule.want(sender, now_ms)
+        if self._disseminator.handle_peer_activity(sender, now_ms):
+            self._exchanges.scheduler.request(sender, now_ms)
 
-    def _dispatch(self, sender: Address, message: m.Message, now: Now) -> None:
+    def _dispatch(self, sender: Address, message: messages.Message, now: Now) -> None:
         now_ms = now.monotonic_ms
         match message:  # the most frequent first
-            case m.RumorPush():
-                self._take_push(sender, message, now)
-            case m.RumorAnswer():
-                self._spreading.handle_answer(sender, message, now_ms)
-            case m.Ping() | m.Ack() | m.PingReq() | m.Nack():
+            case messages.RumorPush():
+                self._handle_push(sender, message, now)
+            case messages.RumorAnswer():
+                self._disseminator.handle_ack(sender, message, now_ms)
+            case messages.Ping() | messages.Ack() | messages.PingReq() | messages.Nack():
                 self._peers.receive(sender, message, now)
-            case m.MemberSyn() | m.MemberAck() | m.MemberAck2() | m.MemberNews():
+            case messages.MemberSyn() | messages.MemberAck() | messages.MemberAck2() | messages.MemberNews():
                 self._peers.receive(sender, message, now)
-            case m.AggregatePush() | m.AggregateAnswer():
-                self._machines.aggregation.receive(sender, message, now_ms)
-            case m.RumorPull():
+            case messages.AggregatePush() | messages.AggregateAnswer():
+                self._components.aggregation.receive(sender, message, now_ms)
+            case messages.RumorPull():
                 self._rumors.handle_pull(sender, now_ms)
-            case m.ChunkAsk():
-                self._spreading.handle_fetching(sender, message.key, now_ms)
-                self._exchanges.handle_chunk_asked(sender, message.key, now_ms)
-                self._machines.chunks.answer(sender, message, self._machines.store.get, now_ms)
-            case m.Chunk():
-                self._machines.lag.note_chunk(message, now_ms)
-                self._merging.handle_chunk(sender, message, self._clock.corrected(now))
-            case m.RootAsk():
-                self._machines.checks.handle_ask(sender, message)
-            case m.RootAnswer():
-                self._machines.checks.handle_answer(sender, message)
-            case m.WriteAsk() | m.RangeAsk():
-                self._machines.copies.handle_ask(sender, message, now_ms)
-            case m.WriteTold():
-                self._machines.copies.handle_told(sender, message)
-            case m.HandoverAsk():
-                self._machines.leaving.handle_ask(sender)
-            case m.HandoverTold():
-                self._machines.leaving.handle_told(sender, message)
-            case m.GatewayAsk() | m.GatewayAnswer():
-                self._exchanges.zones.receive(sender, message, now_ms)
-            case m.RouteAsk() | m.RouteAnswer():
-                self._spreading.handle_route(sender, message, now_ms)
-            case m.WriterAsk():
-                self._machines.proof.handle_ask(sender, message)
-            case m.WriterAnswer():
-                self._machines.proof.handle_answer(sender, message, now)
-            case m.ClockAsk() | m.ClockTold() | m.FrontierDraft() | m.FrontierCovered() | m.FrontierShare():
-                self._machines.retirement.receive(sender, message, self._clock.corrected(now))
-            case m.Hello():
+            case messages.ChunkAsk():
+                self._disseminator.handle_chunk_request(sender, message.key, now_ms)
+                self._exchanges.handle_chunk_request(sender, message.key, now_ms)
+                self._components.chunk_server.handle_request(
+                    sender, message, self._components.store.get, now_ms
+                )
+            case messages.Chunk():
+                self._components.lag.on_chunk(message, now_ms)
+                self._merger.handle_chunk(sender, message, self._clock.corrected(now))
+            case messages.RootAsk():
+                self._components.convergence_checks.handle_request(sender, message)
+            case messages.RootAnswer():
+                self._components.convergence_checks.handle_response(sender, message)
+            case messages.WriteAsk() | messages.RangeAsk():
+                self._components.write_acks.handle_request(sender, message, now_ms)
+            case messages.WriteTold():
+                self._components.write_acks.handle_response(sender, message)
+            case messages.HandoverAsk():
+                self._components.graceful_leave.handle_request(sender)
+            case messages.HandoverTold():
+                self._components.graceful_leave.handle_response(sender, message)
+            case messages.GatewayAsk() | messages.GatewayAnswer():
+                self._exchanges.zone_router.receive(sender, message, now_ms)
+            case messages.RouteAsk() | messages.RouteAnswer():
+                self._disseminator.handle_route(sender, message, now_ms)
+            case messages.WriterAsk():
+                self._components.writer_id_check.handle_request(sender, message)
+            case messages.WriterAnswer():
+                self._components.writer_id_check.handle_response(sender, message, now)
+            case (
+                messages.ClockAsk()
+                | messages.ClockTold()
+                | messages.FrontierDraft()
+                | messages.FrontierCovered()
+                | messages.FrontierShare()
+            ):
+                self._components.gc_coordinator.receive(sender, message, self._clock.corrected(now))
+            case messages.Hello():
                 raise AssertionError("received before")
             case _:
-                self._machines.lag.note_exchange(message)
+                self._components.lag.on_exchange_message(message)
                 self._exchanges.receive(sender, message, self._clock.corrected(now))
 
-    def _take_push(self, sender: Address, push: m.RumorPush, now: Now) -> None:
-        if push.note == m.MISSED_NOTE and self._machines.repair_limits.would_ignore_limit(sender):
+    def _handle_push(self, sender: Address, push: messages.RumorPush, now: Now) -> None:
+        if push.confirmation == messages.REPLAY_MARKER and self._components.repair_limits.would_ignore_limit(
+            sender
+        ):
             return  # unanswered, it leaves its backlog to anti-entropy, which this node paces
-        if push.note is not None:
-            self._spreading.handle_note(sender, push.note, now.monotonic_ms)
+        if push.confirmation is not None:
+            self._disseminator.handle_log_confirmation(sender, push.confirmation, now.monotonic_ms)
             if not push.entries:
                 return
-        if self._machines.admission.can_merge():
+        if self._components.admission.can_merge():
             origin, corrected = RumorOrigin.of(push), self._clock.corrected(now)
-            self._merging.begin(sender, origin, push.entries, push.offers, corrected, push.overtaken)
+            self._merger.begin(sender, origin, push.entries, push.offers, corrected, push.superseded)

@@ -7,13 +7,13 @@ META_LAST_BACKUP = "last-backup"
 
 
 class LastBackup:
-    def __init__(self, store: Store, staging: GroupCommit) -> None:
-        self._staging = staging
-        kept = store.get_meta(META_LAST_BACKUP)
-        self.taken_ms = None if kept is None else int.from_bytes(kept, "big")
+    def __init__(self, store: Store, group_commit: GroupCommit) -> None:
+        self._group_commit = group_commit
+        stored = store.get_meta(META_LAST_BACKUP)
+        self.taken_ms = None if stored is None else int.from_bytes(stored, "big")
         """By the wall clock; None if there is none."""
 
-    def note(self, taken_ms: int) -> None:
+    def record(self, taken_ms: int) -> None:
         """The backup of the moment ``taken_ms`` is complete, and its client has all of it."""
         self.taken_ms = max(taken_ms, 0)
         self.stage()
@@ -21,7 +21,7 @@ class LastBackup:
     def stage(self) -> None:
         """Write the record with the next batch."""
         if self.taken_ms is not None:
-            self._staging.stage_meta(META_LAST_BACKUP, self.taken_ms.to_bytes(8, "big"))
+            self._group_commit.stage_meta(META_LAST_BACKUP, self.taken_ms.to_bytes(8, "big"))
 
     def check_invariants(self) -> None:
         assert self.taken_ms is None or self.taken_ms >= 0, "the time of the last backup cannot be written"

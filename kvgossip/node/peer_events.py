@@ -9,130 +9,135 @@ from kvgossip.model.member import Member
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.lifecycle.bootstrap import Bootstrap
-from kvgossip.node.lifecycle.writer_id_check import WriterProof
+from kvgossip.node.lifecycle.writer_id_check import WriterIdCheck
 from kvgossip.node.membership.local_member import LocalMember
-from kvgossip.node.membership.peer_registry import Peers
+from kvgossip.node.membership.peer_registry import PeerRegistry
 from kvgossip.node.membership.zone_members import read_zone_map
-from kvgossip.node.replication.anti_entropy import Exchanges
+from kvgossip.node.replication.anti_entropy import ExchangeManager
 from kvgossip.node.replication.disseminator import Disseminator
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX, addresses
 from kvgossip.wire.messages import Hello
 
-REFUSED_TOLD_MS = 60_000
+REJECTION_LOG_INTERVAL_MS = 60_000
 """That strangers are refused is logged at most this often."""
 
 
-class MemberReactions:
+class PeerEventHandler:
     """Hands a Hello to ``Peers``, and what has changed among the members to the machines."""
 
     def __init__(
         self,
-        peers: Peers,
-        me: LocalMember,
-        staging: GroupCommit,
+        peers: PeerRegistry,
+        local_member: LocalMember,
+        group_commit: GroupCommit,
         *,
         admission: Admission,
-        proof: WriterProof,
-        spreading: Disseminator,
-        exchanges: Exchanges,
-        catching_up: Bootstrap,
-        journal: EffectQueue,
+        writer_id_check: WriterIdCheck,
+        disseminator: Disseminator,
+        exchanges: ExchangeManager,
+        bootstrap: Bootstrap,
+        effects: EffectQueue,
     ) -> None:
         self._peers = peers
         self._table = peers.membership.table
-        self._me = me
-        self._staging = staging
+        self._local_member = local_member
+        self._group_commit = group_commit
         self._admission = admission
-        self._proof = proof
-        self._spreading = spreading
+        self._writer_id_check = writer_id_check
+        self._disseminator = disseminator
         self._exchanges = exchanges
-        self._catching_up = catching_up
-        self._journal = journal
-        self._refused_count, self._refused_again_ms = 0, 0
+        self._bootstrap = bootstrap
+        self._effects = effects
+        self._logged_rejections, self._next_rejection_log_ms = 0, 0
         """How many refused strangers are in the log, and when the next may be."""
 
     def receive_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
-        was = self._peers.acquaintances.renewed_at(sender, hello.me)
-        is_new, copied = self._peers.receive_hello(sender, hello, now_ms)
-        if copied is not None and self._become_another(copied, now_ms):
-            self._peers.greet(sender)
+        previous_replica = self._peers.address_book.former_replica_id(sender, hello.sender)
+        is_new, clone_reason = self._peers.receive_hello(sender, hello, now_ms)
+        if clone_reason is not None and self._take_new_identity(clone_reason, now_ms):
+            self._peers.send_hello(sender)
         if is_new:
-            self._exchanges.handle_new_start(sender)
-        if self._peers.acquaintances.replica_at(sender) == hello.me.replica:
-            self._catching_up.handle_hello(sender, hello, now_ms)
-        if was is not None:
-            self._journal.log(
+            self._exchanges.handle_peer_restart(sender)
+        if self._peers.address_book.replica_at(sender) == hello.sender.replica:
+            self._bootstrap.handle_hello(sender, hello, now_ms)
+        if previous_replica is not None:
+            self._effects.log(
                 "peer-was-copy",
                 peer=sender,
-                replica=format_id(hello.me.replica),
-                reason=f"its data directory is a copy of that of {format_id(was)}, so it continues as a new"
+                replica=format_id(hello.sender.replica),
+                reason=f"its data directory is a copy of that of {format_id(previous_replica)}, so it continues as a new"
                 " replica",
             )
-        self._peers.handle_heard(sender, now_ms)
+        self._peers.handle_peer_activity(sender, now_ms)
 
     @property
-    def are_due(self) -> bool:
+    def has_work(self) -> bool:
         """True if something has changed among the members."""
         return (
-            self._peers.kinship.is_due
-            or self._table.has_news
-            or self._table.strangers_refused > self._refused_count
+            self._peers.cluster_check.has_work
+            or self._table.has_changes
+            or self._table.rejected_count > self._logged_rejections
         )
 
     def react(self, now: Now) -> None:
         """Tell the log and the machines what has changed among the members."""
         if self._peers.adopt_identity():
-            self._proof.hurry()
+            self._writer_id_check.retry_now()
             self._set_targets(now.monotonic_ms)
-        if self._table.take_found_copy():
-            self._become_another("a newer instance of the same replica is already a member", now.monotonic_ms)
-        if self._table.strangers_refused > self._refused_count and now.monotonic_ms >= self._refused_again_ms:
-            self._log_refused(self._table.strangers_refused, now.monotonic_ms)
+        if self._table.take_clone_detected():
+            self._take_new_identity(
+                "a newer instance of the same replica is already a member", now.monotonic_ms
+            )
+        if (
+            self._table.rejected_count > self._logged_rejections
+            and now.monotonic_ms >= self._next_rejection_log_ms
+        ):
+            self._log_rejected_members(self._table.rejected_count, now.monotonic_ms)
         changes = self._peers.take_changes(now)
         if changes:
-            self._proof.hurry()
+            self._writer_id_check.retry_now()
         if any(change.kind != "suspect" for change in changes):
             self._set_targets(now.monotonic_ms)
             self._peers.vote_on_clock(now)
         if changes:
-            self._catching_up.handle_members(now.monotonic_ms)
+            self._bootstrap.handle_members(now.monotonic_ms)
         for change in changes:
             if change.kind == "alive":
-                self._exchanges.meet(change.member.peer, now.monotonic_ms)
-            elif change.kind == "left" and self._is_there(change.member):
+                self._exchanges.handle_peer_alive(change.member.peer, now.monotonic_ms)
+            elif change.kind == "left" and self._owns_address(change.member):
                 self._exchanges.handle_left(change.member.peer)
 
-    def _is_there(self, member: Member) -> bool:
+    def _owns_address(self, member: Member) -> bool:
         """True unless another replica answers at the address of ``member`` by now."""
-        return self._peers.acquaintances.replica_at(member.peer) == member.replica
+        return self._peers.address_book.replica_at(member.peer) == member.replica
 
-    def _become_another(self, why: str, now_ms: int) -> bool:
+    def _take_new_identity(self, reason: str, now_ms: int) -> bool:
         """This data directory is a copy of another, and both are members: go on as a new one.
 
         False if nothing can be written: then this node stays what it is.
         """
         if self._admission.is_closed:
             return False
-        self._me.renew()
-        self._staging.renew_writer(why)
+        self._local_member.replace_replica_id()
+        self._group_commit.renew_writer(reason)
         self._peers.handle_new_identity()
-        self._spreading.handle_members(now_ms)
-        self._catching_up.announce()
-        self._journal.log("copy-found", reason=why, replica=format_id(self._me.identity.replica))
+        self._disseminator.handle_members(now_ms)
+        self._bootstrap.announce()
+        self._effects.log("copy-found", reason=reason, replica=format_id(self._local_member.identity.replica))
         return True
 
-    def _log_refused(self, count: int, now_ms: int) -> None:
-        self._journal.log("members-refused", count=count - self._refused_count, limit=MEMBERS_MAX)
-        self._refused_count, self._refused_again_ms = count, now_ms + REFUSED_TOLD_MS
+    def _log_rejected_members(self, count: int, now_ms: int) -> None:
+        self._effects.log("members-refused", count=count - self._logged_rejections, limit=MEMBERS_MAX)
+        self._logged_rejections, self._next_rejection_log_ms = count, now_ms + REJECTION_LOG_INTERVAL_MS
 
     def _set_targets(self, now_ms: int) -> None:
         """Who is live may have changed. Data is compared with those that can serve, if there are any."""
-        zone = self._table.me.zone
+        zone = self._table.local_member.zone
         live = list(self._table.live())
-        fit = [peer for peer in live if self._catching_up.is_of_use(peer.member)] or live
-        fit_far = addresses(peer for peer in fit if peer.member.zone != zone)
-        self._spreading.handle_members(now_ms)
-        self._exchanges.zones.set_map(read_zone_map(self._table), now_ms)
-        self._exchanges.schedule.set_targets(addresses(fit), fit_far)
+        candidates = [peer for peer in live if self._bootstrap.is_sync_candidate(peer.member)] or live
+        cross_zone = addresses(peer for peer in candidates if peer.member.zone != zone)
+        self._disseminator.handle_members(now_ms)
+        self._exchanges.zone_router.set_map(read_zone_map(self._table), now_ms)
+        self._exchanges.scheduler.set_targets(addresses(candidates), cross_zone)

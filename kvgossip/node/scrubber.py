@@ -22,10 +22,10 @@ from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.ids import OF_CLIENTS, Key
+from kvgossip.model.ids import CLIENT_KINDS, Key
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.status import Census
+from kvgossip.node.interface.status import EntryCounts
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import HASH_MAX, Store
@@ -36,11 +36,11 @@ STEP_LEAVES = 64
 STEP_BYTES = 256 << 10
 ROWS_MAX = 8_192
 """A leaf holds 64 rows, and more only while a tree grows. What one step cannot read is left out."""
-_FIRST_INTERNAL_KEY = Key(bytes([max(OF_CLIENTS) + 1]))
+_FIRST_INTERNAL_KEY = Key(bytes([max(CLIENT_KINDS) + 1]))
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class LeafMismatch:
     """A leaf that lacked ``row_delta`` rows, or held others. ``range`` names it for people."""
 
     range: str
@@ -53,24 +53,24 @@ class Scrubber:
     def __init__(
         self,
         store: Store,
-        staging: GroupCommit,
+        group_commit: GroupCommit,
         admission: Admission,
-        journal: EffectQueue,
+        effects: EffectQueue,
         tuning: Tuning,
         now_ms: int,
     ) -> None:
         self._store = store
-        self._staging = staging
+        self._group_commit = group_commit
         self._admission = admission
-        self._journal = journal
+        self._effects = effects
         self._tuning = tuning
         self._next_ms = now_ms + tuning.recount_interval_ms
         self._next_hash: int | None = 0
         self._next_key: Key | None = Key(b"")
-        self._counting = Census()
-        self.census: Census | None = None
+        self._partial_counts = EntryCounts()
+        self.entry_counts: EntryCounts | None = None
         self.completed_count = 0
-        self.difference_count = 0
+        self.mismatch_count = 0
 
     def handle_timer(self, now: Now) -> None:
         """Take a step if one is due. What it found is counted, logged, and staged to be mended."""
@@ -78,37 +78,39 @@ class Scrubber:
         if self._admission.is_closed or now_ms < self._next_ms:
             return
         self._next_ms = now_ms + self._tuning.recount_interval_ms
-        if self._staging.is_mending:
+        if self._group_commit.has_leaf_corrections:
             return
-        found = [*self._step_tree(), *self._step_census()]
+        problems = [*self._step_tree(), *self._step_entry_counts()]
         if self._next_hash is None and self._next_key is None:
             self.completed_count += 1
             self._next_ms = now_ms + self._tuning.recount_pause_ms
             self._next_hash, self._next_key = 0, Key(b"")
-        for difference in found:
-            if isinstance(difference, CorruptRowError):
-                self._journal.log_corrupt_row(difference)
+        for problem in problems:
+            if isinstance(problem, CorruptRowError):
+                self._effects.log_corrupt_row(problem)
             else:
-                self._journal.log("tree-mended", range=difference.range, rows=difference.row_delta)
+                self._effects.log("tree-mended", range=problem.range, rows=problem.row_delta)
 
     def estimate_key_count(self) -> int:
         """The keys and elements of the last census, or an estimate without history before the first."""
-        if self.census is not None:
-            return self.census.key_count
+        if self.entry_counts is not None:
+            return self.entry_counts.key_count
         with suppress(CorruptRowError):  # the census reports it
             if not self._store.scan(_FIRST_INTERNAL_KEY, None, rows_max=1, bytes_max=1):
                 return self._store.tree.root.row_count
-        return self._counting.key_count
+        return self._partial_counts.key_count
 
     def next_deadline_ms(self) -> int | None:
         return None if self._admission.is_closed else self._next_ms
 
     def check_invariants(self) -> None:
-        is_on = self._next_hash is not None or self._next_key is not None
-        assert is_on, "a recount is over, and the next one does not begin"
-        assert self._next_key is not None or self._counting == Census(), "a count goes on from the last one"
+        is_active = self._next_hash is not None or self._next_key is not None
+        assert is_active, "a recount is over, and the next one does not begin"
+        assert self._next_key is not None or self._partial_counts == EntryCounts(), (
+            "a count goes on from the last one"
+        )
 
-    def _step_tree(self) -> list[Difference | CorruptRowError]:
+    def _step_tree(self) -> list[LeafMismatch | CorruptRowError]:
         leaves: list[tuple[int, int]] = []
         row_count = 0
         while self._next_hash is not None and len(leaves) < STEP_LEAVES and row_count < STEP_ROWS:
@@ -117,9 +119,9 @@ class Scrubber:
             row_count += self._store.fingerprint(prefix, bits).row_count
             last = hash_range(prefix, bits)[1]
             self._next_hash = last + 1 if last < HASH_MAX else None
-        return self._recount(leaves) if leaves else []
+        return self._verify_leaves(leaves) if leaves else []
 
-    def _recount(self, leaves: Sequence[tuple[int, int]]) -> list[Difference | CorruptRowError]:
+    def _verify_leaves(self, leaves: Sequence[tuple[int, int]]) -> list[LeafMismatch | CorruptRowError]:
         """Compare neighbouring leaves with their rows. One scan reads those, as each may have to step over
         rows that were deleted behind it."""
         first, last = hash_range(*leaves[0])[0], hash_range(*leaves[-1])[1]
@@ -127,47 +129,55 @@ class Scrubber:
             rows = self._store.scan_hashes(first, last, rows_max=ROWS_MAX)
         except CorruptRowError as error:
             return (
-                [error] if len(leaves) == 1 else [found for leaf in leaves for found in self._recount([leaf])]
+                [error]
+                if len(leaves) == 1
+                else [problem for leaf in leaves for problem in self._verify_leaves([leaf])]
             )
         read_until = rows[-1].hash if len(rows) == ROWS_MAX else HASH_MAX + 1
-        differences: list[Difference | CorruptRowError] = []
+        mismatches: list[LeafMismatch | CorruptRowError] = []
         for prefix, bits in leaves:
             first, last = hash_range(prefix, bits)
             start, end = (bisect_left(rows, hash_, key=attrgetter("hash")) for hash_ in (first, last + 1))
-            kept = self._store.fingerprint(prefix, bits)
-            sum_delta = (sum(row.digest for row in rows[start:end]) - kept.sum) & DIGEST_MASK
-            row_delta = end - start - kept.row_count
+            stored = self._store.fingerprint(prefix, bits)
+            sum_delta = (sum(row.digest for row in rows[start:end]) - stored.sum) & DIGEST_MASK
+            row_delta = end - start - stored.row_count
             if (sum_delta or row_delta) and last < read_until:
-                self.difference_count += 1
-                self._staging.stage_mend(LeafCorrection(last, sum_delta, row_delta))
-                differences.append(Difference(f"{first:016x}-{last:016x}", row_delta))
-        return differences
+                self.mismatch_count += 1
+                self._group_commit.stage_leaf_correction(LeafCorrection(last, sum_delta, row_delta))
+                mismatches.append(LeafMismatch(f"{first:016x}-{last:016x}", row_delta))
+        return mismatches
 
-    def _step_census(self) -> list[CorruptRowError]:
+    def _step_entry_counts(self) -> list[CorruptRowError]:
         if self._next_key is None:
             return []
         try:
             rows = self._store.scan(self._next_key, None, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
             for row in rows:
-                self._counting = _with(self._counting, row.key, decode_entry(row.key, row.data))
+                self._partial_counts = _count_entry(
+                    self._partial_counts, row.key, decode_entry(row.key, row.data)
+                )
         except CorruptRowError as error:  # the entries behind it are not counted, so there is no result
-            self._next_key, self._counting, self.census = None, Census(), None
+            self._next_key, self._partial_counts, self.entry_counts = None, EntryCounts(), None
             return [error]
         if rows:
             self._next_key = Key(rows[-1].key + b"\0")
         else:
-            self._next_key, self.census, self._counting = None, self._counting, Census()
+            self._next_key, self.entry_counts, self._partial_counts = (
+                None,
+                self._partial_counts,
+                EntryCounts(),
+            )
         return []
 
 
-def _with(census: Census, key: Key, entry: Entry) -> Census:
-    if isinstance(entry, CollectionExpiry) or key[0] not in OF_CLIENTS:
-        return census  # no key of a client
+def _count_entry(counts: EntryCounts, key: Key, entry: Entry) -> EntryCounts:
+    if isinstance(entry, CollectionExpiry) or key[0] not in CLIENT_KINDS:
+        return counts  # no key of a client
     if isinstance(entry, MvRegister):
         value_count = sum(sibling.value is not None for sibling in entry.siblings)
     else:
         value_count = int(not entry.is_tombstone)
     if not value_count:
-        return replace(census, tombstone_count=census.tombstone_count + 1)
+        return replace(counts, tombstone_count=counts.tombstone_count + 1)
     siblings = value_count if value_count > 1 else 0
-    return Census(census.key_count + 1, census.tombstone_count, census.sibling_count + siblings)
+    return EntryCounts(counts.key_count + 1, counts.tombstone_count, counts.sibling_count + siblings)

@@ -7,47 +7,59 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.ids import Kind
 from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import Outcome, Refused
-from kvgossip.node.write_path.group_commit import Ahead
-from kvgossip.node.write_path.operations import Add, Change, Drop, Purge, SetPolicy, Touch, Write
+from kvgossip.node.interface.results import Rejected, WriteOutcome
+from kvgossip.node.write_path.group_commit import PrefetchedRows
+from kvgossip.node.write_path.operations import (
+    Change,
+    DropCollection,
+    Increment,
+    Purge,
+    SetPolicy,
+    Touch,
+    Write,
+)
 from kvgossip.node.write_path.register_writes import stage_change, stage_write
 
-_LAST_OLD_KIND = int(Kind.MV)
+_LAST_LEGACY_KIND = int(Kind.MV)
 """Release 0.2.0 knows no later one."""
 
 
-def stage_changes(machines: Components, changes: Sequence[Change], ahead: Ahead, now: Now) -> list[Outcome]:
+def stage_changes(
+    components: Components, changes: Sequence[Change], prefetched: PrefetchedRows, now: Now
+) -> list[WriteOutcome]:
     """Stage changes in order, each for itself. ``now`` has the corrected wall time."""
-    staging, recorded = machines.staging, machines.policy_table.policies.prefixes
-    seed, lack_of_room = staging.seed, machines.admission.refusal_of_values()
-    outcomes: list[Outcome] = []
+    group_commit, history_prefixes = components.group_commit, components.policy_table.policies.prefixes
+    seed, disk_full = group_commit.digest_seed, components.admission.disk_full_rejection()
+    outcomes: list[WriteOutcome] = []
     for write in changes:
         try:
             if not isinstance(write, Write):
-                outcomes.append(_stage_other(machines, write, lack_of_room, now))
+                outcomes.append(_stage_other(components, write, disk_full, now))
                 continue
-            refused = None if write.value is None else lack_of_room  # a delete frees space
-            if write.key[0] > _LAST_OLD_KIND:
-                refused = refused or machines.peers.refusal_of_types()
-            if recorded and write.key.startswith(recorded):
-                outcomes.append(refused or machines.recorder.stage_write(write, now, ahead))
+            rejection = None if write.value is None else disk_full  # a delete frees space
+            if write.key[0] > _LAST_LEGACY_KIND:
+                rejection = rejection or components.peers.feature_rejection()
+            if history_prefixes and write.key.startswith(history_prefixes):
+                outcomes.append(rejection or components.history_recorder.stage_write(write, now, prefetched))
             else:
-                outcomes.append(refused or stage_write(staging, write, now, seed, ahead))
+                outcomes.append(rejection or stage_write(group_commit, write, now, seed, prefetched))
         except (CorruptRowError, EncodingError) as error:
             outcomes.append(error)
     return outcomes
 
 
 def _stage_other(
-    machines: Components,
-    change: Add | Touch | Drop | SetPolicy | Purge,
-    lack_of_room: Refused | None,
+    components: Components,
+    change: Increment | Touch | DropCollection | SetPolicy | Purge,
+    disk_full: Rejected | None,
     now: Now,
-) -> Outcome:
+) -> WriteOutcome:
     if isinstance(change, SetPolicy) and not change.keep_ms:
-        return machines.policy_table.stage_change(change, now)
+        return components.policy_table.stage_change(change, now)
     if isinstance(change, SetPolicy | Purge):
-        refused = lack_of_room or machines.peers.refusal_of_types(HISTORY_SINCE)
-        return refused or machines.policy_table.stage_change(change, now)
-    refused = (None if isinstance(change, Drop) else lack_of_room) or machines.peers.refusal_of_types()
-    return refused or stage_change(machines.staging, change, now, machines.journal)
+        rejection = disk_full or components.peers.feature_rejection(HISTORY_SINCE)
+        return rejection or components.policy_table.stage_change(change, now)
+    rejection = (
+        None if isinstance(change, DropCollection) else disk_full
+    ) or components.peers.feature_rejection()
+    return rejection or stage_change(components.group_commit, change, now, components.effects)

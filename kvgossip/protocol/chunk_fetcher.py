@@ -23,9 +23,9 @@ from itertools import islice
 
 from kvgossip.config import CHUNK_BYTES, MERGED_ENTRY_BYTES_MAX, Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.flow_control.congestion_window import Window
+from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.retransmission import STALL_MS_MAX
-from kvgossip.protocol.flow_control.token_bucket import Bandwidth
+from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import Chunk, ChunkAsk, Offer
 
@@ -39,7 +39,7 @@ SUSPENDED_MS = 600_000
 """How long the chunks of a failed transfer are kept, unless their memory is needed sooner."""
 IDLE_SOURCES_MAX = 64
 """The number of peers without a running transfer whose window is remembered."""
-Name = tuple[Key, int]
+VersionId = tuple[Key, int]
 """A version of an entry: key and digest."""
 DigestOf = Callable[[Key, bytes], int]
 
@@ -50,12 +50,12 @@ class _Transfer:
 
     offer: Offer
     source: Address
-    bandwidth: Bandwidth | None
+    bandwidth: BandwidthLimit | None
     """The limit that paces it, if any."""
     chunks: dict[int, bytes] = field(default_factory=dict)
-    unasked: deque[int] = field(default_factory=deque)
+    unrequested: deque[int] = field(default_factory=deque)
     """The offsets of missing chunks that have not been requested from ``source``."""
-    spare: Address | None = None
+    alternate: Address | None = None
     """Another node that has offered this version. The two take turns after each timeout: one may be gone."""
     tries: int = 0
     """Timeouts since its source last delivered a chunk of any entry."""
@@ -69,11 +69,11 @@ class _Transfer:
 
 
 @dataclass(slots=True)
-class _Ask:
+class _ChunkRequest:
     """A request for a chunk that has not arrived."""
 
     sent_ms: int
-    is_repeated: bool
+    is_retransmission: bool
 
 
 @dataclass(slots=True)
@@ -81,16 +81,16 @@ class _Source:
     """The transfers from one peer."""
 
     address: Address
-    window: Window
+    window: CongestionWindow
     small: deque[_Transfer] = field(default_factory=deque)
     large: deque[_Transfer] = field(default_factory=deque)
     paced: deque[_Transfer] = field(default_factory=deque)
     """With ``small`` and ``large``, the transfers that have chunks left to request."""
-    turn_ms: int | None = None
+    resume_at_ms: int | None = None
     """When the bandwidth limit allows the next request, if only that holds it back."""
-    asks: dict[tuple[_Transfer, int], _Ask] = field(default_factory=dict)
+    requests: dict[tuple[_Transfer, int], _ChunkRequest] = field(default_factory=dict)
     """By transfer and offset, in the order in which they were last sent."""
-    bytes_asked: int = 0
+    bytes_in_flight: int = 0
     timed_out: set[_Transfer] = field(default_factory=set)
     """Those whose ``tries`` the next chunk resets."""
     stalls: int = 0
@@ -99,7 +99,7 @@ class _Source:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class TransferOutcome:
     """A transfer that ended. ``data`` is None if it did not bring the entry.
 
     ``failure`` then says why, or is empty if the version was merely overwritten at its source.
@@ -112,56 +112,58 @@ class Outcome:
     failure: str = ""
 
 
-class Transfers:
+class ChunkFetcher:
     """All large entries that a node is fetching."""
 
     def __init__(self, tuning: Tuning, digest_of: DigestOf, outbox: Outbox) -> None:
         self._tuning = tuning
         self._digest_of = digest_of
         self._outbox = outbox
-        self._active: dict[Name, _Transfer] = {}
-        self._suspended: dict[Name, tuple[int, _Transfer]] = {}
+        self._active: dict[VersionId, _Transfer] = {}
+        self._suspended: dict[VersionId, tuple[int, _Transfer]] = {}
         """Failed transfers that have some chunks, each with the time to drop it, the oldest first."""
         self._sources: dict[Address, _Source] = {}
-        self._idle_windows: dict[Address, Window] = {}
+        self._idle_windows: dict[Address, CongestionWindow] = {}
         self._bytes_reserved = 0
 
-    def begin(self, offer: Offer, source: Address, now_ms: int, bandwidth: Bandwidth | None = None) -> bool:
+    def begin(
+        self, offer: Offer, source: Address, now_ms: int, bandwidth: BandwidthLimit | None = None
+    ) -> bool:
         """Fetch what ``source`` offered; joins a transfer of the same version. False if there is no room."""
-        name = (offer.key, offer.digest)
-        joined = self._active.get(name)
-        if joined is not None:
-            if source != joined.source:
-                joined.spare = source
-            if bandwidth is None and joined.bandwidth is not None:
-                self._lift_limit(joined, source, now_ms)
+        version_id = (offer.key, offer.digest)
+        existing = self._active.get(version_id)
+        if existing is not None:
+            if source != existing.source:
+                existing.alternate = source
+            if bandwidth is None and existing.bandwidth is not None:
+                self._lift_limit(existing, source, now_ms)
             return True
         if not 0 < offer.size <= min(MERGED_ENTRY_BYTES_MAX, self._tuning.transfer_bytes_max):
             return False
         transfer = _Transfer(offer, source, bandwidth)
-        if name in self._suspended:
-            earlier = self._drop_suspended(name)
+        if version_id in self._suspended:
+            earlier = self._drop_suspended(version_id)
             if earlier.offer.size == offer.size:
                 transfer.chunks = earlier.chunks
         if not self._reserve(offer):
             return False
-        self._active[name] = transfer
-        self._fill(self._attach(transfer, now_ms), now_ms)
+        self._active[version_id] = transfer
+        self._fill_window(self._attach(transfer, now_ms), now_ms)
         return True
 
-    def handle_chunk(self, sender: Address, chunk: Chunk, now_ms: int) -> Outcome | None:
+    def handle_chunk(self, sender: Address, chunk: Chunk, now_ms: int) -> TransferOutcome | None:
         """Take a chunk. Returns the outcome of its transfer if that ends with it."""
         transfer = self._active.get((chunk.key, chunk.digest))
         if transfer is None:
             return None
         is_missing = chunk.offset in _offsets_of(transfer.offer) and chunk.offset not in transfer.chunks
-        if not is_missing or not (sender == transfer.source or (sender == transfer.spare and chunk.data)):
+        if not is_missing or not (sender == transfer.source or (sender == transfer.alternate and chunk.data)):
             return None
         source = self._sources[transfer.source]
         if sender == source.address:
-            self._note_progress(source, transfer, chunk, now_ms)
-        outcome = self._take(source, transfer, chunk, now_ms)
-        self._fill(source, now_ms)
+            self._record_progress(source, transfer, chunk, now_ms)
+        outcome = self._store_chunk(source, transfer, chunk, now_ms)
+        self._fill_window(source, now_ms)
         return outcome
 
     def handle_connected(self, peer: Address, now_ms: int) -> None:
@@ -169,97 +171,116 @@ class Transfers:
         source = self._sources.get(peer)
         if source is not None:
             source.waiting_since_ms, source.stalls = now_ms, 0
-            self._repeat(source, len(source.asks), now_ms)
+            self._retransmit(source, len(source.requests), now_ms)
 
-    def handle_timer(self, now_ms: int) -> list[Outcome]:
+    def handle_timer(self, now_ms: int) -> list[TransferOutcome]:
         """Ask again for chunks that did not come. Returns the transfers that were given up for that."""
-        for name in [name for name, (until_ms, _) in self._suspended.items() if until_ms <= now_ms]:
-            self._drop_suspended(name)
-        for source in [s for s in self._sources.values() if s.turn_ms is not None and s.turn_ms <= now_ms]:
-            self._fill(source, now_ms)
-        late = [s for s in self._sources.values() if s.asks and self._deadline_ms(s) <= now_ms]
-        outcomes = [outcome for source in late for outcome in self._time_out(source, now_ms)]
-        for source in list(self._sources.values()) if late else ():
-            self._fill(source, now_ms)
+        for version_id in [
+            version_id for version_id, (until_ms, _) in self._suspended.items() if until_ms <= now_ms
+        ]:
+            self._drop_suspended(version_id)
+        for source in [
+            s for s in self._sources.values() if s.resume_at_ms is not None and s.resume_at_ms <= now_ms
+        ]:
+            self._fill_window(source, now_ms)
+        overdue = [s for s in self._sources.values() if s.requests and self._deadline_ms(s) <= now_ms]
+        outcomes = [outcome for source in overdue for outcome in self._time_out(source, now_ms)]
+        for source in list(self._sources.values()) if overdue else ():
+            self._fill_window(source, now_ms)
         return outcomes
 
     def is_active(self, key: Key, digest: int) -> bool:
         """True while this version is being fetched."""
         return (key, digest) in self._active
 
-    def missing_bytes(self) -> dict[Name, int]:
+    def missing_bytes(self) -> dict[VersionId, int]:
         """Return how many bytes each unfinished entry still lacks."""
-        return {name: t.offer.size - sum(map(len, t.chunks.values())) for name, t in self._active.items()}
+        return {
+            version_id: t.offer.size - sum(map(len, t.chunks.values()))
+            for version_id, t in self._active.items()
+        }
 
     def next_deadline_ms(self) -> int | None:
-        deadlines = [self._deadline_ms(source) for source in self._sources.values() if source.asks]
-        deadlines += [source.turn_ms for source in self._sources.values() if source.turn_ms is not None]
+        deadlines = [self._deadline_ms(source) for source in self._sources.values() if source.requests]
+        deadlines += [
+            source.resume_at_ms for source in self._sources.values() if source.resume_at_ms is not None
+        ]
         deadlines += [until_ms for until_ms, _ in islice(self._suspended.values(), 1)]
         return min(deadlines, default=None)
 
     def check_invariants(self) -> None:
-        held = [*self._active.values(), *(transfer for _, transfer in self._suspended.values())]
-        assert self._bytes_reserved == sum(_reserved_for(transfer.offer) for transfer in held)
+        unfinished = [*self._active.values(), *(transfer for _, transfer in self._suspended.values())]
+        assert self._bytes_reserved == sum(_reserved_for(transfer.offer) for transfer in unfinished)
         assert self._bytes_reserved <= self._tuning.transfer_bytes_max
         assert len(self._idle_windows) <= IDLE_SOURCES_MAX
         for source in self._sources.values():
-            assert source.asks or source.turn_ms is not None
-            assert source.bytes_asked == sum(transfer.size_at(at) for transfer, at in source.asks)
-            assert source.bytes_asked < (self._tuning.chunks_in_flight_max + 3) * CHUNK_BYTES
+            assert source.requests or source.resume_at_ms is not None
+            assert source.bytes_in_flight == sum(
+                transfer.size_at(offset) for transfer, offset in source.requests
+            )
+            assert source.bytes_in_flight < (self._tuning.chunks_in_flight_max + 3) * CHUNK_BYTES
         for transfer in self._active.values():
             source = self._sources[transfer.source]
-            asked = [offset for other, offset in source.asks if other is transfer]
-            assert sorted([*transfer.chunks, *asked, *transfer.unasked]) == list(_offsets_of(transfer.offer))
-            assert bool(transfer.unasked) == (transfer in _queue_of(source, transfer))
+            requested = [offset for other, offset in source.requests if other is transfer]
+            assert sorted([*transfer.chunks, *requested, *transfer.unrequested]) == list(
+                _offsets_of(transfer.offer)
+            )
+            assert bool(transfer.unrequested) == (transfer in _queue_of(source, transfer))
 
     # -- chunks
 
-    def _note_progress(self, source: _Source, transfer: _Transfer, chunk: Chunk, now_ms: int) -> None:
+    def _record_progress(self, source: _Source, transfer: _Transfer, chunk: Chunk, now_ms: int) -> None:
         source.waiting_since_ms = now_ms
         while source.timed_out:
             source.timed_out.pop().tries = 0
-        ask = source.asks.get((transfer, chunk.offset))
-        if ask is None or ask.is_repeated or not chunk.data:  # as in TCP, a repeat does not measure the link
+        request = source.requests.get((transfer, chunk.offset))
+        if (
+            request is None or request.is_retransmission or not chunk.data
+        ):  # as in TCP, a repeat does not measure the link
             return
         source.stalls = 0
-        delay_ms = now_ms - ask.sent_ms
-        source.window.handle_response(len(chunk.data), delay_ms=delay_ms, in_flight=source.bytes_asked)
+        delay_ms = now_ms - request.sent_ms
+        source.window.handle_response(len(chunk.data), delay_ms=delay_ms, in_flight=source.bytes_in_flight)
         # The timer cannot notice a lost chunk while others keep arriving.
-        while next(iter(source.asks.values())).sent_ms < ask.sent_ms - STALL_MS_MAX:
-            self._repeat(source, 1, now_ms)
+        while next(iter(source.requests.values())).sent_ms < request.sent_ms - STALL_MS_MAX:
+            self._retransmit(source, 1, now_ms)
 
-    def _take(self, source: _Source, transfer: _Transfer, chunk: Chunk, now_ms: int) -> Outcome | None:
+    def _store_chunk(
+        self, source: _Source, transfer: _Transfer, chunk: Chunk, now_ms: int
+    ) -> TransferOutcome | None:
         if not chunk.data:  # the source no longer holds this version
-            if transfer.spare is None:
-                return self._end(transfer, None)
+            if transfer.alternate is None:
+                return self._finish(transfer, None)
             self._detach(source, {transfer})
-            transfer.source, transfer.spare = transfer.spare, None
-            self._fill(self._attach(transfer, now_ms), now_ms)
+            transfer.source, transfer.alternate = transfer.alternate, None
+            self._fill_window(self._attach(transfer, now_ms), now_ms)
             return None
         expected = transfer.size_at(chunk.offset)
         if len(chunk.data) != expected:
-            return self._end(transfer, None, f"a chunk had {len(chunk.data):,} bytes instead of {expected:,}")
+            return self._finish(
+                transfer, None, f"a chunk had {len(chunk.data):,} bytes instead of {expected:,}"
+            )
         transfer.chunks[chunk.offset] = chunk.data
-        if source.asks.pop((transfer, chunk.offset), None) is not None:
-            source.bytes_asked -= expected
+        if source.requests.pop((transfer, chunk.offset), None) is not None:
+            source.bytes_in_flight -= expected
         else:  # it was requested before the transfer changed its source, or was suspended
-            transfer.unasked.remove(chunk.offset)
-            if not transfer.unasked:
+            transfer.unrequested.remove(chunk.offset)
+            if not transfer.unrequested:
                 _queue_of(source, transfer).remove(transfer)
         if len(transfer.chunks) < len(_offsets_of(transfer.offer)):
             return None
         data = b"".join(transfer.chunks[offset] for offset in sorted(transfer.chunks))
         if self._digest_of(chunk.key, data) != chunk.digest:
-            return self._end(transfer, None, "the data does not match the digest that the peer announced")
-        return self._end(transfer, data)
+            return self._finish(transfer, None, "the data does not match the digest that the peer announced")
+        return self._finish(transfer, data)
 
-    def _end(self, transfer: _Transfer, data: bytes | None, failure: str = "") -> Outcome:
+    def _finish(self, transfer: _Transfer, data: bytes | None, failure: str = "") -> TransferOutcome:
         offer = transfer.offer
         if data is None:
             self._detach(self._sources[transfer.source], {transfer})
         del self._active[offer.key, offer.digest]
         self._bytes_reserved -= _reserved_for(offer)
-        return Outcome(offer.key, offer.digest, transfer.source, data, failure)
+        return TransferOutcome(offer.key, offer.digest, transfer.source, data, failure)
 
     # -- requests
 
@@ -269,54 +290,60 @@ class Transfers:
         source = self._sources.get(address)
         if source is None:
             bytes_max = self._tuning.chunks_in_flight_max * CHUNK_BYTES
-            window = self._idle_windows.pop(address, None) or Window(bytes_max)
+            window = self._idle_windows.pop(address, None) or CongestionWindow(bytes_max)
             source = self._sources[address] = _Source(address, window, waiting_since_ms=now_ms)
-        transfer.unasked = deque(at for at in _offsets_of(transfer.offer) if at not in transfer.chunks)
+        transfer.unrequested = deque(
+            offset for offset in _offsets_of(transfer.offer) if offset not in transfer.chunks
+        )
         _queue_of(source, transfer).append(transfer)
         if transfer.tries:
             source.timed_out.add(transfer)
         return source
 
-    def _detach(self, source: _Source, leaving: set[_Transfer]) -> None:
-        source.small = deque(transfer for transfer in source.small if transfer not in leaving)
-        source.large = deque(transfer for transfer in source.large if transfer not in leaving)
-        source.paced = deque(transfer for transfer in source.paced if transfer not in leaving)
-        source.asks = {place: ask for place, ask in source.asks.items() if place[0] not in leaving}
-        source.bytes_asked = sum(transfer.size_at(offset) for transfer, offset in source.asks)
-        source.timed_out -= leaving
+    def _detach(self, source: _Source, removed: set[_Transfer]) -> None:
+        source.small = deque(transfer for transfer in source.small if transfer not in removed)
+        source.large = deque(transfer for transfer in source.large if transfer not in removed)
+        source.paced = deque(transfer for transfer in source.paced if transfer not in removed)
+        source.requests = {
+            chunk_id: request for chunk_id, request in source.requests.items() if chunk_id[0] not in removed
+        }
+        source.bytes_in_flight = sum(transfer.size_at(offset) for transfer, offset in source.requests)
+        source.timed_out -= removed
 
-    def _fill(self, source: _Source, now_ms: int) -> None:
+    def _fill_window(self, source: _Source, now_ms: int) -> None:
         """Request what the window allows, and put the source aside if there is nothing left to fetch.
 
         Small entries may exceed the window by a chunk, so they never wait for large ones. Large entries
         always have one request, so they do not starve.
         """
-        if not source.asks:
+        if not source.requests:
             source.waiting_since_ms = now_ms
-        while source.small and source.bytes_asked < source.window.size + CHUNK_BYTES:
-            self._ask_next(source, source.small, now_ms)
+        while source.small and source.bytes_in_flight < source.window.size + CHUNK_BYTES:
+            self._request_next(source, source.small, now_ms)
         while source.large and (
-            source.bytes_asked + CHUNK_BYTES <= source.window.size
-            or all(transfer.is_small for transfer, _ in source.asks)
+            source.bytes_in_flight + CHUNK_BYTES <= source.window.size
+            or all(transfer.is_small for transfer, _ in source.requests)
         ):
-            self._ask_next(source, source.large, now_ms)
+            self._request_next(source, source.large, now_ms)
         self._fill_paced(source, now_ms)
-        if not source.asks and not source.paced:
+        if not source.requests and not source.paced:
             del self._sources[source.address]
             self._idle_windows[source.address] = source.window
             if len(self._idle_windows) > IDLE_SOURCES_MAX:
                 del self._idle_windows[next(iter(self._idle_windows))]
 
     def _fill_paced(self, source: _Source, now_ms: int) -> None:
-        source.turn_ms = None
-        while source.paced and (not source.asks or source.bytes_asked + CHUNK_BYTES <= source.window.size):
+        source.resume_at_ms = None
+        while source.paced and (
+            not source.requests or source.bytes_in_flight + CHUNK_BYTES <= source.window.size
+        ):
             transfer = source.paced[0]
             assert transfer.bandwidth is not None
             if now_ms < transfer.bandwidth.request_at_ms:
-                source.turn_ms = transfer.bandwidth.request_at_ms
+                source.resume_at_ms = transfer.bandwidth.request_at_ms
                 return
-            transfer.bandwidth.received.charge(transfer.size_at(transfer.unasked[0]), now_ms)
-            self._ask_next(source, source.paced, now_ms)
+            transfer.bandwidth.received.charge(transfer.size_at(transfer.unrequested[0]), now_ms)
+            self._request_next(source, source.paced, now_ms)
 
     def _lift_limit(self, transfer: _Transfer, offered_by: Address, now_ms: int) -> None:
         """The version is also offered without a limit: as a new write, or by a peer in the same zone."""
@@ -324,39 +351,39 @@ class Transfers:
         transfer.bandwidth = None
         if offered_by != source.address:  # the limit still applies to the first source
             self._detach(source, {transfer})
-            transfer.source, transfer.spare = offered_by, None
-            self._fill(self._attach(transfer, now_ms), now_ms)
-        elif transfer.unasked:
+            transfer.source, transfer.alternate = offered_by, None
+            self._fill_window(self._attach(transfer, now_ms), now_ms)
+        elif transfer.unrequested:
             source.paced.remove(transfer)
             _queue_of(source, transfer).append(transfer)
-        self._fill(source, now_ms)
+        self._fill_window(source, now_ms)
 
-    def _ask_next(self, source: _Source, queue: deque[_Transfer], now_ms: int) -> None:
+    def _request_next(self, source: _Source, queue: deque[_Transfer], now_ms: int) -> None:
         transfer = queue[0]
-        offset = transfer.unasked.popleft()
-        if not transfer.unasked:
+        offset = transfer.unrequested.popleft()
+        if not transfer.unrequested:
             queue.popleft()
-        source.bytes_asked += transfer.size_at(offset)
-        self._send(source, transfer, offset, _Ask(now_ms, is_repeated=transfer.tries > 0))
+        source.bytes_in_flight += transfer.size_at(offset)
+        self._send(source, transfer, offset, _ChunkRequest(now_ms, is_retransmission=transfer.tries > 0))
 
-    def _repeat(self, source: _Source, count: int, now_ms: int) -> None:
+    def _retransmit(self, source: _Source, count: int, now_ms: int) -> None:
         """Send the oldest ``count`` requests again."""
-        for transfer, offset in list(islice(source.asks, count)):
-            del source.asks[transfer, offset]
-            self._send(source, transfer, offset, _Ask(now_ms, is_repeated=True))
+        for transfer, offset in list(islice(source.requests, count)):
+            del source.requests[transfer, offset]
+            self._send(source, transfer, offset, _ChunkRequest(now_ms, is_retransmission=True))
 
-    def _send(self, source: _Source, transfer: _Transfer, offset: int, ask: _Ask) -> None:
-        source.asks[transfer, offset] = ask
+    def _send(self, source: _Source, transfer: _Transfer, offset: int, request: _ChunkRequest) -> None:
+        source.requests[transfer, offset] = request
         self._outbox.send(source.address, ChunkAsk(transfer.offer.key, transfer.offer.digest, offset))
 
     # -- timeouts
 
     def _deadline_ms(self, source: _Source) -> int:
-        least_ms = self._tuning.exchange_timeout_ms
-        timeout_ms = max(least_ms, 2 * source.window.delay_ms) * min(1 << source.stalls, BACKOFF_MAX)
-        return source.waiting_since_ms + min(timeout_ms, max(least_ms, STALL_MS_MAX))
+        minimum_ms = self._tuning.exchange_timeout_ms
+        timeout_ms = max(minimum_ms, 2 * source.window.delay_ms) * min(1 << source.stalls, BACKOFF_MAX)
+        return source.waiting_since_ms + min(timeout_ms, max(minimum_ms, STALL_MS_MAX))
 
-    def _time_out(self, source: _Source, now_ms: int) -> list[Outcome]:
+    def _time_out(self, source: _Source, now_ms: int) -> list[TransferOutcome]:
         """No chunk has come from ``source``: give transfers up, move them to their spares, or ask again."""
         is_busy = self._outbox.backlog.is_busy(source.address, now_ms)
         transfers = [transfer for transfer in self._active.values() if transfer.source == source.address]
@@ -364,19 +391,19 @@ class Transfers:
             transfer.tries += 1
         source.timed_out.update(transfers)
         failed = {t for t in transfers if t.tries >= (BUSY_TRIES_MAX if is_busy else TRIES_MAX)}
-        self._detach(source, failed | {t for t in transfers if t.spare is not None})
-        self._repeat(source, 1 if is_busy else 1 << source.stalls, now_ms)
+        self._detach(source, failed | {t for t in transfers if t.alternate is not None})
+        self._retransmit(source, 1 if is_busy else 1 << source.stalls, now_ms)
         source.waiting_since_ms, source.stalls = now_ms, min(source.stalls + 1, TRIES_MAX)
         outcomes = []
         for transfer in transfers:
             if transfer in failed:
                 outcomes.append(self._suspend(transfer, now_ms))
-            elif transfer.spare is not None:
-                transfer.source, transfer.spare = transfer.spare, transfer.source
+            elif transfer.alternate is not None:
+                transfer.source, transfer.alternate = transfer.alternate, transfer.source
                 self._attach(transfer, now_ms)
         return outcomes
 
-    def _suspend(self, transfer: _Transfer, now_ms: int) -> Outcome:
+    def _suspend(self, transfer: _Transfer, now_ms: int) -> TransferOutcome:
         offer = transfer.offer
         del self._active[offer.key, offer.digest]
         if transfer.chunks:
@@ -387,7 +414,7 @@ class Transfers:
             f"the peer stopped sending after {sum(map(len, transfer.chunks.values())):,} of {offer.size:,}"
             " bytes; anti-entropy will resume the transfer"
         )
-        return Outcome(offer.key, offer.digest, transfer.source, None, failure)
+        return TransferOutcome(offer.key, offer.digest, transfer.source, None, failure)
 
     # -- memory
 
@@ -400,8 +427,8 @@ class Transfers:
         self._bytes_reserved += _reserved_for(offer)
         return True
 
-    def _drop_suspended(self, name: Name) -> _Transfer:
-        _, transfer = self._suspended.pop(name)
+    def _drop_suspended(self, version_id: VersionId) -> _Transfer:
+        _, transfer = self._suspended.pop(version_id)
         self._bytes_reserved -= _reserved_for(transfer.offer)
         return transfer
 

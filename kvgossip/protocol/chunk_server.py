@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.chunk_fetcher import DigestOf, Name
+from kvgossip.protocol.chunk_fetcher import DigestOf, VersionId
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import Chunk, ChunkAsk
 
-SERVED_KEPT_MS = 5_000
+CACHE_TTL_MS = 5_000
 """How long a version is kept after one of its chunks was served, although a later one replaced it."""
 
 
@@ -23,37 +23,50 @@ class ChunkServer:
     def __init__(self, digest_of: DigestOf, outbox: Outbox) -> None:
         self._digest_of = digest_of
         self._outbox = outbox
-        self._name: Name | None = None
-        self._data = b""
+        self._cached_version: VersionId | None = None
+        self._cached_data = b""
         self._drop_at_ms = 0
 
-    def answer(
-        self, sender: Address, ask: ChunkAsk, load: Callable[[Key], bytes | None], now_ms: int
+    def handle_request(
+        self, sender: Address, request: ChunkAsk, load: Callable[[Key], bytes | None], now_ms: int
     ) -> None:
         """Send the chunk, or an empty one if this node does not hold the version asked for."""
-        name = (ask.key, ask.digest)
-        if self._name != name:
-            data = load(ask.key)
-            is_held = data is not None and self._digest_of(ask.key, data) == ask.digest
-            if data is None or not is_held:
-                self._outbox.send(sender, Chunk(ask.key, ask.digest, ask.offset, b""))
+        version_id = (request.key, request.digest)
+        if self._cached_version != version_id:
+            data = load(request.key)
+            is_stored = data is not None and self._digest_of(request.key, data) == request.digest
+            if data is None or not is_stored:
+                self._outbox.send(sender, Chunk(request.key, request.digest, request.offset, b""))
                 return
-            if len(data) <= CHUNK_BYTES < len(self._data):  # keep the entry that has more chunks to serve
-                self._outbox.send(sender, Chunk(ask.key, ask.digest, ask.offset, data[ask.offset :]))
+            if (
+                len(data) <= CHUNK_BYTES < len(self._cached_data)
+            ):  # keep the entry that has more chunks to serve
+                self._outbox.send(
+                    sender, Chunk(request.key, request.digest, request.offset, data[request.offset :])
+                )
                 return
-            self._name, self._data = name, data
-        self._drop_at_ms = now_ms + SERVED_KEPT_MS
+            self._cached_version, self._cached_data = version_id, data
+        self._drop_at_ms = now_ms + CACHE_TTL_MS
         self._outbox.send(
-            sender, Chunk(ask.key, ask.digest, ask.offset, self._data[ask.offset : ask.offset + CHUNK_BYTES])
+            sender,
+            Chunk(
+                request.key,
+                request.digest,
+                request.offset,
+                self._cached_data[request.offset : request.offset + CHUNK_BYTES],
+            ),
         )
 
     def handle_timer(self, now_ms: int) -> None:
-        if self._name is not None and now_ms >= self._drop_at_ms:
-            self._name, self._data = None, b""
+        if self._cached_version is not None and now_ms >= self._drop_at_ms:
+            self._cached_version, self._cached_data = None, b""
 
     def next_deadline_ms(self) -> int | None:
-        return None if self._name is None else self._drop_at_ms
+        return None if self._cached_version is None else self._drop_at_ms
 
     def check_invariants(self) -> None:
-        is_right = self._name is None or self._digest_of(self._name[0], self._data) == self._name[1]
-        assert is_right, "chunks of another version are served"
+        matches_digest = (
+            self._cached_version is None
+            or self._digest_of(self._cached_version[0], self._cached_data) == self._cached_version[1]
+        )
+        assert matches_digest, "chunks of another version are served"

@@ -1,7 +1,7 @@
 """Where the state machines put the messages that they send. The replica empties it after every input."""
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.flow_control.retransmission import Backlog
+from kvgossip.protocol.flow_control.retransmission import LinkBacklog
 from kvgossip.wire.messages import Message
 
 
@@ -11,7 +11,7 @@ class Outbox:
     def __init__(self) -> None:
         self.messages: list[tuple[Address, Message]] = []
         """Those that wait to be taken."""
-        self.backlog = Backlog()
+        self.backlog = LinkBacklog()
         """Which links may still be busy with earlier frames."""
 
     def send(self, to: Address, message: Message) -> None:

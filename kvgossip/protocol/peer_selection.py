@@ -19,25 +19,27 @@ T = TypeVar("T")
 
 def choose_by_zone(
     rng: Random,
-    near: Sequence[T],
-    far: Sequence[T],
+    same_zone: Sequence[T],
+    other_zone: Sequence[T],
     *,
     count: int,
-    far_share: float,
-    is_open: Callable[[T], bool] = lambda _: True,
+    cross_zone_share: float,
+    is_eligible: Callable[[T], bool] = lambda _: True,
 ) -> list[T]:
     """At most ``count`` items of ``near`` and ``far`` for which ``is_open`` is true, without repetition."""
-    near_drawn = choose_at_random(rng, near, count=count, is_open=is_open)
-    if not far:
-        return near_drawn
-    far_count = sum(rng.random() < far_share for _ in range(count)) if near_drawn else 1
-    far_drawn = choose_at_random(rng, far, count=far_count, is_open=is_open)
-    return near_drawn[: count - len(far_drawn)] + far_drawn
+    same_zone_picks = choose_at_random(rng, same_zone, count=count, is_eligible=is_eligible)
+    if not other_zone:
+        return same_zone_picks
+    other_zone_count = sum(rng.random() < cross_zone_share for _ in range(count)) if same_zone_picks else 1
+    other_zone_picks = choose_at_random(rng, other_zone, count=other_zone_count, is_eligible=is_eligible)
+    return same_zone_picks[: count - len(other_zone_picks)] + other_zone_picks
 
 
-def choose_at_random(rng: Random, items: Sequence[T], *, count: int, is_open: Callable[[T], bool]) -> list[T]:
+def choose_at_random(
+    rng: Random, items: Sequence[T], *, count: int, is_eligible: Callable[[T], bool]
+) -> list[T]:
     """At most ``count`` items for which ``is_open`` is true, chosen uniformly and without repetition."""
-    return list(islice(filter(is_open, _in_random_order(rng, items)), count))
+    return list(islice(filter(is_eligible, _in_random_order(rng, items)), count))
 
 
 def _in_random_order(rng: Random, items: Sequence[T]) -> Iterator[T]:

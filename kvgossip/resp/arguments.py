@@ -10,7 +10,7 @@ from kvgossip.resp.replies import CommandError
 INT64_MAX = (1 << 63) - 1
 PATTERN_BYTES_MAX = 2_048
 WILDCARDS_MAX = 100
-SYNTAX = "ERR syntax error"
+SYNTAX_ERROR = "ERR syntax error"
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 NOT_A_FLOAT = "ERR value is not a valid float"
 
@@ -26,7 +26,7 @@ _TOKEN = re.compile(rb"\\(.)|\[(\^?)((?:\\.|[^\]])*+)\]?|(.)", re.DOTALL)
 _CLASS_ITEM = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
-def integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
+def parse_integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
     if _INTEGER.fullmatch(text) and -INT64_MAX - 1 <= (number := int(text)) <= INT64_MAX:
         return number
     raise CommandError(error)
@@ -36,7 +36,7 @@ def is_integer(text: bytes) -> bool:
     return _INTEGER.fullmatch(text) is not None
 
 
-def decimal(text: bytes, error: str = NOT_A_FLOAT) -> Decimal:
+def parse_decimal(text: bytes, error: str = NOT_A_FLOAT) -> Decimal:
     if len(text) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(text):
         number = Decimal(text.decode())
         if abs(number.adjusted()) <= _EXPONENT_MAX:
@@ -44,9 +44,9 @@ def decimal(text: bytes, error: str = NOT_A_FLOAT) -> Decimal:
     raise CommandError(error)
 
 
-def decimal_sum(one: Decimal, other: Decimal) -> bytes:
+def decimal_sum(left: Decimal, right: Decimal) -> bytes:
     """Add, and write the result with at most 17 decimal places and no exponent."""
-    total = _DECIMALS.add(one, other)
+    total = _DECIMALS.add(left, right)
     if not total.is_finite() or total.adjusted() > _EXPONENT_MAX:
         raise CommandError("ERR increment would produce NaN or Infinity")
     text = f"{total:.17f}".rstrip("0").rstrip(".")
@@ -55,7 +55,7 @@ def decimal_sum(one: Decimal, other: Decimal) -> bytes:
 
 def expiry_ms(text: bytes, command: str, *, unit_ms: int, since_ms: int, must_be_positive: bool) -> int:
     """Return the absolute time that is ``text`` units after ``since_ms``."""
-    number = integer(text)
+    number = parse_integer(text)
     fits = -INT64_MAX - 1 <= number * unit_ms <= INT64_MAX - since_ms
     if not fits or (must_be_positive and number <= 0):
         raise CommandError(f"ERR invalid expire time in '{command}' command")
@@ -68,7 +68,7 @@ def literal_prefix(pattern: bytes) -> bytes:
 
 
 @lru_cache(maxsize=256)
-def matcher(pattern: bytes) -> Callable[[bytes], object]:
+def compile_glob(pattern: bytes) -> Callable[[bytes], object]:
     """Compile a glob-style pattern. The part after a star is never matched twice, so nothing backtracks."""
     if len(pattern) > PATTERN_BYTES_MAX:
         raise CommandError(
@@ -77,21 +77,21 @@ def matcher(pattern: bytes) -> Callable[[bytes], object]:
     if pattern.count(b"*") + pattern.count(b"[") > WILDCARDS_MAX:
         raise CommandError(f"ERR a pattern can have at most {WILDCARDS_MAX} stars and brackets")
     parts = [b""]
-    for escaped, negation, members, plain in (found.groups() for found in _TOKEN.finditer(pattern)):
-        if plain == b"*":
+    for escaped, negation, members, character in (match.groups() for match in _TOKEN.finditer(pattern)):
+        if character == b"*":
             parts.append(b"")
         elif members is not None:
             parts[-1] += _character_class(members, is_negated=bool(negation))
         else:
-            parts[-1] += b"." if plain == b"?" else re.escape(escaped or plain)
+            parts[-1] += b"." if character == b"?" else re.escape(escaped or character)
     middle = b"".join(b"(?>.*?%b)" % part for part in parts[1:-1] if part)
     return re.compile(parts[0] + middle + (b".*" + parts[-1] if parts[1:] else b""), re.DOTALL).fullmatch
 
 
 def _character_class(members: bytes, *, is_negated: bool) -> bytes:
     ranges = [
-        sorted(first + last if first else 2 * (escaped or plain))
-        for escaped, first, last, plain in _CLASS_ITEM.findall(members)
+        sorted(first + last if first else 2 * (escaped or character))
+        for escaped, first, last, character in _CLASS_ITEM.findall(members)
     ]
     if not ranges:
         return b"." if is_negated else b"(?!)"

@@ -6,10 +6,10 @@ missing key also depends on the hashes and sets of that name.
 """
 
 from kvgossip.node.read_path.view import View
-from kvgossip.resp.client_state import Client
+from kvgossip.resp.client_state import RedisClient
 from kvgossip.resp.replies import encode
-from kvgossip.runtime.read_cache import Cached
-from kvgossip.service.cached_reads import is_cacheable, take_hit
+from kvgossip.runtime.read_cache import CachedResponse
+from kvgossip.service.cached_reads import accept_hit, is_cacheable
 
 GET_HEADS = frozenset({b"*2\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nget\r\n"})
 HEAD_BYTES = 13
@@ -18,15 +18,15 @@ REQUEST_BYTES_MAX = 4 << 10
 _LABEL = ("redis", "get", 0)
 
 
-def answer(client: Client, data: bytes) -> bytes | None:
+def cached_replies(client: RedisClient, data: bytes) -> bytes | None:
     """Return the replies to ``data``, which starts with one of ``GET_HEADS``, if all of them are cached."""
     node, caller = client.node, client.keyspace.caller
-    cache, is_limited, replies = node.read_cache, caller.permit.is_limited, []
+    cache, is_limited, replies = node.read_cache, caller.permit.is_restricted, []
     for encoded_key in data.split(data[:HEAD_BYTES])[1:]:
         cached = cache.find(encoded_key)
         if cached is None or cached.label is not _LABEL:
             return None
-        if (is_limited or cached.expires_ms) and not take_hit(caller, cached):
+        if (is_limited or cached.expires_ms) and not accept_hit(caller, cached):
             return None
         cached.is_used = True
         replies.append(cached.head)
@@ -35,9 +35,9 @@ def answer(client: Client, data: bytes) -> bytes | None:
     return b"".join(replies)
 
 
-def store(client: Client, view: View) -> None:
+def store(client: RedisClient, view: View) -> None:
     """Offer a string that was just read from the committed rows."""
     node, value = client.node, view.value
     if value is not None and node.read_cache.admit((view.key,)) and is_cacheable(node, view):
-        cached = Cached(view.key, encode(value.body, 2), b"", _LABEL, (), value.expires_ms)
+        cached = CachedResponse(view.key, encode(value.body, 2), b"", _LABEL, (), value.expires_ms)
         node.read_cache.store(encode(view.key[1:], 2), cached)

@@ -8,22 +8,22 @@ from time import monotonic
 from types import GeneratorType
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
-from kvgossip.resp.replies import CommandError, Reply, shown
+from kvgossip.resp.replies import CommandError, Reply, format_argument
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.caller import Caller
-from kvgossip.service.keyspace.generic import State
+from kvgossip.service.keyspace.generic import KeyFingerprint
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.service import Service
 
 Handler: TypeAlias = "Callable[..., Reply | Steps[Reply] | Coroutine[None, None, Reply]]"
 H = TypeVar("H", bound=Handler)
-NAME_BYTES = 1_024
+BYTES_PER_NAME = 1_024
 
 
-class Mode(Enum):
+class CommandMode(Enum):
     """How a command runs."""
 
-    PLAIN = "fast"
+    NO_DATA = "fast"
     """It uses no data, so it works on a node that is not ready."""
     READ = "readonly"
     WRITE = "write"
@@ -32,32 +32,32 @@ class Mode(Enum):
     """It is a coroutine, which starts once the earlier writes are durable."""
 
 
-class Command(NamedTuple):
+class RedisCommand(NamedTuple):
     name: str
     handler: Handler
     """Gets the client, and the arguments after the name."""
     arity: int
     """The number of words, the name included; if it is negative, the least number."""
-    mode: Mode
+    mode: CommandMode
     keys: tuple[int, int, int]
     """The positions of the first and the last key, and the step between keys."""
 
-    def keys_in(self, words: Sequence[bytes]) -> Sequence[bytes]:
+    def keys_in(self, arguments: Sequence[bytes]) -> Sequence[bytes]:
         first, last, step = self.keys
-        return words[first : last + 1 or None : step] if first else ()
+        return arguments[first : last + 1 or None : step] if first else ()
 
 
-class Commands(dict[bytes, Command]):
+class CommandTable(dict[bytes, RedisCommand]):
     """A table of commands by their names in lower case."""
 
     def add(
-        self, name: str, arity: int, mode: Mode, keys: tuple[int, int, int] | None = None
+        self, name: str, arity: int, mode: CommandMode, keys: tuple[int, int, int] | None = None
     ) -> Callable[[H], H]:
         """A decorator. By default, a command that uses data has one key, which is its first argument."""
-        one_key = (1, 1, 1) if mode in (Mode.READ, Mode.WRITE) else NO_KEYS
+        default_keys = (1, 1, 1) if mode in (CommandMode.READ, CommandMode.WRITE) else NO_KEYS
 
         def register(handler: H) -> H:
-            self[name.encode()] = Command(name, handler, arity, mode, keys or one_key)
+            self[name.encode()] = RedisCommand(name, handler, arity, mode, keys or default_keys)
             return handler
 
         return register
@@ -79,7 +79,7 @@ def _finished(reply: Reply) -> Steps[Reply]:
 
 def unknown_subcommand(command: str, subcommand: bytes) -> CommandError:
     return CommandError(
-        f"ERR unknown subcommand '{shown(subcommand)}' of {command.upper()}, or wrong number of arguments"
+        f"ERR unknown subcommand '{format_argument(subcommand)}' of {command.upper()}, or wrong number of arguments"
     )
 
 
@@ -87,7 +87,7 @@ def wrong_arity(name: str) -> CommandError:
     return CommandError(f"ERR wrong number of arguments for '{name}' command")
 
 
-class Output(Protocol):
+class ClientOutput(Protocol):
     """The connection of a client."""
 
     async def push(self, data: bytes) -> None:
@@ -98,56 +98,60 @@ class Output(Protocol):
 
 
 @dataclass(slots=True)
-class Port:
+class ServerState:
     service: Service
-    commands: Commands
+    commands: CommandTable
     subscribers_max: int
     zone: bytes
     """The setting ``availability-zone``, by which some clients choose a nearby server."""
-    clients: dict["Client", None] = field(default_factory=dict)
+    clients: dict["RedisClient", None] = field(default_factory=dict)
     subscriber_count: int = 0
-    notified: bytes = b"AKE"
+    notification_flags: bytes = b"AKE"
     """The setting ``notify-keyspace-events``."""
-    last_id: int = 0
+    last_client_id: int = 0
     expired_count: int = 0
     """Keys that a command has deleted by giving them an expiry time in the past."""
 
 
 @dataclass(slots=True)
-class Queue:
+class TransactionQueue:
     """The commands between MULTI and EXEC."""
 
-    commands: list[tuple[Command, list[bytes]]] = field(default_factory=list)
-    words: int = 0
+    commands: list[tuple[RedisCommand, list[bytes]]] = field(default_factory=list)
+    argument_count: int = 0
     size: int = 0
     has_failed: bool = False
 
 
-class Client:
-    def __init__(self, port: Port, output: Output, address: tuple[str, int], local: tuple[str, int]) -> None:
-        port.last_id += 1
-        self.port = port
-        self.node = port.service.node
+class RedisClient:
+    def __init__(
+        self, server: ServerState, output: ClientOutput, address: tuple[str, int], local: tuple[str, int]
+    ) -> None:
+        server.last_client_id += 1
+        self.server = server
+        self.node = server.service.node
         self.output = output
-        self.id = port.last_id
+        self.id = server.last_client_id
         self.address = address
         self.local_address = local
         self.connected_s = self.active_s = monotonic()
-        self.is_gone = False
-        self.has_hung_up = False
+        self.is_disconnected = False
+        self.is_half_closed = False
         """True once the client has closed its side. It may still read, but it is not kept waiting long."""
-        self.keyspace = Keyspace(Caller(self.node, is_gone=lambda: self.is_gone or self.has_hung_up))
-        self.is_anonymous = self.node.guard is not None
+        self.keyspace = Keyspace(
+            Caller(self.node, is_disconnected=lambda: self.is_disconnected or self.is_half_closed)
+        )
+        self.needs_auth = self.node.guard is not None
         """True until a client that needs an account has authenticated."""
         self.protocol = 2
         self.labels: dict[str, bytes] = {}
         """The ``name``, ``lib-name`` and ``lib-ver`` that the client has given itself."""
         self.last_command = "NULL"
-        self.is_silent = False
+        self.are_replies_off = False
         self.skipped_replies = 0
         self.is_quitting = False
-        self.queue: Queue | None = None
-        self.watched: dict[bytes, State] = {}
+        self.queue: TransactionQueue | None = None
+        self.watched: dict[bytes, KeyFingerprint] = {}
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, Callable[[bytes], object]] = {}
         self.notifier: asyncio.Task[None] | None = None
@@ -157,22 +161,22 @@ class Client:
         return len(self.channels) + len(self.patterns)
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """About the memory of the queued commands, the watched keys and the subscriptions."""
-        names = len(self.watched) + len(self.channels) + len(self.patterns)
-        return names * NAME_BYTES + (0 if self.queue is None else self.queue.size)
+        name_count = len(self.watched) + len(self.channels) + len(self.patterns)
+        return name_count * BYTES_PER_NAME + (0 if self.queue is None else self.queue.size)
 
     def stop_notifier(self) -> None:
         if self.notifier is not None:
             self.notifier.cancel()
             self.notifier = None
-            self.port.subscriber_count -= 1
+            self.server.subscriber_count -= 1
 
     def reset(self) -> None:
         """Return to the state of a new connection, and release all that the client holds."""
         self.stop_notifier()
-        self.port.service.access.release(self.keyspace.caller.permit)
-        self.keyspace.caller.permit, self.is_anonymous = UNRESTRICTED, self.node.guard is not None
-        self.protocol, self.is_silent, self.skipped_replies, self.queue = 2, False, 0, None
+        self.server.service.access.release(self.keyspace.caller.permit)
+        self.keyspace.caller.permit, self.needs_auth = UNRESTRICTED, self.node.guard is not None
+        self.protocol, self.are_replies_off, self.skipped_replies, self.queue = 2, False, 0, None
         self.watched, self.channels, self.patterns = {}, {}, {}
         self.labels.pop("name", None)

@@ -11,38 +11,38 @@ from time import monotonic
 from typing import Protocol, cast
 
 from kvgossip.errors import KvGossipError
-from kvgossip.node.interface.results import Refused, Result
+from kvgossip.node.interface.results import Rejected, Result
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.resp import cached_gets
 from kvgossip.resp.cached_gets import GET_HEADS, HEAD_BYTES, REQUEST_BYTES_MAX
-from kvgossip.resp.client_state import Client, Port
-from kvgossip.resp.parser import Parser
-from kvgossip.resp.pipeline import Next, Pipeline
+from kvgossip.resp.client_state import RedisClient, ServerState
+from kvgossip.resp.parser import CommandParser
+from kvgossip.resp.pipeline import CommandPipeline, NextStep
 from kvgossip.resp.replies import encode_error
-from kvgossip.runtime.listeners.lingering_close import Closing
+from kvgossip.runtime.listeners.lingering_close import LingeringClose
 from kvgossip.runtime.listeners.listener import LINGER_S
 from kvgossip.service.errors import OperationError, Reason
 
 WAITING_BYTES_MAX = 1 << 20
 UNREAD_PIPELINE_BYTES_MAX = 32 << 20
-SMALL_BYTES = 32 << 10
+UNTRACKED_BYTES_MAX = 32 << 10
 """A connection that holds less is not counted against the memory of the port."""
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """The connections of a port."""
 
-    port: Port
+    server: ServerState
 
-    def admit(self, connection: "Connection") -> bool: ...
+    def admit(self, connection: "RedisConnection") -> bool: ...
 
-    def note_held(self, connection: "Connection", size: int) -> None: ...
+    def record_buffered_bytes(self, connection: "RedisConnection", size: int) -> None: ...
 
-    def note_closed(self, connection: "Connection") -> None: ...
+    def on_closed(self, connection: "RedisConnection") -> None: ...
 
 
-class Connection(asyncio.Protocol):
-    def __init__(self, owner: Owner) -> None:
+class RedisConnection(asyncio.Protocol):
+    def __init__(self, owner: ConnectionOwner) -> None:
         self.progress = 0
         """Grows whenever the client completes a command or reads enough of its replies."""
         self.received_bytes = 0
@@ -51,16 +51,16 @@ class Connection(asyncio.Protocol):
         """True while a commit, a turn or a waiting command is awaited."""
         self.blocked_since_s = inf
         self._owner = owner
-        self._parser = Parser()
-        self._is_plain = False
+        self._parser = CommandParser()
+        self._can_use_cache = False
         """True if a GET that arrives now may be answered from the cache."""
         self._is_reading = True
-        self._is_counted = False
-        self._last_words: str | None = None
+        self._is_memory_tracked = False
+        self._closing_error: str | None = None
         """Set once the connection is to be closed."""
-        self._closing: Closing | None = None
+        self._closing: LingeringClose | None = None
         self._task: asyncio.Task[None] | None = None
-        self._after_commit: Next | None = None
+        self._after_commit: NextStep | None = None
         self._is_writable = asyncio.Event()
         self._is_writable.set()
 
@@ -69,33 +69,33 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         addresses = [(transport.get_extra_info(name) or ("", 0))[:2] for name in ("peername", "sockname")]
-        self.client = Client(self._owner.port, self, *addresses)
-        self._pipeline = Pipeline(self.client, self._parser)
+        self.client = RedisClient(self._owner.server, self, *addresses)
+        self._pipeline = CommandPipeline(self.client, self._parser)
         if not self._owner.admit(self):
             self.end("ERR max number of clients reached")
 
     def data_received(self, data: bytes) -> None:
-        if self._is_plain and data[:HEAD_BYTES] in GET_HEADS and len(data) <= REQUEST_BYTES_MAX:
-            replies = cached_gets.answer(self.client, data)
+        if self._can_use_cache and data[:HEAD_BYTES] in GET_HEADS and len(data) <= REQUEST_BYTES_MAX:
+            replies = cached_gets.cached_replies(self.client, data)
             if replies is not None:
                 self.progress += 1
                 self._transport.write(replies)
                 return
-        if self._last_words is None:
+        if self._closing_error is None:
             self.received_bytes += len(data)
             self._parser.feed(data)
             self._advance()
 
     def eof_received(self) -> bool:
         """A client may close its side and still wait for the replies, as ``nc`` does."""
-        self.client.has_hung_up = True
+        self.client.is_half_closed = True
         if self._closing is not None or not self._transport.can_write_eof():
             return False
         self._advance()
         return True
 
     def pause_writing(self) -> None:
-        self.blocked_since_s, self._is_plain = monotonic(), False
+        self.blocked_since_s, self._can_use_cache = monotonic(), False
         self._is_writable.clear()
 
     def resume_writing(self) -> None:
@@ -108,7 +108,7 @@ class Connection(asyncio.Protocol):
         if self._closing is not None:
             self._closing.stop()
         self._release()
-        self._owner.note_closed(self)
+        self._owner.on_closed(self)
 
     # -- the port and the commands
 
@@ -127,13 +127,13 @@ class Connection(asyncio.Protocol):
 
     async def push(self, data: bytes) -> None:
         await self._is_writable.wait()
-        if not self.client.is_gone:
+        if not self.client.is_disconnected:
             self._transport.write(data)
-            self._regulate()
+            self._apply_backpressure()
 
     def end(self, error: str = "") -> None:
-        if self._last_words is None:
-            self._last_words, self._is_plain = error, False
+        if self._closing_error is None:
+            self._closing_error, self._can_use_cache = error, False
             self.client.is_quitting = True
             if self._task is not None:
                 self._task.cancel()
@@ -147,45 +147,45 @@ class Connection(asyncio.Protocol):
     # -- running
 
     def _advance(self) -> None:
-        if self.is_busy or self.blocked_since_s < inf or self._last_words is not None:
-            self._is_plain = False
-            self._regulate()
+        if self.is_busy or self.blocked_since_s < inf or self._closing_error is not None:
+            self._can_use_cache = False
+            self._apply_backpressure()
         else:
-            self._follow(self._pipeline.run())
+            self._start_next_step(self._pipeline.run())
 
-    def _follow(self, step: Next) -> None:
+    def _start_next_step(self, step: NextStep) -> None:
         """Send the replies of a run, and start what the pipeline needs next."""
-        self._send()
+        self._send_replies()
         if (
-            self._last_words is not None
-            or step is Next.CLOSE
-            or (step is Next.INPUT and self.client.has_hung_up)
+            self._closing_error is not None
+            or step is NextStep.CLOSE
+            or (step is NextStep.INPUT and self.client.is_half_closed)
         ):
             self._close()
             return
         client = self.client
-        self.is_busy = step is not Next.INPUT
-        self._is_plain = (
-            not (self.is_busy or client.is_anonymous or client.is_silent or client.skipped_replies)
+        self.is_busy = step is not NextStep.INPUT
+        self._can_use_cache = (
+            not (self.is_busy or client.needs_auth or client.are_replies_off or client.skipped_replies)
             and not (client.queue is not None or client.channels or client.patterns)
             and self._parser.is_empty
             and self.blocked_since_s == inf
         )
-        if step is Next.TRANSACTION:
+        if step is NextStep.TRANSACTION:
             self._after_commit = None
             client.node.begin_transaction(self._transact, self._handle_commit)
-        elif step is Next.WAIT:
+        elif step is NextStep.WAIT:
             self._task = asyncio.create_task(self._resume_after(self._pipeline.wait))
-        elif step is Next.TURN:
-            self._task = asyncio.create_task(self._resume_after(client.node.streams.turns.take))
-        self._regulate()
+        elif step is NextStep.YIELD:
+            self._task = asyncio.create_task(self._resume_after(client.node.streams.time_slices.take))
+        self._apply_backpressure()
 
     def _transact(self, transaction: Transaction) -> None:
         self._after_commit = self._pipeline.run(transaction)
 
     def _handle_commit(self, result: Result | KvGossipError) -> None:
         step = self._after_commit
-        if isinstance(result, Refused):
+        if isinstance(result, Rejected):
             is_stopping = step is None and not self.client.node.is_ready
             error = OperationError(
                 Reason.NOT_READY if is_stopping else Reason(result.reason.value), result.detail
@@ -195,19 +195,19 @@ class Connection(asyncio.Protocol):
             self._pipeline.confirm()
         self.is_busy = False
         if step is None:  # this call may come from within ``begin_transaction``
-            self._follow(Next.TURN)
-        elif self._parser.is_empty and step is Next.INPUT:
-            self._follow(step)
+            self._start_next_step(NextStep.YIELD)
+        elif self._parser.is_empty and step is NextStep.INPUT:
+            self._start_next_step(step)
         else:
-            self._follow(Next.TURN if step is Next.INPUT else step)
+            self._start_next_step(NextStep.YIELD if step is NextStep.INPUT else step)
 
     async def _resume_after(self, wait: Callable[[], Awaitable[None]]) -> None:
         await wait()
         self._task, self.is_busy = None, False
-        self._send()
+        self._send_replies()
         self._advance()
 
-    def _send(self) -> None:
+    def _send_replies(self) -> None:
         replies = self._pipeline.replies
         self.progress, self._pipeline.command_count = self.progress + self._pipeline.command_count, 0
         if replies:
@@ -216,39 +216,41 @@ class Connection(asyncio.Protocol):
                 self._transport.write(b"".join(replies))
             replies.clear()
 
-    def _regulate(self) -> None:
+    def _apply_backpressure(self) -> None:
         """Pause or resume reading, and report how much memory the connection holds."""
-        if self.client.is_gone:
+        if self.client.is_disconnected:
             return
-        held, is_blocked = self._parser.held_bytes, self.blocked_since_s < inf
+        buffered, is_blocked = self._parser.buffered_bytes, self.blocked_since_s < inf
         limit = UNREAD_PIPELINE_BYTES_MAX if is_blocked else WAITING_BYTES_MAX if self.is_busy else inf
-        if (held < limit) != self._is_reading and not self.client.has_hung_up:
-            self._is_reading = held < limit
+        if (buffered < limit) != self._is_reading and not self.client.is_half_closed:
+            self._is_reading = buffered < limit
             (self._transport.resume_reading if self._is_reading else self._transport.pause_reading)()
-        held += self.client.held_bytes + (self.unsent_bytes if is_blocked else 0)
-        if held > SMALL_BYTES or self._is_counted:
-            self._is_counted = held > SMALL_BYTES
-            self._owner.note_held(self, held if self._is_counted else 0)
+        buffered += self.client.buffered_bytes + (self.unsent_bytes if is_blocked else 0)
+        if buffered > UNTRACKED_BYTES_MAX or self._is_memory_tracked:
+            self._is_memory_tracked = buffered > UNTRACKED_BYTES_MAX
+            self._owner.record_buffered_bytes(self, buffered if self._is_memory_tracked else 0)
 
     def _close(self) -> None:
         if self._closing is not None or self._transport.is_closing():
             return
-        if self._last_words:
-            self._transport.write(encode_error(self._last_words))
+        if self._closing_error:
+            self._transport.write(encode_error(self._closing_error))
         self._release()
-        self._owner.note_held(self, self.unsent_bytes)
+        self._owner.record_buffered_bytes(self, self.unsent_bytes)
         if not self._is_reading:
             self._transport.resume_reading()
-        self._closing = Closing(self._transport, linger_s=0.0 if self.client.has_hung_up else LINGER_S)
+        self._closing = LingeringClose(
+            self._transport, linger_s=0.0 if self.client.is_half_closed else LINGER_S
+        )
 
     def _release(self) -> None:
         """Execute nothing more, and free what the client holds."""
         client = self.client
-        client.is_gone = client.is_quitting = True
-        self._last_words, self._is_plain = self._last_words or "", False
+        client.is_disconnected = client.is_quitting = True
+        self._closing_error, self._can_use_cache = self._closing_error or "", False
         if self._task is not None:
             self._task.cancel()
         self._pipeline.drop_command()
         self._parser.clear()
         client.reset()
-        client.port.clients.pop(client, None)
+        client.server.clients.pop(client, None)

@@ -39,37 +39,39 @@ class ProtocolError(CommandError):
         super().__init__(f"ERR Protocol error: {cause}")
 
 
-class Parser:
-    def __init__(self, *, is_anonymous: bool = False) -> None:
-        self.is_anonymous = is_anonymous
+class CommandParser:
+    def __init__(self, *, needs_auth: bool = False) -> None:
+        self.needs_auth = needs_auth
         self.clear()
 
     def clear(self) -> None:
         self._chunks: deque[bytes] = deque()
         self._chunk_bytes = 0
         self._data = b""
-        self._at = 0
-        self._needed = 1
+        self._offset = 0
+        self._needed_bytes = 1
         """How many bytes from ``_at`` on it takes to get any further."""
         self._arguments: list[bytes] | None = []
         """Of the command that is being read; None if it was rejected."""
-        self._left = 0
+        self._arguments_left = 0
         self._size = 0
-        self._skipped = 0
+        self._bytes_to_skip = 0
         """The bytes of a rejected argument that are still to come."""
 
     @property
-    def held_bytes(self) -> int:
-        return self._chunk_bytes + len(self._data) - self._at + self._size
+    def buffered_bytes(self) -> int:
+        return self._chunk_bytes + len(self._data) - self._offset + self._size
 
     @property
     def is_empty(self) -> bool:
         """True between commands, if nothing of the next one has arrived."""
-        return self._at == len(self._data) and not (self._chunks or self._left or self._skipped)
+        return self._offset == len(self._data) and not (
+            self._chunks or self._arguments_left or self._bytes_to_skip
+        )
 
     def feed(self, data: bytes) -> None:
-        if self._at == len(self._data) and not (self._chunks or self._skipped):
-            self._data, self._at = data, 0
+        if self._offset == len(self._data) and not (self._chunks or self._bytes_to_skip):
+            self._data, self._offset = data, 0
         else:
             self._chunks.append(data)
             self._chunk_bytes += len(data)
@@ -79,90 +81,103 @@ class Parser:
 
         An empty list means that something else was read, such as a blank line. So a call takes bounded time.
         """
-        if (self._skipped or len(self._data) - self._at < self._needed) and not self._refill():
+        if (
+            self._bytes_to_skip or len(self._data) - self._offset < self._needed_bytes
+        ) and not self._refill():
             return None
-        self._needed = 1
-        if not self._left:
-            if self._data[self._at] != _STAR:
+        self._needed_bytes = 1
+        if not self._arguments_left:
+            if self._data[self._offset] != _STAR:
                 return self._read_inline()
             self._read_count()
-        if not (self._left and self._read_arguments()) or self._arguments is None:
+        if not (self._arguments_left and self._read_arguments()) or self._arguments is None:
             return []
         arguments, self._arguments, self._size = self._arguments, None, 0
         return arguments
 
     def _refill(self) -> bool:
         """Drop what is to be skipped, and join chunks only once that helps, so that each is copied once."""
-        while self._skipped:
-            dropped = min(self._skipped, len(self._data) - self._at)
-            self._at, self._skipped = self._at + dropped, self._skipped - dropped
-            if not (self._skipped and self._chunks):
+        while self._bytes_to_skip:
+            dropped = min(self._bytes_to_skip, len(self._data) - self._offset)
+            self._offset, self._bytes_to_skip = self._offset + dropped, self._bytes_to_skip - dropped
+            if not (self._bytes_to_skip and self._chunks):
                 break
-            self._data, self._at = self._chunks.popleft(), 0
+            self._data, self._offset = self._chunks.popleft(), 0
             self._chunk_bytes -= len(self._data)
-        size = len(self._data) - self._at
-        if self._skipped or size + self._chunk_bytes < self._needed:
+        size = len(self._data) - self._offset
+        if self._bytes_to_skip or size + self._chunk_bytes < self._needed_bytes:
             if not size:
-                self._data, self._at = b"", 0
+                self._data, self._offset = b"", 0
             return False
-        parts = [self._data[self._at :]]
-        while size < self._needed:
+        parts = [self._data[self._offset :]]
+        while size < self._needed_bytes:
             parts.append(self._chunks.popleft())
             size, self._chunk_bytes = size + len(parts[-1]), self._chunk_bytes - len(parts[-1])
-        self._data, self._at = b"".join(parts), 0
+        self._data, self._offset = b"".join(parts), 0
         return True
 
     def _read_count(self) -> None:
-        data, at = self._data, self._at
-        end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
+        data, offset = self._data, self._offset
+        end = data.find(b"\r\n", offset, offset + _HEADER_BYTES_MAX)
         if end < 0:
             self._await_header("invalid multibulk length")
             return
-        digits, self._at = data[at + 1 : end], end + 2
+        digits, self._offset = data[offset + 1 : end], end + 2
         if not digits.isdigit() or (count := int(digits)) > DECLARED_COUNT_MAX:
             if digits[:1] == b"-" and digits[1:].isdigit():
                 return  # an empty command
             raise ProtocolError("invalid multibulk length")
-        self._left, self._arguments = count, []
-        if count > (ANONYMOUS_ARGUMENTS_MAX if self.is_anonymous else ARGUMENTS_MAX):
+        self._arguments_left, self._arguments = count, []
+        if count > (ANONYMOUS_ARGUMENTS_MAX if self.needs_auth else ARGUMENTS_MAX):
             raise self._reject(
                 f"the command has {count} arguments, but the limit is {ARGUMENTS_MAX}; split it"
             )
 
     def _read_arguments(self) -> bool:
         """True if the last argument of the command was read."""
-        data, at, arguments, left, size = self._data, self._at, self._arguments, self._left, self._size
-        size_max = ANONYMOUS_BYTES_MAX if self.is_anonymous else COMMAND_BYTES_MAX
-        while left:
-            end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
-            if end < 0 or data[at] != _DOLLAR or not (digits := data[at + 1 : end]).isdigit():
+        data, offset, arguments, remaining, size = (
+            self._data,
+            self._offset,
+            self._arguments,
+            self._arguments_left,
+            self._size,
+        )
+        size_max = ANONYMOUS_BYTES_MAX if self.needs_auth else COMMAND_BYTES_MAX
+        while remaining:
+            end = data.find(b"\r\n", offset, offset + _HEADER_BYTES_MAX)
+            if end < 0 or data[offset] != _DOLLAR or not (digits := data[offset + 1 : end]).isdigit():
                 break
             length = int(digits)
             stop = end + 2 + length
             if length > VALUE_BYTES_MAX or size + length > size_max or arguments is None:
-                self._at, self._left = end + 2, left - 1
+                self._offset, self._arguments_left = end + 2, remaining - 1
                 self._skip(length)
                 return False
             if data[stop : stop + 2] != b"\r\n":
                 if stop + 2 <= len(data):
                     raise ProtocolError("a bulk string is longer than its declared length")
-                self._at, self._left, self._size, self._needed = at, left, size, stop + 2 - at
+                self._offset, self._arguments_left, self._size, self._needed_bytes = (
+                    offset,
+                    remaining,
+                    size,
+                    stop + 2 - offset,
+                )
                 return False
             arguments.append(data[end + 2 : stop])
-            at, left, size = stop + 2, left - 1, size + length + ARGUMENT_OVERHEAD_BYTES
-        self._at, self._left, self._size = at, left, size
-        if left and at < len(data):
-            if data[at] != _DOLLAR:
-                raise ProtocolError(f"expected '$', got {chr(data[at])!a}")
+            offset, remaining, size = stop + 2, remaining - 1, size + length + ARGUMENT_OVERHEAD_BYTES
+        self._offset, self._arguments_left, self._size = offset, remaining, size
+        if remaining and offset < len(data):
+            if data[offset] != _DOLLAR:
+                raise ProtocolError(f"expected '$', got {chr(data[offset])!a}")
             if end >= 0:
                 raise ProtocolError("invalid bulk length")
             self._await_header("invalid bulk length")
-        return not left
+        return not remaining
 
     def _skip(self, length: int) -> None:
         if length > DECLARED_BYTES_MAX:
             raise ProtocolError("invalid bulk length")
-        self._skipped = length + 2
+        self._bytes_to_skip = length + 2
         if self._arguments is None:
             return
         if length > VALUE_BYTES_MAX:
@@ -174,39 +189,41 @@ class Parser:
 
     def _reject(self, cause: str) -> CommandError:
         self._arguments, self._size = None, 0
-        return CommandError(NOAUTH if self.is_anonymous else f"ERR {cause}")
+        return CommandError(NOAUTH if self.needs_auth else f"ERR {cause}")
 
     def _await_header(self, cause: str) -> None:
-        self._needed = len(self._data) - self._at + 1
-        if self._needed > _HEADER_BYTES_MAX:
+        self._needed_bytes = len(self._data) - self._offset + 1
+        if self._needed_bytes > _HEADER_BYTES_MAX:
             raise ProtocolError(cause)
 
     def _read_inline(self) -> list[bytes]:
-        data, at = self._data, self._at
-        end = data.find(b"\n", at, at + INLINE_BYTES_MAX)
+        data, offset = self._data, self._offset
+        end = data.find(b"\n", offset, offset + INLINE_BYTES_MAX)
         if end < 0:
-            self._needed = len(data) - at + 1
-            if self._needed > INLINE_BYTES_MAX:
+            self._needed_bytes = len(data) - offset + 1
+            if self._needed_bytes > INLINE_BYTES_MAX:
                 raise ProtocolError(f"too big inline request: the limit is {INLINE_BYTES_MAX} bytes")
             return []
-        line, self._at = data[at:end].strip(), end + 1
+        line, self._offset = data[offset:end].strip(), end + 1
         if _HTTP.match(line):  # otherwise any web page could send commands in the body of a request
             raise ProtocolError("this port speaks the Redis protocol; send HTTP requests to the API port")
         return _split_quoted(line) if b'"' in line or b"'" in line else line.split()
 
 
 def _split_quoted(line: bytes) -> list[bytes]:
-    words, at = [], 0
-    while at < len(line):
-        found = _WORD.match(line, at)
-        if found is None:
+    arguments, offset = [], 0
+    while offset < len(line):
+        match = _WORD.match(line, offset)
+        if match is None:
             raise ProtocolError("unbalanced quotes in request")
-        plain, double, single = found.groups(b"")
-        words.append(plain + _ESCAPE.sub(_unescape, double) + single.replace(b"\\'", b"'"))
-        at = found.end()
-    return words
+        unquoted, double_quoted, single_quoted = match.groups(b"")
+        arguments.append(
+            unquoted + _ESCAPE.sub(_unescape, double_quoted) + single_quoted.replace(b"\\'", b"'")
+        )
+        offset = match.end()
+    return arguments
 
 
-def _unescape(found: re.Match[bytes]) -> bytes:
-    code = found[1]
+def _unescape(match: re.Match[bytes]) -> bytes:
+    code = match[1]
     return bytes([int(code[1:], 16)]) if len(code) == 3 else _ESCAPED.get(code, code)

@@ -10,21 +10,21 @@ from enum import Enum, auto
 
 from kvgossip.errors import KvGossipError
 from kvgossip.node.write_path.transaction import Transaction
-from kvgossip.resp.client_state import Client, Command, Mode, as_steps, wrong_arity
+from kvgossip.resp.client_state import CommandMode, RedisClient, RedisCommand, as_steps, wrong_arity
 from kvgossip.resp.commands.transactions import NEVER_QUEUED, QUEUED, enqueue
-from kvgossip.resp.parser import NOAUTH, Parser, ProtocolError
+from kvgossip.resp.parser import NOAUTH, CommandParser, ProtocolError
 from kvgossip.resp.replies import (
-    ENCODED_TOGETHER,
+    ENCODE_BATCH_SIZE,
     CommandError,
-    Encoded,
-    Members,
-    Pushes,
+    EncodedReply,
+    PushMessages,
     Reply,
+    SetReply,
     encode,
     encode_error,
     encode_in_steps,
     error_text,
-    shown,
+    format_argument,
 )
 from kvgossip.service.caller import check_ready
 from kvgossip.service.errors import partly_applied
@@ -36,24 +36,26 @@ ATOMIC_COST = 10_000
 """A command is not interrupted before it has cost this much, which is at least 500 small keys."""
 RUN_REPLY_BYTES = 256 << 10
 
-_SIMPLE = (Encoded, bytes, int, type(None))
-_AGGREGATES = (list, dict, Members)
-_PARTLY = "the command was only partly applied"
+_SCALAR_REPLY_TYPES = (EncodedReply, bytes, int, type(None))
+_AGGREGATE_REPLY_TYPES = (list, dict, SetReply)
+_PARTLY_APPLIED = "the command was only partly applied"
 _BEFORE_AUTH = frozenset({"auth", "hello", "quit", "reset"})
 _WHILE_SUBSCRIBED = frozenset(
     {"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"}
 )
-_LEFT_OUT = dict.fromkeys((b"eval", b"evalsha", b"eval_ro", b"script", b"fcall"), "there is no Lua") | {
+_UNSUPPORTED_REASONS = dict.fromkeys(
+    (b"eval", b"evalsha", b"eval_ro", b"script", b"fcall"), "there is no Lua"
+) | {
     b"publish": "channels carry only keyspace notifications",
     b"spop": "two nodes would hand out the same member",
 }
 
 
-class Next(Enum):
+class NextStep(Enum):
     """What a pipeline needs after a run."""
 
     INPUT = auto()
-    TURN = auto()
+    YIELD = auto()
     """Another run, after others have had their turn."""
     TRANSACTION = auto()
     WAIT = auto()
@@ -61,8 +63,8 @@ class Next(Enum):
     CLOSE = auto()
 
 
-class Pipeline:
-    def __init__(self, client: Client, parser: Parser) -> None:
+class CommandPipeline:
+    def __init__(self, client: RedisClient, parser: CommandParser) -> None:
         self.replies: list[bytes] = []
         """The connection takes them, unless a transaction waits for its commit."""
         self.command_count = 0
@@ -70,110 +72,113 @@ class Pipeline:
         self._client = client
         self._parser = parser
         self._keyspace = client.keyspace
-        self._measures = client.node.measures
-        self._head: tuple[Command, list[bytes]] | None = None
+        self._metrics = client.node.measures
+        self._current: tuple[RedisCommand, list[bytes]] | None = None
         """The command that is next, or that was interrupted."""
         self._steps: Steps[Reply] | None = None
-        self._spent = 0
+        self._earlier_cost = 0
         """What that command cost in earlier runs."""
         self._has_written = False
         """True if some of its writes are stored."""
-        self._staged_last = False
+        self._has_staged_writes = False
         """True if it was interrupted with writes that wait for the commit."""
-        self._began_partial = False
+        self._resumes_partial_write = False
         """True if the transaction continues a command that has stored writes."""
         self._reply_bytes = 0
-        self._tentative: list[int] = []
+        self._uncommitted_replies: list[int] = []
         """The positions of the replies that depend on the commit."""
 
-    def run(self, transaction: Transaction | None = None) -> Next:
+    def run(self, transaction: Transaction | None = None) -> NextStep:
         client, keyspace = self._client, self._keyspace
         self._reply_bytes = keyspace.cost = 0
-        is_begun = transaction is not None
-        if is_begun:
+        is_started = transaction is not None
+        if is_started:
             keyspace.begin(transaction)
-            self._began_partial, self._staged_last = self._steps is not None and self._has_written, False
+            self._resumes_partial_write, self._has_staged_writes = (
+                self._steps is not None and self._has_written,
+                False,
+            )
         while not client.is_quitting:
-            if self._head is None:
+            if self._current is None:
                 if keyspace.cost >= RUN_COST or self._reply_bytes >= RUN_REPLY_BYTES:
-                    return Next.TURN
+                    return NextStep.YIELD
                 if not self._take_command():
-                    return Next.INPUT
-                if self._head is None:
+                    return NextStep.INPUT
+                if self._current is None:
                     keyspace.cost += 1
                     continue
-            command, words = self._head
+            command, arguments = self._current
             mode = command.mode
-            if mode is Mode.WAIT:
-                return Next.WAIT
-            if mode is Mode.WRITE and transaction is None:
-                return Next.TRANSACTION
-            if not is_begun:
+            if mode is CommandMode.WAIT:
+                return NextStep.WAIT
+            if mode is CommandMode.WRITE and transaction is None:
+                return NextStep.TRANSACTION
+            if not is_started:
                 keyspace.begin()
-                is_begun = True
+                is_started = True
             position = len(self.replies)
-            if not self._execute(command, words):
-                return Next.TURN
-            if transaction is not None and mode is not Mode.PLAIN and position < len(self.replies):
-                self._tentative.append(position)
-        return Next.CLOSE
+            if not self._execute(command, arguments):
+                return NextStep.YIELD
+            if transaction is not None and mode is not CommandMode.NO_DATA and position < len(self.replies):
+                self._uncommitted_replies.append(position)
+        return NextStep.CLOSE
 
     async def wait(self) -> None:
         """Execute a command that waits."""
-        assert self._head is not None
-        command, words = self._head
+        assert self._current is not None
+        command, arguments = self._current
         try:
-            waiting = command.handler(self._client, *words[1:])
-            assert isinstance(waiting, Coroutine)
-            self._reply(await waiting)
+            coroutine = command.handler(self._client, *arguments[1:])
+            assert isinstance(coroutine, Coroutine)
+            self._reply(await coroutine)
         except ConnectionResetError:
             self._client.is_quitting = True
         except Exception as error:
             self._reply_error(error)
-        self._head = None
+        self._current = None
 
     def confirm(self) -> None:
         """The transaction is durable."""
-        self._keyspace.confirm()
-        self._has_written = self._has_written or self._staged_last
-        self._tentative.clear()
+        self._keyspace.on_committed()
+        self._has_written = self._has_written or self._has_staged_writes
+        self._uncommitted_replies.clear()
 
     def fail(self, error: Exception, *, has_run: bool) -> None:
         """The transaction was refused or lost, so nothing that it has read or written may be reported."""
-        for position in self._tentative:
-            is_partial = self._began_partial and position == self._tentative[0]
+        for position in self._uncommitted_replies:
+            is_partial = self._resumes_partial_write and position == self._uncommitted_replies[0]
             self.replies[position] = self._encode_error(
-                partly_applied(error, _PARTLY) if is_partial else error
+                partly_applied(error, _PARTLY_APPLIED) if is_partial else error
             )
-        self._tentative.clear()
-        if self._head is not None and (self._steps is not None or not has_run):
+        self._uncommitted_replies.clear()
+        if self._current is not None and (self._steps is not None or not has_run):
             self._has_written = self._has_written and self._steps is not None
             self._abort(error)
 
     def drop_command(self) -> None:
         if self._steps is not None:
             self._steps.close()
-        self._head = self._steps = None
+        self._current = self._steps = None
 
     def _take_command(self) -> bool:
         """False if there is none. It is answered at once if it is invalid or only queued."""
         client, parser = self._client, self._parser
-        parser.is_anonymous, command = client.is_anonymous, None
+        parser.needs_auth, command = client.needs_auth, None
         try:
-            words = parser.next()
-            if not words:
-                return words is not None
+            arguments = parser.next()
+            if not arguments:
+                return arguments is not None
             self.command_count += 1
-            command = client.port.commands.get(words[0].lower())
-            self._measures.redis_commands["unknown" if command is None else command.name] += 1
+            command = client.server.commands.get(arguments[0].lower())
+            self._metrics.redis_commands["unknown" if command is None else command.name] += 1
             if command is None:
-                raise _unknown(words)
-            if len(words) != command.arity and not 0 < -command.arity <= len(words):
+                raise _unknown_command_error(arguments)
+            if len(arguments) != command.arity and not 0 < -command.arity <= len(arguments):
                 raise wrong_arity(command.name)
-            if client.is_anonymous or client.queue is not None or client.channels or client.patterns:
+            if client.needs_auth or client.queue is not None or client.channels or client.patterns:
                 self._check_state(command)
                 if client.queue is not None and command.name not in NEVER_QUEUED:
-                    enqueue(self._keyspace, client.queue, command, words)
+                    enqueue(self._keyspace, client.queue, command, arguments)
                     self._reply(QUEUED)
                     return True
         except KvGossipError as error:
@@ -182,12 +187,12 @@ class Pipeline:
                 client.queue.has_failed = True
             self._reply_error(error)
             return True
-        client.last_command, self._head = command.name, (command, words)
+        client.last_command, self._current = command.name, (command, arguments)
         return True
 
-    def _check_state(self, command: Command) -> None:
+    def _check_state(self, command: RedisCommand) -> None:
         client = self._client
-        if client.is_anonymous and command.name not in _BEFORE_AUTH:
+        if client.needs_auth and command.name not in _BEFORE_AUTH:
             raise CommandError(NOAUTH)
         if client.subscription_count and client.protocol == 2 and command.name not in _WHILE_SUBSCRIBED:
             raise CommandError(
@@ -195,21 +200,21 @@ class Pipeline:
                 " RESET are allowed in this context"
             )
 
-    def _execute(self, command: Command, words: list[bytes]) -> bool:
+    def _execute(self, command: RedisCommand, arguments: list[bytes]) -> bool:
         """Start or resume a command. False if it was interrupted."""
         client, keyspace, steps = self._client, self._keyspace, self._steps
         cost_before, staged_before = keyspace.cost, len(keyspace.staged)
         keyspace.cost += 1
         try:
             if steps is None:
-                keyspace.result_bytes, self._spent, self._has_written = 0, 0, False
-            if command.mode is not Mode.PLAIN and not client.node.is_ready:
+                keyspace.result_bytes, self._earlier_cost, self._has_written = 0, 0, False
+            if command.mode is not CommandMode.NO_DATA and not client.node.is_ready:
                 check_ready(client.node)
             if steps is None:
-                result = command.handler(client, *words[1:])
-                if isinstance(result, _SIMPLE):
+                result = command.handler(client, *arguments[1:])
+                if isinstance(result, _SCALAR_REPLY_TYPES):
                     self._reply(result)
-                    self._head = None
+                    self._current = None
                     return True
                 steps = self._steps = as_steps(result)
             while True:
@@ -217,14 +222,17 @@ class Pipeline:
                     next(steps)
                 except StopIteration as stop:
                     reply = stop.value
-                    if type(reply) not in _AGGREGATES or len(reply) < ENCODED_TOGETHER:
+                    if type(reply) not in _AGGREGATE_REPLY_TYPES or len(reply) < ENCODE_BATCH_SIZE:
                         self._reply(reply)
-                        self._head = self._steps = None
+                        self._current = self._steps = None
                         return True
                     steps = self._steps = encode_in_steps(reply, client.protocol, keyspace)
-                if keyspace.cost >= RUN_COST and self._spent + keyspace.cost - cost_before >= ATOMIC_COST:
-                    self._spent += keyspace.cost - cost_before
-                    self._staged_last = len(keyspace.staged) > staged_before
+                if (
+                    keyspace.cost >= RUN_COST
+                    and self._earlier_cost + keyspace.cost - cost_before >= ATOMIC_COST
+                ):
+                    self._earlier_cost += keyspace.cost - cost_before
+                    self._has_staged_writes = len(keyspace.staged) > staged_before
                     return False
         except Exception as error:
             self._has_written = self._has_written or len(keyspace.staged) > staged_before
@@ -233,14 +241,14 @@ class Pipeline:
 
     def _abort(self, error: Exception) -> None:
         """End the command at the head with an error."""
-        assert self._head is not None
-        if self._head[0].name == "exec":
+        assert self._current is not None
+        if self._current[0].name == "exec":
             self._client.queue, self._client.watched = None, {}
-        self._reply_error(partly_applied(error, _PARTLY) if self._has_written else error)
+        self._reply_error(partly_applied(error, _PARTLY_APPLIED) if self._has_written else error)
         self.drop_command()
 
     def _reply(self, reply: Reply) -> None:
-        if self._wants_reply() or isinstance(reply, Pushes):
+        if self._wants_reply() or isinstance(reply, PushMessages):
             data = encode(reply, self._client.protocol)
             self.replies.append(data)
             self._reply_bytes += len(data)
@@ -256,16 +264,16 @@ class Pipeline:
         if client.skipped_replies:
             client.skipped_replies -= 1
             return False
-        return not client.is_silent
+        return not client.are_replies_off
 
     def _encode_error(self, error: Exception) -> bytes:
         text = error_text(error)
-        self._measures.redis_errors[text.partition(" ")[0]] += 1
+        self._metrics.redis_errors[text.partition(" ")[0]] += 1
         return encode_error(text)
 
 
-def _unknown(words: list[bytes]) -> CommandError:
-    arguments = "".join(f"'{shown(word)}' " for word in words[1:9])[:128]
-    why = _LEFT_OUT.get(words[0].lower())
-    text = f"ERR unknown command '{shown(words[0])}', with args beginning with: {arguments}"
-    return CommandError(text if why is None else f"{text}(not supported by kvgossip: {why})")
+def _unknown_command_error(words: list[bytes]) -> CommandError:
+    arguments = "".join(f"'{format_argument(argument)}' " for argument in words[1:9])[:128]
+    reason = _UNSUPPORTED_REASONS.get(words[0].lower())
+    text = f"ERR unknown command '{format_argument(words[0])}', with args beginning with: {arguments}"
+    return CommandError(text if reason is None else f"{text}(not supported by kvgossip: {reason})")

@@ -13,8 +13,8 @@ from kvgossip.errors import KvGossipError
 from kvgossip.service.errors import Reason, classify
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps, WrongTypeError
 
-ENCODED_TOGETHER = 2_048
-_CODES = {
+ENCODE_BATCH_SIZE = 2_048
+_ERROR_PREFIXES = {
     Reason.UNKNOWN_ACCOUNT: "WRONGPASS",
     Reason.TOO_MANY_GUESSES: "WRONGPASS",
     Reason.MISSING_RIGHT: "NOPERM this account lacks the permission:",
@@ -34,37 +34,37 @@ class CommandError(KvGossipError):
     """An error reply. Its text starts with the code, such as ``ERR``."""
 
 
-class Encoded(NamedTuple):
+class EncodedReply(NamedTuple):
     """A reply in its final form."""
 
     resp2: bytes
     resp3: bytes
 
 
-class Members(list[bytes]):
+class SetReply(list[bytes]):
     """A set in RESP3."""
 
 
-class Pushes(list[list[bytes | int | None]]):
+class PushMessages(list[list[bytes | int | None]]):
     """Messages that are sent even if replies are switched off, each with the push type in RESP3."""
 
 
-Reply: TypeAlias = bytes | int | Encoded | Sequence["Reply"] | Mapping[bytes, "Reply"] | None
+Reply: TypeAlias = bytes | int | EncodedReply | Sequence["Reply"] | Mapping[bytes, "Reply"] | None
 
 
-def status(text: str) -> Encoded:
+def status(text: str) -> EncodedReply:
     line = f"+{text}\r\n".encode()
-    return Encoded(line, line)
+    return EncodedReply(line, line)
 
 
-def verbatim(text: str) -> Encoded:
+def verbatim(text: str) -> EncodedReply:
     """Text for people, which ``redis-cli`` prints without quoting."""
     data = text.encode("utf-8", "surrogateescape")
-    return Encoded(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
+    return EncodedReply(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
 
 
 OK = status("OK")
-NULL_ARRAY = Encoded(b"*-1\r\n", b"_\r\n")
+NULL_ARRAY = EncodedReply(b"*-1\r\n", b"_\r\n")
 
 
 def error_text(error: Exception) -> str:
@@ -74,9 +74,9 @@ def error_text(error: Exception) -> str:
     elif isinstance(error, WrongTypeError):
         text = "WRONGTYPE Operation against a key holding the wrong kind of value"
     else:
-        known = classify(error, what="a Redis command")
-        text = f"{_CODES.get(known.reason, 'ERR')} {known}"
-        if known.reason is Reason.BAD_KEY and "UTF-8" in text:
+        classified = classify(error, what="a Redis command")
+        text = f"{_ERROR_PREFIXES.get(classified.reason, 'ERR')} {classified}"
+        if classified.reason is Reason.BAD_KEY and "UTF-8" in text:
             text += "; have the client send keys as text, for example with Spring's StringRedisSerializer"
     return text.replace("\r", " ").replace("\n", " ")
 
@@ -85,7 +85,7 @@ def encode_error(text: str) -> bytes:
     return b"-%b\r\n" % text.encode("utf-8", "replace")
 
 
-def shown(argument: bytes) -> str:
+def format_argument(argument: bytes) -> str:
     """An argument as an error quotes it."""
     return argument[:128].decode("utf-8", "replace")
 
@@ -93,16 +93,16 @@ def shown(argument: bytes) -> str:
 def encode(reply: Reply, protocol: int) -> bytes:
     if isinstance(reply, bytes):
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
-    if isinstance(reply, Encoded):
+    if isinstance(reply, EncodedReply):
         return reply[protocol - 2]
     if isinstance(reply, int):
         return b":%d\r\n" % reply
     if reply is None:
         return b"$-1\r\n" if protocol == 2 else b"_\r\n"
-    if isinstance(reply, Pushes):
-        mark = b"*" if protocol == 2 else b">"
-        return b"".join([mark + encode(message, protocol)[1:] for message in reply])
-    head, items = _open(reply, protocol)
+    if isinstance(reply, PushMessages):
+        type_byte = b"*" if protocol == 2 else b">"
+        return b"".join([type_byte + encode(message, protocol)[1:] for message in reply])
+    head, items = _header_and_items(reply, protocol)
     return b"".join([head, *[encode(item, protocol) for item in items]])
 
 
@@ -110,19 +110,21 @@ def encode_in_steps(
     reply: Sequence[Reply] | Mapping[bytes, Reply], protocol: int, keyspace: Keyspace
 ) -> Steps[Reply]:
     """Encode a long array or map."""
-    head, items = _open(reply, protocol)
+    head, items = _header_and_items(reply, protocol)
     parts = [head]
     for item in items:
         parts.append(encode(item, protocol))
-        if len(parts) % ENCODED_TOGETHER == 0:
-            keyspace.cost += ENCODED_TOGETHER // 16
+        if len(parts) % ENCODE_BATCH_SIZE == 0:
+            keyspace.cost += ENCODE_BATCH_SIZE // 16
             yield
     data = b"".join(parts)
-    return Encoded(data, data)
+    return EncodedReply(data, data)
 
 
-def _open(reply: Sequence[Reply] | Mapping[bytes, Reply], protocol: int) -> tuple[bytes, Iterable[Reply]]:
+def _header_and_items(
+    reply: Sequence[Reply] | Mapping[bytes, Reply], protocol: int
+) -> tuple[bytes, Iterable[Reply]]:
     if isinstance(reply, Mapping):
         head = b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply)
         return head, chain.from_iterable(reply.items())
-    return (b"~%d\r\n" if protocol == 3 and isinstance(reply, Members) else b"*%d\r\n") % len(reply), reply
+    return (b"~%d\r\n" if protocol == 3 and isinstance(reply, SetReply) else b"*%d\r\n") % len(reply), reply

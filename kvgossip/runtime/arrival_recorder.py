@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from time import time
 
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.interface.effects import Arrived, Way
-from kvgossip.runtime.addresses.endpoint import is_only_here
+from kvgossip.node.interface.effects import ArrivalPath, Arrived
+from kvgossip.runtime.addresses.endpoint import is_loopback_address
 from kvgossip.runtime.addresses.origin import Origin, OriginError
 from kvgossip.runtime.transport.fault_injection import Faults
 
@@ -22,10 +22,10 @@ LOCALHOST = "localhost"
 class Arrival:
     """An entry that was news here. ``at_ms`` is by the clock of the machine."""
 
-    number: int
+    sequence: int
     at_ms: float
     key: Key
-    way: Way
+    way: ArrivalPath
     sender: Address
 
 
@@ -35,26 +35,26 @@ class Laboratory:
 
     faults: Faults = field(default_factory=Faults)
     _arrivals: deque[Arrival] = field(default_factory=lambda: deque(maxlen=ARRIVALS_MAX))
-    _last: int = field(default_factory=lambda: round(time() * 1_000))
+    _last_sequence: int = field(default_factory=lambda: round(time() * 1_000))
     """The greatest number so far. After a restart the numbers go on, because they begin with the time."""
 
-    def note(self, arrived: Arrived) -> None:
+    def record_arrivals(self, arrived: Arrived) -> None:
         """These entries have just become readable here."""
         at_ms = round(time() * 1_000, 1)
         for key in arrived.keys:
-            self._last += 1
-            self._arrivals.append(Arrival(self._last, at_ms, key, arrived.way, arrived.sender))
+            self._last_sequence += 1
+            self._arrivals.append(Arrival(self._last_sequence, at_ms, key, arrived.path, arrived.sender))
 
-    def arrivals_after(self, number: int) -> list[Arrival]:
+    def arrivals_after(self, sequence: int) -> list[Arrival]:
         """Those with a later number, as far as they are kept."""
-        return [arrival for arrival in self._arrivals if arrival.number > number]
+        return [arrival for arrival in self._arrivals if arrival.sequence > sequence]
 
 
 def origins_of(api: str) -> list[Origin]:
     """Where pages come from that the API at this address serves. A browser may call its own machine
     ``localhost``."""
     try:
-        named = [Origin.parse(f"{scheme}://{api}") for scheme in ("http", "https")]
+        origins = [Origin.parse(f"{scheme}://{api}") for scheme in ("http", "https")]
     except OriginError:
         return []
-    return [*named, *(origin._replace(name=LOCALHOST) for origin in named if is_only_here(api))]
+    return [*origins, *(origin._replace(name=LOCALHOST) for origin in origins if is_loopback_address(api))]

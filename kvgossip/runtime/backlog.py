@@ -24,11 +24,11 @@ async def wait_for_backlog(node: Node, timeout_s: float, is_cancelled: Callable[
     """
     deadline_s = monotonic() + timeout_s
     while True:
-        owed, pass_ends_s = node.replica.status().clock, monotonic() + PASS_S
-        while STOPPING not in node.replica.troubles and (count := node.replica.count_backlog(owed)):
+        target_clock, pass_deadline_s = node.replica.status().clock, monotonic() + PASS_S
+        while STOPPING not in node.replica.troubles and (count := node.replica.count_backlog(target_clock)):
             if monotonic() >= deadline_s or is_cancelled():
                 return max(count, node.replica.count_backlog(node.replica.status().clock))
             node.refresh()  # anti-entropy moves the backlog, and reveals the clocks of the peers
             await asyncio.sleep(_POLL_S)
-        if monotonic() < pass_ends_s:
+        if monotonic() < pass_deadline_s:
             return 0

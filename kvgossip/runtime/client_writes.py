@@ -8,14 +8,14 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.results import Outcome, Outcomes, Refusal, Refused, Result
-from kvgossip.node.interface.status import Copies
-from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.interface.results import Rejected, RejectReason, Result, WriteOutcome, WriteOutcomes
+from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition
-from kvgossip.runtime.engine import Body, Engine, Reply
+from kvgossip.runtime.engine import Engine, Reply, TransactionBody
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
 
-_STOPPING = Refused(Refusal.OVERLOADED, "the node is stopping: use another node")
+_STOPPING = Rejected(RejectReason.OVERLOADED, "the node is stopping: use another node")
 
 
 class ClientWrites:
@@ -33,7 +33,7 @@ class ClientWrites:
         condition: Condition = NO_CONDITION,
     ) -> Result:
         """Store ``value``: ``Written`` once it is durable, or ``Refused``. Raises ``CorruptRowError``."""
-        return await replied(lambda reply: self.begin_put(key, value, reply, context, condition))
+        return await await_reply(lambda reply: self.begin_put(key, value, reply, context, condition))
 
     def begin_put(
         self,
@@ -55,7 +55,7 @@ class ClientWrites:
         self, key: Key, context: VersionVector | None = None, condition: Condition = NO_CONDITION
     ) -> Result:
         """Delete ``key``: ``Written`` once that is durable, or ``Refused``. Raises ``CorruptRowError``."""
-        return await replied(lambda reply: self.begin_delete(key, reply, context, condition))
+        return await await_reply(lambda reply: self.begin_delete(key, reply, context, condition))
 
     def begin_delete(
         self,
@@ -68,45 +68,47 @@ class ClientWrites:
         if self._is_stopping:
             reply(_STOPPING)
         else:
-            self._running().delete(key, context, condition, reply)
+            self._require_engine().delete(key, context, condition, reply)
 
-    async def change(self, changes: Sequence[Change]) -> Sequence[Outcome]:
+    async def change(self, changes: Sequence[Change]) -> Sequence[WriteOutcome]:
         """Make changes that are staged, and become durable, together. Returns what became of each."""
-        result = await replied(lambda reply: self.begin_writes(changes, reply))
-        if isinstance(result, Refused):
+        result = await await_reply(lambda reply: self.begin_writes(changes, reply))
+        if isinstance(result, Rejected):
             return (result,) * len(changes)
-        assert isinstance(result, Outcomes)
-        return result.of_each
+        assert isinstance(result, WriteOutcomes)
+        return result.per_change
 
     def begin_writes(self, writes: Sequence[Change], reply: Reply) -> None:
         """Many changes; ``reply`` is called once with their ``Outcomes``, or a ``Refused`` for all."""
         if self._is_stopping:
             reply(_STOPPING)
         else:
-            self._running().write(writes, reply)
+            self._require_engine().write(writes, reply)
 
-    def begin_transaction(self, body: Body, reply: Reply) -> None:
+    def begin_transaction(self, body: TransactionBody, reply: Reply) -> None:
         """Read and write in one step, as ``Engine.transact`` describes."""
         if self._is_stopping:
             reply(_STOPPING)
         else:
-            self._running().transact(body, reply)
+            self._require_engine().transact(body, reply)
 
     @property
     def nx_conflicts(self) -> NxConflicts:
-        return self._running().nx_conflicts
+        return self._require_engine().nx_conflicts
 
-    async def find_copies(self, dot: Dot, *, goal: Goal | None = None, wait_ms: int = 0) -> Copies:
+    async def find_copies(self, dot: Dot, *, goal: AckGoal | None = None, wait_ms: int = 0) -> WriteAckReport:
         """Which members say that they have a write: now, or once ``goal`` is reached or the time is up."""
-        result = await replied(lambda reply: self._running().find_copies(dot, goal, wait_ms, reply))
-        return result if isinstance(result, Copies) else Copies(dot, ())
+        result = await await_reply(
+            lambda reply: self._require_engine().find_copies(dot, goal, wait_ms, reply)
+        )
+        return result if isinstance(result, WriteAckReport) else WriteAckReport(dot, ())
 
-    def _running(self) -> Engine:
+    def _require_engine(self) -> Engine:
         assert self._engine is not None, "the node was not started"
         return self._engine
 
 
-async def replied(begin: Callable[[Reply], None]) -> Result:
+async def await_reply(begin: Callable[[Reply], None]) -> Result:
     """Call ``begin`` and wait for its reply."""
     future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 

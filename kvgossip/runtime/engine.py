@@ -36,10 +36,10 @@ from kvgossip.node.interface.effects import (
     Send,
     Visible,
 )
-from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Result, Ticket, Written
+from kvgossip.node.interface.results import Rejected, RejectReason, Result, Ticket, WriteOutcomes, Written
 from kvgossip.node.replica import Replica
-from kvgossip.node.replication.write_acks import Goal
-from kvgossip.node.watches.cursor import Target, Watch
+from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.node.watches.cursor import Watch, WatchTarget
 from kvgossip.node.write_path.operations import Change, Condition, Write
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.runtime.arrival_recorder import Laboratory
@@ -48,27 +48,27 @@ from kvgossip.runtime.disk.commit_delay import CommitDelay
 from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.telemetry.log import Log
-from kvgossip.runtime.telemetry.metrics import Measures
+from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
-from kvgossip.runtime.telemetry.trace import ReadableTrace
+from kvgossip.runtime.telemetry.trace import VisibilityTrace
 from kvgossip.runtime.transport.transport import Transport
 from kvgossip.store.interface import Batch, Store
 
-WRITES_WAITING_MAX = 256
+STAGED_WRITES_MAX = 256
 """Client writes that are staged and not yet durable: usually half of them in flight and half in the next
 commit. Further ones wait unstaged, because the end of a commit holds the loop for as long as all its writes
 take."""
-STAGED_TOGETHER = 16
+STAGING_GROUP_SIZE = 16
 """Writes that are staged by one call. Each reads the row that it replaces, which may have megabytes."""
-STAGING_S = 0.02
+STAGING_BUDGET_S = 0.02
 """After this much staging, the remaining writes wait for the next turn of the loop."""
-WRITE_BYTES = 512
+WRITE_OVERHEAD_BYTES = 512
 """About the memory that a waiting write takes besides its value."""
 COMMIT_RETRY_S = 0.2
 """After a commit that failed, the next one waits this long, or a full disk would cause a busy loop."""
-HELD_S = 0.05
+STALL_THRESHOLD_S = 0.05
 """A timer that is late by this much shows that the loop was held, and that frames may wait in its sockets."""
-_READ_TURNS = 8
+_DRAIN_ITERATIONS = 8
 """Turns of the loop in which these frames are read before the timer is handled."""
 _TIMER_S_MIN = 0.001
 _TIMER_FAR_MS = 200
@@ -76,14 +76,14 @@ _TIMER_EARLY_S = 0.002
 """A timer may ring this much too early: uvloop 0.24 rounds its delay and its clock to milliseconds
 (``call_later`` in its ``loop.pyx``)."""
 
-_new = tuple.__new__
+_new_tuple = tuple.__new__
 """Makes a named tuple in half the time."""
 
 P = ParamSpec("P")
 Reply = Callable[[Result | KvGossipError], None]
 """Called once, on the loop, with the result of a request. With an error, nothing was done."""
-Body = Callable[[Transaction], None]
-_Asked = Write | Sequence[Change] | Body
+TransactionBody = Callable[[Transaction], None]
+_WriteRequest = Write | Sequence[Change] | TransactionBody
 
 
 class Engine:
@@ -94,11 +94,11 @@ class Engine:
         replica: Replica,
         store: Store,
         log: Log,
-        trace: ReadableTrace | None,
-        measures: Measures,
+        trace: VisibilityTrace | None,
+        metrics: RuntimeMetrics,
         publish: Callable[[MemberEvent], None],
         *,
-        gathered_bytes_max: int,
+        queued_bytes_max: int,
         read_cache: ReadCache,
         laboratory: Laboratory | None = None,
         on_commit: Callable[[int], None] | None = None,
@@ -121,7 +121,7 @@ class Engine:
         self._replica = replica
         self._store = store
         self._read_cache = read_cache
-        self._cached_for: tuple[bool, bool, int, int] | None = None
+        self._cache_dependencies: tuple[bool, bool, int, int] | None = None
         """What cached responses depend on: readiness, completeness, the digest seed, the clock correction."""
         self._log = log
         self._trace = trace
@@ -129,29 +129,29 @@ class Engine:
         self._laboratory = laboratory
         self._on_commit = on_commit
         self._loop = asyncio.get_running_loop()
-        self._writer = StoreWriter(store, self._handle_write_ended, measures.commit_duration)
-        self._replication_lag = measures.replication_lag
-        self._writes = measures.writes
+        self._writer = StoreWriter(store, self._handle_commit_done, metrics.commit_duration)
+        self._replication_lag = metrics.replication_lag
+        self._write_counts = metrics.writes
         self._transport: Transport | None = None
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
-        self._gathered: deque[tuple[_Asked, int | None, Reply, int]] = deque()
+        self._queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
         """Writes that are not staged yet: more may come with them, or too many others wait."""
-        self._gathered_before = 0
+        self._last_queue_length = 0
         """How many the last pump has left."""
-        self._gathered_bytes = 0
-        self._gathered_bytes_max = gathered_bytes_max
-        self._waiting: dict[Ticket, Reply] = {}
-        self._writes_waiting = 0
+        self._queued_bytes = 0
+        self._queued_bytes_max = queued_bytes_max
+        self._pending_replies: dict[Ticket, Reply] = {}
+        self._staged_count = 0
         self._uncommitted_count = 0
         """Writes that were staged since the last commit began."""
         self._commits_in_flight = 0
-        self._delay = CommitDelay()
-        self._at_rest: list[Callable[[], None]] = []
+        self._commit_delay = CommitDelay()
+        self._between_commits: list[Callable[[], None]] = []
         """What to call as soon as no commit is in flight."""
         self._has_commit_failed = False
-        self._is_refusing = False
+        self._is_read_only = False
         self._logged_failure: str | int | None = None
-        self._is_pump_due = False
+        self._is_pump_scheduled = False
         self._is_closing = False
         """True once the store may be closed at any moment: only the end of the last commit is still fed."""
         self._is_stopped = False
@@ -160,9 +160,9 @@ class Engine:
         self._timer_due_ms = 0
 
     @property
-    def is_quiet(self) -> bool:
+    def is_idle(self) -> bool:
         """True if nobody waits for a write."""
-        return not self._gathered and not self._waiting and not self._commits_in_flight
+        return not self._queue and not self._pending_replies and not self._commits_in_flight
 
     def attach(self, transport: Transport) -> None:
         """Set the transport that sends the frames."""
@@ -170,7 +170,7 @@ class Engine:
 
     async def start(self) -> None:
         """Begin, and wait until this start is durable or its first commit has failed."""
-        self._want_pump()
+        self._schedule_pump()
         await self._first_commit
 
     async def stop(self, timeout_s: float) -> bool:
@@ -178,18 +178,22 @@ class Engine:
         self._is_closing = True
         if self._timer is not None:
             self._timer.cancel()
-        has_ended = await self._writer.stop(timeout_s)
+        is_store_closed = await self._writer.stop(timeout_s)
         self._is_stopped = True
-        waiting, gathered = list(self._waiting.values()), list(self._gathered)
-        self._waiting.clear()
-        self._gathered.clear()
-        for reply in waiting:
-            reply(Refused(Refusal.OUTCOME_UNKNOWN, "the node stopped before the disk confirmed the write"))
-        for _, _, reply, _ in gathered:
+        pending, queued = list(self._pending_replies.values()), list(self._queue)
+        self._pending_replies.clear()
+        self._queue.clear()
+        for reply in pending:
             reply(
-                Refused(Refusal.OVERLOADED, "the node stopped before it accepted the write: use another node")
+                Rejected(RejectReason.OUTCOME_UNKNOWN, "the node stopped before the disk confirmed the write")
             )
-        return has_ended
+        for _, _, reply, _ in queued:
+            reply(
+                Rejected(
+                    RejectReason.OVERLOADED, "the node stopped before it accepted the write: use another node"
+                )
+            )
+        return is_store_closed
 
     # -- inputs: clients
 
@@ -202,52 +206,59 @@ class Engine:
         reply: Reply,
         account: str = "",
     ) -> None:
-        self._gather(_new(Write, (key, value, context, condition, account)), None, reply, len(value.body))
+        self._enqueue(
+            _new_tuple(Write, (key, value, context, condition, account)), None, reply, len(value.body)
+        )
 
     def delete(self, key: Key, context: VersionVector | None, condition: Condition, reply: Reply) -> None:
-        self._gather(Write(key, None, context, condition), None, reply, 0)
+        self._enqueue(Write(key, None, context, condition), None, reply, 0)
 
     def write(self, writes: Sequence[Change], reply: Reply) -> None:
         """Many writes, which are staged together; ``reply`` is called with their ``Outcomes``."""
         size = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
-        self._gather(writes, len(writes), reply, size)
+        self._enqueue(writes, len(writes), reply, size)
 
-    def transact(self, body: Body, reply: Reply) -> None:
+    def transact(self, body: TransactionBody, reply: Reply) -> None:
         """Run ``body`` in its turn among the writes. ``reply`` gets ``Unneeded`` once all that it has read
         and written is durable. It may get a ``Refused`` instead, also without a call of ``body``."""
-        self._gather(body, None, reply, 0)
+        self._enqueue(body, None, reply, 0)
 
     def check(self, reply: Reply) -> None:
-        self._answer(self._replica.check(read_now()), reply)
+        self._register_reply(self._replica.check(read_now()), reply)
 
-    def find_copies(self, dot: Dot, goal: Goal | None, wait_ms: int, reply: Reply) -> None:
-        self._answer(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
+    def find_copies(self, dot: Dot, goal: AckGoal | None, wait_ms: int, reply: Reply) -> None:
+        self._register_reply(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
 
     def refresh(self) -> None:
         self._replica.refresh(read_now())
-        self._want_pump()
+        self._schedule_pump()
 
     def leave(self, timeout_ms: int, reply: Reply) -> None:
-        self._answer(self._replica.leave(read_now(), timeout_ms), reply)
+        self._register_reply(self._replica.leave(read_now(), timeout_ms), reply)
 
-    def call_at_rest(self, look: Callable[[], None]) -> None:
+    def call_between_commits(self, callback: Callable[[], None]) -> None:
         """Call ``look`` when the disk is given nothing to write: now, or when the commit in flight has ended.
 
         ``look`` must not raise.
         """
         if self._commits_in_flight:
-            self._at_rest.append(look)
+            self._between_commits.append(callback)
         else:
-            look()
+            callback()
 
     def watch(
-        self, target: Target, on_news: Callable[[], None], *, seen: WatchToken | None, anew: str
+        self,
+        target: WatchTarget,
+        on_change: Callable[[], None],
+        *,
+        seen: WatchToken | None,
+        reset_reason: str,
     ) -> Watch:
         """Follow some keys, as ``Replica.watch`` says."""
-        watch = self._replica.watch(target, on_news, seen=seen, anew=anew, now=read_now())
-        self._want_pump()
+        watch = self._replica.watch(target, on_change, token=seen, reset_reason=reset_reason, now=read_now())
+        self._schedule_pump()
         return watch
 
     def end_watch(self, watch: Watch) -> None:
@@ -256,40 +267,40 @@ class Engine:
     def set_tags(self, tags: tuple[tuple[str, str], ...]) -> None:
         """Raises ``EncodingError``; then nothing has changed."""
         self._replica.set_tags(tags, read_now())
-        self._want_pump()
+        self._schedule_pump()
 
-    def move(self, peer: Address, api: str) -> None:
+    def change_address(self, peer: Address, api: str) -> None:
         """Raises ``EncodingError``; then nothing has changed."""
         self._replica.move(peer, api, read_now())
-        self._want_pump()
+        self._schedule_pump()
 
     def forget(self, replica: ReplicaId) -> bool:
         is_forgotten = self._replica.forget(replica, read_now())
-        self._want_pump()
+        self._schedule_pump()
         return is_forgotten
 
     def declare_complete(self, reply: Reply) -> None:
         """Accept the local copy as complete. ``reply`` gets ``Unneeded`` once durable, or ``Refused``."""
-        self._answer(self._replica.declare_complete(read_now()), reply)
+        self._register_reply(self._replica.declare_complete(read_now()), reply)
 
-    def note_backup(self, taken_ms: int) -> None:
+    def record_backup(self, taken_ms: int) -> None:
         self._replica.note_backup(taken_ms, read_now())
-        self._want_pump()
+        self._schedule_pump()
 
     def join(self, address: Address) -> None:
         self._replica.join(address, read_now())
-        self._want_pump()
+        self._schedule_pump()
 
     # -- inputs: the world. None of them raises.
 
     def receive(self, sender: Address, data: bytes) -> None:
-        self._delay.note_input()
+        self._commit_delay.record_input()
         self._feed(self._replica.receive, sender, data, read_now())
 
-    def handle_advertised(self, dialled: Address, advertised: Address) -> None:
-        self._replica.handle_advertised(dialled, advertised)
+    def handle_advertised(self, dialed: Address, advertised: Address) -> None:
+        self._replica.handle_advertised(dialed, advertised)
 
-    def handle_refused(self) -> None:
+    def handle_rejected(self) -> None:
         self._replica.handle_refused(read_now())
 
     def handle_connected(self, to: Address) -> None:
@@ -309,15 +320,15 @@ class Engine:
 
     def _handle_timer(self) -> None:
         """Wake the replica. After a stall, first read what the sockets hold, so that no peer seems silent."""
-        if time.monotonic() - self._timer_planned_s < HELD_S:
+        if time.monotonic() - self._timer_planned_s < STALL_THRESHOLD_S:
             self._wake_replica()
         else:
             self._feed(self._replica.handle_late, read_now())
-            self._read_on(_READ_TURNS)
+            self._drain_sockets(_DRAIN_ITERATIONS)
 
-    def _read_on(self, turns: int) -> None:
-        if turns:
-            self._timer = self._loop.call_soon(self._read_on, turns - 1)
+    def _drain_sockets(self, iterations: int) -> None:
+        if iterations:
+            self._timer = self._loop.call_soon(self._drain_sockets, iterations - 1)
         else:
             self._wake_replica()
 
@@ -325,88 +336,88 @@ class Engine:
         self._timer = None
         self._feed(self._replica.handle_timer, read_now())
 
-    def _handle_write_ended(self, batch: Batch, error: StoreError | None) -> None:
+    def _handle_commit_done(self, batch: Batch, error: StoreError | None) -> None:
         self._commits_in_flight -= 1
         self._has_commit_failed = error is not None
         if error is None:
             self._read_cache.invalidate(batch.changes)
             self.nx_conflicts.handle_committed(batch.changes)
             self._feed_while_closing(self._replica.handle_committed, batch, read_now())
-            self._delay.handle_committed(len(batch.changes), time.monotonic())
+            self._commit_delay.handle_committed(len(batch.changes), time.monotonic())
         else:
             self._read_cache.clear()  # the store may be reopened, with or without this batch
             self._feed_while_closing(self._replica.handle_commit_failed, batch, error, read_now())
-        self._note_disk()
+        self._update_disk_state()
         if not self._commits_in_flight:  # the next one is submitted in another turn of the loop
-            waiting, self._at_rest = self._at_rest, []
-            for look in waiting:
-                look()
+            pending, self._between_commits = self._between_commits, []
+            for callback in pending:
+                callback()
         self.is_started = True
-        self._note_readiness()
+        self._update_readiness()
         if not self._first_commit.done():
             self._first_commit.set_result(None)
 
-    def _note_readiness(self) -> None:
+    def _update_readiness(self) -> None:
         self.is_ready = self.is_started and not self._replica.is_catching_up
         replica = self._replica
         state = self.is_ready, replica.is_incomplete, self._store.digest_seed, replica.clock_correction_ms
-        if state != self._cached_for:
-            self._cached_for = state
+        if state != self._cache_dependencies:
+            self._cache_dependencies = state
             self._read_cache.clear()
 
-    def _note_disk(self) -> None:
+    def _update_disk_state(self) -> None:
         """Say once that the disk takes no more values, and once that it takes them again."""
-        why = self._replica.read_only_because
-        if (why is not None) == self._is_refusing:
+        reason = self._replica.read_only_because
+        if (reason is not None) == self._is_read_only:
             return
-        self._is_refusing = why is not None
+        self._is_read_only = reason is not None
         self.disk_changed.set()
-        if why is None:
+        if reason is None:
             self._logged_failure = None
             self._log.write(Event("commits-again", {}))
         elif not self._has_commit_failed:  # else the replica says so
-            self._log.write(Event("disk-full", {"reason": why}))
+            self._log.write(Event("disk-full", {"reason": reason}))
 
-    def _answer(self, ticket: Ticket, reply: Reply) -> None:
-        self._waiting[ticket] = reply
-        self._want_pump()
+    def _register_reply(self, ticket: Ticket, reply: Reply) -> None:
+        self._pending_replies[ticket] = reply
+        self._schedule_pump()
 
-    def _feed(self, take: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+    def _feed(self, handler: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """One input of the replica; whatever fails in it ends there. None comes after the stop."""
         if not self._is_closing:
-            self._feed_while_closing(take, *args, **kwargs)
+            self._feed_while_closing(handler, *args, **kwargs)
 
-    def _feed_while_closing(self, take: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+    def _feed_while_closing(self, handler: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """The same for the end of a commit, which the writer reports before it closes the store."""
         if self._is_stopped:
             return
         try:
-            take(*args, **kwargs)
+            handler(*args, **kwargs)
         except Exception:
-            self._note_internal_error()
-        self._want_pump()
+            self._record_internal_error()
+        self._schedule_pump()
 
-    def _gather(self, asked: _Asked, count: int | None, reply: Reply, size: int) -> None:
+    def _enqueue(self, request: _WriteRequest, count: int | None, reply: Reply, size: int) -> None:
         """``count`` is None for one write; ``size`` that of its values."""
-        size += WRITE_BYTES if count is None else count * WRITE_BYTES
-        if self._gathered and self._gathered_bytes + size > self._gathered_bytes_max:
-            detail = f"the write queue is full ({self._gathered_bytes_max} bytes): try again"
-            reply(Refused(Refusal.OVERLOADED, detail))
+        size += WRITE_OVERHEAD_BYTES if count is None else count * WRITE_OVERHEAD_BYTES
+        if self._queue and self._queued_bytes + size > self._queued_bytes_max:
+            detail = f"the write queue is full ({self._queued_bytes_max} bytes): try again"
+            reply(Rejected(RejectReason.OVERLOADED, detail))
             return
-        self._gathered.append((asked, count, reply, size))
-        self._gathered_bytes += size
-        if not self._is_pump_due:
-            self._want_pump()
+        self._queue.append((request, count, reply, size))
+        self._queued_bytes += size
+        if not self._is_pump_scheduled:
+            self._schedule_pump()
 
-    def _stage_gathered(self) -> None:
+    def _stage_queued(self) -> None:
         """Stage what was asked for, in groups, as far as there is room and time."""
-        until_s = time.monotonic() + STAGING_S
+        deadline_s = time.monotonic() + STAGING_BUDGET_S
         while self._may_stage():
-            if callable(self._gathered[0][0]):
-                self._stage_transactions(until_s)
+            if callable(self._queue[0][0]):
+                self._stage_transactions(deadline_s)
             else:
                 self._stage_group()
-            if time.monotonic() >= until_s:
+            if time.monotonic() >= deadline_s:
                 return
 
     def _may_stage(self) -> bool:
@@ -415,126 +426,128 @@ class Engine:
         Renewals of large values are small requests that stage much. So a run of writes without values waits
         for the commit of the earlier ones, and is not refused because of them.
         """
-        if not self._gathered or self._writes_waiting >= WRITES_WAITING_MAX:
+        if not self._queue or self._staged_count >= STAGED_WRITES_MAX:
             return False
-        _, count, _, size = self._gathered[0]
-        has_no_values = count is not None and size == count * WRITE_BYTES
-        return not (has_no_values and self._writes_waiting and self._replica.is_overloaded)
+        _, count, _, size = self._queue[0]
+        has_no_values = count is not None and size == count * WRITE_OVERHEAD_BYTES
+        return not (has_no_values and self._staged_count and self._replica.is_overloaded)
 
     def _stage_group(self) -> None:
         writes: list[Change] = []
         replies: list[tuple[int | None, Reply]] = []
-        count_max = min(STAGED_TOGETHER, WRITES_WAITING_MAX - self._writes_waiting)
-        while self._gathered and len(writes) < count_max and not callable(self._gathered[0][0]):
-            asked, count, reply, size = self._gathered.popleft()
-            self._gathered_bytes -= size
-            if isinstance(asked, Write):
-                writes.append(asked)
-            elif not callable(asked):
-                writes += asked
+        count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self._staged_count)
+        while self._queue and len(writes) < count_max and not callable(self._queue[0][0]):
+            request, count, reply, size = self._queue.popleft()
+            self._queued_bytes -= size
+            if isinstance(request, Write):
+                writes.append(request)
+            elif not callable(request):
+                writes += request
             replies.append((count, reply))
 
         def reply_to_each(result: Result | KvGossipError) -> None:
-            self._writes_waiting -= len(writes)
-            of_each = result.of_each if isinstance(result, Outcomes) else None
+            self._staged_count -= len(writes)
+            outcomes = result.per_change if isinstance(result, WriteOutcomes) else None
             start = 0
             for count, reply in replies:
                 outcome: Result | KvGossipError
-                if of_each is None:
+                if outcomes is None:
                     outcome = result
                 elif count is None:
-                    outcome = of_each[start]
+                    outcome = outcomes[start]
                 else:
-                    outcome = Outcomes(of_each[start : start + count])
+                    outcome = WriteOutcomes(outcomes[start : start + count])
                 start += 1 if count is None else count
                 try:
                     reply(outcome)
                 except Exception:
-                    self._note_internal_error()
+                    self._record_internal_error()
 
-        self._writes_waiting += len(writes)
+        self._staged_count += len(writes)
         self._uncommitted_count += len(writes)
         try:
             ticket = self._replica.write(writes, read_now())
         except Exception as error:
-            self._note_internal_error()
+            self._record_internal_error()
             detail = (
                 "a write failed unexpectedly, and other writes submitted with it may have been stored:"
                 f" {error!r}"
             )
-            reply_to_each(Refused(Refusal.OUTCOME_UNKNOWN, detail))
+            reply_to_each(Rejected(RejectReason.OUTCOME_UNKNOWN, detail))
         else:
-            self._waiting[ticket] = reply_to_each
+            self._pending_replies[ticket] = reply_to_each
 
-    def _stage_transactions(self, until_s: float) -> None:
+    def _stage_transactions(self, deadline_s: float) -> None:
         """Run the transactions at the head of the queue as one."""
         replies: list[Reply] = []
         count = 0
 
         def run_each(transaction: Transaction) -> None:
             nonlocal count
-            while self._gathered and callable(body := self._gathered[0][0]):
-                _, _, reply, size = self._gathered.popleft()
-                self._gathered_bytes -= size
+            while self._queue and callable(body := self._queue[0][0]):
+                _, _, reply, size = self._queue.popleft()
+                self._queued_bytes -= size
                 replies.append(reply)
                 body(transaction)
                 count = len(transaction.outcomes)
-                is_full = self._writes_waiting + count >= WRITES_WAITING_MAX or self._replica.is_overloaded
-                if is_full or time.monotonic() >= until_s:
+                is_full = self._staged_count + count >= STAGED_WRITES_MAX or self._replica.is_overloaded
+                if is_full or time.monotonic() >= deadline_s:
                     return
 
         def reply_to_each(result: Result | KvGossipError) -> None:
-            self._writes_waiting -= count
+            self._staged_count -= count
             for reply in replies:
                 try:
-                    reply(result.of_each[0] if isinstance(result, Outcomes) else result)
+                    reply(result.per_change[0] if isinstance(result, WriteOutcomes) else result)
                 except Exception:
-                    self._note_internal_error()
+                    self._record_internal_error()
 
         try:
-            self._waiting[self._replica.transact(run_each, read_now())] = reply_to_each
+            self._pending_replies[self._replica.transact(run_each, read_now())] = reply_to_each
         except Exception as error:
-            self._note_internal_error()
+            self._record_internal_error()
             count, detail = 0, f"a transaction failed unexpectedly, and may have been stored: {error!r}"
-            reply_to_each(Refused(Refusal.OUTCOME_UNKNOWN, detail))
-        self._writes_waiting += count
+            reply_to_each(Rejected(RejectReason.OUTCOME_UNKNOWN, detail))
+        self._staged_count += count
         self._uncommitted_count += count
 
     # -- effects
 
-    def _want_pump(self) -> None:
-        if not self._is_pump_due:
-            self._is_pump_due = True
+    def _schedule_pump(self) -> None:
+        if not self._is_pump_scheduled:
+            self._is_pump_scheduled = True
             self._loop.call_soon(self._pump)
 
     def _pump(self) -> None:
-        self._is_pump_due = False
+        self._is_pump_scheduled = False
         if self._is_stopped:
             return
-        if len(self._gathered) > self._gathered_before:
-            self._delay.note_input()
-        may_commit = self._delay.is_over(self._uncommitted_count + len(self._gathered), time.monotonic())
+        if len(self._queue) > self._last_queue_length:
+            self._commit_delay.record_input()
+        may_commit = self._commit_delay.may_commit(
+            self._uncommitted_count + len(self._queue), time.monotonic()
+        )
         if self._is_closing:  # staging reads the store, and the writer takes no more batches
             may_commit = False
         elif not may_commit:
-            self._want_pump()
-        elif self._gathered:
-            self._stage_gathered()
-        self._gathered_before = len(self._gathered)
+            self._schedule_pump()
+        elif self._queue:
+            self._stage_queued()
+        self._last_queue_length = len(self._queue)
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
             self._set_timer()
         except Exception:
-            self._note_internal_error()
+            self._record_internal_error()
             return
-        self._note_readiness()
+        self._update_readiness()
         for effect in effects:
             try:
                 self._perform(effect)
             except Exception:
-                self._note_internal_error()
+                self._record_internal_error()
         if self._may_stage() and not self._is_closing:
-            self._want_pump()
+            self._schedule_pump()
 
     def _perform(self, effect: Effect) -> None:
         match effect:
@@ -542,8 +555,8 @@ class Engine:
                 assert self._transport is not None
                 self._transport.send(to, data, lane)
             case Done(ticket, result):
-                self._count(result)
-                reply = self._waiting.pop(ticket, None)
+                self._count_outcomes(result)
+                reply = self._pending_replies.pop(ticket, None)
                 if reply is not None:
                     reply(result)
             case Commit(batch):
@@ -557,27 +570,27 @@ class Engine:
                     self._on_commit(len(batch.changes))
             case Notify(Visible(dots=dots)):
                 if self._trace is not None:
-                    self._trace.note_visible(chain.from_iterable(dots.values()))
+                    self._trace.record_visible(chain.from_iterable(dots.values()))
             case Notify(Replicated(lags_ms)):
                 for lag_ms, count in Counter(lags_ms).items():
                     self._replication_lag.observe(lag_ms / 1_000, count)
             case Notify(Arrived() as arrived):
                 if self._laboratory is not None:
-                    self._laboratory.note(arrived)
+                    self._laboratory.record_arrivals(arrived)
             case Notify(MemberEvent() as event):
-                self._write_event(event)
+                self._log_event(event)
                 self._publish(event)
             case Notify(Event() as event):
-                self._write_event(event)
+                self._log_event(event)
 
-    def _count(self, result: Result) -> None:
-        for outcome in result.of_each if isinstance(result, Outcomes) else (result,):
+    def _count_outcomes(self, result: Result) -> None:
+        for outcome in result.per_change if isinstance(result, WriteOutcomes) else (result,):
             if isinstance(outcome, Written):
-                self._writes["written"] += 1
-            elif isinstance(outcome, Refused):
-                self._writes[outcome.reason.value] += 1
+                self._write_counts["written"] += 1
+            elif isinstance(outcome, Rejected):
+                self._write_counts[outcome.reason.value] += 1
 
-    def _write_event(self, event: Event) -> None:
+    def _log_event(self, event: Event) -> None:
         # A disk that stays full fails every commit: that is one change of state, and logged once.
         if event.name == "commit-failed":
             if event.fields.get("final") == self._logged_failure:
@@ -596,8 +609,8 @@ class Engine:
             return
         now_s = time.monotonic()
         if self._timer is not None:
-            is_near = self._timer_due_ms < now_s * 1_000 + _TIMER_FAR_MS
-            if due_ms == self._timer_due_ms or (due_ms > self._timer_due_ms and is_near):
+            fires_soon = self._timer_due_ms < now_s * 1_000 + _TIMER_FAR_MS
+            if due_ms == self._timer_due_ms or (due_ms > self._timer_due_ms and fires_soon):
                 return
             self._timer.cancel()
         delay_s = max(due_ms / 1_000 - now_s, _TIMER_S_MIN)
@@ -607,6 +620,6 @@ class Engine:
         self._timer_planned_s = now_s + delay_s
         self._timer_due_ms = due_ms
 
-    def _note_internal_error(self) -> None:
+    def _record_internal_error(self) -> None:
         self.internal_errors += 1
         self._log.write(Event("internal-error", {"trace": traceback.format_exc()}))

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from typing import TypeVar
 
 LARGE_COMMIT_ROWS = 512
-PAUSE_S = 0.25
+GC_PAUSE_S = 0.25
 
 T = TypeVar("T")
 
@@ -36,14 +36,14 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     return uvloop.new_event_loop
 
 
-def freeze_what_started() -> None:
+def freeze_startup_objects() -> None:
     """Leave all objects that exist now out of later collections. Call it once, at the end of the start."""
     gc.collect()
     gc.freeze()
 
 
 @contextmanager
-def without_collections() -> Iterator[None]:
+def gc_disabled() -> Iterator[None]:
     """Collect no garbage during a short step that creates many containers, such as parsing a large body.
 
     The collector would walk them again and again, which takes three times as long as the step itself.
@@ -57,11 +57,11 @@ def without_collections() -> Iterator[None]:
             gc.enable()
 
 
-def pause_collections(row_count: int) -> None:
+def pause_gc_for_commit(row_count: int) -> None:
     """A commit of ``row_count`` rows begins. If those are many, collect no garbage for ``PAUSE_S``.
 
     Further commits do not extend a pause. It concerns the whole process, so this is not for an embedded node.
     """
     if row_count >= LARGE_COMMIT_ROWS and gc.isenabled():
         gc.disable()
-        asyncio.get_running_loop().call_later(PAUSE_S, gc.enable)
+        asyncio.get_running_loop().call_later(GC_PAUSE_S, gc.enable)

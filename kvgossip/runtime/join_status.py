@@ -5,9 +5,9 @@ from collections.abc import Callable, Sequence
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import MemberEvent
-from kvgossip.runtime.addresses.resolver import Names
-from kvgossip.runtime.addresses.seed_status import SeedAnswer, SeedState, SeedStatus, report
-from kvgossip.runtime.addresses.seeds import Seeds
+from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.addresses.seed_status import DialResult, SeedState, SeedStatus, seed_statuses
+from kvgossip.runtime.addresses.seeds import SeedResolver
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.settings import Settings
@@ -20,21 +20,21 @@ OTHER_CLUSTER = (
 )
 
 
-class Joining:
+class JoinTracker:
     """Hands the seeds on to the replica, and says how they answer. ``attach`` a transport first."""
 
-    def __init__(self, settings: Settings, names: Names, log: Log, member_feed: MemberFeed) -> None:
-        self._seeds = Seeds(settings.seeds, names, log.write)
+    def __init__(self, settings: Settings, resolver: DnsResolver, log: Log, member_feed: MemberFeed) -> None:
+        self._seeds = SeedResolver(settings.seeds, resolver, log.write)
         self._seeds.are_awaited = bool(settings.wait_for_seeds)
-        self._pause_s = settings.tuning.seed_interval_ms / 1_000
-        self._asked: list[Address] = []
-        self._has_met = False
-        member_feed.add_hook(MemberEventKind.ALIVE, self._note_met)
+        self._interval_s = settings.tuning.seed_interval_ms / 1_000
+        self._join_targets: list[Address] = []
+        self._has_seen_member = False
+        member_feed.add_hook(MemberEventKind.ALIVE, self._on_member_alive)
 
-    def attach(self, transport: Transport, is_stranger: Callable[[Address], bool]) -> None:
+    def attach(self, transport: Transport, is_foreign: Callable[[Address], bool]) -> None:
         """Set the transport that reaches the seeds, and who knows whether a node is of another cluster."""
         self._transport = transport
-        self._is_stranger = is_stranger
+        self._is_foreign = is_foreign
 
     def addresses(self) -> tuple[Address, ...]:
         """Those of all seeds, as they were last resolved."""
@@ -44,40 +44,44 @@ class Joining:
         """The name of each seed, the addresses behind it, and why the last look-up found none."""
         return self._seeds.lookups()
 
-    def report(self) -> list[SeedStatus]:
+    def statuses(self) -> list[SeedStatus]:
         """The seeds and the nodes that an operator has named, and the last answer of each."""
         lookups = self._seeds.lookups()
-        named = [(address, (address,), "") for address in self._asked]
-        return report([*lookups, *named], self._last_answer)
+        join_targets = [(address, (address,), "") for address in self._join_targets]
+        return seed_statuses([*lookups, *join_targets], self._last_dial_result)
 
     def unreached_seeds(self) -> list[str]:
         """The configured seeds, other than this node, at which no peer has been reached since the start."""
         lookups = self._seeds.lookups()
         return [
             name
-            for (name, found, _), status in zip(lookups, report(lookups, self._last_answer), strict=True)
-            if status.answer.state is not SeedState.ITSELF
-            and not any(self._last_answer(address).was_reached for address in (Address(name), *found))
+            for (name, addresses, _), status in zip(
+                lookups, seed_statuses(lookups, self._last_dial_result), strict=True
+            )
+            if status.result.state is not SeedState.ITSELF
+            and not any(
+                self._last_dial_result(address).was_reached for address in (Address(name), *addresses)
+            )
         ]
 
     def seed_at(self, address: Address) -> str | None:
         """The seed, or the node that an operator has named, that leads to ``address``; None if none does."""
-        if address in self._asked:
+        if address in self._join_targets:
             return address
-        return next((name for name, found, _ in self.lookups() if address in (name, *found)), None)
+        return next((name for name, addresses, _ in self.lookups() if address in (name, *addresses)), None)
 
-    def has_answered(self, address: Address) -> bool:
+    def was_reached(self, address: Address) -> bool:
         """True if a node was reached at ``address`` since this start."""
-        return self._transport.last_answer(address).was_reached
+        return self._transport.last_dial_result(address).was_reached
 
     @property
     def has_links(self) -> bool:
-        return bool(self._transport.linked())
+        return bool(self._transport.connected_peers())
 
-    def note_asked(self, address: Address) -> None:
+    def add_join_target(self, address: Address) -> None:
         """An operator wants this node's cluster and that of the node at ``address`` to be one."""
-        if address not in self._asked and address not in self.addresses():
-            self._asked.append(address)
+        if address not in self._join_targets and address not in self.addresses():
+            self._join_targets.append(address)
 
     @property
     def has_joined(self) -> bool:
@@ -86,53 +90,55 @@ class Joining:
         Either it has met no other node since its start, or it has lost all links and a seed refuses it now,
         as after a change of the secret.
         """
-        if self.refused_because is not None:
+        if self.rejection_reason is not None:
             return False
-        seeds = report(self._seeds.lookups(), self._last_answer)
-        states = {seed.answer.state for seed in seeds} - {SeedState.ITSELF}
-        if SeedState.REFUSED in states and not self._transport.linked():
+        seeds = seed_statuses(self._seeds.lookups(), self._last_dial_result)
+        states = {seed.result.state for seed in seeds} - {SeedState.ITSELF}
+        if SeedState.REFUSED in states and not self._transport.connected_peers():
             return False
-        return self._has_met or not states
+        return self._has_seen_member or not states
 
     @property
-    def refused_because(self) -> str | None:
+    def rejection_reason(self) -> str | None:
         """Why the members refuse this node, if one reason holds for most of them."""
-        return self._transport.refused_because
+        return self._transport.rejection_reason
 
-    async def hand_on_seeds(self, engine: Engine, is_looking: Callable[[], bool]) -> None:
+    async def publish_seeds(self, engine: Engine, is_awaiting_seeds: Callable[[], bool]) -> None:
         """Tell the replica of the seeds, each as soon as it is resolved, as long as the node runs.
 
         ``is_looking``: True while the replica is empty, and waits for its seeds to answer.
         """
 
-        def hand_on() -> None:
-            self._seeds.are_awaited &= is_looking()
-            engine.handle_seeds([s for s in self._seeds.addresses() if not self._transport.is_own(s)])
+        def publish() -> None:
+            self._seeds.are_awaited &= is_awaiting_seeds()
+            engine.handle_seeds(
+                [seed for seed in self._seeds.addresses() if not self._transport.is_self(seed)]
+            )
 
         async def report_pending() -> None:
             reported = None
-            while is_looking():
-                dialled = filter(self._transport.may_answer, self._seeds.addresses())
-                pending = [*self._seeds.resolving(), *dialled]
+            while is_awaiting_seeds():
+                dialing = filter(self._transport.may_connect, self._seeds.addresses())
+                pending = [*self._seeds.pending_names(), *dialing]
                 if pending != reported:
                     reported = pending
-                    hand_on()
+                    publish()
                     engine.handle_pending_seeds(pending)
                 await asyncio.sleep(PENDING_POLL_S)
 
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(report_pending())
-            tasks.create_task(self._seeds.keep_resolved(self._pause_s, hand_on))
+            tasks.create_task(self._seeds.keep_resolved(self._interval_s, publish))
             while True:
-                hand_on()  # meanwhile one may have turned out to be this node itself
-                await asyncio.sleep(self._seeds.pause_s(self._pause_s))
+                publish()  # meanwhile one may have turned out to be this node itself
+                await asyncio.sleep(self._seeds.interval_s(self._interval_s))
 
-    def _last_answer(self, address: Address) -> SeedAnswer:
-        answer = self._transport.last_answer(address)
-        if answer.state is SeedState.REACHED and self._is_stranger(address):
-            return SeedAnswer(SeedState.REFUSED, OTHER_CLUSTER)
-        return answer
+    def _last_dial_result(self, address: Address) -> DialResult:
+        result = self._transport.last_dial_result(address)
+        if result.state is SeedState.REACHED and self._is_foreign(address):
+            return DialResult(SeedState.REFUSED, OTHER_CLUSTER)
+        return result
 
-    def _note_met(self, event: MemberEvent) -> None:
+    def _on_member_alive(self, event: MemberEvent) -> None:
         """Another member is live. That is heard from a peer, so this node belongs to a cluster."""
-        self._has_met = True
+        self._has_seen_member = True

@@ -15,9 +15,9 @@ from enum import StrEnum
 
 from kvgossip.node.interface.effects import Event, MemberEvent
 
-EVENTS_WAITING_MAX = 1_024
+QUEUED_EVENTS_MAX = 1_024
 """Events that wait for one listener: room for some hundred members that go and come at once."""
-LISTENERS_MAX = 64
+SUBSCRIPTIONS_MAX = 64
 
 
 class MemberEventKind(StrEnum):
@@ -65,40 +65,40 @@ def kind_of(event: MemberEvent) -> MemberEventKind:
     return _KINDS[event.name]
 
 
-class Listener:
+class MemberSubscription:
     """One stream: its events in order, then the reason of its end."""
 
     def __init__(self, kinds: frozenset[MemberEventKind]) -> None:
         self.kinds = kinds
-        self.ended: EndReason | None = None
+        self.end_reason: EndReason | None = None
         """Set once nothing more will be queued."""
-        self._waiting: deque[MemberEvent] = deque()
-        self._has_news = asyncio.Event()
+        self._queue: deque[MemberEvent] = deque()
+        self._wakeup = asyncio.Event()
 
     async def next(self, timeout_s: float) -> MemberEvent | None:
         """The next event. None after ``timeout_s`` without any, or when the stream has ended and is empty."""
-        if not self._waiting and self.ended is None:
+        if not self._queue and self.end_reason is None:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_news.wait(), timeout_s)
-        self._has_news.clear()
-        return self._waiting.popleft() if self._waiting else None
+                await asyncio.wait_for(self._wakeup.wait(), timeout_s)
+        self._wakeup.clear()
+        return self._queue.popleft() if self._queue else None
 
     @property
-    def is_over(self) -> bool:
-        return self.ended is not None and not self._waiting
+    def is_finished(self) -> bool:
+        return self.end_reason is not None and not self._queue
 
     def push(self, event: MemberEvent) -> None:
-        if self.ended is not None:
+        if self.end_reason is not None:
             return
-        if len(self._waiting) >= EVENTS_WAITING_MAX:
+        if len(self._queue) >= QUEUED_EVENTS_MAX:
             self.end(EndReason.SLOW)
             return
-        self._waiting.append(event)
-        self._has_news.set()
+        self._queue.append(event)
+        self._wakeup.set()
 
     def end(self, reason: EndReason) -> None:
-        self.ended = self.ended or reason
-        self._has_news.set()
+        self.end_reason = self.end_reason or reason
+        self._wakeup.set()
 
 
 class MemberFeed:
@@ -107,33 +107,33 @@ class MemberFeed:
     def __init__(self, write_event: Callable[[Event], None]) -> None:
         self._write_event = write_event
         self._hooks: dict[MemberEventKind, list[Hook]] = {kind: [] for kind in MemberEventKind}
-        self._listeners: list[Listener] = []
+        self._subscriptions: list[MemberSubscription] = []
         self._is_closed = False
 
     @property
     def is_full(self) -> bool:
-        return len(self._listeners) >= LISTENERS_MAX
+        return len(self._subscriptions) >= SUBSCRIPTIONS_MAX
 
     def add_hook(self, kind: MemberEventKind, hook: Hook) -> None:
         self._hooks[kind].append(hook)
 
-    def listen(self, kinds: frozenset[MemberEventKind]) -> Listener:
+    def subscribe(self, kinds: frozenset[MemberEventKind]) -> MemberSubscription:
         """A new listener for events of ``kinds``. Hand it back to ``unlisten``."""
-        listener = Listener(kinds)
+        subscription = MemberSubscription(kinds)
         if self._is_closed:
-            listener.end(EndReason.STOPPING)
-        self._listeners.append(listener)
-        return listener
+            subscription.end(EndReason.STOPPING)
+        self._subscriptions.append(subscription)
+        return subscription
 
-    def unlisten(self, listener: Listener) -> None:
-        self._listeners.remove(listener)
+    def unsubscribe(self, subscription: MemberSubscription) -> None:
+        self._subscriptions.remove(subscription)
 
     def publish(self, event: MemberEvent) -> None:
         """Pass an event to all listeners and hooks of its kind. Never raises."""
         kind = kind_of(event)
-        for listener in self._listeners:
-            if kind in listener.kinds:
-                listener.push(event)
+        for subscription in self._subscriptions:
+            if kind in subscription.kinds:
+                subscription.push(event)
         for hook in tuple(self._hooks[kind]):
             try:
                 hook(event)
@@ -144,5 +144,5 @@ class MemberFeed:
     def close(self) -> None:
         """End all streams: the node stops."""
         self._is_closed = True
-        for listener in self._listeners:
-            listener.end(EndReason.STOPPING)
+        for subscription in self._subscriptions:
+            subscription.end(EndReason.STOPPING)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from kvgossip.config import Tuning
 
-SHARE = 8
+LIMIT_DIVISOR = 8
 """The block cache and the streams may each take one part in this many of the limit, and the read cache
 half as much."""
 SIZE_BYTES_MIN = 8 << 20
@@ -42,7 +42,7 @@ class MemoryGroup(NamedTuple):
 
 def choose_sizes(tuning: Tuning, limit_bytes: int | None) -> MemorySizes:
     """A setting of 0 is derived from ``limit_bytes``, which is None without a limit."""
-    share = max((limit_bytes or _UNLIMITED_BYTES) // SHARE, SIZE_BYTES_MIN)
+    share = max((limit_bytes or _UNLIMITED_BYTES) // LIMIT_DIVISOR, SIZE_BYTES_MIN)
     return MemorySizes(
         tuning.block_cache_bytes or min(share, BLOCK_CACHE_BYTES_MAX),
         tuning.stream_bytes_max or min(share, STREAM_BYTES_MAX),
@@ -69,13 +69,15 @@ def memory_groups(process: Path = _PROCESS) -> Iterator[MemoryGroup]:
     for _, controllers, path in groups:
         if controllers and "memory" not in controllers.split(","):
             continue
-        system, limit_file = ("cgroup", "memory.limit_in_bytes") if controllers else ("cgroup2", "memory.max")
+        fs_type, limit_file = (
+            ("cgroup", "memory.limit_in_bytes") if controllers else ("cgroup2", "memory.max")
+        )
         for fields in mounts:
             root, mount_point, options = fields[3], fields[4], fields[-1].split(",")
-            is_mounted = fields[-3] == system and (not controllers or "memory" in options)
+            is_mounted = fields[-3] == fs_type and (not controllers or "memory" in options)
             if is_mounted and PurePosixPath(path).is_relative_to(root):
-                inner = PurePosixPath(path).relative_to(root)
-                for level in (inner, *inner.parents):
+                relative_path = PurePosixPath(path).relative_to(root)
+                for level in (relative_path, *relative_path.parents):
                     yield MemoryGroup(Path(mount_point, level), limit_file)
 
 

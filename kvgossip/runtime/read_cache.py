@@ -29,7 +29,7 @@ EVICTION_STEPS_MAX = 16
 """If this many responses in a row are still in use, the new one is not stored."""
 
 
-class Cached(Struct, gc=False):
+class CachedResponse(Struct, gc=False):
     """A response in two parts. The front end puts between them what differs from one request to the next."""
 
     key: Key
@@ -50,48 +50,48 @@ class ReadCache:
         self.size_bytes = 0
         self.hit_count = 0
         """Front ends count their hits here, and set ``is_used``."""
-        self._by_request: OrderedDict[bytes, Cached] = OrderedDict()
+        self._by_request: OrderedDict[bytes, CachedResponse] = OrderedDict()
         self.find = self._by_request.get
-        self._requests_of: dict[Key, tuple[bytes, ...]] = {}
-        self._recent: set[int] = set()
+        self._requests_by_key: dict[Key, tuple[bytes, ...]] = {}
+        self._recent_misses: set[int] = set()
 
     def admit(self, keys: Sequence[Key]) -> Collection[Key]:
         """Note that these keys have missed, and return those that are hot enough to be stored."""
-        hashes, recent = [*map(hash, keys)], self._recent
+        hashes, recent = [*map(hash, keys)], self._recent_misses
         hot = () if recent.isdisjoint(hashes) else {key for key in keys if hash(key) in recent}
         if len(recent) >= RECENT_MAX:
             recent.clear()
         recent.update(hashes)
         return hot
 
-    def store(self, request: bytes, cached: Cached) -> None:
+    def store(self, request: bytes, cached: CachedResponse) -> None:
         """Keep a response that was read from the committed rows in this same step, if there is room."""
         cached.size = OVERHEAD_BYTES + len(request) + len(cached.key) + len(cached.head) + len(cached.tail)
         if request in self._by_request:
             self._remove(request)
-        if self.size_bytes + cached.size <= self.bytes_max or self._make_room(cached.size):
+        if self.size_bytes + cached.size <= self.bytes_max or self._evict_for(cached.size):
             self._by_request[request] = cached
-            self._requests_of[cached.key] = (*self._requests_of.get(cached.key, ()), request)
+            self._requests_by_key[cached.key] = (*self._requests_by_key.get(cached.key, ()), request)
             self.size_bytes += cached.size
 
     def invalidate(self, changes: Iterable[RowChange]) -> None:
-        requests_of = self._requests_of
-        for change in changes if requests_of else ():
-            if change.key in requests_of:
-                for request in requests_of.pop(change.key):
+        requests_by_key = self._requests_by_key
+        for change in changes if requests_by_key else ():
+            if change.key in requests_by_key:
+                for request in requests_by_key.pop(change.key):
                     self.size_bytes -= self._by_request.pop(request).size
 
     def clear(self) -> None:
         self._by_request.clear()
-        self._requests_of.clear()
+        self._requests_by_key.clear()
         self.size_bytes = 0
 
     def check_invariants(self) -> None:
-        assert sum(one.size for one in self._by_request.values()) == self.size_bytes <= self.bytes_max
-        indexed = {(key, request) for key, requests in self._requests_of.items() for request in requests}
-        assert indexed == {(one.key, request) for request, one in self._by_request.items()}
+        assert sum(cached.size for cached in self._by_request.values()) == self.size_bytes <= self.bytes_max
+        indexed = {(key, request) for key, requests in self._requests_by_key.items() for request in requests}
+        assert indexed == {(cached.key, request) for request, cached in self._by_request.items()}
 
-    def _make_room(self, size: int) -> bool:
+    def _evict_for(self, size: int) -> bool:
         chances = EVICTION_STEPS_MAX if size <= self.bytes_max else 0
         while chances and self.size_bytes + size > self.bytes_max:
             request, oldest = next(iter(self._by_request.items()))
@@ -105,5 +105,5 @@ class ReadCache:
     def _remove(self, request: bytes) -> None:
         cached = self._by_request.pop(request)
         self.size_bytes -= cached.size
-        if others := tuple(one for one in self._requests_of.pop(cached.key) if one != request):
-            self._requests_of[cached.key] = others
+        if others := tuple(other for other in self._requests_by_key.pop(cached.key) if other != request):
+            self._requests_by_key[cached.key] = others

@@ -15,7 +15,7 @@ from pathlib import Path
 from kvgossip.errors import LocalError
 from kvgossip.model.cluster_secret import SECRET_BYTES_MIN
 
-FIRST_LINE = b"kvgossip-secrets"
+LIST_HEADER = b"kvgossip-secrets"
 NO_SECRET = b"no-secret"
 SECRET_BYTES_MAX = 4_096
 SECRETS_MAX = 8
@@ -52,10 +52,10 @@ def read_secret_file(path: Path) -> bytes:
 
 def parse_secrets(raw: bytes) -> tuple[bytes, ...]:
     """The secrets that ``raw``, the content of a file, holds. Raises ``SecretFileError``."""
-    for text in _readings(raw):
+    for text in _decodings(raw):
         lines = [line.removeprefix(BOM_UTF8).strip() for line in text.splitlines()]
-        if next(filter(None, lines), None) == FIRST_LINE:
-            return _listed(lines)
+        if next(filter(None, lines), None) == LIST_HEADER:
+            return _parse_list(lines)
     if len(raw) > SECRET_BYTES_MAX:
         raise SecretFileError(f"has more than {SECRET_BYTES_MAX} bytes")
     secret = raw.strip()
@@ -64,30 +64,30 @@ def parse_secrets(raw: bytes) -> tuple[bytes, ...]:
     return (secret,)
 
 
-def _readings(raw: bytes) -> Iterator[bytes]:
+def _decodings(raw: bytes) -> Iterator[bytes]:
     """What ``raw`` says if it is UTF-8, or UTF-16 with either end first."""
     yield raw
-    for mark, encoding in ((BOM_UTF16_LE, "utf-16-le"), (BOM_UTF16_BE, "utf-16-be")):
-        yield raw.removeprefix(mark).decode(encoding, "ignore").encode()
+    for bom, encoding in ((BOM_UTF16_LE, "utf-16-le"), (BOM_UTF16_BE, "utf-16-be")):
+        yield raw.removeprefix(bom).decode(encoding, "ignore").encode()
 
 
-def _listed(lines: list[bytes]) -> tuple[bytes, ...]:
+def _parse_list(lines: list[bytes]) -> tuple[bytes, ...]:
     secrets: dict[bytes, None] = {}
-    for number, line in enumerate(lines, start=1):
-        if not line or line == FIRST_LINE:
+    for line_number, line in enumerate(lines, start=1):
+        if not line or line == LIST_HEADER:
             continue
         if line == NO_SECRET:
             secrets[b""] = None
             continue
         if not SECRET_BYTES_MIN <= len(line) <= SECRET_BYTES_MAX:
             raise SecretFileError(
-                f"has {len(line)} bytes in line {number}: a secret must have {SECRET_BYTES_MIN} to"
+                f"has {len(line)} bytes in line {line_number}: a secret must have {SECRET_BYTES_MIN} to"
                 f" {SECRET_BYTES_MAX} bytes"
             )
         secrets[line] = None
         if len(secrets) > SECRETS_MAX:
             raise SecretFileError(
-                f"has more than {SECRETS_MAX} secrets, the last in line {number}: remove the old ones"
+                f"has more than {SECRETS_MAX} secrets, the last in line {line_number}: remove the old ones"
             )
     if not any(secrets):
         raise SecretFileError(

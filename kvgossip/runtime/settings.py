@@ -15,7 +15,7 @@ from kvgossip.errors import EncodingError, LocalError
 from kvgossip.model.ids import Address
 from kvgossip.model.member import NODE_NAME_CHARS_MAX, ZONE_CHARS_MAX, check_tags
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
-from kvgossip.runtime.addresses.interfaces import address_meant_by
+from kvgossip.runtime.addresses.interfaces import resolve_interface_or_subnet
 from kvgossip.runtime.addresses.origin import Host, Origin, OriginError
 from kvgossip.runtime.addresses.peer_listen import choose_peer_listen
 from kvgossip.runtime.memory_limit import MemorySizes
@@ -138,29 +138,34 @@ class Settings:
         _check_name("node", self.node, NODE_NAME_CHARS_MAX)
         if self.cluster is not None:
             _check_name("cluster", self.cluster, CLUSTER_NAME_CHARS_MAX)
-        listen = _parsed("listen", Endpoint.parse, self.listen)
+        listen = _parse_setting("listen", Endpoint.parse, self.listen)
         if len(self.seeds) > SEEDS_MAX:
             raise SettingsError(f"seeds: {len(self.seeds)} are given, at most {SEEDS_MAX} are allowed")
-        with_ports = tuple(str(_parsed("seeds", Endpoint.parse_seed, seed)) for seed in self.seeds)
+        with_ports = tuple(str(_parse_setting("seeds", Endpoint.parse_seed, seed)) for seed in self.seeds)
         object.__setattr__(self, "seeds", with_ports)
         _check_wait(self.wait_for_seeds)
-        _parsed("peer-listen", Endpoint.parse, self.peer_place)
+        _parse_setting("peer-listen", Endpoint.parse, self.peer_place)
         if self.listen == self.peer_place and listen.port:
             raise SettingsError(
                 f"listen and peer-listen are both {self.listen}: clients and peers need separate ports"
             )
-        if self.redis_listen is not None and _parsed("redis-listen", Endpoint.parse, self.redis_listen).port:
-            for name, place in (("listen", self.listen), ("peer-listen", self.peer_place)):
-                if self.redis_listen == place:
-                    raise SettingsError(f"redis-listen and {name} are both {place}: they need separate ports")
+        if (
+            self.redis_listen is not None
+            and _parse_setting("redis-listen", Endpoint.parse, self.redis_listen).port
+        ):
+            for name, address in (("listen", self.listen), ("peer-listen", self.peer_place)):
+                if self.redis_listen == address:
+                    raise SettingsError(
+                        f"redis-listen and {name} are both {address}: they need separate ports"
+                    )
         for name, text in (("advertise-peer", self.advertise_peer), ("advertise-api", self.advertise_api)):
             if text is not None:
                 _check_reachable(name, text)
         if self.zone:
             _check_name("zone", self.zone, ZONE_CHARS_MAX)
-        _parsed("tag", check_tags, self.tags)
+        _parse_setting("tag", check_tags, self.tags)
         for origin in self.allow_origin:
-            _parsed("allow-origin", Origin.parse, origin)
+            _parse_setting("allow-origin", Origin.parse, origin)
         for name in self.allow_host:
             _check_host(name)
         _check_choice("peer-compression", self.peer_compression, ("auto", "always", "never"))
@@ -171,14 +176,14 @@ class Settings:
     @property
     def tags(self) -> tuple[tuple[str, str], ...]:
         """Sorted by key. Raises ``SettingsError`` if one is not of the form ``key=value``, or given twice."""
-        found: dict[str, str] = {}
+        tags: dict[str, str] = {}
         for text in self.tag:
-            key, is_parted, value = text.partition("=")
-            if not is_parted:
+            key, separator, value = text.partition("=")
+            if not separator:
                 raise SettingsError(f"tag {text!r} is invalid: write key=value")
-            if found.setdefault(key, value) != value:
+            if tags.setdefault(key, value) != value:
                 raise SettingsError(f"tag: {key!r} is given twice")
-        return tuple(sorted(found.items()))
+        return tuple(sorted(tags.items()))
 
     @property
     def allowed_origins(self) -> frozenset[Origin]:
@@ -190,16 +195,16 @@ class Settings:
         """Where this node listens for other nodes: ``peer_listen``, or else what it chooses itself."""
         if self.peer_listen is not None:
             return self.peer_listen
-        holds_secret = self.data_dir is not None and self.secret_file == self.data_dir / SECRET
-        return choose_peer_listen(self.seeds, holds_secret=holds_secret)
+        has_stored_secret = self.data_dir is not None and self.secret_file == self.data_dir / SECRET
+        return choose_peer_listen(self.seeds, has_stored_secret=has_stored_secret)
 
     def peer_address(self, bound: Endpoint | None = None) -> Address:
         """What this node tells its peers to dial. ``bound`` is where ``peer_listen`` was found to be."""
-        return _advertised(self.advertise_peer, self.peer_place, bound)
+        return _advertised_address(self.advertise_peer, self.peer_place, bound)
 
     def api_address(self, bound: Endpoint | None = None) -> Address:
         """What this node tells others of its HTTP API."""
-        return _advertised(self.advertise_api, self.listen, bound)
+        return _advertised_address(self.advertise_api, self.listen, bound)
 
     @property
     def shuns_internet(self) -> bool:
@@ -220,13 +225,13 @@ class Settings:
         if self.tls not in (None, "allow", "require"):
             raise SettingsError(f"tls: {self.tls!r} is neither allow nor require")
         any_cert = self.tls_cert or self.peer_tls_cert
-        for name, given, cert, needed in (
+        for name, configured, cert, needed in (
             ("tls-key", self.tls_key, self.tls_cert, "tls-cert"),
             ("peer-tls-key", self.peer_tls_key, self.peer_tls_cert, "peer-tls-cert"),
             ("tls-ca", self.tls_ca, any_cert, "tls-cert"),
             ("tls", self.tls, any_cert, "tls-cert"),
         ):
-            if given is not None and cert is None:
+            if configured is not None and cert is None:
                 raise SettingsError(f"{name} requires a certificate: add --{needed}")
 
     def read_secrets(self) -> tuple[bytes, ...]:
@@ -284,7 +289,7 @@ def _check_tuning(tuning: Tuning) -> None:
         )
 
 
-def _parsed(setting: str, parse: Callable[[V], T], value: V) -> T:
+def _parse_setting(setting: str, parse: Callable[[V], T], value: V) -> T:
     """``parse(value)``, with the name of the setting in front of its error."""
     try:
         return parse(value)
@@ -302,23 +307,23 @@ def _check_host(text: str) -> None:
 
 def _check_reachable(setting: str, text: str) -> None:
     """``text`` may name a subnet: it means the address that this machine has there."""
-    endpoint = _parsed(setting, Endpoint.parse, text)
+    endpoint = _parse_setting(setting, Endpoint.parse, text)
     if endpoint.is_wildcard or not endpoint.port:
         raise SettingsError(f"{setting}: {text!r} is not a reachable address; give a host and a port")
 
 
-def _advertised(given: str | None, listen: str, bound: Endpoint | None) -> Address:
+def _advertised_address(configured: str | None, listen: str, bound: Endpoint | None) -> Address:
     """A name to listen on may be a whole service's: then others are told which address of it is ours."""
-    endpoint = Endpoint.parse(given or listen)
+    endpoint = Endpoint.parse(configured or listen)
     try:
-        meant = address_meant_by(endpoint.host)
+        interface_ip = resolve_interface_or_subnet(endpoint.host)
     except OSError as error:
-        raise SettingsError(f"{given or listen} cannot be advertised: {error}") from None
-    if meant is not None:
-        endpoint = endpoint._replace(host=meant)
+        raise SettingsError(f"{configured or listen} cannot be advertised: {error}") from None
+    if interface_ip is not None:
+        endpoint = endpoint._replace(host=interface_ip)
     elif endpoint.is_wildcard:
         endpoint = endpoint._replace(host=gethostname())
-    elif given is None and bound is not None and not endpoint.is_numeric:
+    elif configured is None and bound is not None and not endpoint.is_numeric:
         endpoint = endpoint._replace(host=bound.host)
     if not endpoint.port and bound is not None:
         endpoint = endpoint._replace(port=bound.port)

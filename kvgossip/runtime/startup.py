@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from random import Random
 from shlex import quote
 
-from kvgossip.errors import EncodingError, StoreError, why_not_bound
+from kvgossip.errors import EncodingError, StoreError, bind_failure_reason
 from kvgossip.model.cluster_identity import ClusterRecord
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address, StartNumber
@@ -14,32 +14,32 @@ from kvgossip.node.interface.identity import NodeProfile
 from kvgossip.node.membership.cluster_check import META_CLUSTER
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.peer_listen import ONLY_HERE
+from kvgossip.runtime.addresses.peer_listen import LOOPBACK_ONLY
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.settings import DEFAULT_CLUSTER, Settings, SettingsError
 from kvgossip.runtime.telemetry.log import Log
-from kvgossip.runtime.telemetry.trace import ReadableTrace
+from kvgossip.runtime.telemetry.trace import VisibilityTrace
 from kvgossip.runtime.transport.websocket import bind
 from kvgossip.security.auth.accounts_file import AccountsError
 from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
 from kvgossip.security.tls.certificate import CertificateError, CertificateFiles
-from kvgossip.security.tls.contexts import PortTls, RenewableTls
-from kvgossip.security.tls.self_signed import make_certificate
+from kvgossip.security.tls.contexts import PortTls, ReloadableTls
+from kvgossip.security.tls.self_signed import make_self_signed
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
 
 
 def listen_for_peers(settings: Settings) -> socket.socket:
     """Raises ``SettingsError``."""
-    place = settings.peer_place
+    address = settings.peer_place
     try:
-        return bind(Endpoint.parse(place))
+        return bind(Endpoint.parse(address))
     except OSError as error:
-        raise SettingsError(f"peer-listen {place} cannot be used: {why_not_bound(error)}") from None
+        raise SettingsError(f"peer-listen {address} cannot be used: {bind_failure_reason(error)}") from None
 
 
-def open_guard(settings: Settings, report: ReportEvent) -> Authenticator | None:
+def open_authenticator(settings: Settings, report: ReportEvent) -> Authenticator | None:
     """None if everybody may do everything. Raises ``SettingsError``."""
     try:
         return None if settings.accounts is None else Authenticator(settings.accounts, report)
@@ -47,17 +47,17 @@ def open_guard(settings: Settings, report: ReportEvent) -> Authenticator | None:
         raise SettingsError(str(error)) from None
 
 
-def open_tls(settings: Settings, report: ReportEvent) -> tuple[RenewableTls | None, PortTls | None]:
+def open_tls(settings: Settings, report: ReportEvent) -> tuple[ReloadableTls | None, PortTls | None]:
     """The TLS of the port for clients and of the one for other nodes; None for a port without it.
 
     A secret is enough for the port for nodes: then the node makes its certificate itself. Without a secret
     nothing would prove whose certificate that is. Raises ``SettingsError`` if a certificate cannot be used.
     """
     cert, key = settings.tls_cert, settings.tls_key
-    for_clients = None if cert is None else CertificateFiles(cert, key)
-    for_nodes = None if cert is None else CertificateFiles(cert, key, settings.tls_ca)
+    client_files = None if cert is None else CertificateFiles(cert, key)
+    peer_files = None if cert is None else CertificateFiles(cert, key, settings.tls_ca)
     if settings.peer_tls_cert is not None:
-        for_nodes = CertificateFiles(
+        peer_files = CertificateFiles(
             settings.peer_tls_cert,
             settings.peer_tls_key,
             settings.tls_ca,
@@ -65,15 +65,15 @@ def open_tls(settings: Settings, report: ReportEvent) -> tuple[RenewableTls | No
             key_setting="peer-tls-key",
         )
 
-    def tls_of(port: str, files: CertificateFiles | None) -> RenewableTls | None:
+    def load_tls(port: str, files: CertificateFiles | None) -> ReloadableTls | None:
         if files is None:
             return None
-        return RenewableTls(port, files, is_required=settings.tls != "allow", report=report)
+        return ReloadableTls(port, files, is_required=settings.tls != "allow", report=report)
 
     try:
-        if for_nodes is None and settings.secret_file is not None:
-            return None, PortTls(make_certificate(), is_required=False)
-        return tls_of("clients", for_clients), tls_of("nodes", for_nodes)
+        if peer_files is None and settings.secret_file is not None:
+            return None, PortTls(make_self_signed(), is_required=False)
+        return load_tls("clients", client_files), load_tls("nodes", peer_files)
     except CertificateError as error:
         raise SettingsError(str(error)) from None
 
@@ -94,7 +94,7 @@ def warn_without_secret(settings: Settings, bound: Endpoint, log: Log) -> None:
     log.write(Event("secret-is-default", {"reason": reason}))
 
 
-def warn_if_open(settings: Settings, bound: Endpoint | None, log: Log) -> None:
+def warn_if_unauthenticated(settings: Settings, bound: Endpoint | None, log: Log) -> None:
     """Say loudly that other machines may do everything, if that is so."""
     if settings.accounts is None and settings.redis_listen is not None:
         redis = Endpoint.parse(settings.redis_listen)
@@ -104,10 +104,10 @@ def warn_if_open(settings: Settings, bound: Endpoint | None, log: Log) -> None:
                 " --redis-listen on 127.0.0.1"
             )
             log.write(Event("port-is-open", {"reason": reason}))
-    place = bound or Endpoint.parse(settings.listen)
-    if settings.accounts is None and not place.is_loopback:
+    address = bound or Endpoint.parse(settings.listen)
+    if settings.accounts is None and not address.is_loopback:
         reason = (
-            f"anyone who can reach {place} can read, write and delete all data, and stop this node: set"
+            f"anyone who can reach {address} can read, write and delete all data, and stop this node: set"
             " --accounts, or --listen on 127.0.0.1"
         )
         log.write(Event("port-is-open", {"reason": reason}))
@@ -116,20 +116,20 @@ def warn_if_open(settings: Settings, bound: Endpoint | None, log: Log) -> None:
 def warn_if_moved(settings: Settings, replica: Replica, log: Log) -> None:
     """Say what to do if the data directory is a copy. It need not be: each new container is another place."""
     if replica.may_be_copy:
-        place = quote(str(settings.data_dir))
+        quoted_dir = quote(str(settings.data_dir))
         reason = (
-            f"{place} was last used at another address or on another host, and belongs to cluster"
+            f"{quoted_dir} was last used at another address or on another host, and belongs to cluster"
             f" {replica.status().cluster}: if it is a test copy, stop this node and run kvgossip rename"
-            f" NEW-NAME --data-dir {place}"
+            f" NEW-NAME --data-dir {quoted_dir}"
         )
         log.write(Event("directory-moved", {"reason": reason}))
 
 
-def open_trace(settings: Settings) -> ReadableTrace | None:
+def open_trace(settings: Settings) -> VisibilityTrace | None:
     """None if none is wanted. Raises ``SettingsError``."""
     path = settings.trace
     try:
-        return ReadableTrace(path) if path is not None else None
+        return VisibilityTrace(path) if path is not None else None
     except OSError as error:
         raise SettingsError(f"trace {path} cannot be written: {error.strerror}") from None
 
@@ -162,8 +162,10 @@ def open_store(
     cache_bytes = choose_sizes(settings.tuning, read_memory_limit()).block_cache_bytes
     store = RocksStore(settings.data_dir, find_digest_seed, cache_bytes=cache_bytes)
     log.name_cluster(secret.cluster)
-    if store.lost_log is not None:
-        log.write(Event("log-lost", {"reason": f"{store.lost_log}; this node now writes under a new ID"}))
+    if store.data_loss_reason is not None:
+        log.write(
+            Event("log-lost", {"reason": f"{store.data_loss_reason}; this node now writes under a new ID"})
+        )
     return store, secret
 
 
@@ -189,7 +191,7 @@ def make_replica(
         tuning=settings.tuning,
         zone=settings.zone,
         tags=settings.tags,
-        place=_place(settings, peer),
+        location=_directory_location(settings, peer),
         announces_visible=settings.trace is not None,
         announces_arrivals=settings.allow_faults,
         serves_incomplete=settings.serve_incomplete,
@@ -202,7 +204,7 @@ def make_replica(
         rng=rng,
         start_number=StartNumber(rng.getrandbits(64) or 1),
         now=read_now(),
-        lost_rows=isinstance(store, RocksStore) and store.lost_log is not None,
+        lost_rows=isinstance(store, RocksStore) and store.data_loss_reason is not None,
     )
     try:
         replica.members(read_now())[0].member.check()
@@ -216,12 +218,12 @@ def _find_cluster(store: RocksStore, settings: Settings) -> ClusterRecord | None
 
     Raises ``StoreError`` if the settings name another one.
     """
-    kept = store.get_meta(META_CLUSTER)
-    if kept is None:
+    stored = store.get_meta(META_CLUSTER)
+    if stored is None:
         return None
     path, name = settings.data_dir, settings.cluster
     try:
-        record = ClusterRecord.decode(kept)
+        record = ClusterRecord.decode(stored)
     except EncodingError as error:
         raise StoreError(f"{path}: {error}") from None
     if name is not None and name != record.name:
@@ -233,14 +235,14 @@ def _find_cluster(store: RocksStore, settings: Settings) -> ClusterRecord | None
     return record
 
 
-def _place(settings: Settings, peer: Address) -> str:
+def _directory_location(settings: Settings, peer: Address) -> str:
     """The place of the data directory. A copy of it has another address, machine or inode.
 
     An address that the node chooses itself may be another one at each start, so it does not count.
     """
     data_dir = settings.data_dir
     if settings.guesses_peer_host:
-        named = Endpoint.parse(peer)._replace(host=socket.gethostname()).address
-        peer = named if settings.peer_listen else Address(ONLY_HERE)
+        by_host_name = Endpoint.parse(peer)._replace(host=socket.gethostname()).address
+        peer = by_host_name if settings.peer_listen else Address(LOOPBACK_ONLY)
     inode = 0 if data_dir is None else data_dir.stat().st_ino
     return f"{peer} {socket.gethostname()} {inode}"

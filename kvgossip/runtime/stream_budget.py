@@ -24,15 +24,15 @@ from kvgossip.runtime.time_slices import TimeSlices
 
 STALLED_S = 2.0
 WAIT_S_MAX = 10.0
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 SHARED_BYTES_MAX = 8 << 20
 """The encodings that are kept for other streams. The newest one is kept even if it is larger."""
-SHARED_S = 10.0
+SHARED_TTL_S = 10.0
 """They are dropped at this interval, so an idle node keeps none."""
 
 
 @dataclass(slots=True, eq=False)
-class Hold:
+class BufferReservation:
     """The unsent buffers of one stream."""
 
     buffers: Sequence[bytes]
@@ -46,36 +46,36 @@ class StreamBudget:
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self.held_bytes = 0
-        self.turns = TimeSlices()
-        self._holds: dict[Hold, None] = {}
-        self._holders: Counter[int] = Counter()
+        self.reserved_bytes = 0
+        self.time_slices = TimeSlices()
+        self._reservations: dict[BufferReservation, None] = {}
+        self._refcounts: Counter[int] = Counter()
         """How many holds have each buffer, by its identity."""
-        self._queue = asyncio.Lock()
-        self._has_room = asyncio.Event()
+        self._admission_lock = asyncio.Lock()
+        self._has_capacity = asyncio.Event()
         self._shared: OrderedDict[Hashable, bytes] = OrderedDict()
         self._shared_bytes = 0
 
     async def admit(self) -> None:
         """Wait until a stream may produce its next step. It must hold the result before it suspends again."""
-        await self.turns.take()
-        if self._is_exhausted or self._queue.locked():
-            async with self._queue:
-                await self._make_room()
+        await self.time_slices.take()
+        if self._is_exhausted or self._admission_lock.locked():
+            async with self._admission_lock:
+                await self._wait_for_capacity()
 
     @contextmanager
-    def holding(self, buffers: Sequence[bytes], abort: Callable[[], None]) -> Iterator[Hold]:
+    def reserve(self, buffers: Sequence[bytes], abort: Callable[[], None]) -> Iterator[BufferReservation]:
         """Count ``buffers`` against the budget. ``abort`` closes the connection that they are for."""
-        hold = Hold(buffers, abort)
-        self._holds[hold] = None
+        reservation = BufferReservation(buffers, abort)
+        self._reservations[reservation] = None
         for buffer in buffers:
-            self._holders[id(buffer)] += 1
-            if self._holders[id(buffer)] == 1:
-                self.held_bytes += len(buffer)
+            self._refcounts[id(buffer)] += 1
+            if self._refcounts[id(buffer)] == 1:
+                self.reserved_bytes += len(buffer)
         try:
-            yield hold
+            yield reservation
         finally:
-            self._release(hold)
+            self._release(reservation)
 
     def share(self, name: Hashable, encode: Callable[[], bytes]) -> bytes:
         """The buffer that ``name`` identifies. ``encode`` is called only if no stream has made it lately."""
@@ -85,7 +85,7 @@ class StreamBudget:
             return shared[name]
         buffer = encode()
         if not shared:
-            asyncio.get_running_loop().call_later(SHARED_S, self._drop_shared)
+            asyncio.get_running_loop().call_later(SHARED_TTL_S, self._drop_shared)
         shared[name] = buffer
         self._shared_bytes += len(buffer)
         while self._shared_bytes > SHARED_BYTES_MAX and len(shared) > 1:
@@ -94,42 +94,44 @@ class StreamBudget:
 
     @property
     def _is_exhausted(self) -> bool:
-        return self.held_bytes >= self.bytes_max
+        return self.reserved_bytes >= self.bytes_max
 
-    async def _make_room(self) -> None:
-        began_s = monotonic()
+    async def _wait_for_capacity(self) -> None:
+        started_s = monotonic()
         while self._is_exhausted:
-            self._has_room.clear()
+            self._has_capacity.clear()
             now_s = monotonic()
-            self._evict(blocked_by_s=inf if now_s >= began_s + WAIT_S_MAX else now_s - STALLED_S)
+            self._evict(cutoff_s=inf if now_s >= started_s + WAIT_S_MAX else now_s - STALLED_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S):
-                    await self._has_room.wait()
+                async with asyncio.timeout(POLL_INTERVAL_S):
+                    await self._has_capacity.wait()
 
-    def _evict(self, *, blocked_by_s: float) -> None:
+    def _evict(self, *, cutoff_s: float) -> None:
         """Close connections that have been blocked since that time, until there is room."""
-        blocked = [hold for hold in self._holds if hold.blocked_since_s <= blocked_by_s]
-        for hold in sorted(blocked, key=self._weight, reverse=True):
+        blocked = [
+            reservation for reservation in self._reservations if reservation.blocked_since_s <= cutoff_s
+        ]
+        for reservation in sorted(blocked, key=self._weight, reverse=True):
             if not self._is_exhausted:
                 return
-            self._release(hold)
-            hold.abort()
+            self._release(reservation)
+            reservation.abort()
 
-    def _weight(self, hold: Hold) -> float:
+    def _weight(self, reservation: BufferReservation) -> float:
         """The share of the budget that a hold accounts for."""
-        return sum(len(buffer) / self._holders[id(buffer)] for buffer in hold.buffers)
+        return sum(len(buffer) / self._refcounts[id(buffer)] for buffer in reservation.buffers)
 
-    def _release(self, hold: Hold) -> None:
-        if hold not in self._holds:
+    def _release(self, reservation: BufferReservation) -> None:
+        if reservation not in self._reservations:
             return  # it was evicted
-        del self._holds[hold]
-        for buffer in hold.buffers:
-            self._holders[id(buffer)] -= 1
-            if not self._holders[id(buffer)]:
-                del self._holders[id(buffer)]
-                self.held_bytes -= len(buffer)
+        del self._reservations[reservation]
+        for buffer in reservation.buffers:
+            self._refcounts[id(buffer)] -= 1
+            if not self._refcounts[id(buffer)]:
+                del self._refcounts[id(buffer)]
+                self.reserved_bytes -= len(buffer)
         if not self._is_exhausted:
-            self._has_room.set()
+            self._has_capacity.set()
 
     def _drop_shared(self) -> None:
         self._shared.clear()

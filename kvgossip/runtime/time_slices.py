@@ -19,37 +19,37 @@ class TimeSlices:
     """The shared time slice of one event loop."""
 
     def __init__(self) -> None:
-        self._ends_s: float | None = None
+        self._deadline_s: float | None = None
         """When the current slice is used up; None if none has begun."""
-        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._waiters: deque[asyncio.Future[None]] = deque()
         self._is_scheduled = False
 
     async def take(self) -> None:
         """Return when the caller may run one step. Does not suspend while the slice has time left."""
-        enqueue = self._waiting.append
-        must_wait = bool(self._waiting) or self._is_used_up()
+        enqueue = self._waiters.append
+        must_wait = bool(self._waiters) or self._is_exhausted()
         while must_wait:
-            turn = asyncio.get_running_loop().create_future()
-            enqueue(turn)
-            await turn
-            enqueue, must_wait = self._waiting.appendleft, self._is_used_up()
-        if self._ends_s is None:
-            self._ends_s = monotonic() + SLICE_S
+            waiter = asyncio.get_running_loop().create_future()
+            enqueue(waiter)
+            await waiter
+            enqueue, must_wait = self._waiters.appendleft, self._is_exhausted()
+        if self._deadline_s is None:
+            self._deadline_s = monotonic() + SLICE_S
             self._schedule()
 
-    def _is_used_up(self) -> bool:
-        return self._ends_s is not None and monotonic() >= self._ends_s
+    def _is_exhausted(self) -> bool:
+        return self._deadline_s is not None and monotonic() >= self._deadline_s
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._begin_next)
+            asyncio.get_running_loop().call_soon(self._start_next_slice)
 
-    def _begin_next(self) -> None:
-        self._ends_s, self._is_scheduled = None, False
-        for _ in range(min(WOKEN_MAX, len(self._waiting))):
-            turn = self._waiting.popleft()
-            if not turn.done():  # otherwise its task was cancelled
-                turn.set_result(None)
-        if self._waiting:
+    def _start_next_slice(self) -> None:
+        self._deadline_s, self._is_scheduled = None, False
+        for _ in range(min(WOKEN_MAX, len(self._waiters))):
+            waiter = self._waiters.popleft()
+            if not waiter.done():  # otherwise its task was cancelled
+                waiter.set_result(None)
+        if self._waiters:
             self._schedule()

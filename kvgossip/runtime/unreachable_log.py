@@ -17,9 +17,9 @@ from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
-from kvgossip.runtime.join_status import Joining
+from kvgossip.runtime.join_status import JoinTracker
 
-NEWS_S = 5.0
+GRACE_S = 5.0
 """How long a warning waits for news that explains the failure."""
 DNS_CACHE_S = 90.0
 """How long a name may give an address that nobody has. Most clusters cache for 30 seconds."""
@@ -29,20 +29,23 @@ class UnreachableLog:
     """Passes the events of the transport on to ``write``."""
 
     def __init__(
-        self, write: Callable[[Event], None], joining: Joining, members: Callable[[], Sequence[MemberStatus]]
+        self,
+        write: Callable[[Event], None],
+        join_tracker: JoinTracker,
+        members: Callable[[], Sequence[MemberStatus]],
     ) -> None:
         self._write = write
-        self._joining = joining
+        self._join_tracker = join_tracker
         self._members = members
         self._loop = asyncio.get_running_loop()
-        self._waiting: dict[Address, asyncio.TimerHandle] = {}
+        self._timers: dict[Address, asyncio.TimerHandle] = {}
         """Warnings that are held back."""
         self._is_closed = False
 
     def handle_event(self, event: Event) -> None:
         if event.name == "peer-unreachable":
             if not self._is_closed:
-                self._judge(event, waited_s=0.0)
+                self._classify(event, waited_s=0.0)
             return
         if event.name in ("peer-reached", "peer-refused", "peer-is-self"):
             self._cancel(Address(str(event.fields["peer"])))
@@ -51,54 +54,56 @@ class UnreachableLog:
     def close(self) -> None:
         """Warn no more: this node leaves, so it would not hear the news that explains a failure."""
         self._is_closed = True
-        for address in list(self._waiting):
+        for address in list(self._timers):
             self._cancel(address)
 
-    def _judge(self, event: Event, waited_s: float) -> None:
+    def _classify(self, event: Event, waited_s: float) -> None:
         address = Address(str(event.fields["peer"]))
         self._cancel(address)
-        there = [status for status in self._members() if status.member.peer == address]
-        seed = self._joining.seed_at(address)
-        has_answered = seed is not None and self._joining.has_answered(address)
-        if any(status.state != "left" and status.replaced_by is None for status in there):
-            may_be_cached = _is_name(address) and any(status.state == "alive" for status in there)
-            is_patient = may_be_cached and waited_s >= NEWS_S
-            self._warn(event, waited_s, after_s=DNS_CACHE_S if is_patient else NEWS_S)
-        elif there:
-            what = "has left" if there[0].state == "left" else "was replaced"
-            self._note(address, f"member {there[0].member.name} {what}")
+        members = [status for status in self._members() if status.member.peer == address]
+        seed = self._join_tracker.seed_at(address)
+        was_reached = seed is not None and self._join_tracker.was_reached(address)
+        if any(status.state != "left" and status.replaced_by is None for status in members):
+            may_be_cached = _is_host_name(address) and any(status.state == "alive" for status in members)
+            awaits_dns = may_be_cached and waited_s >= GRACE_S
+            self._warn_after(event, waited_s, after_s=DNS_CACHE_S if awaits_dns else GRACE_S)
+        elif members:
+            verb = "has left" if members[0].state == "left" else "was replaced"
+            self._log_absent(address, f"member {members[0].member.name} {verb}")
         elif seed is None:
-            self._note(address, "no member or seed has this address any more")
-        elif has_answered:
-            self._note(
+            self._log_absent(address, "no member or seed has this address any more")
+        elif was_reached:
+            self._log_absent(
                 address, f"the node that was reached there through the seed {seed} is gone or has moved"
             )
         elif seed == address:
             self._write(event)
-        elif waited_s == NEWS_S and self._joining.has_links:
-            self._note(address, f"no member has this address: DNS may still cache it for the seed {seed}")
-            self._warn(event, waited_s, after_s=DNS_CACHE_S)
+        elif waited_s == GRACE_S and self._join_tracker.has_links:
+            self._log_absent(
+                address, f"no member has this address: DNS may still cache it for the seed {seed}"
+            )
+            self._warn_after(event, waited_s, after_s=DNS_CACHE_S)
         else:
-            self._warn(event, waited_s, after_s=NEWS_S)
+            self._warn_after(event, waited_s, after_s=GRACE_S)
 
-    def _warn(self, event: Event, waited_s: float, *, after_s: float) -> None:
+    def _warn_after(self, event: Event, waited_s: float, *, after_s: float) -> None:
         """Warn if the failure is ``after_s`` old. Otherwise judge it again when it is."""
         if waited_s >= after_s:
             self._write(event)
         else:
             address = Address(str(event.fields["peer"]))
-            self._waiting[address] = self._loop.call_later(after_s - waited_s, self._judge, event, after_s)
+            self._timers[address] = self._loop.call_later(after_s - waited_s, self._classify, event, after_s)
 
-    def _note(self, address: Address, reason: str) -> None:
+    def _log_absent(self, address: Address, reason: str) -> None:
         self._write(Event("peer-absent", {"peer": address, "reason": reason}))
 
     def _cancel(self, address: Address) -> None:
-        timer = self._waiting.pop(address, None)
+        timer = self._timers.pop(address, None)
         if timer is not None:
             timer.cancel()
 
 
-def _is_name(address: Address) -> bool:
+def _is_host_name(address: Address) -> bool:
     try:
         return not Endpoint.parse_remote(address).is_numeric
     except EndpointError:  # a peer may advertise any text

@@ -32,28 +32,28 @@ from kvgossip.errors import LocalError
 
 ID_BYTES = 4
 KEY_BYTES = 16
-APPLICANT_BYTES = 16
+APPLICANT_ID_BYTES = 16
 ADDRESSES_MAX = 8
-KEPT_S = 86_400
+RETENTION_S = 86_400
 """How long an invitation is remembered after its use and its end, to say what became of it."""
 CHANGE_THE_SECRET = "change the secret (docs/SECURITY.md#changing-the-secret)"
 
 _TEXT = re.compile(rf"(?<!\w)([0-9a-f]{{{2 * ID_BYTES}}})([0-9a-f]{{{2 * KEY_BYTES}}})@(\S+)", re.IGNORECASE)
 _ID = re.compile(rf"[0-9a-f]{{{2 * ID_BYTES}}}")
-_APPLICANT = re.compile(rf"[0-9a-f]{{{2 * APPLICANT_BYTES}}}")
+_APPLICANT = re.compile(rf"[0-9a-f]{{{2 * APPLICANT_ID_BYTES}}}")
 
 
 class InvitationError(LocalError):
     """An invitation cannot be used. The message never has its key."""
 
 
-class State(Enum):
+class InvitationState(Enum):
     """What became of an invitation."""
 
     OPEN = "open"
     USED = "used"
-    ENDED = "expired"
-    TAKEN_BACK = "revoked"
+    EXPIRED = "expired"
+    REVOKED = "revoked"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,15 +67,15 @@ class Invitation:
     @staticmethod
     def parse(text: str) -> "Invitation":
         """Also from the whole line that ``kvgossip invite`` prints. Raises ``InvitationError``."""
-        found = _TEXT.search(text)
-        if found is None:
+        match = _TEXT.search(text)
+        if match is None:
             raise InvitationError(
                 "this is not an invitation: copy the whole line that `kvgossip invite` printed"
             )
-        addresses = tuple(filter(None, found[3].strip("'\"").split(",")))[:ADDRESSES_MAX]
+        addresses = tuple(filter(None, match[3].strip("'\"").split(",")))[:ADDRESSES_MAX]
         if not addresses:
             raise InvitationError("the invitation has no node address: add HOST:7701 after its @")
-        return Invitation(found[1].lower(), bytes.fromhex(found[2]), addresses)
+        return Invitation(match[1].lower(), bytes.fromhex(match[2]), addresses)
 
     @property
     def text(self) -> str:
@@ -84,109 +84,123 @@ class Invitation:
 
 
 @dataclass(frozen=True, slots=True)
-class Use:
+class Redemption:
     """Who has used an invitation. After a crash at the wrong moment only the applicant number is known."""
 
-    applicant: str
+    applicant_id: str
     at_s: float = 0.0
     node: str = ""
     host: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Issued:
+class IssuedInvitation:
     """An invitation as the node that invites keeps it. Times are seconds since 1970."""
 
     id: str
     key: bytes = field(repr=False)
-    made_s: float
-    ends_s: float
-    is_taken_back: bool = False
-    use: Use | None = None
+    created_s: float
+    expires_s: float
+    is_revoked: bool = False
+    redemption: Redemption | None = None
 
     @staticmethod
-    def draw(now_s: float, lasts_s: float) -> "Issued":
+    def generate(now_s: float, ttl_s: float) -> "IssuedInvitation":
         """A new invitation."""
-        return Issued(token_hex(ID_BYTES), token_bytes(KEY_BYTES), now_s, now_s + lasts_s)
+        return IssuedInvitation(token_hex(ID_BYTES), token_bytes(KEY_BYTES), now_s, now_s + ttl_s)
 
     def encode(self) -> bytes:
         """The content of its file. Whether it was used or taken back is in the name of the file."""
-        known: dict[str, object] = {"key": self.key.hex(), "made": self.made_s, "ends": self.ends_s}
-        if self.use is not None:
-            known |= {"used": self.use.at_s, "by": self.use.node, "from": self.use.host}
-        return json.dumps(known).encode()
+        fields: dict[str, object] = {"key": self.key.hex(), "made": self.created_s, "ends": self.expires_s}
+        if self.redemption is not None:
+            fields |= {"used": self.redemption.at_s, "by": self.redemption.node, "from": self.redemption.host}
+        return json.dumps(fields).encode()
 
     @staticmethod
-    def decode(id_: str, raw: bytes, *, is_taken_back: bool = False, applicant: str = "") -> "Issued":
+    def decode(
+        id_: str, raw: bytes, *, is_revoked: bool = False, applicant_id: str = ""
+    ) -> "IssuedInvitation":
         """Raises ``InvitationError`` if ``raw`` is garbled."""
         try:
-            known = json.loads(raw)
-            key, made_s, ends_s = bytes.fromhex(known["key"]), float(known["made"]), float(known["ends"])
-            use = Use(
-                applicant, float(known.get("used", 0)), str(known.get("by", "")), str(known.get("from", ""))
+            fields = json.loads(raw)
+            key, created_s, expires_s = (
+                bytes.fromhex(fields["key"]),
+                float(fields["made"]),
+                float(fields["ends"]),
+            )
+            redemption = Redemption(
+                applicant_id,
+                float(fields.get("used", 0)),
+                str(fields.get("by", "")),
+                str(fields.get("from", "")),
             )
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
             raise InvitationError(f"invitation {id_} is corrupt") from None
         if len(key) != KEY_BYTES:
             raise InvitationError(f"invitation {id_} is corrupt")
-        return Issued(id_, key, made_s, ends_s, is_taken_back, use if applicant else None)
+        return IssuedInvitation(
+            id_, key, created_s, expires_s, is_revoked, redemption if applicant_id else None
+        )
 
-    def state(self, now_s: float) -> State:
-        if self.use is not None:
-            return State.USED
-        if self.is_taken_back:
-            return State.TAKEN_BACK
-        return State.ENDED if now_s >= self.ends_s else State.OPEN
+    def state(self, now_s: float) -> InvitationState:
+        if self.redemption is not None:
+            return InvitationState.USED
+        if self.is_revoked:
+            return InvitationState.REVOKED
+        return InvitationState.EXPIRED if now_s >= self.expires_s else InvitationState.OPEN
 
-    def used_by(self, use: Use) -> "Issued":
-        return replace(self, use=use)
+    def with_redemption(self, redemption: Redemption) -> "IssuedInvitation":
+        return replace(self, redemption=redemption)
 
-    def is_for(self, applicant: str, now_s: float) -> bool:
+    def is_redeemable_by(self, applicant_id: str, now_s: float) -> bool:
         """True if ``applicant`` may have the secret: it is the first, or it has not got its answer."""
-        if self.use is not None:
-            return self.use.applicant == applicant
-        return self.state(now_s) is State.OPEN
+        if self.redemption is not None:
+            return self.redemption.applicant_id == applicant_id
+        return self.state(now_s) is InvitationState.OPEN
 
-    def is_forgotten(self, now_s: float) -> bool:
+    def is_past_retention(self, now_s: float) -> bool:
         """True if nobody needs to hear any more what became of it."""
-        return now_s >= max(self.ends_s, self.use.at_s if self.use is not None else 0.0) + KEPT_S
+        return (
+            now_s
+            >= max(self.expires_s, self.redemption.at_s if self.redemption is not None else 0.0) + RETENTION_S
+        )
 
-    def told(self, now_s: float) -> str:
+    def describe_state(self, now_s: float) -> str:
         """What became of it, in words for a refusal."""
         state = self.state(now_s)
-        if self.use is not None:
-            when = f" at {shown_time(self.use.at_s)}" if self.use.at_s else ""
-            by = f" by {self.use.node}" if self.use.node else ""
-            host = f" from {self.use.host}" if self.use.host else ""
+        if self.redemption is not None:
+            when = f" at {format_utc(self.redemption.at_s)}" if self.redemption.at_s else ""
+            by = f" by {self.redemption.node}" if self.redemption.node else ""
+            host = f" from {self.redemption.host}" if self.redemption.host else ""
             return f"was used{when}{by}{host}: if that was not you, {CHANGE_THE_SECRET}"
-        if state is State.ENDED:
-            return f"expired at {shown_time(self.ends_s)}"
-        return "was revoked" if state is State.TAKEN_BACK else "is open"
+        if state is InvitationState.EXPIRED:
+            return f"expired at {format_utc(self.expires_s)}"
+        return "was revoked" if state is InvitationState.REVOKED else "is open"
 
 
-def is_id(text: str) -> bool:
+def is_invitation_id(text: str) -> bool:
     """True for what can be the id of an invitation, and so the name of its file."""
     return _ID.fullmatch(text) is not None
 
 
-def is_applicant(text: object) -> bool:
+def is_applicant_id(text: object) -> bool:
     """True for what can be an applicant number, and so a part of the name of a file."""
     return isinstance(text, str) and _APPLICANT.fullmatch(text) is not None
 
 
-def asked(id_: str, body: bytes) -> bytes:
+def request_mac_input(id_: str, body: bytes) -> bytes:
     """What a newcomer proves: that it has the invitation, and that ``body`` is its question."""
     return b"question:" + id_.encode() + b":" + body
 
 
-def answered(question: bytes, body: bytes) -> bytes:
+def response_mac_input(request_mac: bytes, body: bytes) -> bytes:
     """What a node proves: that it has made the invitation, and that ``body`` answers this very question.
 
     ``question`` is the proof that came with that.
     """
-    return b"answer:" + question + body
+    return b"answer:" + request_mac + body
 
 
-def shown_time(at_s: float) -> str:
+def format_utc(at_s: float) -> str:
     """A time that means the same on both machines."""
     return strftime("%Y-%m-%d %H:%M UTC", gmtime(at_s))

@@ -5,7 +5,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Kind
 from kvgossip.node.read_path.view import View
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, Cached
+from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, CachedResponse
 from kvgossip.service.caller import Caller
 
 
@@ -19,16 +19,20 @@ def is_cacheable(node: Node, view: View) -> bool:
     if view.key[0] != Kind.KV or not node.is_ready or node.replica.clock_correction_ms:
         return False
     if isinstance(entry, CounterEntry):
-        if entry.end is not None and entry.end.at_ms and not all(part.is_dead for part in entry.parts):
+        if (
+            entry.expiry is not None
+            and entry.expiry.at_ms
+            and not all(shard.is_reset for shard in entry.shards)
+        ):
             return False
-        entry = entry.plain
+        entry = entry.register
     has_ttl = isinstance(entry, LwwRegister) and entry.value is not None and entry.value.expires_ms
     if has_ttl and not (value is not None and value.expires_ms):
         return False
     return value is None or len(value.body) <= VALUE_BYTES_MAX
 
 
-def take_hit(caller: Caller, cached: Cached) -> bool:
+def accept_hit(caller: Caller, cached: CachedResponse) -> bool:
     """Do what ``operations.read`` does around a read. False if the request must be answered in that way.
 
     A caller without an account or a session may skip this for a response that does not expire: the cache of a
@@ -36,10 +40,10 @@ def take_hit(caller: Caller, cached: Cached) -> bool:
     """
     if cached.expires_ms and cached.expires_ms <= caller.wall_ms():
         return False
-    if caller.permit.is_limited and not caller.permit.rights.may_read(cached.key[1:]):
+    if caller.permit.is_restricted and not caller.permit.permissions.may_read(cached.key[1:]):
         return False
     if caller.has_session:
-        if not caller.may_enter():
+        if not caller.can_serve_now():
             return False
-        caller.note(cached.dots)
+        caller.record_dots(cached.dots)
     return True

@@ -10,22 +10,22 @@ from collections.abc import Callable, Iterable
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.tokens.session_token import Session, encode_session
 from kvgossip.model.tokens.watch_token import WatchToken
-from kvgossip.node.watches.cursor import Target
+from kvgossip.node.watches.cursor import WatchTarget
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import UNRESTRICTED, Permit
 from kvgossip.service.duration import parse_duration_ms
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.sessions import SessionToken
 
-WAIT_S = 1.0
+DEFAULT_WAIT_S = 1.0
 """How long an operation waits by default for a session, for fresh data or for replicas."""
 STALENESS_S_MAX = 86_400.0
 SESSION_POLL_S = 0.1
 STALENESS_POLL_S = 0.02
-REFRESH_S = 0.05
+ANTI_ENTROPY_AFTER_S = 0.05
 """A node that still lacks writes of a session after this time starts anti-entropy."""
 PENDING_DOTS_MAX = 1_024
-_NO_KEYS = Target(())
+_NO_KEYS = WatchTarget(())
 _NO_SESSION = Session()
 
 
@@ -33,9 +33,9 @@ class Caller:
     """One request, or one connection. ``is_gone`` tells long operations that nobody waits for them."""
 
     __slots__ = (
-        "_is_gone",
-        "_pending",
-        "_resumed",
+        "_client_token",
+        "_is_disconnected",
+        "_pending_dots",
         "_session",
         "allows_partial",
         "has_session",
@@ -48,30 +48,32 @@ class Caller:
         node: Node,
         permit: Permit = UNRESTRICTED,
         session: SessionToken | None = None,
-        is_gone: Callable[[], bool] = lambda: False,
+        is_disconnected: Callable[[], bool] = lambda: False,
     ) -> None:
         self.node = node
         self.permit = permit
         self.allows_partial = False
         """True if the caller accepts results from an incomplete copy (``service/completeness.py``)."""
         self.has_session = session is not None
-        self._resumed = session
+        self._client_token = session
         self._session = _NO_SESSION if session is None else session.session
-        self._pending: set[Dot] | None = None
+        self._pending_dots: set[Dot] | None = None
         """Dots that were returned and are not in ``_session`` yet; None if nothing was returned since."""
-        self._is_gone = is_gone
+        self._is_disconnected = is_disconnected
 
     def wall_ms(self) -> int:
         """The time that TTLs go by: the node's clock, corrected if most nodes disagree with it."""
         node = self.node
         return node.replica.wall_ms(node.now())
 
-    def may_enter(self) -> bool:
+    def can_serve_now(self) -> bool:
         """True if ``enter`` would return at once."""
-        node, resumed = self.node, self._resumed
-        return node.is_ready and (resumed is None or resumed.is_held(node.replica))
+        node, client_token = self.node, self._client_token
+        return node.is_ready and (client_token is None or client_token.is_satisfied_by(node.replica))
 
-    async def enter(self, wait_s: float = WAIT_S, staleness_s: float | None = None) -> None:
+    async def wait_until_servable(
+        self, wait_s: float = DEFAULT_WAIT_S, staleness_s: float | None = None
+    ) -> None:
         """Wait until the node has the session's writes, and data that is at most ``staleness_s`` old.
 
         Raises ``OperationError`` if the node is not ready, or if either takes longer than ``wait_s``.
@@ -79,55 +81,63 @@ class Caller:
         check_ready(self.node)
         if staleness_s is not None:
             await self._wait_until_fresh(staleness_s, wait_s)
-        if self._resumed is not None and not self._resumed.is_held(self.node.replica):
-            await self._wait_for_session(self._resumed, wait_s)
+        if self._client_token is not None and not self._client_token.is_satisfied_by(self.node.replica):
+            await self._wait_for_session(self._client_token, wait_s)
 
     def check(self) -> None:
         """Between the steps of a long operation, raise ``OperationError`` or ``ConnectionResetError``."""
         self.permit.check()
-        if self._is_gone():
+        if self._is_disconnected():
             raise ConnectionResetError("the client has disconnected")
         check_ready(self.node)
 
-    def note(self, dots: Iterable[Dot]) -> None:
+    def record_dots(self, dots: Iterable[Dot]) -> None:
         """Record that these writes were returned. No dots means that a key was found to be absent."""
         if not self.has_session:
             return
-        pending = self._pending
+        pending = self._pending_dots
         if pending is None:
-            pending = self._pending = set()
+            pending = self._pending_dots = set()
         pending.update(dots)
         if len(pending) >= PENDING_DOTS_MAX:
             self._update_session()
 
     def token(self) -> str:
         """The session token for the next request: the one that was sent, if that says as much."""
-        if self._pending is not None:
+        if self._pending_dots is not None:
             self._update_session()
-        resumed = self._resumed
-        if resumed is not None and resumed.text and self._session is resumed.session:
-            return resumed.text
+        client_token = self._client_token
+        if client_token is not None and client_token.text and self._session is client_token.session:
+            return client_token.text
         return encode_session(self.node.secret, self._session, self.node.replica.frontier)
 
     def _update_session(self) -> None:
-        self._session, self._pending = self.node.replica.go_on(self._session, self._pending or ()), None
+        self._session, self._pending_dots = (
+            self.node.replica.go_on(self._session, self._pending_dots or ()),
+            None,
+        )
 
-    async def _wait_for_session(self, resumed: SessionToken, wait_s: float) -> None:
-        node, shown, loop = self.node, resumed.session.shown, asyncio.get_running_loop()
-        until_s, refresh_s = loop.time() + wait_s, loop.time() + REFRESH_S
-        follower = node.key_feed.follow(_NO_KEYS, seen=WatchToken(_NO_KEYS.scope, shown, 0), anew="")
+    async def _wait_for_session(self, client_token: SessionToken, wait_s: float) -> None:
+        node, observed, loop = self.node, client_token.session.observed, asyncio.get_running_loop()
+        deadline_s, anti_entropy_at_s = loop.time() + wait_s, loop.time() + ANTI_ENTROPY_AFTER_S
+        subscription = node.key_feed.subscribe(
+            _NO_KEYS, seen=WatchToken(_NO_KEYS.scope, observed, 0), reset_reason=""
+        )
         try:
-            while not resumed.is_held(node.replica) and (left_s := until_s - loop.time()) > 0:
-                await follower.next(min(left_s, SESSION_POLL_S))
+            while (
+                not client_token.is_satisfied_by(node.replica)
+                and (remaining_s := deadline_s - loop.time()) > 0
+            ):
+                await subscription.next(min(remaining_s, SESSION_POLL_S))
                 check_ready(node)
-                if loop.time() >= refresh_s:
+                if loop.time() >= anti_entropy_at_s:
                     node.refresh()
         finally:
-            node.key_feed.unfollow(follower)
-        if not resumed.is_held(node.replica):
+            node.key_feed.unsubscribe(subscription)
+        if not client_token.is_satisfied_by(node.replica):
             raise OperationError(
                 Reason.BEHIND,
-                f"this node is missing {shown.count_beyond(node.replica.clock) or 'some'} of the writes that"
+                f"this node is missing {observed.count_beyond(node.replica.clock) or 'some'} of the writes that"
                 " your session has seen; try another node, wait longer with max-wait, or start a new session"
                 " with Kv-Session: new",
             )
@@ -138,19 +148,19 @@ class Caller:
         That is no guarantee, because the peer of that round may have missed writes too.
         """
         node, loop = self.node, asyncio.get_running_loop()
-        began_s = loop.time()
+        started_s = loop.time()
         while True:
-            age_ms, waited_s = node.replica.staleness_ms(node.now()), loop.time() - began_s
+            age_ms, waited_s = node.replica.staleness_ms(node.now()), loop.time() - started_s
             if age_ms is not None and age_ms <= 1_000 * max(staleness_s, waited_s):
                 return
             check_ready(node)
             if waited_s >= wait_s:
-                known = (
+                detail = (
                     "this node has not completed an anti-entropy round since it started"
                     if age_ms is None
                     else f"this node's data is an estimated {age_ms / 1_000:.1f} s old"
                 )
-                raise OperationError(Reason.STALE, f"{known}; try another node, or increase max-staleness")
+                raise OperationError(Reason.STALE, f"{detail}; try another node, or increase max-staleness")
             node.refresh()
             await asyncio.sleep(STALENESS_POLL_S)
 
@@ -158,10 +168,10 @@ class Caller:
 def check_ready(node: Node) -> None:
     """Raise ``OperationError`` while the node starts, stops or bootstraps."""
     if not node.is_ready:
-        raise OperationError(Reason.NOT_READY, f"the node {why_not_ready(node)}; try another node")
+        raise OperationError(Reason.NOT_READY, f"the node {not_ready_reason(node)}; try another node")
 
 
-def why_not_ready(node: Node) -> str | None:
+def not_ready_reason(node: Node) -> str | None:
     """What a node that serves no clients is doing; None if it is ready."""
     if node.is_ready:
         return None
@@ -170,12 +180,12 @@ def why_not_ready(node: Node) -> str | None:
 
 def parse_seconds(name: str, text: str, at_most: float) -> float:
     """Return the duration that was given for the parameter ``name``. Raises ``OperationError``."""
-    found_ms = parse_duration_ms(text)
-    if found_ms is None or found_ms > at_most * 1_000:
+    duration_ms = parse_duration_ms(text)
+    if duration_ms is None or duration_ms > at_most * 1_000:
         raise OperationError(
             Reason.BAD_PARAMETER,
             f"{name} must be a duration from 0 to {at_most:.0f} seconds",
             limit=f"{name.replace('-', '_')}_s_max",
             limit_value=int(at_most),
         )
-    return found_ms / 1_000
+    return duration_ms / 1_000

@@ -8,9 +8,9 @@ A node can become incomplete while it serves, so long operations check before ea
 """
 
 from kvgossip.errors import KvGossipError
-from kvgossip.model.ids import Kind, is_whole
+from kvgossip.model.ids import Kind, is_collection_key
 from kvgossip.node.read_path.view import read_view
-from kvgossip.node.write_path.operations import NO_CONDITION, Add, Change, Touch, Write
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, Increment, Touch, Write
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 
@@ -53,8 +53,8 @@ def _depends_on_value(change: Change) -> bool:
             # Only the tombstone of a ``kv`` key also deletes values that this node has not seen.
             removes_observed = value is None and context is None and key[0] != Kind.KV
             return removes_observed or condition != NO_CONDITION
-        case Add():  # the TTL applies only if the counter is new
+        case Increment():  # the TTL applies only if the counter is new
             return bool(change.expires_ms) or change.condition != NO_CONDITION
         case Touch():  # a collection has no value of its own; touching an empty one yields ``Unneeded``
-            return not is_whole(change.key)
+            return not is_collection_key(change.key)
     return False

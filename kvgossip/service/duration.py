@@ -14,5 +14,6 @@ def parse_duration_ms(text: str) -> int | None:
         return None
     parts = _PART.findall(text if text[-1].isalpha() else f"{text}s")
     return sum(
-        -(-int(whole + fraction) * _UNITS_MS[unit] // 10 ** len(fraction)) for whole, fraction, unit in parts
+        -(-int(integer + fraction) * _UNITS_MS[unit] // 10 ** len(fraction))
+        for integer, fraction, unit in parts
     )

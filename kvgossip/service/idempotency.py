@@ -11,9 +11,9 @@ the put or delete again, which resets the counter, so skipping the increment wou
 
 from hashlib import blake2b, sha256
 
-from kvgossip.model.idempotency_record import receipt_key
+from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Key
-from kvgossip.node.write_path.operations import Add, Change, Write
+from kvgossip.node.write_path.operations import Change, Increment, Write
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.validation import IDEMPOTENCY_KEY
 
@@ -22,13 +22,15 @@ KEYS_MAX = 100_000
 _RESET = -1
 
 
-class BatchReceipts:
+class BatchIdempotency:
     """Assigns receipts to the increments of one batch. It must see all changes, in order."""
 
     def __init__(self, header: str) -> None:
         # Releases up to 0.3.0 accepted any header on a batch, so none is refused.
-        is_plain = IDEMPOTENCY_KEY.fullmatch(header)
-        self._name = header if is_plain else sha256(header.encode(errors="backslashreplace")).hexdigest()
+        is_valid_key = IDEMPOTENCY_KEY.fullmatch(header)
+        self._idempotency_key = (
+            header if is_valid_key else sha256(header.encode(errors="backslashreplace")).hexdigest()
+        )
         self._counts: dict[int, int] = {}
         """By the hash of a key, which is smaller than a long key: its increments so far, or ``_RESET``."""
 
@@ -37,15 +39,15 @@ class BatchReceipts:
 
         Raises ``OperationError`` for an increment of a key beyond the first ``KEYS_MAX``.
         """
-        if not isinstance(change, Add | Write):
+        if not isinstance(change, Increment | Write):
             return change
         hashed = _hash(change.key)
-        has_room = hashed in self._counts or len(self._counts) < KEYS_MAX
+        is_trackable = hashed in self._counts or len(self._counts) < KEYS_MAX
         if isinstance(change, Write):
-            if has_room:
+            if is_trackable:
                 self._counts[hashed] = _RESET
             return change
-        if not has_room:
+        if not is_trackable:
             raise OperationError(
                 Reason.TOO_MANY_CHANGES,
                 f"a batch with an Idempotency-Key can increment only the first {KEYS_MAX} distinct keys"
@@ -58,8 +60,8 @@ class BatchReceipts:
             return change
         self._counts[hashed] = count + 1
         # A client's name has no space, so the suffix cannot collide with another name.
-        name = f"{self._name} {count + 1}" if count else self._name
-        return change._replace(receipt=receipt_key(name, change.key))
+        name = f"{self._idempotency_key} {count + 1}" if count else self._idempotency_key
+        return change._replace(idempotency_key=idempotency_record_key(name, change.key))
 
 
 def _hash(key: Key) -> int:

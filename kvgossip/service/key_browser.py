@@ -8,10 +8,10 @@ counted, up to a limit.
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element
-from kvgossip.node.read_path.view import expiry_ms, find_end, peek_element, view_of
+from kvgossip.node.read_path.view import expiry_ms, peek_element, read_collection_expiry, view_of
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.merged_scan import MergedScan, RawRow
@@ -26,7 +26,7 @@ Item = dict[str, str | int]
 
 
 @dataclass(frozen=True, slots=True)
-class Filter:
+class KeyFilter:
     """Which keys a request asks for. ``search`` is case-folded."""
 
     kinds: tuple[Kind, ...]
@@ -38,7 +38,11 @@ class Filter:
 
     def folder_of(self, name: bytes) -> bytes:
         """The folder that stands for ``name`` in the listing; empty if the key is listed itself."""
-        ends = (at + len(one) for one in self.separators if (at := name.find(one, len(self.prefix))) >= 0)
+        ends = (
+            offset + len(separator)
+            for separator in self.separators
+            if (offset := name.find(separator, len(self.prefix))) >= 0
+        )
         return name[: min(ends, default=0)]
 
 
@@ -49,19 +53,19 @@ class Page(NamedTuple):
     cursor: str | None
 
 
-async def browse(caller: Caller, wanted: Filter, limit: int, cursor: str | None) -> Page:
+async def browse(caller: Caller, key_filter: KeyFilter, limit: int, cursor: str | None) -> Page:
     """Raises ``OperationError`` or ``CorruptRowError``."""
-    scan = MergedScan(caller, wanted.kinds, wanted.prefix)
+    scan = MergedScan(caller, key_filter.kinds, key_filter.prefix)
     if cursor:
-        scan.resume(_read_position(cursor, wanted))
+        scan.resume(_read_position(cursor, key_filter))
     items, scanned, last_name = list[Item](), 0, None
     while (row := await scan.peek()) is not None:
-        is_spent = scan.rows_read >= PAGE_ROWS_MAX or scan.bytes_read >= PAGE_BYTES_MAX
-        if len(items) == limit or (is_spent and scanned):
+        is_over_budget = scan.rows_read >= PAGE_ROWS_MAX or scan.bytes_read >= PAGE_BYTES_MAX
+        if len(items) == limit or (is_over_budget and scanned):
             break
         scanned += (row.name, row.kind) != last_name
         last_name = row.name, row.kind
-        item = await _take(caller, scan, row, wanted)
+        item = await _consume_item(caller, scan, row, key_filter)
         if item is not None:
             items.append(item)
     if row is None:
@@ -69,19 +73,19 @@ async def browse(caller: Caller, wanted: Filter, limit: int, cursor: str | None)
     return Page(items, scanned, row.name.decode(), encode_cursor(row.key, reverse=False))
 
 
-async def _take(caller: Caller, scan: MergedScan, row: RawRow, wanted: Filter) -> Item | None:
+async def _consume_item(caller: Caller, scan: MergedScan, row: RawRow, key_filter: KeyFilter) -> Item | None:
     """Move past ``row`` and all else that its item stands for. None if the row is not listed."""
-    if wanted.search and wanted.search not in row.name.decode().casefold():
+    if key_filter.search and key_filter.search not in row.name.decode().casefold():
         scan.skip_name(row)
         return None
     scan.skip_row(row)
-    wall_ms, folder = caller.wall_ms(), wanted.folder_of(row.name)
+    wall_ms, folder = caller.wall_ms(), key_filter.folder_of(row.name)
     if row.kind in COLLECTIONS:
-        end = find_end(caller.node.replica, row.key) if is_element(row.key) else None
-        if not _is_live_element(row, end, wall_ms):
+        expiry = read_collection_expiry(caller.node.replica, row.key) if is_element(row.key) else None
+        if not _is_live_element(row, expiry, wall_ms):
             return None
-        item = None if folder else await _describe_collection(scan, row, end, wall_ms)
-    elif (item := _describe_key(row, wanted, wall_ms)) is None:
+        item = None if folder else await _describe_collection(scan, row, expiry, wall_ms)
+    elif (item := _describe_key(row, key_filter, wall_ms)) is None:
         return None
     if folder:
         scan.skip_prefix(folder)
@@ -89,11 +93,13 @@ async def _take(caller: Caller, scan: MergedScan, row: RawRow, wanted: Filter) -
     return item
 
 
-def _describe_key(row: RawRow, wanted: Filter, wall_ms: int) -> Item | None:
+def _describe_key(row: RawRow, key_filter: KeyFilter, wall_ms: int) -> Item | None:
     """None if the key has no value, or is not of the wanted sort."""
     view = view_of(row.key, decode_entry(row.key, row.data), "", wall_ms)
     values, kind = view.values, COUNTER if view.is_counter else row.kind.name.lower()
-    if len(values) < (2 if wanted.only_conflicts else 1) or (wanted.only_counters and kind != COUNTER):
+    if len(values) < (2 if key_filter.only_conflicts else 1) or (
+        key_filter.only_counters and kind != COUNTER
+    ):
         return None
     item: Item = {"key": row.name.decode(), "kind": kind, "size": view.size}
     if row.kind is Kind.MV:
@@ -103,7 +109,7 @@ def _describe_key(row: RawRow, wanted: Filter, wall_ms: int) -> Item | None:
     return item
 
 
-async def _describe_collection(scan: MergedScan, first: RawRow, end: End | None, wall_ms: int) -> Item:
+async def _describe_collection(scan: MergedScan, first: RawRow, expiry: Expiry | None, wall_ms: int) -> Item:
     """Count from the ``first`` live element on, and move past the set or map."""
     count, rows_left, bytes_left = 1, COUNTED_ROWS_MAX - 1, COUNTED_BYTES_MAX - len(first.data)
     is_exact = True
@@ -111,7 +117,7 @@ async def _describe_collection(scan: MergedScan, first: RawRow, end: End | None,
         if rows_left <= 0 or bytes_left <= 0:
             is_exact = False
             break
-        count += _is_live_element(row, end, wall_ms)
+        count += _is_live_element(row, expiry, wall_ms)
         rows_left, bytes_left = rows_left - 1, bytes_left - len(row.data)
         scan.skip_row(row)
     scan.skip_name(first)
@@ -121,18 +127,18 @@ async def _describe_collection(scan: MergedScan, first: RawRow, end: End | None,
         "count": count,
         "is_count_exact": is_exact,
     }
-    if expires_ms := expiry_ms(end, wall_ms):
+    if expires_ms := expiry_ms(expiry, wall_ms):
         item["expires_ms"] = expires_ms
     return item
 
 
-def _is_live_element(row: RawRow, end: End | None, wall_ms: int) -> bool:
-    return is_element(row.key) and peek_element(row.key, row.data, end, wall_ms)[0]
+def _is_live_element(row: RawRow, expiry: Expiry | None, wall_ms: int) -> bool:
+    return is_element(row.key) and peek_element(row.key, row.data, expiry, wall_ms)[0]
 
 
-def _read_position(cursor: str, wanted: Filter) -> Key:
+def _read_position(cursor: str, key_filter: KeyFilter) -> Key:
     position = decode_cursor(cursor, reverse=False)
-    if not (position and position[0] in wanted.kinds and position[1:].startswith(wanted.prefix)):
+    if not (position and position[0] in key_filter.kinds and position[1:].startswith(key_filter.prefix)):
         raise OperationError(
             Reason.BAD_CURSOR, "the cursor belongs to another listing: send it with the same prefix and kind"
         )

@@ -32,7 +32,7 @@ class MergedScan:
 
     def __init__(self, caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> None:
         self._caller = caller
-        self._scans = {kind: _KindScan(kind, caller.permit.readable(prefix)) for kind in kinds}
+        self._scans = {kind: _KindScan(kind, caller.permit.readable_prefixes(prefix)) for kind in kinds}
         self.rows_read = 0
         self.bytes_read = 0
 
@@ -77,7 +77,9 @@ class _KindScan:
     def __init__(self, kind: Kind, prefixes: Iterable[bytes]) -> None:
         self._kind = kind
         # No set or map has a zero byte in its name: such a prefix would reach into the elements of one.
-        allowed = [bytes([kind]) + one for one in prefixes if kind not in COLLECTIONS or 0 not in one]
+        allowed = [
+            bytes([kind]) + prefix for prefix in prefixes if kind not in COLLECTIONS or 0 not in prefix
+        ]
         self.scan = Scan(Key(bytes([kind])), allowed)
         self.rows = deque[RawRow]()
 

@@ -13,9 +13,9 @@ from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.model.tokens.causal_context import encode_context
-from kvgossip.node.interface.results import Outcomes, Refused, Result, Unneeded, Written
+from kvgossip.node.interface.results import NoChange, Rejected, Result, WriteOutcomes, Written
 from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS
 from kvgossip.node.read_path.view import View, read_view, read_views
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
@@ -31,19 +31,19 @@ from kvgossip.service.errors import OperationError, Reason, partly_applied
 REPLACED_BYTES_MAX = 16 << 20
 """A commit reads every row that it replaces in one turn of the event loop, so their total size is bounded."""
 
-Outcome = Written | Unneeded | KvGossipError
+WriteOutcome = Written | NoChange | KvGossipError
 """``Unneeded``: there was nothing to delete or to touch."""
 
 
 def read(caller: Caller, key: Key) -> View:
     """Raises ``OperationError`` or ``CorruptRowError``."""
-    if caller.permit.is_limited:
-        caller.permit.demand_key(Act.READ, key)
+    if caller.permit.is_restricted:
+        caller.permit.require_key(Action.READ, key)
     view = read_view(caller.node.replica, key, caller.wall_ms)
     if view.value is None:
         check_complete(caller)
     if caller.has_session:
-        caller.note(view.dots())
+        caller.record_dots(view.dots())
     return view
 
 
@@ -53,14 +53,14 @@ def read_many(callers: Sequence[Caller], keys: Sequence[Key]) -> Sequence[View |
     is_incomplete = callers[0].node.replica.is_incomplete
     for index, caller in enumerate(callers):
         try:
-            if caller.permit.is_limited:
-                caller.permit.demand_key(Act.READ, keys[index])
+            if caller.permit.is_restricted:
+                caller.permit.require_key(Action.READ, keys[index])
             if is_incomplete and isinstance(view := views[index], View) and view.value is None:
                 check_complete(caller)
         except OperationError as error:
             views[index] = error
         if caller.has_session and isinstance(view := views[index], View):
-            caller.note(view.dots())
+            caller.record_dots(view.dots())
     return views
 
 
@@ -70,23 +70,25 @@ def begin_put(
     value: Value,
     context: VersionVector | None,
     condition: Condition,
-    reply: Callable[[Outcome], None],
+    reply: Callable[[WriteOutcome], None],
 ) -> None:
     """A cheaper ``begin_writes`` for a single PUT."""
     account = ""
-    if caller.permit.is_limited:
-        caller.permit.demand_key(Act.WRITE, key)
+    if caller.permit.is_restricted:
+        caller.permit.require_key(Action.WRITE, key)
         account = caller.permit.account_name
     if condition is not NO_CONDITION and (
         error := find_write_error(caller, Write(key, value, context, condition))
     ):
         raise error
     caller.node.begin_put(
-        key, value, lambda result: reply(_finish(caller, key, result)), context, condition, account
+        key, value, lambda result: reply(_to_outcome(caller, key, result)), context, condition, account
     )
 
 
-def begin_writes(caller: Caller, changes: Sequence[Change], reply: Callable[[list[Outcome]], None]) -> None:
+def begin_writes(
+    caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]
+) -> None:
     """Make changes in one commit, each for itself. ``reply`` is called once they are durable or refused.
 
     Raises ``OperationError`` if a permission is missing. Then nothing is written.
@@ -97,8 +99,8 @@ def begin_writes(caller: Caller, changes: Sequence[Change], reply: Callable[[lis
         return
     errors = [find_write_error(caller, change) for change in changes]
 
-    def merge(outcomes: list[Outcome]) -> None:
-        remaining = (incomplete_error() if isinstance(one, Unneeded) else one for one in outcomes)
+    def merge(outcomes: list[WriteOutcome]) -> None:
+        remaining = (incomplete_error() if isinstance(outcome, NoChange) else outcome for outcome in outcomes)
         reply([error or next(remaining) for error in errors])
 
     if accepted := [change for change, error in zip(changes, errors, strict=True) if error is None]:
@@ -107,19 +109,24 @@ def begin_writes(caller: Caller, changes: Sequence[Change], reply: Callable[[lis
         merge([])
 
 
-def _submit(caller: Caller, changes: Sequence[Change], reply: Callable[[list[Outcome]], None]) -> None:
+def _submit(caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]) -> None:
     def finish(result: Result | KvGossipError) -> None:
-        each = result.of_each if isinstance(result, Outcomes) else (result,) * len(changes)
-        reply([_finish(caller, change.key, one) for change, one in zip(changes, each, strict=True)])
+        results = result.per_change if isinstance(result, WriteOutcomes) else (result,) * len(changes)
+        reply(
+            [
+                _to_outcome(caller, change.key, outcome)
+                for change, outcome in zip(changes, results, strict=True)
+            ]
+        )
 
     caller.node.begin_writes(changes, finish)
 
 
-async def write_each(caller: Caller, changes: Sequence[Change]) -> list[Outcome]:
+async def write_each(caller: Caller, changes: Sequence[Change]) -> list[WriteOutcome]:
     """``begin_writes`` for coroutines."""
-    done: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
-    begin_writes(caller, changes, partial(_resolve, done))
-    return await done
+    future: asyncio.Future[list[WriteOutcome]] = asyncio.get_running_loop().create_future()
+    begin_writes(caller, changes, partial(_resolve, future))
+    return await future
 
 
 async def write(caller: Caller, change: Change) -> Written | None:
@@ -138,13 +145,15 @@ async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | N
     """
     results: list[Written | None] = []
     groups = await _group_into_commits(caller, writes)
-    refused = caller.node.replica.refusal_of_values()
-    if refused is not None and any(write.value is not None for write in writes):
-        raise error_of(caller, writes[0].key, refused)  # otherwise the removals alone would be stored
-    for one in () if can_report_absence(caller) else caller.permit.authorize(writes):
-        if error := find_write_error(caller, one):
+    rejection = caller.node.replica.refusal_of_values()
+    if rejection is not None and any(write.value is not None for write in writes):
+        raise rejection_error(
+            caller, writes[0].key, rejection
+        )  # otherwise the removals alone would be stored
+    for pending in () if can_report_absence(caller) else caller.permit.authorize(writes):
+        if error := find_write_error(caller, pending):
             raise error
-        await caller.node.streams.turns.take()
+        await caller.node.streams.time_slices.take()
     for group in filter(None, groups):
         outcomes = await write_each(caller, group)
         results += [outcome if isinstance(outcome, Written) else None for outcome in outcomes]
@@ -154,25 +163,25 @@ async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | N
     return results
 
 
-def error_of(caller: Caller, key: Key, refused: Refused) -> OperationError:
-    context = "" if refused.context is None else encode_context(caller.node.secret, key, refused.context)
-    return OperationError(Reason(refused.reason.value), refused.detail, context=context)
+def rejection_error(caller: Caller, key: Key, rejection: Rejected) -> OperationError:
+    context = "" if rejection.context is None else encode_context(caller.node.secret, key, rejection.context)
+    return OperationError(Reason(rejection.reason.value), rejection.detail, context=context)
 
 
-def _finish(caller: Caller, key: Key, result: Result | KvGossipError) -> Outcome:
+def _to_outcome(caller: Caller, key: Key, result: Result | KvGossipError) -> WriteOutcome:
     if isinstance(result, Written):
         if caller.has_session:
-            caller.note((result.dot,))
+            caller.record_dots((result.dot,))
         return result
-    if isinstance(result, Refused):
-        return error_of(caller, key, result)
-    assert isinstance(result, Unneeded | KvGossipError)  # the other results answer other requests
+    if isinstance(result, Rejected):
+        return rejection_error(caller, key, result)
+    assert isinstance(result, NoChange | KvGossipError)  # the other results answer other requests
     return result
 
 
-def _resolve(done: asyncio.Future[list[Outcome]], outcomes: list[Outcome]) -> None:
-    if not done.done():  # otherwise nobody is waiting any more
-        done.set_result(outcomes)
+def _resolve(future: asyncio.Future[list[WriteOutcome]], outcomes: list[WriteOutcome]) -> None:
+    if not future.done():  # otherwise nobody is waiting any more
+        future.set_result(outcomes)
 
 
 async def _group_into_commits(caller: Caller, writes: Sequence[Write]) -> list[Sequence[Write]]:

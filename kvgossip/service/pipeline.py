@@ -13,10 +13,10 @@ from itertools import takewhile
 from typing import Generic, TypeVar
 
 from kvgossip.model.ids import Key, collection_of, is_element
-from kvgossip.node.interface.results import Unneeded, Written
+from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change
-from kvgossip.runtime.engine import STAGED_TOGETHER
+from kvgossip.runtime.engine import STAGING_GROUP_SIZE
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 
@@ -25,20 +25,20 @@ BYTES_IN_FLIGHT_MAX = 4 << 20
 """The operations and results that a pipeline may hold before the next operation starts."""
 RUN_MAX = 64
 """A run of this length takes about a millisecond; then other work has its turn."""
-ROWS_READ_MAX = 32
+READ_BATCH_MAX = 32
 """Reading more at once gains nothing, and 32 values may already take 32 MiB."""
 
 R = TypeVar("R")
-Finish = Callable[[View | Written | Unneeded | Exception], tuple[R, int]]
+ResultEncoder = Callable[[View | Written | NoChange | Exception], tuple[R, int]]
 """Turns the outcome of an operation into its result and the size of that in bytes. It must not raise."""
 
 
 class _Slot(Generic[R]):
-    __slots__ = ("change", "finish", "is_done", "key", "result", "size")
+    __slots__ = ("change", "encode", "is_done", "key", "result", "size")
     result: R
 
-    def __init__(self, key: Key, change: Change | None, finish: Finish[R], size: int) -> None:
-        self.key, self.change, self.finish, self.size, self.is_done = key, change, finish, size, False
+    def __init__(self, key: Key, change: Change | None, encode: ResultEncoder[R], size: int) -> None:
+        self.key, self.change, self.encode, self.size, self.is_done = key, change, encode, size, False
 
 
 class Pipeline(Generic[R]):
@@ -50,29 +50,29 @@ class Pipeline(Generic[R]):
         self._bytes = 0
         self._run: list[_Slot[R]] = []
         """The latest operations, which have not started: all reads, or all writes."""
-        self._rows_read = 1
+        self._read_batch_size = 1
         """How many rows are read at once, which is few while the values are large."""
-        self._writing: Counter[Key] = Counter()
+        self._writes_in_flight: Counter[Key] = Counter()
         self._is_closed = False
         self._has_results = asyncio.Event()
         self._has_progress = asyncio.Event()
         """Set when results were taken or writes have ended."""
 
-    async def add(self, operation: Key | Change | Exception, finish: Finish[R], size: int = 0) -> None:
+    async def add(self, operation: Key | Change | Exception, encode: ResultEncoder[R], size: int = 0) -> None:
         """Queue a read of a key, a change of about ``size`` bytes, or an error to report in its place.
 
         A change that the caller may not make fails those next to it too, so check each with ``demand_key``.
         """
         while len(self._slots) >= IN_FLIGHT_MAX or self._bytes >= BYTES_IN_FLIGHT_MAX:
-            await (self.flush() if self._run else self._wait())
+            await (self.flush() if self._run else self._wait_for_progress())
         if isinstance(operation, Exception):
-            self._slots.append(_Slot(Key(b""), None, finish, 0))
+            self._slots.append(_Slot(Key(b""), None, encode, 0))
             self._finish(self._slots[-1], operation)
             return
         slot = (
-            _Slot(operation, None, finish, 0)
+            _Slot(operation, None, encode, 0)
             if isinstance(operation, bytes)
-            else _Slot(operation.key, operation, finish, size)
+            else _Slot(operation.key, operation, encode, size)
         )
         if self._run and (slot.change is None) is not (self._run[0].change is None):
             await self.flush()
@@ -89,14 +89,14 @@ class Pipeline(Generic[R]):
         if run and run[0].change is None:
             await self._read_run(run)
             return
-        for start in range(0, len(run), STAGED_TOGETHER):
-            slots = run[start : start + STAGED_TOGETHER]
-            self._writing.update([slot.key for slot in slots])
+        for start in range(0, len(run), STAGING_GROUP_SIZE):
+            slots = run[start : start + STAGING_GROUP_SIZE]
+            self._writes_in_flight.update([slot.key for slot in slots])
             try:
                 changes = [slot.change for slot in slots if slot.change is not None]
-                operations.begin_writes(self._caller, changes, partial(self._end_writes, slots))
+                operations.begin_writes(self._caller, changes, partial(self._on_writes_done, slots))
             except Exception as error:
-                self._end_writes(slots, [error] * len(slots))
+                self._on_writes_done(slots, [error] * len(slots))
 
     def close(self) -> None:
         """No more operations will be added. Those that were not flushed are dropped."""
@@ -121,7 +121,7 @@ class Pipeline(Generic[R]):
         self._has_progress.set()
         return results
 
-    async def _wait(self) -> None:
+    async def _wait_for_progress(self) -> None:
         self._has_progress.clear()
         await self._has_progress.wait()
 
@@ -129,24 +129,26 @@ class Pipeline(Generic[R]):
         start = 0
         while start < len(run):
             while self._must_wait(run[start]) or (
-                self._bytes >= BYTES_IN_FLIGHT_MAX and self._is_behind(run[start])
+                self._bytes >= BYTES_IN_FLIGHT_MAX and self._has_earlier_slot(run[start])
             ):
-                await self._wait()
-            slots = run[start : start + self._rows_read]
-            if self._writing:
+                await self._wait_for_progress()
+            slots = run[start : start + self._read_batch_size]
+            if self._writes_in_flight:
                 slots = list(takewhile(lambda slot: not self._must_wait(slot), slots))
             start += self._read(slots)
             if start < len(run):
-                await self._caller.node.streams.turns.take()
+                await self._caller.node.streams.time_slices.take()
 
-    def _is_behind(self, slot: _Slot[R]) -> bool:
+    def _has_earlier_slot(self, slot: _Slot[R]) -> bool:
         """True if an earlier slot is left, whose result will make room."""
         return self._slots[0] is not slot
 
     def _must_wait(self, read: _Slot[R]) -> bool:
         """True while an earlier write of the key is in flight, or of the TTL of its collection."""
         key = read.key
-        return key in self._writing or (is_element(key) and collection_of(key) in self._writing)
+        return key in self._writes_in_flight or (
+            is_element(key) and collection_of(key) in self._writes_in_flight
+        )
 
     def _read(self, slots: list[_Slot[R]]) -> int:
         """Finish as many reads as there is room for, and return how many."""
@@ -158,20 +160,22 @@ class Pipeline(Generic[R]):
         for count, (slot, view) in enumerate(zip(slots, views, strict=True), start=1):
             self._finish(slot, view)
             if self._bytes >= BYTES_IN_FLIGHT_MAX:
-                self._rows_read = count
+                self._read_batch_size = count
                 return count
-        self._rows_read = min(2 * self._rows_read, ROWS_READ_MAX)
+        self._read_batch_size = min(2 * self._read_batch_size, READ_BATCH_MAX)
         return len(slots)
 
-    def _end_writes(self, slots: list[_Slot[R]], outcomes: Sequence[Written | Unneeded | Exception]) -> None:
+    def _on_writes_done(
+        self, slots: list[_Slot[R]], outcomes: Sequence[Written | NoChange | Exception]
+    ) -> None:
         for slot, outcome in zip(slots, outcomes, strict=True):
-            if count := self._writing.pop(slot.key) - 1:
-                self._writing[slot.key] = count
+            if count := self._writes_in_flight.pop(slot.key) - 1:
+                self._writes_in_flight[slot.key] = count
             self._finish(slot, outcome)
         self._has_progress.set()
 
-    def _finish(self, slot: _Slot[R], outcome: View | Written | Unneeded | Exception) -> None:
-        slot.result, size = slot.finish(outcome)
+    def _finish(self, slot: _Slot[R], outcome: View | Written | NoChange | Exception) -> None:
+        slot.result, size = slot.encode(outcome)
         self._bytes += size - slot.size
         slot.size, slot.is_done = size, True
         if slot is self._slots[0]:

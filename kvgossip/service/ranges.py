@@ -10,22 +10,22 @@ from typing import TypeVar
 
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.errors import KvGossipError
-from kvgossip.model.crdt.counter import number_of
+from kvgossip.model.crdt.counter import parse_integer
 from kvgossip.model.ids import (
     Key,
     Kind,
     collection_of,
-    elements_of,
+    element_bounds,
     is_element,
     kind_of,
-    make_element,
+    make_element_key,
     name_of,
 )
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
 from kvgossip.node.read_path.range_delete import RangeDelete
 from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.read_path.view import View, expiry_ms, find_end
+from kvgossip.node.read_path.view import View, expiry_ms, read_collection_expiry
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied
@@ -56,12 +56,12 @@ def scan_keys(
     only_conflicts: bool = False,
 ) -> Scan:
     """Begin a scan over the keys of a kind that the caller may read. For sets and maps it meets elements."""
-    head = bytes([kind])
+    kind_prefix = bytes([kind])
     return Scan(
-        Key(head + prefix),
-        [head + one for one in caller.permit.readable(prefix)],
-        start=head + start,
-        end=None if end is None else head + end,
+        Key(kind_prefix + prefix),
+        [kind_prefix + readable for readable in caller.permit.readable_prefixes(prefix)],
+        start=kind_prefix + start,
+        end=None if end is None else kind_prefix + end,
         reverse=reverse,
         separator=separator,
         only_conflicts=only_conflicts,
@@ -75,8 +75,8 @@ def scan_names(caller: Caller, kind: Kind, prefix: bytes = b"") -> Scan:
 
 def scan_elements(caller: Caller, collection: Key, prefix: bytes = b"") -> Scan:
     """Begin a scan over one set or map. Raises ``KvGossipError``."""
-    caller.permit.demand_key(Act.READ, collection)
-    return Scan(make_element(collection, prefix) if prefix else elements_of(collection)[0])
+    caller.permit.require_key(Action.READ, collection)
+    return Scan(make_element_key(collection, prefix) if prefix else element_bounds(collection)[0])
 
 
 def resume(scan: Scan, cursor: str | None) -> Scan:
@@ -99,7 +99,7 @@ def steps(caller: Caller, scan: Scan) -> Iterator[list[View]]:
         caller.permit.check()
         check_complete(caller)
         views, dots = scan.step(caller.node.replica, caller.wall_ms())
-        caller.note(dots)
+        caller.record_dots(dots)
         yield views
 
 
@@ -125,28 +125,28 @@ async def count(caller: Caller, scan: Scan) -> int:
     while not scan.is_done:
         caller.check()
         check_complete(caller)
-        found, dots = scan.count_step(caller.node.replica, caller.wall_ms())
-        caller.note(dots)
-        total += found
+        live_count, dots = scan.count_step(caller.node.replica, caller.wall_ms())
+        caller.record_dots(dots)
+        total += live_count
         await asyncio.sleep(0)
     return total
 
 
 async def sum_numbers(caller: Caller, scan: Scan) -> tuple[int, int]:
     """Return the sum of all values that are integers, and how many these are."""
-    total = found = 0
+    total = integer_count = 0
     for views in steps(caller, scan):
         caller.check()
-        numbers = [n for view in views if view.value and (n := number_of(view.value)) is not None]
-        total, found = total + sum(numbers), found + len(numbers)
+        numbers = [n for view in views if view.value and (n := parse_integer(view.value)) is not None]
+        total, integer_count = total + sum(numbers), integer_count + len(numbers)
         await asyncio.sleep(0)
-    return total, found
+    return total, integer_count
 
 
 def collection_expiry_ms(caller: Caller, collection: Key) -> int:
     """When a set or map expires; 0 for never."""
-    caller.permit.demand_key(Act.READ, collection)
-    return expiry_ms(find_end(caller.node.replica, collection), caller.wall_ms())
+    caller.permit.require_key(Action.READ, collection)
+    return expiry_ms(read_collection_expiry(caller.node.replica, collection), caller.wall_ms())
 
 
 async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
@@ -154,7 +154,7 @@ async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
 
     Raises ``KvGossipError``, with the reason ``OUTCOME_UNKNOWN`` if a part was deleted.
     """
-    caller.permit.demand_key(Act.WRITE, scan.prefix)
+    caller.permit.require_key(Action.WRITE, scan.prefix)
     check_complete(caller)
     deletion, is_complete = RangeDelete(scan, caller.node.replica.clock), False
     is_collection = is_element(scan.prefix)
@@ -167,8 +167,8 @@ async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
             raise
         if is_collection:
             raise partly_applied(error) from None
-        done = f"the request failed after deleting {deletion.deleted} of the keys"
-        raise partly_applied(error, f"{done}; repeat it to delete the rest") from None
+        progress = f"the request failed after deleting {deletion.deleted} of the keys"
+        raise partly_applied(error, f"{progress}; repeat it to delete the rest") from None
     finally:
         name = name_of(collection_of(scan.prefix) if is_collection else scan.prefix).decode()[:KEY_BYTES_MAX]
         details = {"kind": kind_of(scan.prefix).name.lower(), "name" if is_collection else "prefix": name}
@@ -187,13 +187,15 @@ async def _delete(caller: Caller, deletion: RangeDelete) -> None:
         caller.check()
         check_complete(caller)
         changes = deletion.plan(replica, caller.wall_ms())
-        caller.note(deletion.seen)
+        caller.record_dots(deletion.seen_dots)
         if changes:
             outcomes = await write_each(caller, changes)
             deletion.record(
-                changes, [isinstance(one, Written) for one in outcomes], replica, caller.wall_ms()
+                changes, [isinstance(outcome, Written) for outcome in outcomes], replica, caller.wall_ms()
             )
-            deletion.unrecorded += sum(isinstance(one, Written) and one.is_unrecorded for one in outcomes)
+            deletion.unrecorded += sum(
+                isinstance(outcome, Written) and outcome.is_unrecorded for outcome in outcomes
+            )
             for outcome in outcomes:
                 has_changed = (
                     isinstance(outcome, OperationError) and outcome.reason is Reason.PRECONDITION_FAILED
@@ -204,8 +206,8 @@ async def _delete(caller: Caller, deletion: RangeDelete) -> None:
 
 
 def encode_cursor(position: Key, *, reverse: bool) -> str:
-    head = bytes([_CURSOR_FORMAT | (_REVERSE if reverse else 0)])
-    return urlsafe_b64encode(head + position).decode().rstrip("=")
+    kind_prefix = bytes([_CURSOR_FORMAT | (_REVERSE if reverse else 0)])
+    return urlsafe_b64encode(kind_prefix + position).decode().rstrip("=")
 
 
 def decode_cursor(text: str, *, reverse: bool) -> Key:

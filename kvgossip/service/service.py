@@ -1,12 +1,12 @@
 """What the front ends of one node share."""
 
 from kvgossip.runtime.node import Node
-from kvgossip.service.access import Access
-from kvgossip.service.sessions import Sessions
+from kvgossip.service.access import AccessControl
+from kvgossip.service.sessions import SessionCache
 
 
 class Service:
     def __init__(self, node: Node) -> None:
         self.node = node
-        self.access = Access(node)
-        self.sessions = Sessions(node)
+        self.access = AccessControl(node)
+        self.sessions = SessionCache(node)

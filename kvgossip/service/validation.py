@@ -5,10 +5,10 @@ import re
 from kvgossip.config import CONTENT_TYPE_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
-from kvgossip.model.idempotency_record import receipt_key
-from kvgossip.model.ids import Key, Kind, is_whole
-from kvgossip.node.replication.write_acks import Goal, Part
-from kvgossip.node.write_path.operations import NO_CONDITION, Add, Condition, Touch, Write
+from kvgossip.model.idempotency_record import idempotency_record_key
+from kvgossip.model.ids import Key, Kind, is_collection_key
+from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Increment, Touch, Write
 from kvgossip.service.duration import parse_duration_ms
 from kvgossip.service.errors import OperationError, Reason
 
@@ -18,9 +18,9 @@ AMOUNT_DIGITS_MAX = 18
 COPIES_DIGITS_MAX = 6
 IDEMPOTENCY_KEY = re.compile(r"[!-~]{1,64}", re.ASCII)
 
-_PARTS = {part.value: part for part in Part}
-_ZONE = "zone:"
-_TOKEN = frozenset("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
+_QUORUMS = {quorum.value: quorum for quorum in Quorum}
+_ZONE_PREFIX = "zone:"
+_TOKEN_CHARS = frozenset("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
 
 
 def put(
@@ -52,18 +52,18 @@ def increment(
     expires_ms: int = 0,
     condition: Condition = NO_CONDITION,
     idempotency_key: str | None = None,
-) -> Add:
+) -> Increment:
     """Add to a counter. A node that knows of an earlier increment with this key does not apply it again."""
     if idempotency_key is not None and not IDEMPOTENCY_KEY.fullmatch(idempotency_key):
         detail = "Idempotency-Key must be 1 to 64 printable ASCII characters without spaces"
         raise OperationError(Reason.BAD_REQUEST, detail)
-    receipt = None if idempotency_key is None else receipt_key(idempotency_key, key)
-    return Add(key, checked_amount(amount), expires_ms, condition, receipt)
+    record_key = None if idempotency_key is None else idempotency_record_key(idempotency_key, key)
+    return Increment(key, checked_amount(amount), expires_ms, condition, record_key)
 
 
 def touch(key: Key, expires_ms: int, condition: Condition = NO_CONDITION) -> Touch:
     """Reset the TTL of a key, a set or a map; 0 clears it."""
-    if is_whole(key) and condition is not NO_CONDITION:
+    if is_collection_key(key) and condition is not NO_CONDITION:
         detail = "a whole set or map has no ETag; remove If-Match and If-None-Match"
         raise OperationError(Reason.BAD_PRECONDITION, detail)
     return Touch(key, expires_ms, condition)
@@ -89,7 +89,7 @@ def checked_content_type(text: str) -> str:
         )
     main, slash, rest = text.partition("/")
     sub = rest.partition(";")[0].rstrip(" ")
-    is_well_formed = slash and main and sub and _TOKEN.issuperset(main) and _TOKEN.issuperset(sub)
+    is_well_formed = slash and main and sub and _TOKEN_CHARS.issuperset(main) and _TOKEN_CHARS.issuperset(sub)
     if not (is_well_formed and text.isascii() and text.isprintable()):
         detail = "the content type must have the form type/subtype, in printable ASCII"
         raise OperationError(Reason.BAD_CONTENT_TYPE, detail)
@@ -115,13 +115,13 @@ def expiry_after(wall_ms: int, ttl: str | None) -> int:
     return 0 if ttl is None else min(wall_ms + parse_ttl_ms(ttl), STAMP_MS_MAX)
 
 
-def parse_copies(text: str) -> Goal:
+def parse_copies(text: str) -> AckGoal:
     """Return how many nodes must acknowledge a write."""
-    if text in _PARTS:
-        return Goal(_PARTS[text])
-    if text.startswith(_ZONE) and len(text) > len(_ZONE):
-        return Goal(1, text.removeprefix(_ZONE))
+    if text in _QUORUMS:
+        return AckGoal(_QUORUMS[text])
+    if text.startswith(_ZONE_PREFIX) and len(text) > len(_ZONE_PREFIX):
+        return AckGoal(1, text.removeprefix(_ZONE_PREFIX))
     if text.isascii() and text.isdigit() and len(text) <= COPIES_DIGITS_MAX and int(text):
-        return Goal(int(text))
+        return AckGoal(int(text))
     detail = "copies must be a positive number of nodes, majority, all or zone:NAME"
     raise OperationError(Reason.BAD_PARAMETER, detail)

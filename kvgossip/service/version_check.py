@@ -5,7 +5,7 @@ import kvgossip
 RELEASE = "0.5.0.dev0"
 
 
-def why_mixed() -> str | None:
+def version_mismatch_reason() -> str | None:
     """What to do if the client beside this code is of another release; None if all is well."""
     if kvgossip.__version__ == RELEASE:
         return None

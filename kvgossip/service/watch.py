@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.expiry import CollectionExpiry
-from kvgossip.model.ids import Key, Kind, elements_of, is_element
-from kvgossip.model.permissions import Act
+from kvgossip.model.ids import Key, Kind, element_bounds, is_element
+from kvgossip.model.permissions import Action
 from kvgossip.model.tokens.watch_token import decode_token, encode_token
-from kvgossip.node.read_path.view import View, find_end, view_of
-from kvgossip.node.watches.cursor import UNKNOWN, ShownKey, Step, Target
+from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
+from kvgossip.node.watches.cursor import RESET_TOKEN_UNKNOWN, KeyUpdate, WatchStep, WatchTarget
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.completeness import can_report_absence, check_complete
@@ -22,7 +22,7 @@ HEARTBEAT_S = 15.0
 """How long a watch is silent at most, which is less than the time-out of the usual proxies."""
 
 
-class Event(NamedTuple):
+class WatchEvent(NamedTuple):
     """``name`` is ``put``, ``conflict``, ``delete``, ``expire`` or ``renew`` for a ``view``, or one of these:
 
     ``present``: the client has all that the node has. ``mark``: a heartbeat. ``reset``: the client must drop
@@ -36,21 +36,23 @@ class Event(NamedTuple):
     reason: str = ""
 
 
-def keys_target(caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> Target:
+def keys_target(caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> WatchTarget:
     """The keys that start with ``prefix`` and that the caller may read."""
-    readable = caller.permit.readable(prefix)
-    return Target(tuple(Key(bytes([kind]) + one) for kind in kinds for one in readable))
+    readable = caller.permit.readable_prefixes(prefix)
+    return WatchTarget(
+        tuple(Key(bytes([kind]) + readable_prefix) for kind in kinds for readable_prefix in readable)
+    )
 
 
-def key_target(caller: Caller, key: Key, collection: Key = Key(b"")) -> Target:  # noqa: B008
+def key_target(caller: Caller, key: Key, collection: Key = Key(b"")) -> WatchTarget:  # noqa: B008
     """One key, or one element of ``collection``."""
-    caller.permit.demand_key(Act.READ, key)
-    return Target((key,), is_key=True, whole=collection)
+    caller.permit.require_key(Action.READ, key)
+    return WatchTarget((key,), is_key=True, collection=collection)
 
 
-def elements_target(caller: Caller, collection: Key, prefix: bytes) -> Target:
-    caller.permit.demand_key(Act.READ, collection)
-    return Target((Key(elements_of(collection)[0] + prefix),), whole=collection)
+def elements_target(caller: Caller, collection: Key, prefix: bytes) -> WatchTarget:
+    caller.permit.require_key(Action.READ, collection)
+    return WatchTarget((Key(element_bounds(collection)[0] + prefix),), collection=collection)
 
 
 class Watcher:
@@ -62,7 +64,7 @@ class Watcher:
     def __init__(
         self,
         caller: Caller,
-        target: Target,
+        target: WatchTarget,
         *,
         token: str = "",
         only_new: bool = False,
@@ -75,88 +77,90 @@ class Watcher:
         check_complete(caller)
         self.token = token
         self.only_new = only_new and not (token or must_reset)
-        self.is_present = False
+        self.is_caught_up = False
         """True if the last step has left the client with all that the node has."""
-        seen = decode_token(node.secret, token, node.replica.find_frontier) if token else None
-        anew = UNKNOWN if (token or must_reset) and seen is None else ""
+        position = decode_token(node.secret, token, node.replica.find_frontier) if token else None
+        reset_reason = RESET_TOKEN_UNKNOWN if (token or must_reset) and position is None else ""
         if self.only_new:
-            seen = node.replica.seen_now(target, node.now())
+            position = node.replica.seen_now(target, node.now())
         self._caller = caller
-        self._shows_renewals = target.shows_renewals
-        self._was_present = False
-        self._follower = node.key_feed.follow(target, seen=seen, anew=anew, token=token)
-        self.end = self._follower.end
-        caller.permit.on_loss(partial(self.end, EndReason.FORBIDDEN))
+        self._reports_renewals = target.includes_renewals
+        self._was_caught_up = False
+        self._subscription = node.key_feed.subscribe(
+            target, seen=position, reset_reason=reset_reason, token=token
+        )
+        self.end = self._subscription.end
+        caller.permit.on_revoked(partial(self.end, EndReason.FORBIDDEN))
 
     @property
-    def ended(self) -> EndReason | None:
-        return self._follower.ended
+    def end_reason(self) -> EndReason | None:
+        return self._subscription.end_reason
 
     def close(self) -> None:
-        self._caller.node.key_feed.unfollow(self._follower)
+        self._caller.node.key_feed.unsubscribe(self._subscription)
 
-    async def next_events(self, timeout_s: float) -> list[Event] | None:
+    async def next_events(self, timeout_s: float) -> list[WatchEvent] | None:
         """Wait for the next step. None after the time-out, or at the end.
 
         Raises ``CorruptRowError``, or ``OperationError`` if the node has become incomplete.
         The events have their own copy of each value, so they should be dropped before the next wait.
         """
         streams = self._caller.node.streams
-        step = await self._follower.next(timeout_s, streams.admit)
-        if self.ended is None:
+        step = await self._subscription.next(timeout_s, streams.admit)
+        if self.end_reason is None:
             check_complete(self._caller)
         if step is not None:
             return self._events_of(step)
-        await streams.turns.take()  # many watches may end at once
+        await streams.time_slices.take()  # many watches may end at once
         return None
 
-    def heartbeat(self) -> Event:
+    def heartbeat(self) -> WatchEvent:
         """Bring the token up to date if the client has seen everything, so that it does not grow old."""
-        seen, node = self._follower.mark(), self._caller.node
-        if seen is not None and can_report_absence(self._caller):
-            self.is_present = True
-            self.token = encode_token(node.secret, seen, node.replica.frontier, node.replica.checkpoints)
-        return Event("mark", self.token)
+        position, node = self._subscription.checkpoint(), self._caller.node
+        if position is not None and can_report_absence(self._caller):
+            self.is_caught_up = True
+            self.token = encode_token(node.secret, position, node.replica.frontier, node.replica.checkpoints)
+        return WatchEvent("mark", self.token)
 
-    def _events_of(self, step: Step) -> list[Event]:
-        events: list[Event] = []
-        if step.anew:
-            self.token, self._was_present = "", False
+    def _events_of(self, step: WatchStep) -> list[WatchEvent]:
+        events: list[WatchEvent] = []
+        if step.reset_reason:
+            self.token, self._was_caught_up = "", False
             if not self.only_new:
-                events.append(Event("reset", None, reason=step.anew))
+                events.append(WatchEvent("reset", None, reason=step.reset_reason))
         node, wall_ms = self._caller.node, self._caller.wall_ms()
         tokens, self.token = step.tokens(
             node.secret, node.replica.frontier, self.token, node.replica.checkpoints
         )
         if not self.only_new:
-            each = zip(step.changes, tokens, strict=True)
-            events += filter(None, [self._event_of(change, token, wall_ms) for change, token in each])
-        self.is_present = step.is_present
-        if step.is_present and not self._was_present:
-            self._was_present, self.only_new = True, False
-            events.append(Event("present", self.token))
+            pairs = zip(step.changes, tokens, strict=True)
+            events += filter(None, [self._event_of(change, token, wall_ms) for change, token in pairs])
+        self.is_caught_up = step.is_caught_up
+        if step.is_caught_up and not self._was_caught_up:
+            self._was_caught_up, self.only_new = True, False
+            events.append(WatchEvent("present", self.token))
         return events
 
-    def _event_of(self, change: ShownKey, token: str, wall_ms: int) -> Event | None:
+    def _event_of(self, change: KeyUpdate, token: str, wall_ms: int) -> WatchEvent | None:
         """None if nothing has changed for a reader."""
         key, entry, version, has_expired, is_renewal = change
-        end = find_end(self._caller.node.replica, key) if is_element(key) else None
-        view = view_of(key, entry, version, wall_ms, end)
+        expiry = read_collection_expiry(self._caller.node.replica, key) if is_element(key) else None
+        view = view_of(key, entry, version, wall_ms, expiry)
         if is_renewal:
-            return Event("renew", token, view)
+            return WatchEvent("renew", token, view)
         if isinstance(entry, CollectionExpiry):
-            end = entry.end
-            if 0 < end.at_ms <= wall_ms:
-                return Event("expire", token, view, end.cut(wall_ms))
-            is_dropped = end.before == end.stamp and not has_expired
+            expiry = entry.expiry
+            if 0 < expiry.at_ms <= wall_ms:
+                return WatchEvent("expire", token, view, expiry.cutoff(wall_ms))
+            is_dropped = expiry.before == expiry.stamp and not has_expired
             if is_dropped:
-                return Event("delete", token, view, end.cut(wall_ms))
-            return Event("renew", token, view) if self._shows_renewals and not has_expired else None
+                return WatchEvent("delete", token, view, expiry.cutoff(wall_ms))
+            return WatchEvent("renew", token, view) if self._reports_renewals and not has_expired else None
         if entry is None:
             is_collection = key[0] > Kind.MV and not is_element(key)
-            return None if is_collection else Event("delete", token, view)
+            return None if is_collection else WatchEvent("delete", token, view)
         if view.value is not None:
             name = "conflict" if len(view.siblings) > 1 else "put"
         else:
             name = "delete" if view.is_deleted and not has_expired else "expire"
-        return Event(name, token, view, entry.stamp)
+        return WatchEvent(name, token, view, entry.stamp)

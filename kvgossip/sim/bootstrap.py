@@ -7,29 +7,29 @@ number of nodes, their zones and the timing. ``WholeBeforeServing`` judges, and 
 from collections.abc import Callable, Sequence
 
 from kvgossip.config import Tuning
-from kvgossip.node.lifecycle.bootstrap import GIVEN_UP_MS
+from kvgossip.node.lifecycle.bootstrap import SOURCE_TIMEOUT_MS
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
-from kvgossip.sim.experiments.harness import Lab
+from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 
 KEY_COUNT = 60
 WAIT_MS_MAX = 120_000
-SLOW_COPY = Tuning(batch_rows_max=4, exchange_requests_max=1)
+SLOW_BOOTSTRAP = Tuning(batch_rows_max=4, exchange_requests_max=1)
 
 
 def run(name: str, seed: int) -> Violation | None:
     """Run one seed of a scenario, and return the violation if there is one."""
     count = 1 + seed % 3
-    lab = Lab(
-        count, seed, SLOW_COPY, zones=["old"] * count if seed % 2 else (), checkers=[WholeBeforeServing]
+    harness = Harness(
+        count, seed, SLOW_BOOTSTRAP, zones=["old"] * count if seed % 2 else (), checkers=[WholeBeforeServing]
     )
     try:
         for number in range(KEY_COUNT):
-            lab.write(lab.nodes[0], f"old/{number}")
-        lab.run(2_000)
-        EXPERIMENTS[name](lab)
-        lab.cluster.check_invariants()
+            harness.write(harness.nodes[0], f"old/{number}")
+        harness.run(2_000)
+        EXPERIMENTS[name](harness)
+        harness.cluster.check_invariants()
     except Violation as violation:
         return violation
     except AssertionError as error:
@@ -37,47 +37,49 @@ def run(name: str, seed: int) -> Violation | None:
     return None
 
 
-def _new_site(lab: Lab) -> None:
+def _new_site(harness: Harness) -> None:
     """A site takes a write before its link opens. The link then fails again for a while."""
-    old, new = _add_site(lab)
-    mend = lab.cut(old, new)
-    lab.run(4_000)
-    lab.write(lab.rng.choice(new), "heartbeat")
-    lab.run(1_000)
-    lab.network.quality.loss = lab.rng.choice((0.0, 0.2))
-    mend()
-    _wait(lab, old, lambda: new[0].running.has_joined_data)
-    lab.run(lab.rng.randrange(20))
-    mend = lab.cut(old, new)
-    lab.run(lab.rng.choice((5_000, 2 * GIVEN_UP_MS)))
-    mend()
-    lab.network.quality.loss = 0.0
-    _wait(lab, old, lambda: _are_complete(lab.nodes))
+    old, new = _add_site(harness)
+    heal = harness.partition(old, new)
+    harness.run(4_000)
+    harness.write(harness.rng.choice(new), "heartbeat")
+    harness.run(1_000)
+    harness.network.quality.loss = harness.rng.choice((0.0, 0.2))
+    heal()
+    _wait(harness, old, lambda: new[0].running.has_joined_data)
+    harness.run(harness.rng.randrange(20))
+    heal = harness.partition(old, new)
+    harness.run(harness.rng.choice((5_000, 2 * SOURCE_TIMEOUT_MS)))
+    heal()
+    harness.network.quality.loss = 0.0
+    _wait(harness, old, lambda: _are_complete(harness.nodes))
 
 
-def _restart(lab: Lab) -> None:
+def _restart(harness: Harness) -> None:
     """The link fails after its first Hello, and the new nodes restart while they know only each other."""
-    old, new = _add_site(lab)
-    _wait(lab, old, lambda: new[0].running.has_joined_data)
-    mend = lab.cut(old, new)
-    lab.run(5_000)
-    for node in new[lab.rng.randrange(2) :]:
-        lab.cluster.crash(node, is_power_loss=lab.rng.random() < 0.5)
-        lab.cluster.start(node)
-    lab.run(2 * GIVEN_UP_MS)
-    mend()
-    _wait(lab, old, lambda: _are_complete(lab.nodes))
+    old, new = _add_site(harness)
+    _wait(harness, old, lambda: new[0].running.has_joined_data)
+    heal = harness.partition(old, new)
+    harness.run(5_000)
+    for node in new[harness.rng.randrange(2) :]:
+        harness.cluster.crash(node, is_power_loss=harness.rng.random() < 0.5)
+        harness.cluster.start(node)
+    harness.run(2 * SOURCE_TIMEOUT_MS)
+    heal()
+    _wait(harness, old, lambda: _are_complete(harness.nodes))
 
 
-EXPERIMENTS: dict[str, Callable[[Lab], None]] = {"new_site": _new_site, "restart": _restart}
+EXPERIMENTS: dict[str, Callable[[Harness], None]] = {"new_site": _new_site, "restart": _restart}
 
 
-def _add_site(lab: Lab) -> tuple[list[SimNode], list[SimNode]]:
+def _add_site(harness: Harness) -> tuple[list[SimNode], list[SimNode]]:
     """Start new nodes, each with the previous node as its only seed. Return the old and the new nodes."""
-    old = list(lab.nodes)
-    for _ in range(lab.rng.randrange(2, 4)):
-        lab.cluster.start(lab.add_node(len(lab.nodes), [lab.nodes[-1].address], "new" if old[0].zone else ""))
-    return old, lab.nodes[len(old) :]
+    old = list(harness.nodes)
+    for _ in range(harness.rng.randrange(2, 4)):
+        harness.cluster.start(
+            harness.add_node(len(harness.nodes), [harness.nodes[-1].address], "new" if old[0].zone else "")
+        )
+    return old, harness.nodes[len(old) :]
 
 
 def _are_complete(nodes: Sequence[SimNode]) -> bool:
@@ -85,11 +87,11 @@ def _are_complete(nodes: Sequence[SimNode]) -> bool:
     return not is_incomplete and len({node.disk.store.tree.root.sum for node in nodes}) == 1
 
 
-def _wait(lab: Lab, old: Sequence[SimNode], is_done: Callable[[], bool]) -> None:
+def _wait(harness: Harness, old: Sequence[SimNode], is_done: Callable[[], bool]) -> None:
     def check() -> bool:
         if any(node.running.is_incomplete for node in old):
             raise Violation("AvailableAlone", "the established site waits for the new one")
         return is_done()
 
-    if lab.wait(check, WAIT_MS_MAX, step_ms=1) is None:
+    if harness.wait(check, WAIT_MS_MAX, step_ms=1) is None:
         raise Violation("Convergence", "the new site did not complete its copy")

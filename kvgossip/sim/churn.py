@@ -15,8 +15,8 @@ from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.tokens.watch_token import decode_token
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import MemberStatus
-from kvgossip.node.watches.cursor import UNKNOWN, Target
-from kvgossip.sim.experiments.harness import Lab
+from kvgossip.node.watches.cursor import RESET_TOKEN_UNKNOWN, WatchTarget
+from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.node import SimNode
 
@@ -26,7 +26,7 @@ STEP_MS = 2_500
 """The time between two replacements."""
 TUNING = Tuning(forget_after_ms=8 * STEP_MS, frontier_interval_ms=6_000)
 SETTLE_MS_MAX = 180_000
-_ALL = Target((Key(bytes([Kind.KV])),))
+_ALL = WatchTarget((Key(bytes([Kind.KV])),))
 
 
 @dataclass(slots=True)
@@ -57,12 +57,12 @@ class Churn:
     """One run, which its seed determines."""
 
     def __init__(self, seed: int) -> None:
-        self._lab = lab = Lab(NODE_COUNT, seed, TUNING)
+        self._harness = harness = Harness(NODE_COUNT, seed, TUNING)
         self._report = ChurnReport()
-        self._running = list(lab.nodes)
+        self._running = list(harness.nodes)
         self._numbers = count(NODE_COUNT)
         self._token = ""
-        lab.cluster.checkers.append(_EventCounter(lab, self._report))
+        harness.cluster.checkers.append(_EventCounter(harness, self._report))
 
     def run(self, replacements: int) -> ChurnReport:
         report = self._report
@@ -70,35 +70,39 @@ class Churn:
             self._replace(number)
             for node in self._running:
                 report.members_peak = max(report.members_peak, len(self._members(node)))
-                report.tombstones_peak = max(report.tombstones_peak, node.running.retirement().waiting_count)
-            self._lab.cluster.check_machines()
+                report.tombstones_peak = max(
+                    report.tombstones_peak, node.running.retirement().tombstone_count
+                )
+            self._harness.cluster.check_components()
             self._watch()
-        report.is_settled = self._lab.wait(self._is_settled, SETTLE_MS_MAX, step_ms=1_000) is not None
+        report.is_settled = self._harness.wait(self._is_settled, SETTLE_MS_MAX, step_ms=1_000) is not None
         self._watch()
         rows = self._running[0].running.scan(Key(b""), None, rows_max=replacements, bytes_max=1 << 30)
         report.keys = {key for key, _, _ in rows}
         return report
 
     def _replace(self, number: int) -> None:
-        lab = self._lab
-        new = lab.add_node(next(self._numbers), [node.address for node in self._running[-2:]])
-        lab.cluster.start(new)
+        harness = self._harness
+        new = harness.add_node(next(self._numbers), [node.address for node in self._running[-2:]])
+        harness.cluster.start(new)
         self._running.append(new)
-        is_ready = lab.wait(lambda: new.is_started and not new.is_waiting, SETTLE_MS_MAX) is not None
+        is_ready = (
+            harness.wait(lambda: new.is_started and not new.is_bootstrapping, SETTLE_MS_MAX) is not None
+        )
         assert is_ready, f"{new.name} does not become ready"
-        lab.write(new, key_of(number)[1:].decode())
+        harness.write(new, key_of(number)[1:].decode())
         if number >= KEPT_KEYS:
-            lab.cluster.requests.write(new, key_of(number - KEPT_KEYS), None, None, lambda _: None)
-        lab.run(STEP_MS // 2)
+            harness.cluster.requests.write(new, key_of(number - KEPT_KEYS), None, None, lambda _: None)
+        harness.run(STEP_MS // 2)
         old = self._running.pop(0)
-        if number % 100 < 50 and lab.rng.random() < 0.5 and self._may_crash():
+        if number % 100 < 50 and harness.rng.random() < 0.5 and self._may_crash():
             self._report.crashed.add(old.name)
         else:
             results: list[object] = []
-            lab.cluster.requests.leave(old, results.append)
-            lab.wait(lambda: bool(results), SETTLE_MS_MAX)
-        lab.cluster.crash(old, is_power_loss=False)
-        lab.run(STEP_MS // 2)
+            harness.cluster.requests.leave(old, results.append)
+            harness.wait(lambda: bool(results), SETTLE_MS_MAX)
+        harness.cluster.crash(old, is_power_loss=False)
+        harness.run(STEP_MS // 2)
 
     def _may_crash(self) -> bool:
         """True if the majority holds after one more crash."""
@@ -106,30 +110,32 @@ class Churn:
         return len(listed & self._report.crashed) + 1 < NODE_COUNT
 
     def _members(self, node: SimNode) -> list[MemberStatus]:
-        return node.running.members(node.now(self._lab.scheduler.now_us))
+        return node.running.members(node.now(self._harness.scheduler.now_us))
 
     def _watch(self) -> None:
         """One long poll at the node in the middle, which is another one each time."""
         node, report = self._running[NODE_COUNT // 2], self._report
-        replica, now = node.running, node.now(self._lab.scheduler.now_us)
-        seen = decode_token(node.secret, self._token, replica.find_frontier) if self._token else None
-        anew = UNKNOWN if self._token and seen is None else ""
-        watch = replica.watch(_ALL, lambda: None, seen=seen, anew=anew, now=now)
+        replica, now = node.running, node.now(self._harness.scheduler.now_us)
+        token = decode_token(node.secret, self._token, replica.find_frontier) if self._token else None
+        reset_reason = RESET_TOKEN_UNKNOWN if self._token and token is None else ""
+        watch = replica.watch(_ALL, lambda: None, token=token, reset_reason=reset_reason, now=now)
         while (step := watch.take(now)) is not None:
-            if step.anew:
+            if step.reset_reason:
                 report.watched_keys.clear()
             for key, entry, *_ in step.changes:
                 report.watched_keys.discard(key)
                 if entry is not None and not entry.is_tombstone:
                     report.watched_keys.add(key)
-            each, self._token = step.tokens(node.secret, replica.frontier, self._token, replica.checkpoints)
-            report.token_chars_peak = max(report.token_chars_peak, len(self._token), *map(len, each))
+            event_tokens, self._token = step.tokens(
+                node.secret, replica.frontier, self._token, replica.checkpoints
+            )
+            report.token_chars_peak = max(report.token_chars_peak, len(self._token), *map(len, event_tokens))
         replica.end_watch(watch)
 
     def _is_settled(self) -> bool:
         return len({node.running.status().root for node in self._running}) == 1 and all(
             [status.state for status in self._members(node)] == ["alive"] * NODE_COUNT
-            and not node.running.retirement().waiting_count
+            and not node.running.retirement().tombstone_count
             for node in self._running
         )
 
@@ -137,8 +143,8 @@ class Churn:
 class _EventCounter(Checker):
     """Notes what the nodes log."""
 
-    def __init__(self, lab: Lab, report: ChurnReport) -> None:
-        super().__init__(lab.cluster.history, lab.cluster.ledger)
+    def __init__(self, harness: Harness, report: ChurnReport) -> None:
+        super().__init__(harness.cluster.history, harness.cluster.oracle)
         self._report = report
 
     def on_event(self, node: str, event: Event) -> None:

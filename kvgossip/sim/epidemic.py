@@ -27,8 +27,7 @@ from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
 KEY: Key = make_key(Kind.KV, b"rumor")
 ENTRY = LwwRegister(Dot(ReplicaId(1 << 63), 1), stamp_at(1_700_000_000_000), Value(b"an update"))
@@ -37,7 +36,7 @@ CYCLE_MS = 10
 CYCLES_MAX = 10_000
 
 
-class News(Enum):
+class FeedbackRule(Enum):
     """When a node that gets the rumor twice answers that it knew it."""
 
     AS_SHIPPED = "as shipped"
@@ -54,7 +53,7 @@ PAPER = in_cycles(Tuning(fanout=1, rumor_k=1, rumor_targets=RumorTargets.UNIFORM
 
 
 @dataclass(frozen=True, slots=True)
-class Spread:
+class EpidemicResult:
     """What the paper measures. ``traffic``: updates sent per node. Times are in cycles."""
 
     residue: float
@@ -69,7 +68,7 @@ class Spread:
     """The size of all frames, including answers and pulls."""
 
 
-class Others(Sequence[Address]):
+class PeerAddresses(Sequence[Address]):
     """All addresses but one, without copying the list."""
 
     __slots__ = ("_all", "_index", "_me")
@@ -101,10 +100,17 @@ class _Node:
 class Epidemic:
     """``node_count`` nodes, of which the first begins with the rumor."""
 
-    def __init__(self, node_count: int, tuning: Tuning, seed: int, *, news: News = News.AS_SHIPPED) -> None:
+    def __init__(
+        self,
+        node_count: int,
+        tuning: Tuning,
+        seed: int,
+        *,
+        feedback_rule: FeedbackRule = FeedbackRule.AS_SHIPPED,
+    ) -> None:
         self._tuning = tuning
         self._rng = Random(f"epidemic {seed}")
-        self._is_paper = news is News.AS_IN_PAPER
+        self._is_paper = feedback_rule is FeedbackRule.AS_IN_PAPER
         self._is_pull = tuning.rumor_direction is RumorDirection.PULL
         self._addresses = [Address(f"n{number}:1") for number in range(node_count)]
         self._index = {address: number for number, address in enumerate(self._addresses)}
@@ -116,17 +122,17 @@ class Epidemic:
 
         Only used in the paper's model, in which they hold it from the end of the cycle on.
         """
-        self._feedback: dict[int, list[tuple[Address, m.RumorAnswer]]] = {}
+        self._feedback: dict[int, list[tuple[Address, messages.RumorAnswer]]] = {}
         """In the paper's model: the answers of this cycle to nodes that were pulled from."""
         self._sent_count = 0
         self._bytes_sent = 0
-        self._carried = m.Carried(KEY, encode_entry(ENTRY))
+        self._carried = messages.InlineEntry(KEY, encode_entry(ENTRY))
         if tuning.rumor_direction is not RumorDirection.PUSH:
             for number in range(node_count):
                 self._node(number)
         self._infect(0, None, cycle=0)
 
-    def run(self, *, until_all: bool = False) -> Spread:
+    def run(self, *, until_all: bool = False) -> EpidemicResult:
         """Run until no node spreads the rumor any more. ``until_all``: or until all nodes hold it."""
         reached, sent, count = [1], [0], len(self._addresses)
         for cycle in range(1, CYCLES_MAX):
@@ -137,7 +143,7 @@ class Epidemic:
                 break
             if not any(node.monger.hot_count for node in self._nodes.values()):
                 break
-        return Spread(
+        return EpidemicResult(
             residue=1 - len(self._reached_at) / count,
             traffic=self._sent_count / count,
             t_avg=sum(self._reached_at.values()) / len(self._reached_at),
@@ -157,8 +163,8 @@ class Epidemic:
         while self._frames:
             sender, to, frame = self._frames.popleft()
             self._deliver(sender, self._index[to], codec.decode(frame), cycle)
-        for number, answers in self._feedback.items():
-            self._feed_back(self._nodes[number].monger, answers, now_ms)
+        for number, responses in self._feedback.items():
+            self._apply_feedback(self._nodes[number].monger, responses, now_ms)
         self._feedback.clear()
         for number, source in self._infected:
             if number not in self._reached_at:
@@ -172,28 +178,28 @@ class Epidemic:
             self._bytes_sent += len(frame)
             self._frames.append((number, to, frame))
 
-    def _deliver(self, sender: int, number: int, message: m.Message, cycle: int) -> None:
+    def _deliver(self, sender: int, number: int, message: messages.Message, cycle: int) -> None:
         node, source, now_ms = self._node(number), self._addresses[sender], cycle * CYCLE_MS
-        node.monger.handle_heard(source, now_ms)
+        node.monger.handle_peer_activity(source, now_ms)
         match message:
-            case m.RumorPush():
+            case messages.RumorPush():
                 self._sent_count += 1
-                was_news = self._take(number, source, cycle)
-                node.outbox.send(source, m.RumorAnswer(message.sequence, bytes([was_news])))
-            case m.RumorAnswer() if self._is_paper and self._is_pull:
+                was_new = self._receive_rumor(number, source, cycle)
+                node.outbox.send(source, messages.RumorAnswer(message.sequence, bytes([was_new])))
+            case messages.RumorAnswer() if self._is_paper and self._is_pull:
                 self._feedback.setdefault(number, []).append((source, message))
-            case m.RumorAnswer():
-                node.monger.handle_answer(source, message, now_ms)
-            case m.RumorPull():
+            case messages.RumorAnswer():
+                node.monger.handle_ack(source, message, now_ms)
+            case messages.RumorPull():
                 node.monger.handle_pull(source, now_ms)
             case _:
                 raise AssertionError(f"not a rumor message: {message}")
         self._collect(number, node)
 
-    def _take(self, number: int, source: Address, cycle: int) -> bool:
+    def _receive_rumor(self, number: int, source: Address, cycle: int) -> bool:
         """Node ``number`` gets the rumor from ``source``. True if that is news to it."""
         if number in self._reached_at:
-            self._nodes[number].monger.note_known(KEY, VERSION, source)
+            self._nodes[number].monger.record_known_by(KEY, VERSION, source)
             return False
         if self._is_paper:
             self._infected.append((number, source))
@@ -201,18 +207,18 @@ class Epidemic:
             self._infect(number, source, cycle=cycle)
         return True
 
-    def _feed_back(
-        self, monger: RumorMonger, answers: list[tuple[Address, m.RumorAnswer]], now_ms: int
+    def _apply_feedback(
+        self, monger: RumorMonger, responses: list[tuple[Address, messages.RumorAnswer]], now_ms: int
     ) -> None:
         """Give a machine the useful answers of one cycle, or one useless answer if there are none.
 
         For the machine the other contacts have not happened.
         """
-        useful = [answer for answer in answers if any(answer[1].was_news)]
-        counted = useful or answers[:1]
-        for source, answer in counted:
-            monger.handle_answer(source, answer, now_ms)
-        for source, _ in answers:
+        useful = [response for response in responses if any(response[1].was_new)]
+        counted = useful or responses[:1]
+        for source, response in counted:
+            monger.handle_ack(source, response, now_ms)
+        for source, _ in responses:
             monger.handle_send_failed(source, now_ms)
 
     def _infect(self, number: int, source: Address | None, *, cycle: int) -> None:
@@ -224,6 +230,6 @@ class Epidemic:
         if node is None:
             outbox = Outbox()
             node = _Node(RumorMonger(self._tuning, self._rng, outbox, lambda key: self._carried), outbox)
-            node.monger.set_targets(Others(self._addresses, self._index, number))
+            node.monger.set_targets(PeerAddresses(self._addresses, self._index, number))
             self._nodes[number] = node
         return node

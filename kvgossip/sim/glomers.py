@@ -27,9 +27,9 @@ from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.fault import Fault, Injected
+from kvgossip.sim.world.fault import Fault, FaultCounts
 from kvgossip.sim.world.frames import FrameContents
-from kvgossip.sim.world.history import Operation
+from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.network import Link, links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.registers import Register
@@ -46,12 +46,12 @@ NEMESIS_US = 10 * SECOND
 """Length of a partition, and of the time until the next one."""
 ROWS_MAX = 1 << 20
 
-_FAR = replace(Tuning.of(Profile.WAN), rumor_timeout_ms=1_000, exchange_timeout_ms=1_000)
+_WAN_TUNING = replace(Tuning.of(Profile.WAN), rumor_timeout_ms=1_000, exchange_timeout_ms=1_000)
 """Members are probed as rarely as between sites; but time-outs are shorter, because links take 100 ms."""
 SETTINGS = {
     "default": Tuning(),
-    "batched": replace(_FAR, rumor_coalesce_ms=60, fanout=3, own_fanout=0),
-    "mail": replace(_FAR, rumor_targets=RumorTargets.MAIL, rumor_coalesce_ms=280),
+    "batched": replace(_WAN_TUNING, rumor_coalesce_ms=60, fanout=3, own_fanout=0),
+    "mail": replace(_WAN_TUNING, rumor_targets=RumorTargets.MAIL, rumor_coalesce_ms=280),
 }
 """With ``default`` and ``batched`` nodes pass rumors on. ``mail`` is the setting that meets the bars."""
 
@@ -111,7 +111,7 @@ class Score:
 
 def play(game: Game) -> Score:
     """Play one game to its end. The same game gives the same score."""
-    return _Round(game).run()
+    return _GameRunner(game).run()
 
 
 @dataclass(slots=True)
@@ -129,7 +129,7 @@ class _Observer(Checker):
     """Counts all frames, and notes when each row becomes visible at each node."""
 
     def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster.history, cluster.ledger)
+        super().__init__(cluster.history, cluster.oracle)
         self._scheduler = cluster.scheduler
         self.messages: Counter[str] = Counter()
         self.broadcasts: dict[Key, _Broadcast] = {}
@@ -140,20 +140,20 @@ class _Observer(Checker):
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
         self.broadcasts[key].visible_at.setdefault(node, self._scheduler.now_us)
 
-    def on_acked(self, operation: Operation) -> None:
+    def on_acked(self, operation: ClientWrite) -> None:
         broadcast, now_us = self.broadcasts[operation.key], self._scheduler.now_us
         broadcast.acked_us = now_us
         if broadcast.known_us is None:
             broadcast.known_us = now_us
 
 
-class _Round:
+class _GameRunner:
     """One game and its cluster."""
 
     def __init__(self, game: Game) -> None:
         self._game = game
         self._scheduler = Scheduler()
-        self._injected: Injected = Injected()
+        self._injected: FaultCounts = FaultCounts()
         self._rng = Random(f"{game.seed} glomers")
         self._secret = ClusterSecret.derive("glomers", b"a secret of the simulator")
         self._cluster = Cluster(self._scheduler, Trace(), self._injected, Random(f"{game.seed} network"))
@@ -173,7 +173,7 @@ class _Round:
         end_us = self._scheduler.now_us + self._game.duration_s * SECOND
         if self._game.has_partitions:
             self._scheduler.after(NEMESIS_US, partial(self._partition, end_us))
-        self._operate(end_us)
+        self._run_workload(end_us)
         self._scheduler.run_until(end_us + RECOVERY_US)
         return self._score(formed_us, forming_count)
 
@@ -192,19 +192,19 @@ class _Round:
         for node in nodes:
             self._cluster.start(node)
         self._scheduler.run_until(LINK_US)
-        for one, other in combinations(nodes, 2):
-            self._cluster.connect(one, other)
+        for first, second in combinations(nodes, 2):
+            self._cluster.connect(first, second)
         while not self._is_formed():
             assert self._scheduler.now_us < FORM_US_MAX, "the nodes did not find each other"
             self._scheduler.run_until(self._scheduler.now_us + LINK_US)
         return self._scheduler.now_us
 
     def _is_formed(self) -> bool:
-        return all(look.live_count == self._game.node_count - 1 for look in self._cluster.looks())
+        return all(sample.live_count == self._game.node_count - 1 for sample in self._cluster.clock_samples())
 
     # -- clients
 
-    def _operate(self, end_us: int) -> None:
+    def _run_workload(self, end_us: int) -> None:
         """Send operations in an open loop: at random times, whether the last one was answered or not."""
         interval_us = SECOND // self._game.rate_per_s
         while True:
@@ -242,24 +242,24 @@ class _Round:
         """Cut the network for a while: into halves, one node off, or a ring where each sees most others."""
         if self._scheduler.now_us >= end_us:
             return
-        links = self._rng.choice((self._halves, self._one, self._ring))()
-        mend = self._network.cut(links)
+        links = self._rng.choice((self._halves, self._single_node, self._ring))()
+        heal = self._network.partition(links)
         self._partition_count += 1
         healed_us = min(self._scheduler.now_us + NEMESIS_US, end_us)
-        self._scheduler.at(healed_us, mend)
+        self._scheduler.at(healed_us, heal)
         self._scheduler.at(healed_us + NEMESIS_US, partial(self._partition, end_us))
 
     def _halves(self) -> list[Link]:
-        order = self._in_any_order()
+        order = self._shuffled_nodes()
         half = len(order) // 2
         return links_between(order[:half], order[half:])
 
-    def _one(self) -> list[Link]:
-        one, *others = self._in_any_order()
-        return links_between([one], others)
+    def _single_node(self) -> list[Link]:
+        node, *others = self._shuffled_nodes()
+        return links_between([node], others)
 
     def _ring(self) -> list[Link]:
-        order = self._in_any_order()
+        order = self._shuffled_nodes()
         count = len(order)
         reach = (count + 2) // 4
         return [
@@ -268,16 +268,16 @@ class _Round:
             for step in range(reach + 1, count - reach)
         ]
 
-    def _in_any_order(self) -> list[SimNode]:
+    def _shuffled_nodes(self) -> list[SimNode]:
         return self._rng.sample(self._cluster.nodes, len(self._cluster.nodes))
 
     # -- the score
 
     def _score(self, formed_us: int, forming_count: int) -> Score:
         broadcasts = self._observer.broadcasts
-        shown = [self._read_all(node) for node in self._cluster.nodes]
+        final_reads = [self._read_all(node) for node in self._cluster.nodes]
         acked = [key for key, broadcast in broadcasts.items() if broadcast.acked_us is not None]
-        everywhere = [key for key in acked if all(key in keys for keys in shown)]
+        everywhere = [key for key in acked if all(key in keys for keys in final_reads)]
         return Score(
             game=self._game,
             broadcast_count=len(broadcasts),
@@ -316,7 +316,7 @@ def _stable_us(broadcast: _Broadcast) -> int:
 def _latency(latencies_us: list[int]) -> Latency:
     ordered = sorted(latencies_us)
 
-    def at(share: float) -> float:
+    def quantile(share: float) -> float:
         return ordered[min(int(len(ordered) * share), len(ordered) - 1)] / MS
 
-    return Latency(at(0.5), at(0.95), at(0.99), at(1.0))
+    return Latency(quantile(0.5), quantile(0.95), quantile(0.99), quantile(1.0))

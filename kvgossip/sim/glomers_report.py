@@ -54,7 +54,7 @@ def table(scores: Sequence[Score]) -> str:
     return markdown.table(_HEAD, [_row(score) for score in scores])
 
 
-def with_figures(page: str, scores: Sequence[Score]) -> str:
+def with_table(page: str, scores: Sequence[Score]) -> str:
     """``page`` with the table of ``scores`` between its marks."""
     before, rest = page.split(BEGIN)
     _, after = rest.split(END)

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvgossip.sim import bootstrap
-from kvgossip.sim.datatypes import runner as tallies
+from kvgossip.sim.datatypes import runner
 from kvgossip.sim.history.mutants import EXPERIMENT as HISTORY
 from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.run import Case, run_case
@@ -38,11 +38,11 @@ _TABLE_ROW = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Caught:
+class MutantResult:
     """What became of a mutant. ``promise`` is None if it survived all seeds."""
 
     mutant: Mutant
-    promise: str | None
+    invariant: str | None
     seed: int
     seconds: float
 
@@ -57,7 +57,9 @@ def mutants_of(names: Sequence[str]) -> list[Mutant]:
         if not path.exists():
             raise MutantError(f"{name}: no such file or directory")
     package = PACKAGE.resolve()
-    return [one for one in MUTANTS if not paths or any(map((package / one.path).is_relative_to, paths))]
+    return [
+        mutant for mutant in MUTANTS if not paths or any(map((package / mutant.path).is_relative_to, paths))
+    ]
 
 
 def recorded_mutants(mutants: Sequence[Mutant], path: Path) -> list[Mutant]:
@@ -70,7 +72,7 @@ def recorded_mutants(mutants: Sequence[Mutant], path: Path) -> list[Mutant]:
     except OSError as error:
         raise MutantError(f"{path}: {error.strerror}; run this in the root of a checkout") from None
     return [
-        replace(mutant, promise=row["checker"], first_seed=int(row["seed"]))
+        replace(mutant, invariant=row["checker"], first_seed=int(row["seed"]))
         if (row := rows.get(mutant.name))
         else mutant
         for mutant in mutants
@@ -83,14 +85,14 @@ def is_programming_error(violation: Violation) -> bool:
     Cluster runs report every exception as a violation, so that a sweep can shrink the seed and continue. For
     a mutant, such an exception proves nothing about the checkers. The other runners let it propagate.
     """
-    return violation.promise == "Invariants" and _PROGRAMMING_ERROR.match(violation.saw) is not None
+    return violation.invariant == "Invariants" and _PROGRAMMING_ERROR.match(violation.detail) is not None
 
 
 def hunt(experiment: str | None, seeds: int, first: int) -> None:
     """Run seeds up to the first broken promise, in the mutant's process; print a line of JSON."""
     for seed in range(first, first + seeds):
-        if experiment in tallies.EXPERIMENTS:
-            violation = tallies.run(experiment, seed)
+        if experiment in runner.EXPERIMENTS:
+            violation = runner.run(experiment, seed)
         elif experiment in bootstrap.EXPERIMENTS:
             violation = bootstrap.run(experiment, seed)
         elif experiment is None or experiment == HISTORY:
@@ -99,8 +101,8 @@ def hunt(experiment: str | None, seeds: int, first: int) -> None:
             violation = run_members(experiment, seed).violation
         if violation is not None:
             if is_programming_error(violation):
-                sys.exit(violation.saw)
-            print(json.dumps([seed, violation.promise]))
+                sys.exit(violation.detail)
+            print(json.dumps([seed, violation.invariant]))
             return
     print(json.dumps([seeds, None]))
 
@@ -117,25 +119,25 @@ def mutated_package(mutant: Mutant) -> Iterator[tuple[str, dict[str, str]]]:
         yield directory, {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
 
 
-def try_mutant(mutant: Mutant, seeds: int = SEEDS_MAX) -> Caught:
+def try_mutant(mutant: Mutant, seeds: int = SEEDS_MAX) -> MutantResult:
     """Run a mutant until it is caught, or ``seeds`` seeds have passed. Raises ``MutantError``."""
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     call = f"hunt({mutant.experiment!r}, {seeds}, {mutant.first_seed})"
     command = [sys.executable, "-c", f"from kvgossip.sim.mutant_runner import hunt; {call}"]
     with mutated_package(mutant) as (directory, environment):
         try:
-            done = subprocess.run(
+            process = subprocess.run(
                 command, env=environment, cwd=directory, capture_output=True, text=True, timeout=MUTANT_S_MAX
             )
         except subprocess.TimeoutExpired:
             raise MutantError(f"mutant {mutant.name} ran for more than {MUTANT_S_MAX} s") from None
-    if done.returncode != 0:
-        raise MutantError(f"mutant {mutant.name} did not run: {done.stderr[-2_000:]}")
-    seed, promise = json.loads(done.stdout)
-    return Caught(mutant, promise, seed, time.monotonic() - began_s)
+    if process.returncode != 0:
+        raise MutantError(f"mutant {mutant.name} did not run: {process.stderr[-2_000:]}")
+    seed, invariant = json.loads(process.stdout)
+    return MutantResult(mutant, invariant, seed, time.monotonic() - started_s)
 
 
-def table(results: list[Caught]) -> str:
+def table(results: list[MutantResult]) -> str:
     """``docs/simulation/mutants.md``."""
     lines = [
         "# Mutants",
@@ -152,9 +154,9 @@ def table(results: list[Caught]) -> str:
         "| mutant | file | caught by | seed | seconds |",
         "|---|---|---|---|---|",
     ]
-    for caught in results:
-        mutant = caught.mutant
-        who, seed = (caught.promise, str(caught.seed)) if caught.promise else ("**nobody**", "–")
+    for result in results:
+        mutant = result.mutant
+        checker, seed = (result.invariant, str(result.seed)) if result.invariant else ("**nobody**", "–")
         name = mutant.name if mutant.experiment is None else f"{mutant.name} ({mutant.experiment})"
-        lines.append(f"| {name} | `{mutant.path}` | {who} | {seed} | {caught.seconds:.1f} |")
+        lines.append(f"| {name} | `{mutant.path}` | {checker} | {seed} | {result.seconds:.1f} |")
     return "\n".join([*lines, ""])

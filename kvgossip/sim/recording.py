@@ -18,16 +18,16 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.sim.run import Case, Report, Simulation
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.disk_oracle import Durable
+from kvgossip.sim.world.disk_oracle import DurableBatch
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.registers import Register, merge_registers
 from kvgossip.sim.world.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode
 
 TICK_US = MS // 10
-LOOK_US = 50 * MS
+SAMPLE_US = 50 * MS
 DOWN, UP, FROZEN = range(3)
-STRANGE = "Strange"
+UNKNOWN_KIND = "Strange"
 """The kind of all frames that only a later version understands."""
 
 
@@ -69,7 +69,7 @@ def record(seed: int) -> Recording:
     recorder = _Recorder(simulation.cluster, seed)
     simulation.cluster.checkers.append(recorder)
     simulation.cluster.network.on_frame = recorder.on_frame
-    recorder.look()
+    recorder.sample()
     return recorder.finish(simulation.run(), simulation.healed_us)
 
 
@@ -77,7 +77,7 @@ class _Recorder(Checker):
     """Fills a recording."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
-        super().__init__(cluster.history, cluster.ledger)
+        super().__init__(cluster.history, cluster.oracle)
         self._cluster = cluster
         self._recording = Recording(seed)
         self._numbers: dict[str, int] = {}
@@ -87,15 +87,15 @@ class _Recorder(Checker):
         self._last_frame = 0
         self._seen_states: dict[int, int] = {}
         self._seen_roots: dict[int, int] = {}
-        self._seen_cuts: list[int] = []
-        self._behind: dict[Key, int] = {}
+        self._seen_blocked: list[int] = []
+        self._stale_counts: dict[Key, int] = {}
         """By key: how many nodes do not hold the merge of all nodes' versions."""
         self._dirty: set[Key] = set()
 
     # -- notifications
 
     def on_frame(self, source: Address, target: Address, data: bytes, at_us: int | None) -> None:
-        self._meet()
+        self._register_new_nodes()
         now = self._now()
         kind = self._kinds.setdefault(_kind_of(data), len(self._kinds))
         delay = -1 if at_us is None else at_us // TICK_US - now
@@ -103,74 +103,74 @@ class _Recorder(Checker):
         self._recording.frames += (now - self._last_frame, *pair, kind, delay)
         self._last_frame = now
 
-    def on_durable(self, durable: Durable) -> None:
-        self._meet()
+    def on_durable(self, durable: DurableBatch) -> None:
+        self._register_new_nodes()
         self._dirty.update(change.key for change in durable.changes)
         self._dirty.update(removal.key for removal in durable.removals)
-        self._see_root(self._cluster.nodes[self._numbers[durable.node]])
+        self._record_root(self._cluster.nodes[self._numbers[durable.node]])
 
-    def on_replaced(self, node: str) -> None:
-        self._dirty.update(self._behind)
+    def on_disk_replaced(self, node: str) -> None:
+        self._dirty.update(self._stale_counts)
 
     def on_event(self, node: str, event: Event) -> None:
-        self._meet()
+        self._register_new_nodes()
         fields = event.fields
-        what = fields.get("member") or fields.get("reason") or fields.get("peer") or ""
-        self._recording.events.append((self._now(), self._numbers[node], f"{event.name} {what}".strip()))
+        detail = fields.get("member") or fields.get("reason") or fields.get("peer") or ""
+        self._recording.events.append((self._now(), self._numbers[node], f"{event.name} {detail}".strip()))
 
     # -- regular looks
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Record what has changed since the last look, and schedule the next one."""
-        self._meet()
+        self._register_new_nodes()
         for number, node in enumerate(self._cluster.nodes):
             state = DOWN if not node.is_up else FROZEN if node.is_frozen else UP
             if self._seen_states.get(number, DOWN) != state:
                 self._seen_states[number] = state
                 self._recording.states.append((self._now(), number, state))
-            self._see_root(node)
-        self._see_cuts()
+            self._record_root(node)
+        self._record_partitions()
         if self._dirty:
-            self._see_residue()
-        self._cluster.scheduler.after(LOOK_US, self.look)
+            self._record_residue()
+        self._cluster.scheduler.after(SAMPLE_US, self.sample)
 
-    def _meet(self) -> None:
+    def _register_new_nodes(self) -> None:
         """Number the nodes that have joined since the last call."""
         for node in self._cluster.nodes[len(self._numbers) :]:
             self._numbers[node.name] = self._addresses[node.address] = len(self._numbers)
             self._recording.nodes.append(node.name)
-            self._dirty.update(self._behind)
+            self._dirty.update(self._stale_counts)
 
-    def _see_root(self, node: SimNode) -> None:
-        number, sum_ = self._numbers[node.name], self._ledger.disks[node.name].root
+    def _record_root(self, node: SimNode) -> None:
+        number, sum_ = self._numbers[node.name], self._oracle.disks[node.name].root
         root = self._roots.setdefault(sum_, len(self._roots))
         if self._seen_roots.get(number, 0) != root:
             self._seen_roots[number] = root
             self._recording.roots.append((self._now(), number, root))
 
-    def _see_cuts(self) -> None:
-        links = self._cluster.network.cut_links()
-        cuts = [self._addresses[end] for link in links for end in link]
-        if cuts != self._seen_cuts:
-            self._seen_cuts = cuts
-            self._recording.cuts.append((self._now(), cuts))
+    def _record_partitions(self) -> None:
+        links = self._cluster.network.blocked_links()
+        blocked = [self._addresses[end] for link in links for end in link]
+        if blocked != self._seen_blocked:
+            self._seen_blocked = blocked
+            self._recording.cuts.append((self._now(), blocked))
 
-    def _see_residue(self) -> None:
+    def _record_residue(self) -> None:
         for key in sorted(self._dirty):
-            self._behind[key] = self._count_behind(key)
+            self._stale_counts[key] = self._count_stale(key)
         self._dirty.clear()
-        rows = len(self._behind) * len(self._cluster.nodes)
-        residue = sum(self._behind.values()) * 1_000 // rows
+        rows = len(self._stale_counts) * len(self._cluster.nodes)
+        residue = sum(self._stale_counts.values()) * 1_000 // rows
         if not self._recording.residue or self._recording.residue[-1][1] != residue:
             self._recording.residue.append((self._now(), residue))
 
-    def _count_behind(self, key: Key) -> int:
-        held = [self._ledger.disks[node.name].rows.get(key) for node in self._cluster.nodes]
-        join: Register | None = None
-        for entry in held:
+    def _count_stale(self, key: Key) -> int:
+        entries = [self._oracle.disks[node.name].rows.get(key) for node in self._cluster.nodes]
+        merged: Register | None = None
+        for entry in entries:
             if entry is not None:
-                join = merge_registers(join, entry)
-        return sum(entry != join for entry in held)
+                merged = merge_registers(merged, entry)
+        return sum(entry != merged for entry in entries)
 
     # -- the end
 
@@ -196,4 +196,4 @@ def _kind_of(data: bytes) -> str:
     try:
         return type(decode(data)).__name__
     except EncodingError:
-        return STRANGE
+        return UNKNOWN_KIND

@@ -23,7 +23,7 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.status import Checked
+from kvgossip.node.interface.status import ConvergenceReport
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
 from kvgossip.sim.checkers.availability import AvailableAlone
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
@@ -51,18 +51,18 @@ from kvgossip.sim.clients.hub_writes import HubConnectsBranches
 from kvgossip.sim.clients.idle_key_clients import IdleKeyClients
 from kvgossip.sim.clients.session_clients import SessionClients
 from kvgossip.sim.clients.steady_writes import write_steadily
-from kvgossip.sim.clients.watch_clients import Watchers
-from kvgossip.sim.clients.workload import Workload, draw_habits, make_keys
-from kvgossip.sim.faults.bursts import RUN_US, WORK_US, draw_storms
+from kvgossip.sim.clients.watch_clients import WatchClients
+from kvgossip.sim.clients.workload import Workload, draw_profile, make_keys
+from kvgossip.sim.faults.bursts import RUN_US, WORK_US, draw_bursts
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.faults.partial_heal import PartialHeal
 from kvgossip.sim.faults.plan import (
     FaultPlan,
     Window,
     draw_cluster_fault,
+    draw_gc_fault,
     draw_hub_window,
     draw_kinds,
-    draw_memory_fault,
     draw_windows,
 )
 from kvgossip.sim.history.client import WALK_INTERVAL_MS, HistoryWorkload
@@ -70,8 +70,8 @@ from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk_view import DiskView
-from kvgossip.sim.world.fault import Fault, Injected
-from kvgossip.sim.world.history import Operation, Outcome
+from kvgossip.sim.world.fault import Fault, FaultCounts
+from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 from kvgossip.sim.world.node import SimNode, address_of
 from kvgossip.sim.world.read_agreement import do_reads_agree
 from kvgossip.sim.world.registers import Register
@@ -106,7 +106,7 @@ CHECKERS: tuple[type[Checker], ...] = (
 
 NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
 """Small clusters find as much as large ones, in a fraction of the time."""
-SEEDS = 2
+SEED_NODE_COUNT = 2
 """How many nodes, counted from the first, are the seed addresses of the others."""
 WRITES_MIN = 500
 KEYS_MAX = 50
@@ -114,17 +114,17 @@ FAULT_KINDS_MIN = 3
 WORK_US_MAX = 300 * SECOND
 SETTLE_US_MAX = 120 * SECOND
 """Time to converge, once for the core and once for all nodes: twelve default exchange periods."""
-SIEGE_US_MAX = 20 * SECOND
+PARTIAL_HEAL_US_MAX = 20 * SECOND
 """How long everything else may stay broken once the core has converged."""
 QUIET_US = 2 * SECOND
 """How long a converged cluster runs on before the checkers judge it."""
-SPACE_SHARE = 0.3
+FULL_GC_SHARE = 0.3
 """The share of runs that go on until nothing is left to be forgotten."""
-SPACE_US_MAX = 900 * SECOND
+FULL_GC_US_MAX = 900 * SECOND
 CHECKS_MAX = 3
 CHECK_US_MAX = 3 * SECOND
 WATCHER_COUNT = 4
-VISITOR_COUNT = 2
+SESSION_CLIENT_COUNT = 2
 READER_COUNT = 8
 WATCHED_US_MAX = 30 * SECOND
 STEP_US = 250 * MS
@@ -213,12 +213,12 @@ class Simulation:
         self._case = case
         self._scheduler = Scheduler()
         self._trace = Trace(write_trace)
-        self._injected: Injected = Injected()
+        self._injected: FaultCounts = FaultCounts()
         rng = self._rng("shape")
         self._secret = ClusterSecret.derive("simulated", b"a secret of the simulator")
         self.cluster = Cluster(self._scheduler, self._trace, self._injected, self._rng("network"))
         count = rng.choice(NODE_COUNTS)
-        self._seeds = [address_of(i) for i in range(SEEDS)]
+        self._seeds = [address_of(i) for i in range(SEED_NODE_COUNT)]
         self._tuning = _draw_tuning(rng)
         if case.has_history:
             self._tuning = replace(self._tuning, history_walk_interval_ms=WALK_INTERVAL_MS)
@@ -228,11 +228,11 @@ class Simulation:
         self._has_hub = hub is not None
         if hub is not None:
             self._layout, count = hub, len(hub.zones)
-        self.cluster.network.line = None if self._layout is None else self._layout.line
-        self.cluster.checkers += [checker(self.cluster.history, self.cluster.ledger) for checker in CHECKERS]
+        self.cluster.network.wan_link = None if self._layout is None else self._layout.wan_link
+        self.cluster.checkers += [checker(self.cluster.history, self.cluster.oracle) for checker in CHECKERS]
         for _ in range(case.nodes or count):
             self.cluster.add(self._make_node(None))
-        self._storms = draw_storms(self._rng("storms"))
+        self._bursts = draw_bursts(self._rng("storms"))
         client_count = rng.randrange(4, 9)
         clients = tuple(range(client_count)) if case.clients is None else case.clients
         drawn = -(-WRITES_MIN // client_count) + rng.randrange(20)
@@ -242,29 +242,29 @@ class Simulation:
         self._workload = Workload(
             self.cluster,
             self._rng,
-            draw_habits(rng),
+            draw_profile(rng),
             keys=keys,
             clients=clients,
             writes_each=self._writes_each,
-            storms=self._storms,
+            bursts=self._bursts,
         )
-        self._watchers = Watchers(self.cluster, self._secret, self._rng, WATCHER_COUNT)
-        self._accountants = CounterClients(self.cluster, self._rng)
-        self._archivists = IdleKeyClients(self.cluster, self._rng)
-        self._historian = HistoryWorkload(self.cluster, self._rng, keys) if case.has_history else None
-        self._visitors = SessionClients(
+        self._watchers = WatchClients(self.cluster, self._secret, self._rng, WATCHER_COUNT)
+        self._counter_clients = CounterClients(self.cluster, self._rng)
+        self._idle_key_clients = IdleKeyClients(self.cluster, self._rng)
+        self._history_workload = HistoryWorkload(self.cluster, self._rng, keys) if case.has_history else None
+        self._session_clients = SessionClients(
             self.cluster,
             self._secret,
             self._rng,
             keys=keys,
-            count=VISITOR_COUNT,
+            count=SESSION_CLIENT_COUNT,
             reader_count=READER_COUNT,
         )
-        kinds = draw_kinds(self._rng("kinds")) + draw_memory_fault(self._rng("memory"))
+        kinds = draw_kinds(self._rng("kinds")) + draw_gc_fault(self._rng("memory"))
         kinds += draw_cluster_fault(self._rng("clusters"))
-        windows = draw_windows(self._rng("faults"), kinds, self._storms)
+        windows = draw_windows(self._rng("faults"), kinds, self._bursts)
         if self._has_hub:
-            windows += (draw_hub_window(self._rng("hub window"), len(windows), self._storms),)
+            windows += (draw_hub_window(self._rng("hub window"), len(windows), self._bursts),)
         self._windows = tuple(w for w in windows if case.windows is None or w.number in case.windows)
         self.operator = Operator(self.cluster, self._make_node)
         self._faults = FaultPlan(self.cluster, self.operator, self._windows, self._rng)
@@ -279,7 +279,7 @@ class Simulation:
     def run(self) -> Report:
         violation = None
         try:
-            self._work()
+            self._run_workload()
             self._settle()
         except Violation as found:
             violation = found
@@ -303,19 +303,19 @@ class Simulation:
         node_rng = self._rng(f"node {i}")
         return SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, node_rng, zone=zone)
 
-    def _work(self) -> None:
+    def _run_workload(self) -> None:
         """Start the nodes, then let clients and faults work on them."""
         rng = self._rng("start")
         for node in self.cluster.nodes:
             self._scheduler.at(rng.randrange(500 * MS), partial(self.cluster.start, node))
         self._workload.start()
         self._watchers.start()
-        self._visitors.start()
-        self._accountants.start()
-        if self._historian is not None:
-            self._historian.start()
+        self._session_clients.start()
+        self._counter_clients.start()
+        if self._history_workload is not None:
+            self._history_workload.start()
         if any(window.kind is Fault.FORGET for window in self._windows):
-            self._archivists.start()
+            self._idle_key_clients.start()
         self._faults.schedule()
         while self._scheduler.now_us < WORK_US or not self._workload.is_done:
             self._step()
@@ -325,48 +325,48 @@ class Simulation:
     def _settle(self) -> None:
         """Heal the cluster, wait until all nodes agree and a little longer, then judge."""
         self._faults.heal()
-        self.cluster.follows_advice = True
-        self._visitors.stop()
-        self._accountants.stop()
-        self._archivists.stop()
-        if self._historian is not None:
-            self._historian.stop()
+        self.cluster.joins_split_clusters = True
+        self._session_clients.stop()
+        self._counter_clients.stop()
+        self._idle_key_clients.stop()
+        if self._history_workload is not None:
+            self._history_workload.stop()
         self._settle_core()
         self.healed_us = self._scheduler.now_us
         self._reads_us = self._time_reads(self.cluster.nodes)
         self._settled_us = self._scheduler.now_us
-        self._trace.note(self._settled_us, "world", "settled")
+        self._trace.record(self._settled_us, "world", "settled")
         if self._layout is not None and self._has_converged(self.cluster.nodes):
             write_steadily(self.cluster, self._keys, self._rng("steady writes"))
             if self._has_hub:
                 HubConnectsBranches(self.cluster).run(self._keys, self._rng("hub writes"))
         self._scheduler.run_until(max(self._settled_us + QUIET_US, RUN_US))
-        self._wait_for(self.cluster.nodes)  # they may just be forgetting something, one after the other
+        self._wait_converged(self.cluster.nodes)  # they may just be forgetting something, one after the other
         self._wait_for_cleanup()
-        self._judge()
-        if self._rng("space").random() < SPACE_SHARE:
-            self._wait_for_space()
+        self._check_final_state()
+        if self._rng("space").random() < FULL_GC_SHARE:
+            self._wait_for_gc()
         if self._case == Case(self._case.seed, has_history=self._case.has_history):
-            self._check_shape()
+            self._check_coverage()
 
     def _settle_core(self) -> None:
         """Heal a connected core, which must converge while all other nodes are still away."""
         rng = self._rng("siege")
-        siege = PartialHeal(self.cluster, rng, SEEDS)
-        self._core_count = len(siege.core)
-        siege.begin()
-        began_us = self._scheduler.now_us
-        self._core_reads_us = self._time_reads(siege.core)
-        if not self._has_converged(siege.core):
-            names = " ".join(node.name for node in siege.core)
+        partial_heal = PartialHeal(self.cluster, rng, SEED_NODE_COUNT)
+        self._core_count = len(partial_heal.core)
+        partial_heal.begin()
+        started_us = self._scheduler.now_us
+        self._core_reads_us = self._time_reads(partial_heal.core)
+        if not self._has_converged(partial_heal.core):
+            names = " ".join(node.name for node in partial_heal.core)
             raise Violation("Convergence", f"{names} are connected and did not converge by themselves")
-        self._core_settled_us = self._scheduler.now_us - began_us
-        self._scheduler.run_until(self._scheduler.now_us + rng.randrange(SIEGE_US_MAX))
-        siege.end()
+        self._core_settled_us = self._scheduler.now_us - started_us
+        self._scheduler.run_until(self._scheduler.now_us + rng.randrange(PARTIAL_HEAL_US_MAX))
+        partial_heal.end()
 
     def _time_reads(self, nodes: Sequence[SimNode]) -> int:
         """Run until ``nodes`` agree, or the time is up. Returns how long their reads differed."""
-        began_us = agreed_us = self._scheduler.now_us
+        started_us = agreed_us = self._scheduler.now_us
 
         def compare_reads() -> None:
             nonlocal agreed_us
@@ -374,10 +374,10 @@ class Simulation:
             if not do_reads_agree(nodes, EPOCH_MS + now_us // MS):
                 agreed_us = now_us + STEP_US
 
-        self._wait_for(nodes, compare_reads)
-        return agreed_us - began_us
+        self._wait_converged(nodes, compare_reads)
+        return agreed_us - started_us
 
-    def _wait_for(self, nodes: Sequence[SimNode], before_step: Action | None = None) -> bool:
+    def _wait_converged(self, nodes: Sequence[SimNode], before_step: Action | None = None) -> bool:
         """Run until ``nodes`` agree. False if they do not in time."""
         end_us = self._scheduler.now_us + SETTLE_US_MAX
         while not self._has_converged(nodes):
@@ -391,86 +391,94 @@ class Simulation:
     def _wait_for_cleanup(self) -> None:
         """Run on until the history is within its limits, or the time for that is up."""
         end_us = self._scheduler.now_us + SETTLE_US_MAX
-        while self._historian and not self._historian.is_cleaned_up and self._scheduler.now_us < end_us:
+        while (
+            self._history_workload
+            and not self._history_workload.is_cleaned_up
+            and self._scheduler.now_us < end_us
+        ):
             self._scheduler.run_until(self._scheduler.now_us + CLEANUP_STEP_US)
-            self._wait_for(self.cluster.nodes)
+            self._wait_converged(self.cluster.nodes)
 
-    def _wait_for_space(self) -> None:
+    def _wait_for_gc(self) -> None:
         """Run on until every tombstone and every expired value is forgotten, and judge again."""
         nodes = self.cluster.nodes
-        end_us = self._scheduler.now_us + SPACE_US_MAX
-        while left := next(filter(None, map(self._left_at, nodes)), None):
+        end_us = self._scheduler.now_us + FULL_GC_US_MAX
+        while garbage := next(filter(None, map(self._garbage_at, nodes)), None):
             if self._scheduler.now_us >= end_us:
-                raise Violation("SpaceComesBack", f"after a long quiet there still are {left}")
-            for _ in range(1 if self._historian is None else CLEANUP_STEP_US // STEP_US):
+                raise Violation("SpaceComesBack", f"after a long quiet there still are {garbage}")
+            for _ in range(1 if self._history_workload is None else CLEANUP_STEP_US // STEP_US):
                 self._step()
-        self._wait_for(nodes)
-        self._judge()
+        self._wait_converged(nodes)
+        self._check_final_state()
 
-    def _left_at(self, node: SimNode) -> list[str]:
+    def _garbage_at(self, node: SimNode) -> list[str]:
         """What a node could forget. Tombstones of a time that is still to come at any clock have to wait."""
-        tallies = self.cluster.ledger.disks[node.name].tallies
-        if not node.running.retirement().waiting_count and not tallies:
+        non_registers = self.cluster.oracle.disks[node.name].non_registers
+        if not node.running.retirement().tombstone_count and not non_registers:
             return []
         now_us = self._scheduler.now_us
         wall_ms = min(n.replica.wall_ms(n.now(now_us)) for n in self.cluster.nodes if n.replica is not None)
-        rows = node.running.scan(Key(b""), None, rows_max=KEYS_MAX + len(tallies), bytes_max=1 << 30)
+        rows = node.running.scan(Key(b""), None, rows_max=KEYS_MAX + len(non_registers), bytes_max=1 << 30)
         return [
             f"{entry} of {key!r} at {node.name}"
             for key, entry, _ in rows
-            if _is_left_over(entry, wall_ms) and stamp_ms(entry.last_stamp) <= wall_ms
+            if _is_garbage(entry, wall_ms) and stamp_ms(entry.last_stamp) <= wall_ms
         ]
 
-    def _check_shape(self) -> None:
+    def _check_coverage(self) -> None:
         """Fail a whole seed with too few writes or kinds of fault, or too many keys: it proves too little."""
-        kinds = [fault for fault, count in self._injected.items() if count and fault is not Fault.SIEGE]
+        kinds = [
+            fault for fault, count in self._injected.items() if count and fault is not Fault.PARTIAL_HEAL
+        ]
         if len(kinds) < FAULT_KINDS_MIN:
             raise Violation("Shape", f"only {len(kinds)} kinds of fault took effect: {kinds}")
         history = self.cluster.history
         if len(history.operations) < WRITES_MIN or len(history.all_keys()) > KEYS_MAX:
             raise Violation("Shape", f"{len(history.operations)} writes of {len(history.all_keys())} keys")
 
-    def _judge(self) -> None:
+    def _check_final_state(self) -> None:
         """Let every checker judge the final state, then run the convergence check of an operator."""
         self.cluster.check_invariants()
         self._wait_for_watchers()
         while not self._has_converged(self.cluster.nodes):  # one has just forgotten an expired value
-            if not self._wait_for(self.cluster.nodes):
+            if not self._wait_converged(self.cluster.nodes):
                 break
             self._wait_for_watchers()
         states = self.cluster.states()
-        for watcher, target, held, wall_ms in self._watchers.held():
+        for watcher, target, received, wall_ms in self._watchers.views():
             for checker in self.cluster.checkers:
-                checker.on_watched(watcher, target, held, states, wall_ms)
+                checker.on_watch_finished(watcher, target, received, states, wall_ms)
         for checker in self.cluster.checkers:
             checker.on_settled(states)
-        if self._historian is not None:
-            self._historian.read_all()
-        answers: list[Checked] = []
+        if self._history_workload is not None:
+            self._history_workload.read_all()
+        responses: list[ConvergenceReport] = []
         for _ in range(CHECKS_MAX):  # one may just be forgetting something: then an operator asks again
-            answers.clear()
-            self.cluster.requests.check(self.cluster.nodes[0], answers.append)
+            responses.clear()
+            self.cluster.requests.check(self.cluster.nodes[0], responses.append)
             self._scheduler.run_until(self._scheduler.now_us + CHECK_US_MAX)
-            if answers and self._is_good(answers[0]):
+            if responses and self._reports_convergence(responses[0]):
                 break
         else:
-            raise Violation("Convergence", f"all nodes hold the same, but the check answers {answers}")
+            raise Violation("Convergence", f"all nodes hold the same, but the check answers {responses}")
 
     def _wait_for_watchers(self) -> None:
         """Run on until every watcher was shown everything."""
-        self._watchers.stay()
+        self._watchers.make_sticky()
         end_us = self._scheduler.now_us + WATCHED_US_MAX
-        while not self._watchers.have_seen_all:
+        while not self._watchers.are_caught_up:
             if self._scheduler.now_us >= end_us:
                 raise Violation("WatchersSeeAll", "a watcher is not shown what its node holds")
             self._step()
 
-    def _is_good(self, checked: Checked) -> bool:
+    def _reports_convergence(self, checked: ConvergenceReport) -> bool:
         """True if every running replica has answered, and all with the same root."""
         live = {state.replica for state in self.cluster.states()}
-        roots = {answer.root for answer in checked.members if answer.replica in live}
+        roots = {response.root for response in checked.members if response.replica in live}
         return (
-            live <= {answer.replica for answer in checked.members} and len(roots) == 1 and None not in roots
+            live <= {response.replica for response in checked.members}
+            and len(roots) == 1
+            and None not in roots
         )
 
     def _step(self) -> None:
@@ -479,14 +487,14 @@ class Simulation:
         if before_us // INVARIANTS_US != self._scheduler.now_us // INVARIANTS_US:
             self.cluster.check_invariants()
         elif before_us // SECOND != self._scheduler.now_us // SECOND:
-            self.cluster.check_machines()
+            self.cluster.check_components()
 
     def _has_converged(self, nodes: Sequence[SimNode]) -> bool:
         """True if ``nodes`` agree. If that is the whole cluster, their clocks must also cover every write."""
         statuses = [node.replica.status() for node in nodes if node.replica is not None]
         first = statuses[0]
         is_all = len(nodes) == len(self.cluster.nodes)
-        return not (is_all and self.cluster.ledger.missing(first.clock)) and all(
+        return not (is_all and self.cluster.oracle.missing(first.clock)) and all(
             status.root == first.root and status.clock == first.clock and status.is_started
             for status in statuses
         )
@@ -506,8 +514,8 @@ class Simulation:
             read_count=history.read_count,
             concurrent_count=self.cluster.requests.concurrent_count,
             covering_delete_count=sum(_covers_a_value(operation) for operation in acked),
-            alone_count=sum(operation.is_alone for operation in acked),
-            erased_count=sum(operation.outcome is Outcome.ERASED for operation in history.operations),
+            alone_count=sum(operation.is_isolated for operation in acked),
+            erased_count=sum(operation.outcome is WriteOutcome.ERASED for operation in history.operations),
             broken_exchange_count=self.cluster.broken_exchange_count,
             injected={fault: self._injected[fault] for fault in Fault if self._injected[fault]},
             event_count=self._scheduler.event_count,
@@ -523,8 +531,10 @@ class Simulation:
             crossings=next(
                 (c.crossings for c in self.cluster.checkers if isinstance(c, WritesCrossOnce)), None
             ),
-            recorded_count=0 if self._historian is None else len(self._historian.completeness.recorded),
-            lost_count=0 if self._historian is None else len(self._historian.conflicts.lost),
+            recorded_count=0
+            if self._history_workload is None
+            else len(self._history_workload.completeness.recorded),
+            lost_count=0 if self._history_workload is None else len(self._history_workload.conflicts.lost),
         )
 
 
@@ -553,20 +563,20 @@ def _draw_tuning(rng: Random) -> Tuning:
     )
 
 
-def _is_left_over(entry: Entry, wall_ms: int) -> bool:
+def _is_garbage(entry: Entry, wall_ms: int) -> bool:
     """True if nothing of an entry will be shown again."""
     if isinstance(entry, CollectionExpiry):
-        return entry.end.at_ms <= wall_ms
-    return entry.is_tombstone or (isinstance(entry, CounterEntry) and entry.is_gone(wall_ms))
+        return entry.expiry.at_ms <= wall_ms
+    return entry.is_tombstone or (isinstance(entry, CounterEntry) and entry.is_empty_at(wall_ms))
 
 
-def _covers_a_value(operation: Operation) -> bool:
+def _covers_a_value(operation: ClientWrite) -> bool:
     if not operation.is_delete or operation.before is None:
         return False
     return _is_covered(operation.before, operation)
 
 
-def _is_covered(before: Register, delete: Operation) -> bool:
+def _is_covered(before: Register, delete: ClientWrite) -> bool:
     if isinstance(before, LwwRegister):
         return before.value is not None
     covered = delete.context

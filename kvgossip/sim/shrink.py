@@ -13,13 +13,13 @@ from kvgossip.sim.run import Case, Report, run_case
 RUNS_MAX = 60
 
 
-class _Hunt:
+class _Shrinker:
     """Tries cases, and remembers the smallest that failed."""
 
     def __init__(self, report: Report, run: Callable[[Case], Report], runs_max: int) -> None:
         assert report.violation is not None
         self.best = report
-        self._promise = report.violation.promise
+        self._invariant = report.violation.invariant
         self._run = run
         self._runs_left = runs_max
 
@@ -28,35 +28,35 @@ class _Hunt:
             return False
         self._runs_left -= 1
         report = self._run(case)
-        if report.violation is None or report.violation.promise != self._promise:
+        if report.violation is None or report.violation.invariant != self._invariant:
             return False
         self.best = report
         return True
 
-    def thin_out(self, numbers: Sequence[int], make: Callable[[Case, tuple[int, ...]], Case]) -> None:
+    def minimize(self, numbers: Sequence[int], make: Callable[[Case, tuple[int, ...]], Case]) -> None:
         """Leave out as many of ``numbers`` as possible while the case still fails."""
         kept, size = tuple(numbers), (len(numbers) + 1) // 2
         while size:
-            at = 0
-            while at < len(kept):
-                fewer = kept[:at] + kept[at + size :]
+            start = 0
+            while start < len(kept):
+                fewer = kept[:start] + kept[start + size :]
                 if self.fails(make(self.best.case, fewer)):
                     kept = fewer
                 else:
-                    at += size
+                    start += size
             size = 0 if size == 1 else (size + 1) // 2
 
 
 def shrink(report: Report, run: Callable[[Case], Report] = run_case, runs_max: int = RUNS_MAX) -> Report:
     """The report of a smaller case that breaks the same promise; ``report`` itself if none was found."""
-    hunt = _Hunt(report, run, runs_max)
+    shrinker = _Shrinker(report, run, runs_max)
     windows = [window.number for window in report.windows]
-    hunt.thin_out(windows, lambda case, kept: replace(case, windows=kept))
-    hunt.thin_out(range(report.client_count), lambda case, kept: replace(case, clients=kept or (0,)))
-    writes = hunt.best.writes_each
-    while writes > 1 and hunt.fails(replace(hunt.best.case, writes_each=writes // 2)):
+    shrinker.minimize(windows, lambda case, kept: replace(case, windows=kept))
+    shrinker.minimize(range(report.client_count), lambda case, kept: replace(case, clients=kept or (0,)))
+    writes = shrinker.best.writes_each
+    while writes > 1 and shrinker.fails(replace(shrinker.best.case, writes_each=writes // 2)):
         writes //= 2
-    return hunt.best
+    return shrinker.best
 
 
 def command(case: Case) -> str:

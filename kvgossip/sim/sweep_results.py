@@ -15,7 +15,7 @@ from kvgossip.sim.world.fault import Fault
 _SPECIAL = ("case", "windows", "injected", "violation")
 
 
-class Kept(NamedTuple):
+class SavedResult(NamedTuple):
     """``took_s``: how much longer the sweep took for it."""
 
     report: Report
@@ -23,27 +23,27 @@ class Kept(NamedTuple):
     took_s: float
 
 
-def keep(path: Path, kept: Kept) -> None:
+def save_result(path: Path, saved: SavedResult) -> None:
     """Add the result of a seed that kept every promise."""
-    report = kept.report
+    report = saved.report
     assert report.violation is None
-    plain = {
+    scalars = {
         field.name: getattr(report, field.name) for field in fields(Report) if field.name not in _SPECIAL
     }
     injected = {fault.value: count for fault, count in report.injected.items()}
-    line = {"seed": report.case.seed, "commit": kept.commit, "took_s": kept.took_s, "injected": injected}
+    line = {"seed": report.case.seed, "commit": saved.commit, "took_s": saved.took_s, "injected": injected}
     with path.open("a") as file:
-        file.write(json.dumps(line | {"report": plain}) + "\n")
+        file.write(json.dumps(line | {"report": scalars}) + "\n")
 
 
-def read_kept(path: Path) -> dict[int, Kept]:
+def load_results(path: Path) -> dict[int, SavedResult]:
     """The results so far, by seed."""
-    return {kept.report.case.seed: kept for kept in _read(path)} if path.exists() else {}
+    return {saved.report.case.seed: saved for saved in _read(path)} if path.exists() else {}
 
 
-def _read(path: Path) -> Iterator[Kept]:
+def _read(path: Path) -> Iterator[SavedResult]:
     for text in path.read_text().splitlines():
         line = json.loads(text)
         injected = {Fault(name): count for name, count in line["injected"].items()}
         report = Report(Case(line["seed"]), (), injected=injected, violation=None, **line["report"])
-        yield Kept(report, line["commit"], line["took_s"])
+        yield SavedResult(report, line["commit"], line["took_s"])

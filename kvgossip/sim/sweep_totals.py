@@ -8,7 +8,7 @@ from collections import Counter
 from kvgossip.sim.run import Report
 from kvgossip.sim.world.fault import Fault
 
-Figures = dict[str, object]
+Summary = dict[str, object]
 
 _PAGE = """# Results of a seed sweep
 
@@ -43,7 +43,7 @@ class Totals:
 
     def __init__(self) -> None:
         self.seed_count = 0
-        self.broken: list[int] = []
+        self.failed_seeds: list[int] = []
         self.injected: Counter[Fault] = Counter()
         self.seeds_with: Counter[Fault] = Counter()
         self.nodes: Counter[int] = Counter()
@@ -57,13 +57,13 @@ class Totals:
         self._crossings: list[float] = []
 
     @property
-    def broken_count(self) -> int:
-        return len(self.broken)
+    def failed_count(self) -> int:
+        return len(self.failed_seeds)
 
     def add(self, report: Report) -> None:
         self.seed_count += 1
         if report.violation is not None:
-            self.broken.append(report.case.seed)
+            self.failed_seeds.append(report.case.seed)
         self.injected.update(report.injected)
         self.seeds_with.update(report.injected.keys())
         self.nodes[report.node_count] += 1
@@ -94,7 +94,7 @@ class Totals:
         )
         counts = ", ".join(f"{count} {name}" for name, count in self._counts.items())
         untested = [fault.value for fault in Fault if not self.seeds_with[fault]]
-        crossings = _spread_text(_spread(self._crossings)) if self._crossings else "not measured"
+        crossings = _format_quantiles(_quantiles(self._crossings)) if self._crossings else "not measured"
         hours = self._simulated_s / 3_600
         return (
             f"injected, in how many seeds: {faults or 'nothing'}\n"
@@ -105,17 +105,17 @@ class Totals:
             f"seconds after the heal of the core: {_agreement(self._core_s, self._core_reads_s)}\n"
             f"seconds after the heal of all: {_agreement(self._settled_s, self._reads_s)}\n"
             f"{hours:.1f} simulated hours, {self._simulated_s / max(real_s, 0.001):.0f} in one of real time\n"
-            f"{self.seed_count - self.broken_count} of {self.seed_count} seeds kept every promise"
+            f"{self.seed_count - self.failed_count} of {self.seed_count} seeds kept every promise"
         )
 
-    def figures(self, command: str, where: Figures, real_s: float) -> Figures:
+    def summary(self, command: str, environment: Summary, real_s: float) -> Summary:
         """The sums as JSON. ``where``: the machine and the commit."""
-        spreads = {"core_reads_s": self._core_reads_s, "reads_s": self._reads_s, "crossings": self._crossings}
+        samples = {"core_reads_s": self._core_reads_s, "reads_s": self._reads_s, "crossings": self._crossings}
         return {
             "command": command,
-            "environment": where,
+            "environment": environment,
             "seeds": self.seed_count,
-            "broken": self.broken,
+            "broken": self.failed_seeds,
             "nodes": {str(count): self.nodes[count] for count in sorted(self.nodes)},
             "simulated_s": round(self._simulated_s, 1),
             "real_s": round(real_s, 1),
@@ -124,65 +124,65 @@ class Totals:
                 fault.value: {"injected": self.injected[fault], "seeds": self.seeds_with[fault]}
                 for fault in Fault
             },
-            "core_settled_s": _spread(self._core_s),
-            "settled_s": _spread(self._settled_s),
+            "core_settled_s": _quantiles(self._core_s),
+            "settled_s": _quantiles(self._settled_s),
             "seeds_with_zones": self._zoned_count,
-            **{name: _spread(values) for name, values in spreads.items() if values},
+            **{name: _quantiles(values) for name, values in samples.items() if values},
         }
 
 
-def page(figures: Figures) -> str:
+def page(summary: Summary) -> str:
     """``docs/simulation/seeds.md``."""
-    where, nodes = _items(figures["environment"]), _items(figures["nodes"])
-    simulated_s, real_s = _number(figures["simulated_s"]), _number(figures["real_s"])
-    core, settled = _spread_text(figures["core_settled_s"]), _spread_text(figures["settled_s"])
-    broken = figures["broken"]
-    assert isinstance(broken, list)
-    seeds = _number(figures["seeds"])
+    environment, nodes = _as_dict(summary["environment"]), _as_dict(summary["nodes"])
+    simulated_s, real_s = _as_number(summary["simulated_s"]), _as_number(summary["real_s"])
+    core, settled = _format_quantiles(summary["core_settled_s"]), _format_quantiles(summary["settled_s"])
+    failed_seeds = summary["broken"]
+    assert isinstance(failed_seeds, list)
+    seeds = _as_number(summary["seeds"])
     lines = [
         _PAGE,
-        f"`{figures['command']}`, {', '.join(f'{name} {value}' for name, value in where.items())}:",
+        f"`{summary['command']}`, {', '.join(f'{name} {value}' for name, value in environment.items())}:",
         "",
-        f"* **{seeds - len(broken):.0f} of {seeds:.0f} seeds passed every check.**"
-        + (f" Failing seeds: {', '.join(map(str, broken))}." if broken else ""),
+        f"* **{seeds - len(failed_seeds):.0f} of {seeds:.0f} seeds passed every check.**"
+        + (f" Failing seeds: {', '.join(map(str, failed_seeds))}." if failed_seeds else ""),
         f"* The sweep simulated {simulated_s / 3_600:.1f} hours in {real_s / 3_600:.2f} hours,"
         f" which is {simulated_s / max(real_s, 1):.0f} times real time.",
-        f"* Seeds by cluster size: {', '.join(f'{many} with {count}' for count, many in nodes.items())}"
+        f"* Seeds by cluster size: {', '.join(f'{seed_count} with {count}' for count, seed_count in nodes.items())}"
         " nodes.",
         f"* Simulated seconds until the core converged after it was healed: {core}.",
         f"* Simulated seconds until all nodes converged after the final heal: {settled}.",
-        *_optional_lines(figures),
+        *_optional_lines(summary),
         "",
         "| workload | count |",
         "|---|---|",
-        *(f"| {_LABELS.get(name, name)} | {count} |" for name, count in _items(figures["counts"]).items()),
+        *(f"| {_LABELS.get(name, name)} | {count} |" for name, count in _as_dict(summary["counts"]).items()),
         "",
         "| fault | times it took effect | seeds affected |",
         "|---|---|---|",
     ]
-    for name, fault in _items(figures["faults"]).items():
-        counts = _items(fault)
+    for name, fault in _as_dict(summary["faults"]).items():
+        counts = _as_dict(fault)
         seeds_with = counts["seeds"] or "**untested**"
         lines.append(f"| {name} | {counts['injected']} | {seeds_with} |")
     return "\n".join([*lines, ""])
 
 
-def _optional_lines(figures: Figures) -> list[str]:
+def _optional_lines(summary: Summary) -> list[str]:
     """The lines for figures that the sweeps of older versions lack."""
     lines = []
-    if "core_reads_s" in figures:
+    if "core_reads_s" in summary:
         lines += [
             "* Converged means that Merkle roots and node clocks agree. Reads agree sooner if the nodes"
             " differ only in tombstones,\n  expired values or clocks.",
-            f"* Simulated seconds until reads agreed in the core: {_spread_text(figures['core_reads_s'])}.",
-            f"* Simulated seconds until reads agreed on all nodes: {_spread_text(figures['reads_s'])}.",
+            f"* Simulated seconds until reads agreed in the core: {_format_quantiles(summary['core_reads_s'])}.",
+            f"* Simulated seconds until reads agreed on all nodes: {_format_quantiles(summary['reads_s'])}.",
         ]
-    if figures.get("seeds_with_zones"):
+    if summary.get("seeds_with_zones"):
         lines.append(
-            f"* Seeds with two or three zones, connected by slow links: {figures['seeds_with_zones']}."
+            f"* Seeds with two or three zones, connected by slow links: {summary['seeds_with_zones']}."
         )
-    if "crossings" in figures:
-        crossings = _spread_text(figures["crossings"])
+    if "crossings" in summary:
+        crossings = _format_quantiles(summary["crossings"])
         lines.append(
             f"* Mean crossings of a write into each other zone in steady state, by seed: {crossings}."
         )
@@ -190,25 +190,25 @@ def _optional_lines(figures: Figures) -> list[str]:
 
 
 def _agreement(roots_s: list[float], reads_s: list[float]) -> str:
-    reads = _spread_text(_spread(reads_s)) if reads_s else "not measured"
-    return f"roots agree: {_spread_text(_spread(roots_s))}; reads agree: {reads}"
+    reads = _format_quantiles(_quantiles(reads_s)) if reads_s else "not measured"
+    return f"roots agree: {_format_quantiles(_quantiles(roots_s))}; reads agree: {reads}"
 
 
-def _spread(values: list[float]) -> dict[str, float]:
+def _quantiles(values: list[float]) -> dict[str, float]:
     ordered = sorted(values) or [0.0]
     last = len(ordered) - 1
     return {"median": ordered[last // 2], "p99": ordered[last * 99 // 100], "greatest": ordered[last]}
 
 
-def _spread_text(spread: object) -> str:
-    return ", ".join(f"{name} {value}" for name, value in _items(spread).items())
+def _format_quantiles(quantiles: object) -> str:
+    return ", ".join(f"{name} {value}" for name, value in _as_dict(quantiles).items())
 
 
-def _items(value: object) -> dict[str, object]:
+def _as_dict(value: object) -> dict[str, object]:
     assert isinstance(value, dict)
     return value
 
 
-def _number(value: object) -> float:
+def _as_number(value: object) -> float:
     assert isinstance(value, int | float)
     return value

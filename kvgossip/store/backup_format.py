@@ -38,15 +38,15 @@ from kvgossip.model.ids import Key, check_key
 
 SIGNATURE = b"\x89kvgossip\r\n\x1a\n"
 FORMAT = 1
-PART_BYTES_MAX = 2 * MERGED_ENTRY_BYTES_MAX
+BLOCK_BYTES_MAX = 2 * MERGED_ENTRY_BYTES_MAX
 """A part is as long as its longest row, so a greater length is damage."""
 
-_HEAD = struct.Struct(">cI")
-_CHECKS = struct.Struct(">QQ")
+_BLOCK_HEADER = struct.Struct(">cI")
+_CHECKSUMS = struct.Struct(">QQ")
 _LENGTH = struct.Struct(">I")
-_ABOUT, _OWN, _ROWS, _END, _FAILED = b"A", b"O", b"R", b"E", b"F"
-_START = SIGNATURE + bytes([FORMAT])
-COMPRESSED = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ\0": "xz", b"BZh": "bzip2"}
+_ABOUT, _META, _ROWS, _END, _FAILED = b"A", b"O", b"R", b"E", b"F"
+_MAGIC = SIGNATURE + bytes([FORMAT])
+COMPRESSION_MAGIC = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ\0": "xz", b"BZh": "bzip2"}
 """How files of compressing programs begin."""
 
 Read = Callable[[int], bytes]
@@ -71,7 +71,7 @@ class About:
     """Why the node may have lacked data, to be said after "the node". Not written if it is empty."""
 
 
-class SavedRow(NamedTuple):
+class BackupRow(NamedTuple):
     key: Key
     data: bytes
     entry: Entry
@@ -81,37 +81,37 @@ class BackupWriter:
     """Makes the bytes of one backup, part by part."""
 
     def __init__(self) -> None:
-        self._check = 0
+        self._checksum = 0
         self.row_count = 0
 
-    def begin(self, about: About, own: Iterable[tuple[str, bytes]]) -> bytes:
+    def begin(self, about: About, meta: Iterable[tuple[str, bytes]]) -> bytes:
         """The start. ``own``: the records of the node, in order of name."""
-        self._check = xxh3_64_intdigest(_START)
+        self._checksum = xxh3_64_intdigest(_MAGIC)
         document = asdict(about)
         if not about.partial_because:
             del document["partial_because"]
-        described = json.dumps(document).encode()
-        records = _encode_pairs((name.encode(), data) for name, data in own)
-        return _START + self._part(_ABOUT, described) + self._part(_OWN, records)
+        header_json = json.dumps(document).encode()
+        records = _encode_pairs((name.encode(), data) for name, data in meta)
+        return _MAGIC + self._encode_block(_ABOUT, header_json) + self._encode_block(_META, records)
 
     def rows(self, rows: Iterable[tuple[Key, bytes]]) -> bytes:
         """Some rows, in order of key, all behind those of earlier calls."""
         pairs = list(rows)
         self.row_count += len(pairs)
-        return self._part(_ROWS, _encode_pairs(pairs))
+        return self._encode_block(_ROWS, _encode_pairs(pairs))
 
     def end(self) -> bytes:
-        return self._part(_END, json.dumps({"rows": self.row_count}).encode())
+        return self._encode_block(_END, json.dumps({"rows": self.row_count}).encode())
 
-    def fail(self, why: str) -> bytes:
+    def fail(self, reason: str) -> bytes:
         """Instead of the rest: nobody takes this backup for a whole one."""
-        return self._part(_FAILED, why.encode())
+        return self._encode_block(_FAILED, reason.encode())
 
-    def _part(self, kind: bytes, payload: bytes) -> bytes:
-        head = _HEAD.pack(kind, len(payload))
-        head_check = xxh3_64_intdigest(head, self._check)
-        self._check = xxh3_64_intdigest(payload, head_check)
-        return b"".join((head, _CHECKS.pack(head_check, self._check), payload))
+    def _encode_block(self, kind: bytes, payload: bytes) -> bytes:
+        header = _BLOCK_HEADER.pack(kind, len(payload))
+        header_checksum = xxh3_64_intdigest(header, self._checksum)
+        self._checksum = xxh3_64_intdigest(payload, header_checksum)
+        return b"".join((header, _CHECKSUMS.pack(header_checksum, self._checksum), payload))
 
 
 class BackupReader:
@@ -123,13 +123,13 @@ class BackupReader:
         self._position = 0
         self.row_count = 0
         """How many rows were read so far."""
-        start = self._take(len(_START))
-        if start != _START:
-            raise BackupError(_explain_start(start))
-        self._check = xxh3_64_intdigest(start)
-        self.about = _decode_about(self._next_part(_ABOUT)[1])
-        self.own: Mapping[str, bytes] = {
-            name.decode(): data for name, data in self._decode_pairs(self._next_part(_OWN)[1])
+        start = self._read_bytes(len(_MAGIC))
+        if start != _MAGIC:
+            raise BackupError(_explain_bad_magic(start))
+        self._checksum = xxh3_64_intdigest(start)
+        self.about = _decode_about(self._read_block(_ABOUT)[1])
+        self.meta: Mapping[str, bytes] = {
+            name.decode(): data for name, data in self._decode_pairs(self._read_block(_META)[1])
         }
 
     @property
@@ -143,7 +143,7 @@ class BackupReader:
         Only when this has ended without an error, the backup is whole.
         """
         while True:
-            kind, payload = self._next_part(_ROWS, _END)
+            kind, payload = self._read_block(_ROWS, _END)
             if kind == _END:
                 break
             rows = self._decode_pairs(payload)
@@ -154,51 +154,51 @@ class BackupReader:
         if self._read(1):
             raise BackupError(f"it has extra data after its end, at byte {self._position}")
 
-    def rows(self) -> Iterator[list[SavedRow]]:
+    def rows(self) -> Iterator[list[BackupRow]]:
         """``raw_rows``, each checked and decoded."""
         last = b""
         for rows in self.raw_rows():
-            found = []
+            decoded = []
             for raw, data in rows:
                 try:
                     key = check_key(raw)
-                    found.append(SavedRow(key, data, decode_entry(key, data)))
+                    decoded.append(BackupRow(key, data, decode_entry(key, data)))
                 except EncodingError as error:
                     raise BackupError(f"the entry of {raw[1:]!r} cannot be read: {error}") from None
                 if raw <= last:
                     raise BackupError(f"the entry of {raw[1:]!r} is out of order")
                 last = raw
-            yield found
+            yield decoded
 
-    def _next_part(self, *kinds: bytes) -> tuple[bytes, bytes]:
+    def _read_block(self, *kinds: bytes) -> tuple[bytes, bytes]:
         """The kind and the payload of the next part, which must be of one of ``kinds``."""
-        begun = self._position
-        head, checks = self._take(_HEAD.size), self._take(_CHECKS.size)
-        if len(checks) < _CHECKS.size:
-            raise self._cut_off()
-        kind, length = _HEAD.unpack(head)
-        head_check, payload_check = _CHECKS.unpack(checks)
-        if xxh3_64_intdigest(head, self._check) != head_check or length > PART_BYTES_MAX:
-            raise BackupError(f"it is damaged at byte {begun}")
-        payload = self._take(length)
+        offset = self._position
+        header, checksums = self._read_bytes(_BLOCK_HEADER.size), self._read_bytes(_CHECKSUMS.size)
+        if len(checksums) < _CHECKSUMS.size:
+            raise self._truncation_error()
+        kind, length = _BLOCK_HEADER.unpack(header)
+        header_checksum, payload_checksum = _CHECKSUMS.unpack(checksums)
+        if xxh3_64_intdigest(header, self._checksum) != header_checksum or length > BLOCK_BYTES_MAX:
+            raise BackupError(f"it is damaged at byte {offset}")
+        payload = self._read_bytes(length)
         if len(payload) < length:
-            raise self._cut_off()
-        if xxh3_64_intdigest(payload, head_check) != payload_check:
-            raise BackupError(f"it is damaged between byte {begun} and byte {self._position}")
-        self._check = payload_check
+            raise self._truncation_error()
+        if xxh3_64_intdigest(payload, header_checksum) != payload_checksum:
+            raise BackupError(f"it is damaged between byte {offset} and byte {self._position}")
+        self._checksum = payload_checksum
         if kind == _FAILED:
             raise BackupError(f"the node could not complete it: {payload.decode(errors='replace')}")
         if kind not in kinds:
-            raise BackupError(f"the block at byte {begun} is misplaced")
+            raise BackupError(f"the block at byte {offset} is misplaced")
         return kind, payload
 
-    def _cut_off(self) -> BackupError:
+    def _truncation_error(self) -> BackupError:
         return BackupError(f"it is truncated at byte {self._position}")
 
-    def _take(self, count: int) -> bytes:
-        taken = self._read(count)
-        self._position += len(taken)
-        return taken
+    def _read_bytes(self, count: int) -> bytes:
+        data = self._read(count)
+        self._position += len(data)
+        return data
 
     def _decode_pairs(self, payload: bytes) -> list[tuple[bytes, bytes]]:
         pairs = []
@@ -237,16 +237,16 @@ def _decode_about(payload: bytes) -> About:
         raise BackupError("its header is corrupt") from None
 
 
-def _explain_start(start: bytes) -> str:
+def _explain_bad_magic(start: bytes) -> str:
     """Why this is not the start of a backup that this version reads."""
     if not start:
         return "it is empty"
-    if start.startswith(SIGNATURE) and len(start) == len(_START):
+    if start.startswith(SIGNATURE) and len(start) == len(_MAGIC):
         return f"it has format {start[-1]}, but this version reads {FORMAT}; use the version that created it"
-    for head, program in COMPRESSED.items():
-        if start.startswith(head):
+    for magic, program in COMPRESSION_MAGIC.items():
+        if start.startswith(magic):
             return f"it is compressed; decompress it with {program} first, for example into a pipe"
-    if _START.startswith(start):
+    if _MAGIC.startswith(start):
         return "it is truncated within its first bytes"
     if b"kvgo" in start.replace(b"\0", b""):
         return "it was altered by a transfer in text mode; copy it again as binary"

@@ -19,14 +19,14 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.gc.deadline import NEVER, TOMBSTONE
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
 from kvgossip.store.merkle_tree import Fingerprint, LeafCorrection, MerkleTree
 
 HASH_MAX = (1 << 64) - 1
 
 
-TreePlace = tuple[int, Key]
+TreePosition = tuple[int, Key]
 """Where a row lies in the tree: the hash of its key, and the key."""
 
 
@@ -40,7 +40,7 @@ class RowSummary(NamedTuple):
 
     digest: int
     stamp: Stamp
-    due: int = NEVER
+    gc_deadline: int = NEVER
 
 
 class HashRow(NamedTuple):
@@ -52,7 +52,7 @@ class HashRow(NamedTuple):
     stamp: Stamp
 
 
-class Row(NamedTuple):
+class StoredRow(NamedTuple):
     key: Key
     data: bytes
 
@@ -67,8 +67,8 @@ class RowChange:
     digest: int | None
     data: bytes | None
     old_digest: int | None
-    due: int = NEVER
-    old_due: int = NEVER
+    gc_deadline: int = NEVER
+    old_gc_deadline: int = NEVER
     """As in the marks of the new row and of the old one."""
     keeps_data: bool = False
     """True if only the due changes: the store has ``data`` already."""
@@ -83,7 +83,7 @@ class Batch:
     changes: list[RowChange] = field(default_factory=list)
     meta: dict[str, bytes | None] = field(default_factory=dict)
     """Small records by name (identity, node clock, stamp, members); None removes one."""
-    mends: list[LeafCorrection] = field(default_factory=list)
+    corrections: list[LeafCorrection] = field(default_factory=list)
     """Corrections of the tree alone, where a recount found that it differs from the rows."""
     leaves: dict[int, bytes] = field(default_factory=dict)
     """What ``prepare`` adds: the tree's records to be written with the rows."""
@@ -98,7 +98,7 @@ class Snapshot(Protocol):
     first. After that every read raises ``StoreError``.
     """
 
-    def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[Row]:
+    def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[StoredRow]:
         """Rows from ``start`` on, as ``Store.scan`` finds them. No call may start before an earlier one."""
         ...
 
@@ -128,7 +128,7 @@ class Store(Protocol):
         ...
 
     @property
-    def why_full(self) -> str | None:
+    def full_reason(self) -> str | None:
         """Why there is no room for values, though deletes may still be taken; None if there is room."""
         ...
 
@@ -150,13 +150,13 @@ class Store(Protocol):
         """
         ...
 
-    def get_marks(self, places: Sequence[TreePlace]) -> list[RowSummary | None]:
+    def get_summaries(self, positions: Sequence[TreePosition]) -> list[RowSummary | None]:
         """The mark at each of ``places``, None where there is no row. One corrupt row fails all."""
         ...
 
     def scan(
         self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
-    ) -> list[Row]:
+    ) -> list[StoredRow]:
         """Rows with ``start <= key < end`` in order of key, from ``start`` (from ``end`` if ``reverse``).
 
         Returns at least one row if there is any. Stops at ``rows_max`` rows, or when their data has reached
@@ -171,7 +171,9 @@ class Store(Protocol):
         """
         ...
 
-    def scan_places(self, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
+    def scan_positions(
+        self, first: int, last: int, *, rows_max: int, after: Key | None
+    ) -> list[TreePosition]:
         """Hash and key of the rows that ``scan_hashes`` returns, at a lower cost."""
         ...
 
@@ -179,7 +181,7 @@ class Store(Protocol):
         """The rows that ``scan_hashes`` returns for each (first, last) of ``bounds``, at a lower cost."""
         ...
 
-    def scan_dues(
+    def scan_gc_deadlines(
         self, first: int, last: int, *, rows_max: int, after: Key | None = None
     ) -> list[tuple[int, Key]]:
         """(due, key) of the first rows with ``first <= due <= last``, in order.
@@ -247,4 +249,10 @@ class Store(Protocol):
 
 def count_new_tombstones(changes: Iterable[RowChange]) -> int:
     """By how much ``changes`` raise the number of tombstones."""
-    return sum([(c.due >= TOMBSTONE) - (c.old_due >= TOMBSTONE) for c in changes if c.due != c.old_due])
+    return sum(
+        [
+            (c.gc_deadline >= TOMBSTONE_BIT) - (c.old_gc_deadline >= TOMBSTONE_BIT)
+            for c in changes
+            if c.gc_deadline != c.old_gc_deadline
+        ]
+    )

@@ -14,15 +14,15 @@ from sortedcontainers import SortedDict, SortedSet
 from kvgossip.errors import StoreError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
-from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, gc_deadline_of
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import (
     Batch,
     HashRow,
-    Row,
     RowChange,
     RowSummary,
-    TreePlace,
+    StoredRow,
+    TreePosition,
     count_new_tombstones,
 )
 from kvgossip.store.merkle_tree import Fingerprint, MerkleTree
@@ -49,27 +49,27 @@ class MemorySnapshot:
         self._start = Key(b"")
         self._is_closed = False
 
-    def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[Row]:
+    def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[StoredRow]:
         if self._is_closed:
             raise StoreError("the snapshot is closed")
         assert start >= self._start, "a snapshot is read in one direction"
         self._start = start
         for key in list(self._replaced.irange(None, start, (True, False))):
             del self._replaced[key]
-        found: list[Row] = []
+        results: list[StoredRow] = []
         bytes_read = 0
         last: Key | None = None
         for key in merge(self._rows.irange(start), self._replaced.irange(start)):
-            if len(found) >= rows_max or (found and bytes_read >= bytes_max):
+            if len(results) >= rows_max or (results and bytes_read >= bytes_max):
                 break
             if key == last:
                 continue
             last = key
             data = self._replaced[key] if key in self._replaced else self._rows[key]
             if data is not None:
-                found.append(Row(key, data))
+                results.append(StoredRow(key, data))
                 bytes_read += len(data)
-        return found
+        return results
 
     def scan_meta(self) -> list[tuple[str, bytes]]:
         return self._meta
@@ -80,7 +80,7 @@ class MemorySnapshot:
             self._replaced.clear()
             self._handle_closed(self)
 
-    def keep(self, key: Key, data: bytes | None) -> None:
+    def preserve(self, key: Key, data: bytes | None) -> None:
         """``key`` is about to change: now it has ``data``, or no row."""
         if key >= self._start:
             self._replaced.setdefault(key, data)
@@ -91,14 +91,14 @@ class MemoryStore:
 
     def __init__(self, digest_seed: int) -> None:
         self.digest_seed = digest_seed
-        self.why_full: str | None = None
+        self.full_reason: str | None = None
         """For tests: set it, and the node takes deletes alone."""
         self._rows: SortedDict[Key, bytes] = SortedDict()
         self._digests: SortedDict[tuple[int, Key], int] = SortedDict()
         self._meta: dict[str, bytes] = {}
         self._leaves: dict[int, bytes] = {}
-        self._due_of: dict[Key, int] = {}
-        self._dues: SortedSet[tuple[int, Key]] = SortedSet()
+        self._gc_deadlines: dict[Key, int] = {}
+        self._gc_index: SortedSet[tuple[int, Key]] = SortedSet()
         self.tombstone_count = 0
         self._written: Batch | None = None
         self._snapshots: list[MemorySnapshot] = []
@@ -117,43 +117,45 @@ class MemoryStore:
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
         return [self._rows.get(key) for key in keys]
 
-    def get_marks(self, places: Sequence[TreePlace]) -> list[RowSummary | None]:
-        return [self._mark(place) if place in self._digests else None for place in places]
+    def get_summaries(self, positions: Sequence[TreePosition]) -> list[RowSummary | None]:
+        return [self._summary(position) if position in self._digests else None for position in positions]
 
     def scan(
         self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
-    ) -> list[Row]:
-        found: list[Row] = []
+    ) -> list[StoredRow]:
+        results: list[StoredRow] = []
         bytes_read = 0
         if end is not None and end <= start:
-            return found
+            return results
         for key in self._rows.irange(start, end, (True, False), reverse):
-            if len(found) >= rows_max or (found and bytes_read >= bytes_max):
+            if len(results) >= rows_max or (results and bytes_read >= bytes_max):
                 break
             data = self._rows[key]
-            found.append(Row(key, data))
+            results.append(StoredRow(key, data))
             bytes_read += len(data)
-        return found
+        return results
 
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
-        found: list[HashRow] = []
-        for place in self.scan_places(first, last, rows_max=rows_max, after=after):
-            mark = self._mark(place)
-            found.append(HashRow(place[0], place[1], mark.digest, mark.stamp))
-        return found
+        results: list[HashRow] = []
+        for position in self.scan_positions(first, last, rows_max=rows_max, after=after):
+            summary = self._summary(position)
+            results.append(HashRow(position[0], position[1], summary.digest, summary.stamp))
+        return results
 
-    def scan_places(self, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
-        places = self._digests.irange((first, after or b""), (last + 1, b""), (after is None, False))
-        return list(islice(places, rows_max))
+    def scan_positions(
+        self, first: int, last: int, *, rows_max: int, after: Key | None
+    ) -> list[TreePosition]:
+        positions = self._digests.irange((first, after or b""), (last + 1, b""), (after is None, False))
+        return list(islice(positions, rows_max))
 
     def scan_ranges(self, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
         return [self.scan_hashes(first, last, rows_max=rows_max) for first, last in bounds]
 
-    def scan_dues(
+    def scan_gc_deadlines(
         self, first: int, last: int, *, rows_max: int, after: Key | None = None
     ) -> list[tuple[int, Key]]:
-        found = self._dues.irange((first, after or b""), (last + 1, b""), (after is None, False))
-        return list(islice(found, rows_max))
+        results = self._gc_index.irange((first, after or b""), (last + 1, b""), (after is None, False))
+        return list(islice(results, rows_max))
 
     def get_meta(self, name: str) -> bytes | None:
         return self._meta.get(name)
@@ -176,7 +178,7 @@ class MemoryStore:
     # -- commits
 
     def prepare(self, batch: Batch) -> None:
-        batch.leaves = self._tree.prepare(batch.changes, batch.mends)
+        batch.leaves = self._tree.prepare(batch.changes, batch.corrections)
         batch.tombstone_count = self.tombstone_count + count_new_tombstones(batch.changes)
 
     def write(self, batch: Batch) -> None:
@@ -187,7 +189,7 @@ class MemoryStore:
         assert self._written is batch, "only a written batch is published"
         self._written = None
         self._apply(batch)
-        self._tree.publish(batch.changes, batch.leaves, batch.mends)
+        self._tree.publish(batch.changes, batch.leaves, batch.corrections)
 
     def close(self) -> None:
         """There is no directory to give up, only snapshots."""
@@ -210,9 +212,11 @@ class MemoryStore:
         """A copy that has lost some rows, and keeps all records."""
         store = self.copy()
         for key in keys:
-            due = store._due_of.get(key, NEVER)
-            store.tombstone_count -= due >= TOMBSTONE
-            store._apply_row(RowChange(key, key_hash(store.digest_seed, key), None, None, None, NEVER, due))
+            gc_deadline = store._gc_deadlines.get(key, NEVER)
+            store.tombstone_count -= gc_deadline >= TOMBSTONE_BIT
+            store._apply_row(
+                RowChange(key, key_hash(store.digest_seed, key), None, None, None, NEVER, gc_deadline)
+            )
         store._leaves.clear()
         return store.reopen()
 
@@ -226,8 +230,8 @@ class MemoryStore:
         store._digests = self._digests.copy()
         store._meta = self._meta.copy()
         store._leaves = self._leaves.copy()
-        store._due_of = self._due_of.copy()
-        store._dues = self._dues.copy()
+        store._gc_deadlines = self._gc_deadlines.copy()
+        store._gc_index = self._gc_index.copy()
         store.tombstone_count = self.tombstone_count
         if self._written is not None:
             store._apply(self._written)
@@ -241,14 +245,16 @@ class MemoryStore:
     def check_invariants(self) -> None:
         self._tree.check_invariants()
         if self._leaves:
-            at_rest = MerkleTree.load(self.digest_seed, self._read_digests, self._leaves)
-            assert at_rest is not None, "the records of the tree do not fit together"
-            assert at_rest.root == self._tree.root, "the tree at rest differs from the one in use"
+            persisted = MerkleTree.load(self.digest_seed, self._read_digests, self._leaves)
+            assert persisted is not None, "the records of the tree do not fit together"
+            assert persisted.root == self._tree.root, "the tree at rest differs from the one in use"
         assert len(self._rows) == len(self._digests) == self._tree.root.row_count
-        assert self._dues == {(due, key) for key, due in self._due_of.items()}
-        assert self.tombstone_count == sum(due >= TOMBSTONE for due in self._due_of.values())
-        for key, due in self._due_of.items():
-            assert due == gc_deadline_of(decode_entry(key, self._rows[key])), (
+        assert self._gc_index == {(gc_deadline, key) for key, gc_deadline in self._gc_deadlines.items()}
+        assert self.tombstone_count == sum(
+            gc_deadline >= TOMBSTONE_BIT for gc_deadline in self._gc_deadlines.values()
+        )
+        for key, gc_deadline in self._gc_deadlines.items():
+            assert gc_deadline == gc_deadline_of(decode_entry(key, self._rows[key])), (
                 f"{key!r} is due at another time"
             )
         for (hash_, key), digest in self._digests.items():
@@ -260,7 +266,7 @@ class MemoryStore:
     def _apply(self, batch: Batch) -> None:
         for snapshot in self._snapshots:
             for change in batch.changes:
-                snapshot.keep(change.key, self._rows.get(change.key))
+                snapshot.preserve(change.key, self._rows.get(change.key))
         for change in batch.changes:
             self._apply_row(change)
         self.tombstone_count = batch.tombstone_count
@@ -276,29 +282,29 @@ class MemoryStore:
                 self._leaves.pop(record, None)
 
     def _apply_row(self, change: RowChange) -> None:
-        key, place = change.key, (change.hash, change.key)
-        if change.old_due:
-            self._dues.discard((change.old_due, key))
-            self._due_of.pop(key, None)
+        key, position = change.key, (change.hash, change.key)
+        if change.old_gc_deadline:
+            self._gc_index.discard((change.old_gc_deadline, key))
+            self._gc_deadlines.pop(key, None)
         if change.data is None or change.digest is None:
             self._rows.pop(key, None)
-            self._digests.pop(place, None)
+            self._digests.pop(position, None)
             return
-        self._rows[key], self._digests[place] = change.data, change.digest
-        if change.due:
-            self._dues.add((change.due, key))
-            self._due_of[key] = change.due
+        self._rows[key], self._digests[position] = change.data, change.digest
+        if change.gc_deadline:
+            self._gc_index.add((change.gc_deadline, key))
+            self._gc_deadlines[key] = change.gc_deadline
 
-    def _mark(self, place: TreePlace) -> RowSummary:
-        key = place[1]
+    def _summary(self, position: TreePosition) -> RowSummary:
+        key = position[1]
         return RowSummary(
-            self._digests[place], peek_stamp(key, self._rows[key]), self._due_of.get(key, NEVER)
+            self._digests[position], peek_stamp(key, self._rows[key]), self._gc_deadlines.get(key, NEVER)
         )
 
     def _read_digests(self, first: int, last: int) -> Iterator[tuple[int, int]]:
         digests = self._digests
-        for place in digests.irange((first, b""), (last + 1, b""), (True, False)):
-            yield place[0], digests[place]
+        for position in digests.irange((first, b""), (last + 1, b""), (True, False)):
+            yield position[0], digests[position]
 
     def _recompute(self) -> None:
         """Compute hashes, digests and tree from the rows, because none of this seed are at rest."""

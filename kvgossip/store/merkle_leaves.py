@@ -22,22 +22,22 @@ from itertools import chain
 
 from kvgossip.model.digest import DIGEST_MASK
 
-HEADER = 0
+HEADER_RECORD = 0
 """The number of the header's record."""
 PAGE_LEAVES = 8
 PAGE_WORDS = 20
 PAGE_BYTES = 8 * PAGE_WORDS
 TREE_FORMAT = 1
 
-_LOW_AT = PAGE_LEAVES
-_COUNTS_AT = 2 * PAGE_LEAVES
-_HALF = (1 << 32) - 1
+_LOW_OFFSET = PAGE_LEAVES
+_COUNTS_OFFSET = 2 * PAGE_LEAVES
+_MASK_32 = (1 << 32) - 1
 _IS_BIG_ENDIAN = array("H", b"\1\0")[0] != 1
 
 _HEADER = struct.Struct("<B16sBI16sQ")
-_LOW = (1 << 64) - 1
+_MASK_64 = (1 << 64) - 1
 
-Delta = tuple[int, int, int]
+LeafDelta = tuple[int, int, int]
 """The index of a leaf, and what is added to its sum and to its row count. Both may be negative."""
 
 
@@ -103,8 +103,8 @@ class Leaves:
             self._words.extend(array("Q", bytes(8)) * missing)
 
     def __getitem__(self, index: int) -> tuple[int, int]:
-        number, slot = divmod(index, PAGE_LEAVES)
-        return _leaf(self._words, number * PAGE_WORDS, slot)
+        page_number, slot = divmod(index, PAGE_LEAVES)
+        return _leaf(self._words, page_number * PAGE_WORDS, slot)
 
     def total(self, first: int, end: int) -> tuple[int, int]:
         """Sum (not reduced) and row count (below 2 ** 32) of the leaves from ``first`` to before ``end``."""
@@ -116,13 +116,15 @@ class Leaves:
         )
         words = self._words[first_page * PAGE_WORDS : end_page * PAGE_WORDS]
         sums = [sum(words[column::PAGE_WORDS]) for column in range(PAGE_WORDS)]
-        high, low, pairs = (sum(sums[at : at + PAGE_LEAVES]) for at in (0, _LOW_AT, _COUNTS_AT))
-        return digests + (high << 64) + low, rows + (pairs & _HALF) + (pairs >> 32)
+        high, low, pairs = (
+            sum(sums[offset : offset + PAGE_LEAVES]) for offset in (0, _LOW_OFFSET, _COUNTS_OFFSET)
+        )
+        return digests + (high << 64) + low, rows + (pairs & _MASK_32) + (pairs >> 32)
 
     def add(self, index: int, digest: int) -> None:
         """Count one more row, with ``digest``, in the leaf ``index``."""
-        for number, data in self.pages_with([(index, digest, 1)]):
-            self.put_page(number, data)
+        for page_number, data in self.pages_with([(index, digest, 1)]):
+            self.put_page(page_number, data)
 
     def equals(self, other: "Leaves", first: int) -> bool:
         """True if all leaves from ``first`` on are equal."""
@@ -131,38 +133,40 @@ class Leaves:
             self[index] == other[index] for index in range(first, count)
         )
 
-    def pages_with(self, added: Iterable[Delta]) -> Iterable[tuple[int, bytes]]:
+    def pages_with(self, deltas: Iterable[LeafDelta]) -> Iterable[tuple[int, bytes]]:
         """The number and the new bytes of each page to which something is ``added``. Changes nothing here."""
         pages: dict[int, array[int]] = {}
         words = self._words
-        for leaf, digests, rows in added:
-            number, slot = leaf // PAGE_LEAVES, leaf % PAGE_LEAVES
-            page = pages.get(number)
+        for leaf, digests, rows in deltas:
+            page_number, slot = leaf // PAGE_LEAVES, leaf % PAGE_LEAVES
+            page = pages.get(page_number)
             if page is None:
-                at = number * PAGE_WORDS
-                page = pages[number] = words[at : at + PAGE_WORDS] or array("Q", bytes(PAGE_BYTES))
-            digests += page[slot] << 64 | page[_LOW_AT + slot]
-            page[slot], page[_LOW_AT + slot] = digests >> 64 & _LOW, digests & _LOW
+                offset = page_number * PAGE_WORDS
+                page = pages[page_number] = words[offset : offset + PAGE_WORDS] or array(
+                    "Q", bytes(PAGE_BYTES)
+                )
+            digests += page[slot] << 64 | page[_LOW_OFFSET + slot]
+            page[slot], page[_LOW_OFFSET + slot] = digests >> 64 & _MASK_64, digests & _MASK_64
             if rows:
-                page[_COUNTS_AT + (slot >> 1)] += rows << 32 if slot & 1 else rows
+                page[_COUNTS_OFFSET + (slot >> 1)] += rows << 32 if slot & 1 else rows
         if _IS_BIG_ENDIAN:
             for page in pages.values():
                 page.byteswap()
-        return [(number, page.tobytes()) for number, page in pages.items()]
+        return [(page_number, page.tobytes()) for page_number, page in pages.items()]
 
-    def put_page(self, number: int, data: bytes) -> bool:
+    def put_page(self, page_number: int, data: bytes) -> bool:
         """Replace the leaves of one page. False if ``data`` is garbled or there is no such page."""
-        at = number * PAGE_WORDS
-        if at >= len(self._words) or len(data) != PAGE_BYTES:
+        offset = page_number * PAGE_WORDS
+        if offset >= len(self._words) or len(data) != PAGE_BYTES:
             return False
         page = array("Q", data)
         if _IS_BIG_ENDIAN:
             page.byteswap()
-        self._words[at : at + PAGE_WORDS] = page
+        self._words[offset : offset + PAGE_WORDS] = page
         return True
 
     @staticmethod
-    def whole_pages(first: int, end: int) -> range:
+    def completed_pages(first: int, end: int) -> range:
         """The pages whose last leaf is one from ``first`` to before ``end``."""
         return range(first // PAGE_LEAVES, end // PAGE_LEAVES)
 
@@ -175,7 +179,9 @@ class Leaves:
         return digests, rows
 
 
-def _leaf(words: "array[int]", at: int, slot: int) -> tuple[int, int]:
+def _leaf(words: "array[int]", offset: int, slot: int) -> tuple[int, int]:
     """A leaf of the page that begins at ``words[at]``."""
-    pair = words[at + _COUNTS_AT + (slot >> 1)]
-    return words[at + slot] << 64 | words[at + _LOW_AT + slot], pair >> 32 if slot & 1 else pair & _HALF
+    pair = words[offset + _COUNTS_OFFSET + (slot >> 1)]
+    return words[offset + slot] << 64 | words[
+        offset + _LOW_OFFSET + slot
+    ], pair >> 32 if slot & 1 else pair & _MASK_32

@@ -31,11 +31,11 @@ from itertools import chain
 from typing import NamedTuple, Protocol
 
 from kvgossip.model.digest import DIGEST_MASK
-from kvgossip.store.merkle_leaves import HEADER, Delta, Leaves, TreeHeader, page_record, seed_check
+from kvgossip.store.merkle_leaves import HEADER_RECORD, LeafDelta, Leaves, TreeHeader, page_record, seed_check
 
 TOP_BITS = 8
 ROWS_PER_LEAF = 32
-ROWS_PER_LEAF_AHEAD = 4
+PRESPLIT_ROWS_PER_LEAF = 4
 """A tree that grows ahead gains a leaf for this many new rows. So one that expects in vain stays small."""
 HASH_BITS = 64
 
@@ -50,7 +50,7 @@ class Fingerprint(NamedTuple):
 EMPTY = Fingerprint(0, 0)
 
 
-class PlacedChange(Protocol):
+class DigestChange(Protocol):
     """What the tree needs to know of a changed row. ``old_digest`` is None if it is new, ``digest`` if it is
     gone."""
 
@@ -74,7 +74,7 @@ class LeafCorrection(NamedTuple):
     row_delta: int
 
 
-_Placed = tuple[int, int, int]
+_HashDelta = tuple[int, int, int]
 """A hash, and what is added there to the sum and to the row count."""
 
 ReadDigests = Callable[[int, int], Iterable[tuple[int, int]]]
@@ -101,17 +101,17 @@ class MerkleTree:
         digest_seed: int, read: ReadDigests, records: Mapping[int, bytes] | Iterable[tuple[int, bytes]]
     ) -> "MerkleTree | None":
         """The tree from its ``records`` on disk; None if they are of another seed, incomplete or garbled."""
-        found = dict(records)
-        header = TreeHeader.decode(found.pop(HEADER, b""))
+        pages = dict(records)
+        header = TreeHeader.decode(pages.pop(HEADER_RECORD, b""))
         tree = MerkleTree(digest_seed, read)
         if header is None or header.seed_check != tree._seed_check:
             return None
-        tree._adopt(header)
-        if not all(tree._put(record, data) for record, data in found.items()):
+        tree._allocate(header)
+        if not all(tree._load_page(record, data) for record, data in pages.items()):
             return None
         for prefix in range(1 << TOP_BITS):
             tree._top_sums[prefix], tree._top_counts[prefix] = tree._leaf_sum(prefix, TOP_BITS)
-        return tree if tree._inner(0, 0) == tree.root else None
+        return tree if tree._node_fingerprint(0, 0) == tree.root else None
 
     # -- queries
 
@@ -131,7 +131,7 @@ class MerkleTree:
     def fingerprint(self, prefix: int, bits: int) -> Fingerprint:
         """The fingerprint of one range, at any depth. Adds up leaves, or reads the rows below them."""
         if self.is_summed(prefix, bits):
-            return self._inner(prefix, bits)
+            return self._node_fingerprint(prefix, bits)
         digests = [digest for _, digest in self._read(*hash_range(prefix, bits))]
         return Fingerprint(sum(digests) & DIGEST_MASK, len(digests))
 
@@ -150,7 +150,7 @@ class MerkleTree:
                 for digests, rows in tops
             ]
         if self.is_summed(end - 1, child_bits):  # leaves are split in order, so all children are
-            return [self._inner(child, child_bits) for child in range(first, end)]
+            return [self._node_fingerprint(child, child_bits) for child in range(first, end)]
         sums = [0] * (end - first)
         counts = [0] * (end - first)
         for hash_, digest in self._read(*hash_range(prefix, bits)):
@@ -166,7 +166,7 @@ class MerkleTree:
             bits += 1
         return hash_ >> HASH_BITS - bits, bits
 
-    def may_hold(self, first: int, last: int) -> bool:
+    def may_contain(self, first: int, last: int) -> bool:
         """False if no row has a hash from ``first`` to ``last``.
 
         Reads no rows, so it is also True for an empty part of a leaf that has some.
@@ -178,7 +178,7 @@ class MerkleTree:
         leaf, leaf_bits = self.leaf_at(first)
         if bits > leaf_bits:
             prefix, bits = leaf, leaf_bits
-        return self._inner(prefix, bits).row_count > 0
+        return self._node_fingerprint(prefix, bits).row_count > 0
 
     # -- commits
 
@@ -187,7 +187,7 @@ class MerkleTree:
         self._expected_count = row_count
 
     def prepare(
-        self, changes: Sequence[PlacedChange], mends: Sequence[LeafCorrection] = ()
+        self, changes: Sequence[DigestChange], corrections: Sequence[LeafCorrection] = ()
     ) -> dict[int, bytes]:
         """The new records of the tree for ``changes`` and ``mends``. Does not change the tree.
 
@@ -196,44 +196,44 @@ class MerkleTree:
         header = self._header
         split_count = header.split_count
         shift = HASH_BITS - header.depth
-        deltas = _sum_neighbours(changes, header.depth + 1)
-        shallow: list[Delta] = []
-        deep: list[Delta] = []
+        deltas = _coalesce_deltas(changes, header.depth + 1)
+        shallow: list[LeafDelta] = []
+        deep: list[LeafDelta] = []
         total, row_count = header.sum, header.row_count
-        for hash_, digests, rows in chain(mends, deltas):
+        for hash_, digests, rows in chain(corrections, deltas):
             total += digests
             row_count += rows
             if (index := hash_ >> shift) >= split_count:
                 shallow.append((index, digests, rows))
             else:
                 deep.append((hash_ >> shift - 1, digests, rows))
-        owed_count = self._owed_count(row_count)
-        if owed_count:
-            shallow = self._split(owed_count, deltas, shallow, deep)
-        return self._records(header.grown(total, row_count, owed_count), shallow, deep)
+        new_splits = self._splits_needed(row_count)
+        if new_splits:
+            shallow = self._split(new_splits, deltas, shallow, deep)
+        return self._records(header.grown(total, row_count, new_splits), shallow, deep)
 
     def publish(
         self,
-        changes: Iterable[PlacedChange],
+        changes: Iterable[DigestChange],
         records: Mapping[int, bytes],
-        mends: Iterable[LeafCorrection] = (),
+        corrections: Iterable[LeafCorrection] = (),
     ) -> None:
         """Apply the ``records`` that ``prepare(changes, mends)`` returned."""
-        header = TreeHeader.decode(records[HEADER])
+        header = TreeHeader.decode(records[HEADER_RECORD])
         assert header is not None
         if header.depth == self._header.depth:
             self._deep.grow(2 * header.split_count)
         else:
             self._deep.grow(1 << header.depth)
         for record, data in records.items():
-            if record != HEADER and data:
+            if record != HEADER_RECORD and data:
                 depth, page = divmod(record, 1 << 32)
                 (self._shallow if depth == self._header.depth else self._deep).put_page(page, data)
         if header.depth > self._header.depth:
             self._shallow, self._deep = self._deep, Leaves(0)
         self._header = header
         sums, counts = self._top_sums, self._top_counts
-        for hash_, digests, rows in chain(_sum_neighbours(changes, TOP_BITS), mends):
+        for hash_, digests, rows in chain(_coalesce_deltas(changes, TOP_BITS), corrections):
             top = hash_ >> HASH_BITS - TOP_BITS
             sums[top] += digests
             counts[top] += rows
@@ -255,23 +255,23 @@ class MerkleTree:
         assert deep.equals(self._deep, 0), "a leaf differs from its rows"
         tops = self.children(0, 0, TOP_BITS)
         assert tops == [self._leaf_sum(prefix, TOP_BITS) for prefix in range(1 << TOP_BITS)]
-        assert self._inner(0, 0) == self.root, "the root is not the sum of the leaves"
+        assert self._node_fingerprint(0, 0) == self.root, "the root is not the sum of the leaves"
 
     # -- private
 
-    def _adopt(self, header: TreeHeader) -> None:
+    def _allocate(self, header: TreeHeader) -> None:
         self._header = header
         self._shallow = Leaves(1 << header.depth)
         self._deep = Leaves(2 * header.split_count)
 
-    def _put(self, record: int, data: bytes) -> bool:
+    def _load_page(self, record: int, data: bytes) -> bool:
         """Load one page. False if there is no place for it."""
         depth, page = divmod(record, 1 << 32)
         if depth == self._header.depth:
             return self._shallow.put_page(page, data)
         return depth == self._header.depth + 1 and self._deep.put_page(page, data)
 
-    def _inner(self, prefix: int, bits: int) -> Fingerprint:
+    def _node_fingerprint(self, prefix: int, bits: int) -> Fingerprint:
         if bits <= TOP_BITS:
             first, end = prefix << TOP_BITS - bits, prefix + 1 << TOP_BITS - bits
             return Fingerprint(sum(self._top_sums[first:end]) & DIGEST_MASK, sum(self._top_counts[first:end]))
@@ -285,54 +285,58 @@ class MerkleTree:
         first, end = prefix << depth - bits, prefix + 1 << depth - bits
         middle = min(max(first, split_count), end)
         split_sum, split_rows = self._deep.total(2 * first, 2 * middle)
-        whole_sum, whole_rows = self._shallow.total(middle, end)
-        return Fingerprint((split_sum + whole_sum) & DIGEST_MASK, split_rows + whole_rows)
+        unsplit_sum, unsplit_rows = self._shallow.total(middle, end)
+        return Fingerprint((split_sum + unsplit_sum) & DIGEST_MASK, split_rows + unsplit_rows)
 
-    def _owed_count(self, row_count: int) -> int:
+    def _splits_needed(self, row_count: int) -> int:
         """How many leaves a batch splits, after which there are ``row_count`` rows."""
         header, wanted = self._header, row_count // ROWS_PER_LEAF
         if 2 * header.row_count <= header.leaf_count * ROWS_PER_LEAF:  # else each split would read many rows
-            ahead = header.leaf_count + (row_count - header.row_count) // ROWS_PER_LEAF_AHEAD
-            wanted = max(wanted, min(ahead, self._expected_count // ROWS_PER_LEAF))
+            presplit = header.leaf_count + (row_count - header.row_count) // PRESPLIT_ROWS_PER_LEAF
+            wanted = max(wanted, min(presplit, self._expected_count // ROWS_PER_LEAF))
         return min(max(wanted, header.leaf_count), 2 << header.depth) - header.leaf_count
 
     def _split(
-        self, owed_count: int, changed: Sequence[_Placed], shallow: Sequence[Delta], deep: list[Delta]
-    ) -> list[Delta]:
+        self,
+        new_splits: int,
+        changed: Sequence[_HashDelta],
+        shallow: Sequence[LeafDelta],
+        deep: list[LeafDelta],
+    ) -> list[LeafDelta]:
         """Split the next ``owed_count`` leaves: add their halves to ``deep``, with what has ``changed``.
 
         Returns what is left of ``shallow``. Only the rows of the lower half are read: the upper half is what
         remains.
         """
         depth, split_count = self._header.depth, self._header.split_count
-        end = split_count + owed_count
-        wholes = {leaf: self._shallow[leaf] for leaf in range(split_count, end)}
-        lows = dict.fromkeys(wholes, (0, 0))
+        end = split_count + new_splits
+        parents = {leaf: self._shallow[leaf] for leaf in range(split_count, end)}
+        lower_halves = dict.fromkeys(parents, (0, 0))
         for leaf, digests, rows in shallow:
             if leaf < end:
-                wholes[leaf] = wholes[leaf][0] + digests, wholes[leaf][1] + rows
+                parents[leaf] = parents[leaf][0] + digests, parents[leaf][1] + rows
         for hash_, digests, rows in changed:
             leaf, is_high = divmod(hash_ >> HASH_BITS - depth - 1, 2)
-            if leaf in lows and not is_high:
-                lows[leaf] = lows[leaf][0] + digests, lows[leaf][1] + rows
-        for leaf, (digests, rows) in wholes.items():
+            if leaf in lower_halves and not is_high:
+                lower_halves[leaf] = lower_halves[leaf][0] + digests, lower_halves[leaf][1] + rows
+        for leaf, (digests, rows) in parents.items():
             has_rows = rows or self._shallow[leaf][1]
             low = [digest for _, digest in self._read(*hash_range(2 * leaf, depth + 1))] if has_rows else []
-            low_sum, low_rows = sum(low) + lows[leaf][0], len(low) + lows[leaf][1]
+            low_sum, low_rows = sum(low) + lower_halves[leaf][0], len(low) + lower_halves[leaf][1]
             deep += [(2 * leaf, low_sum, low_rows), (2 * leaf + 1, digests - low_sum, rows - low_rows)]
         return [delta for delta in shallow if delta[0] >= end]
 
     def _records(
-        self, header: TreeHeader, shallow: Sequence[Delta], deep: Sequence[Delta]
+        self, header: TreeHeader, shallow: Sequence[LeafDelta], deep: Sequence[LeafDelta]
     ) -> dict[int, bytes]:
         depth, split_count = self._header.depth, self._header.split_count
-        records = {HEADER: header.encode()}
+        records = {HEADER_RECORD: header.encode()}
         for page, data in self._shallow.pages_with(shallow):
             records[page_record(depth, page)] = data
         for page, data in self._deep.pages_with(deep):
             records[page_record(depth + 1, page)] = data
         split_end = split_count + header.leaf_count - self._header.leaf_count
-        for page in Leaves.whole_pages(split_count, split_end):
+        for page in Leaves.completed_pages(split_count, split_end):
             records[page_record(depth, page)] = b""
         return records
 
@@ -343,23 +347,23 @@ def hash_range(prefix: int, bits: int) -> tuple[int, int]:
     return first, first + (1 << HASH_BITS - bits) - 1
 
 
-def _sum_neighbours(changes: Iterable[PlacedChange], bits: int) -> list[_Placed]:
+def _coalesce_deltas(changes: Iterable[DigestChange], bits: int) -> list[_HashDelta]:
     """What ``changes`` add to the tree. Those that follow each other in one range of ``bits`` bits are added
     up, because an exchange brings rows in order of hash."""
-    found: list[_Placed] = []
+    deltas: list[_HashDelta] = []
     shift = HASH_BITS - bits
     prefix = -1
     first = digests = rows = 0
     for change in changes:
         hash_, digest, old_digest = change.hash, change.digest, change.old_digest
-        if (own := hash_ >> shift) != prefix:
-            found.append((first, digests, rows))
-            prefix, first, digests, rows = own, hash_, 0, 0
+        if (change_prefix := hash_ >> shift) != prefix:
+            deltas.append((first, digests, rows))
+            prefix, first, digests, rows = change_prefix, hash_, 0, 0
         if digest is not None:
             digests += digest
             rows += 1
         if old_digest is not None:
             digests -= old_digest
             rows -= 1
-    found.append((first, digests, rows))
-    return found[1:]  # the first one is from before the first change
+    deltas.append((first, digests, rows))
+    return deltas[1:]  # the first one is from before the first change

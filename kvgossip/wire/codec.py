@@ -31,21 +31,21 @@ from kvgossip.model.cluster_identity import ID_BYTES
 from kvgossip.model.ids import ROW_KEY_BYTES_MAX, Key
 from kvgossip.model.member import (
     ADDRESS_CHARS_MAX,
+    HEALTH_PROBLEM_CHARS_MAX,
+    HEALTH_PROBLEMS_MAX,
     INCARNATION_MAX,
+    METRIC_VALUE_MAX,
     NODE_NAME_CHARS_MAX,
-    NUMBER_MAX,
     TAG_KEY_CHARS_MAX,
     TAG_VALUE_CHARS_MAX,
     TAGS_MAX,
-    TROUBLE_CHARS_MAX,
-    TROUBLES_MAX,
     ZONE_CHARS_MAX,
     Load,
     Member,
     MemberClaim,
     MemberState,
 )
-from kvgossip.wire import messages as m
+from kvgossip.wire import messages
 
 _U64_MAX = (1 << 64) - 1
 _ITEMS_MAX = 16_384
@@ -60,7 +60,7 @@ WRITE_WAIT_MS_MAX = 60_000
 _new = tuple.__new__
 
 
-def _refuse(*parts: object) -> None:
+def _reject_container(*parts: object) -> None:
     raise EncodingError("a container where none is due")
 
 
@@ -68,7 +68,11 @@ _SCALARS_ONLY: dict[str, Any] = {"max_array_len": 0, "max_map_len": 0, "max_ext_
 """Lets ``unpack`` read one scalar; an array that is due is read by its header."""
 if msgpack.Unpacker.__module__ == "msgpack.fallback":
     # In pure Python the limits hold for headers and skipped fields too, but claimed lengths cost nothing.
-    _SCALARS_ONLY = {"list_hook": _refuse, "object_pairs_hook": _refuse, "ext_hook": _refuse}
+    _SCALARS_ONLY = {
+        "list_hook": _reject_container,
+        "object_pairs_hook": _reject_container,
+        "ext_hook": _reject_container,
+    }
 
 _REQUIRED = object()
 
@@ -87,17 +91,17 @@ class _Field:
 Fields = tuple[_Field, ...]
 
 
-def encode(message: m.Message, news: m.MemberNews | None = None) -> bytes:
+def encode(message: messages.Message, piggyback: messages.MemberNews | None = None) -> bytes:
     """A frame with ``message``, and ``news`` behind it."""
-    return _VERSION + _packed(message) + (b"" if news is None else _packed(news))
+    return _VERSION + _pack_message(message) + (b"" if piggyback is None else _pack_message(piggyback))
 
 
-def decode(frame: bytes) -> m.Message:
+def decode(frame: bytes) -> messages.Message:
     """The message of a frame, without the news behind it. Raises ``EncodingError``."""
     return decode_frame(frame)[0]
 
 
-def decode_frame(frame: bytes) -> tuple[m.Message, m.MemberNews | None]:
+def decode_frame(frame: bytes) -> tuple[messages.Message, messages.MemberNews | None]:
     """The message of a frame, and the news behind it. Raises ``EncodingError`` (the sender's fault)."""
     if not 2 <= len(frame) <= FRAME_BYTES_MAX:
         raise EncodingError(f"a frame has 2 to {FRAME_BYTES_MAX} bytes, this one {len(frame)}")
@@ -107,47 +111,49 @@ def decode_frame(frame: bytes) -> tuple[m.Message, m.MemberNews | None]:
     unpacker.feed(memoryview(frame)[1:])
     try:
         message = _read_message(unpacker)
-        news = _read_message(unpacker) if unpacker.tell() != len(frame) - 1 else None
+        piggyback = _read_message(unpacker) if unpacker.tell() != len(frame) - 1 else None
     except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
         raise EncodingError(f"not a message within the limits: {type(error).__name__}: {error}") from None
-    if unpacker.tell() != len(frame) - 1 or not (news is None or isinstance(news, m.MemberNews)):
+    if unpacker.tell() != len(frame) - 1 or not (
+        piggyback is None or isinstance(piggyback, messages.MemberNews)
+    ):
         raise EncodingError("bytes follow the message")
-    return message, news
+    return message, piggyback
 
 
-def all_fields(message: m.Message) -> tuple[Any, ...]:
+def all_fields(message: messages.Message) -> tuple[Any, ...]:
     """The type number and every field as msgpack takes them, also the empty ones that are not sent.
 
     A later version sends them all before a field of its own.
     """
-    number = _NUMBERS[type(message)]
+    number = _TYPE_NUMBERS[type(message)]
     return (number, *_WRITERS[number](message))
 
 
-def _packed(message: m.Message) -> bytes:
+def _pack_message(message: messages.Message) -> bytes:
     fields = all_fields(message)
-    packed: bytes = _pack(_shortened(fields, 1 + _LEAST_COUNTS[fields[0]]))
+    packed: bytes = _pack(_trim_empty_fields(fields, 1 + _REQUIRED_COUNTS[fields[0]]))
     return packed
 
 
-def _shortened(fields: tuple[Any, ...], least_count: int) -> tuple[Any, ...]:
+def _trim_empty_fields(fields: tuple[Any, ...], required_count: int) -> tuple[Any, ...]:
     """Without the last fields that are empty, as an earlier release would send it."""
-    while len(fields) > least_count and not fields[-1]:
+    while len(fields) > required_count and not fields[-1]:
         fields = fields[:-1]
     return fields
 
 
-def _read_message(unpacker: msgpack.Unpacker) -> m.Message:
+def _read_message(unpacker: msgpack.Unpacker) -> messages.Message:
     count = unpacker.read_array_header()
     number = unpacker.unpack() if count else None
     if type(number) is not int:
         raise EncodingError("a message is an array that begins with its type number")
-    known = _READERS.get(number)
-    if known is None:
+    reader = _READERS.get(number)
+    if reader is None:
         raise EncodingError(f"message type {number} is unknown")
-    make, fields = known
+    make, fields = reader
     try:
-        message: m.Message = make(*_read_fields(unpacker, count - 1, fields))
+        message: messages.Message = make(*_read_fields(unpacker, count - 1, fields))
         return message
     except EncodingError as error:
         raise EncodingError(f"message type {number}: {error}") from None
@@ -159,14 +165,14 @@ def _read_message(unpacker: msgpack.Unpacker) -> m.Message:
 def _read_fields(unpacker: msgpack.Unpacker, count: int, fields: Fields) -> list[Any]:
     """The fields of an array of ``count``; further ones, of a later version, are skipped."""
     if count < len(fields):
-        return _read_fewer(unpacker, count, fields)
+        return _read_with_defaults(unpacker, count, fields)
     values = [field.read(unpacker) for field in fields]
     for _ in range(count - len(fields)):
         unpacker.skip()
     return values
 
 
-def _read_fewer(unpacker: msgpack.Unpacker, count: int, fields: Fields) -> list[Any]:
+def _read_with_defaults(unpacker: msgpack.Unpacker, count: int, fields: Fields) -> list[Any]:
     """The fields of an array that lacks some: the sender's release does not know them, or they are empty."""
     missing = [field.default for field in fields[count:] if field.default is not _REQUIRED]
     if count + len(missing) < len(fields):
@@ -239,13 +245,13 @@ def _float(unpacker: msgpack.Unpacker) -> float:
     return raw
 
 
-def _enum(cls: type[IntEnum], what: str) -> _Field:
+def _enum(cls: type[IntEnum], description: str) -> _Field:
     last = max(cls)
 
     def read(unpacker: msgpack.Unpacker) -> IntEnum:
         raw = unpacker.unpack()
         if type(raw) is not int or not 0 <= raw <= last:
-            raise EncodingError(f"not {what}")
+            raise EncodingError(f"not {description}")
         return cls(raw)
 
     return _Field(read)
@@ -274,7 +280,7 @@ def _read_u128(unpacker: msgpack.Unpacker) -> int:
     return int.from_bytes(raw, "big")
 
 
-def _many(item: _Field, *, items_min: int = 0, items_max: int = _ITEMS_MAX) -> _Field:
+def _list_of(item: _Field, *, items_min: int = 0, items_max: int = _ITEMS_MAX) -> _Field:
     read, write = item.read, item.write
 
     def read_all(unpacker: msgpack.Unpacker) -> tuple[Any, ...]:
@@ -283,7 +289,7 @@ def _many(item: _Field, *, items_min: int = 0, items_max: int = _ITEMS_MAX) -> _
             raise EncodingError(f"{count} items: at least {items_min} and at most {items_max} are allowed")
         return tuple([read(unpacker) for _ in range(count)])
 
-    return _Field(read_all, None if write is None else lambda items: [write(one) for one in items])
+    return _Field(read_all, None if write is None else lambda items: [write(value) for value in items])
 
 
 def _array(make: Callable[..., Any], fields: Fields, write: Callable[[Any], Any] | None = None) -> _Field:
@@ -308,7 +314,7 @@ def _optional_record(cls: Any, fields: Fields) -> _Field:
 
 
 @_Field
-def _carried(unpacker: msgpack.Unpacker) -> m.Carried:
+def _inline_entry(unpacker: msgpack.Unpacker) -> messages.InlineEntry:
     """Written out for speed, because a frame has hundreds of these. ``_new`` makes a named tuple in a third
     of the time."""
     count = unpacker.read_array_header()
@@ -319,7 +325,7 @@ def _carried(unpacker: msgpack.Unpacker) -> m.Carried:
         raise EncodingError(f"not a key of 2 to {ROW_KEY_BYTES_MAX} bytes")
     for _ in range(count - 2):
         unpacker.skip()
-    return _new(m.Carried, (key, data))
+    return _new(messages.InlineEntry, (key, data))
 
 
 def _make_mass(*fields: Any) -> Mass:
@@ -328,18 +334,18 @@ def _make_mass(*fields: Any) -> Mass:
     return mass
 
 
-def _make_record(*fields: Any) -> m.Record:
+def _make_record(*fields: Any) -> messages.Record:
     """Makes a record from the fields of a member, with incarnation and state of its standing among them."""
-    *texts, incarnation, state, entries, staleness_ms, gone_ms = fields
-    member = Member(*(*texts, entries, staleness_ms))
+    *member_fields, incarnation, state, entries, staleness_ms, gone_ms = fields
+    member = Member(*(*member_fields, entries, staleness_ms))
     member.check()
-    return m.Record(member, MemberClaim(member.generation, incarnation, state), gone_ms)
+    return messages.Record(member, MemberClaim(member.generation, incarnation, state), gone_ms)
 
 
-def _plain_record(record: m.Record) -> tuple[Any, ...]:
-    member, standing = record.member, record.standing
-    fields = (*_plain_member(member), standing.incarnation, standing.state)
-    return _shortened((*fields, member.entries, member.staleness_ms, record.gone_ms), len(fields))
+def _write_record(record: messages.Record) -> tuple[Any, ...]:
+    member, claim = record.member, record.claim
+    fields = (*_write_member(member), claim.incarnation, claim.state)
+    return _trim_empty_fields((*fields, member.entries, member.staleness_ms, record.gone_ms), len(fields))
 
 
 _u128 = _Field(_read_u128, lambda number: number.to_bytes(16, "big"))
@@ -355,31 +361,33 @@ _fingerprints = _blob(FRAME_BYTES_MAX, multiple=4)
 _hashes = _blob(FRAME_BYTES_MAX, multiple=8)
 _pairs = _blob(FRAME_BYTES_MAX, multiple=16)
 _ranges = _blob(FRAME_BYTES_MAX, multiple=9)
-_listed = _blob(FRAME_BYTES_MAX)
+_packed_rows = _blob(FRAME_BYTES_MAX)
 _position = _blob(ROW_KEY_BYTES_MAX)
 
 _dot = _array(Dot, (_replica, _u64))
-_entries = _many(_carried)
-_offers = _many(_record(m.Offer, (_key, _u128, _size, _many(_dot))))
-_overtaken = _many(_array(m.Overtaken, (_u32, _any_blob)))
-_log_note = _optional_record(m.LogNote, (_u64, _u64, _u64, _u32))
+_entries = _list_of(_inline_entry)
+_offers = _list_of(_record(messages.Offer, (_key, _u128, _size, _list_of(_dot))))
+_superseded = _list_of(_array(messages.SupersededWrites, (_u32, _any_blob)))
+_log_note = _optional_record(messages.DeliveryConfirmation, (_u64, _u64, _u64, _u32))
 _KNOWN_FIELDS: Fields = (_replica, _u32, _u64, _u64)
-_known = _record(m.Known, _KNOWN_FIELDS)
-_maybe_known = _optional_record(m.Known, _KNOWN_FIELDS)
+_known = _record(messages.ReplicaInfo, _KNOWN_FIELDS)
+_maybe_known = _optional_record(messages.ReplicaInfo, _KNOWN_FIELDS)
 _state = _enum(MemberState, "a state of a member")
 _incarnation = _uint(INCARNATION_MAX)
-_standing = _record(MemberClaim, (_u32, _incarnation, _state))
-_digests = _many(_record(m.MemberDigest, (_replica, _u64, _standing)), items_max=MEMBER_ITEMS_MAX)
-_claims = _many(_record(m.Claim, (_replica, _standing, _replica)), items_max=MEMBER_ITEMS_MAX)
-_number = _uint(NUMBER_MAX)
+_member_claim = _record(MemberClaim, (_u32, _incarnation, _state))
+_digests = _list_of(
+    _record(messages.MemberDigest, (_replica, _u64, _member_claim)), items_max=MEMBER_ITEMS_MAX
+)
+_claims = _list_of(_record(messages.Claim, (_replica, _member_claim, _replica)), items_max=MEMBER_ITEMS_MAX)
+_metric = _uint(METRIC_VALUE_MAX)
 _tag = _array(lambda key, value: (key, value), (_text(TAG_KEY_CHARS_MAX), _text(TAG_VALUE_CHARS_MAX)))
 _name = _text(NODE_NAME_CHARS_MAX)
 _address = _text(ADDRESS_CHARS_MAX)
 _zone = _text(ZONE_CHARS_MAX)
-_zones = _many(_zone)
-_tags = _many(_tag, items_max=TAGS_MAX)
-_troubles = _many(_text(TROUBLE_CHARS_MAX), items_max=TROUBLES_MAX)
-_load = _record(Load, (_number,) * 5)
+_zones = _list_of(_zone)
+_tags = _list_of(_tag, items_max=TAGS_MAX)
+_health_problems = _list_of(_text(HEALTH_PROBLEM_CHARS_MAX), items_max=HEALTH_PROBLEMS_MAX)
+_load = _record(Load, (_metric,) * 5)
 _MEMBER_FIELDS = (
     _replica,
     _u32,
@@ -391,24 +399,24 @@ _MEMBER_FIELDS = (
     _zone,
     _u16,
     _tags,
-    _troubles,
+    _health_problems,
     _load,
     _u128,
 )
 """The attributes of a ``Member`` up to ``root``. The later ones follow its standing."""
-_plain_member = _writer(Member.__match_args__[: len(_MEMBER_FIELDS)], _MEMBER_FIELDS)
+_write_member = _writer(Member.__match_args__[: len(_MEMBER_FIELDS)], _MEMBER_FIELDS)
 _member_record = _array(
-    _make_record, (*_MEMBER_FIELDS, _incarnation, _state, *(_appended(_number, 0),) * 3), _plain_record
+    _make_record, (*_MEMBER_FIELDS, _incarnation, _state, *(_appended(_metric, 0),) * 3), _write_record
 )
-_members = _many(_member_record, items_max=MEMBER_ITEMS_MAX)
-_sums = _many(_float, items_min=len(METRICS), items_max=len(METRICS))
-_extremes = _many(_number, items_min=len(METRICS), items_max=len(METRICS))
+_members = _list_of(_member_record, items_max=MEMBER_ITEMS_MAX)
+_sums = _list_of(_float, items_min=len(METRICS), items_max=len(METRICS))
+_extremes = _list_of(_metric, items_min=len(METRICS), items_max=len(METRICS))
 _MASS_FIELDS = (_float, _float, _sums, _extremes, _extremes)
 _mass = _array(_make_mass, _MASS_FIELDS, _writer(Mass.__match_args__, _MASS_FIELDS))
 _epoch = _uint(EPOCH_MAX)
-_asked = _many(_replica, items_max=MEMBER_ITEMS_MAX)
-_children = _many(_record(m.RangeChildren, (_u64, _bits, _fingerprints)))
-_rows = _many(_record(m.RangeRows, (_u64, _bits, _listed)))
+_requested = _list_of(_replica, items_max=MEMBER_ITEMS_MAX)
+_children = _list_of(_record(messages.RangeChildren, (_u64, _bits, _fingerprints)))
+_rows = _list_of(_record(messages.RangeRows, (_u64, _bits, _packed_rows)))
 
 
 # -- the table: number, class and fields. Numbers are never reused. --------------------------------------
@@ -416,7 +424,7 @@ _rows = _many(_record(m.RangeRows, (_u64, _bits, _listed)))
 _TABLE: tuple[tuple[int, Any, Fields], ...] = (
     (
         1,
-        m.Hello,
+        messages.Hello,
         (
             _known,
             _maybe_known,
@@ -426,7 +434,7 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
             _appended(_u64, 0),
             _appended(_flag, False),
             _appended(_flag, False),
-            _appended(_enum(m.Search, "a state of a search"), m.Search.UNKNOWN),
+            _appended(_enum(messages.DiscoveryState, "a state of a search"), messages.DiscoveryState.UNKNOWN),
             _appended(_flag, False),
             _appended(_name, ""),
             _appended(_u16, 0),
@@ -435,67 +443,77 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
             _appended(_u64, 0),
         ),
     ),
-    (2, m.Ping, (_u64, _replica, _wall_ms)),
-    (3, m.Ack, (_u64, _u64, _wall_ms)),
-    (4, m.PingReq, (_u64, _replica)),
-    (5, m.Nack, (_u64,)),
-    (10, m.MemberSyn, (_digests, _flag)),
-    (11, m.MemberAck, (_digests, _members, _claims, _asked, _flag)),
-    (12, m.MemberAck2, (_members, _claims)),
-    (13, m.MemberNews, (_members, _claims)),
+    (2, messages.Ping, (_u64, _replica, _wall_ms)),
+    (3, messages.Ack, (_u64, _u64, _wall_ms)),
+    (4, messages.PingReq, (_u64, _replica)),
+    (5, messages.Nack, (_u64,)),
+    (10, messages.MemberSyn, (_digests, _flag)),
+    (11, messages.MemberAck, (_digests, _members, _claims, _requested, _flag)),
+    (12, messages.MemberAck2, (_members, _claims)),
+    (13, messages.MemberNews, (_members, _claims)),
     (
         20,
-        m.RumorPush,
+        messages.RumorPush,
         (
             _u64,
             _entries,
             _offers,
-            _appended(_overtaken, ()),
+            _appended(_superseded, ()),
             _appended(_log_note, None),
             _appended(_zones, ()),
         ),
     ),
-    (21, m.RumorAnswer, (_u64, _any_blob)),
-    (22, m.RumorPull, ()),
-    (30, m.ChunkAsk, (_key, _u128, _size)),
-    (31, m.Chunk, (_key, _u128, _size, _any_blob)),
-    (40, m.ExchangeOpen, (_u64, _u64, _u128, _u64, _u128, _appended(_u64, 0), _appended(_flag, False))),
-    (41, m.ExchangeOpened, (_u64, _u128, _u64, _u128, _fingerprints, _appended(_any_blob, b""))),
-    (42, m.Compare, (_u64, _u64, _children, _rows, _appended(_u32, 0))),
-    (43, m.Compared, (_u64, _u64, _children, _rows, _entries, _offers, _hashes, _ranges, _appended(_u32, 0))),
-    (44, m.Fetch, (_u64, _u64, _pairs, _position, _appended(_u32, 0))),
-    (45, m.Fetched, (_u64, _u64, _entries, _offers, _u32, _u64, _position)),
-    (46, m.Give, (_u64, _u64, _entries, _offers, _appended(_u32, 0))),
-    (47, m.Given, (_u64, _u64, _u32, _appended(_hashes, b""), _appended(_any_blob, b""))),
-    (48, m.ClockShare, (_u64, _u64, _u32, _any_blob, _u128)),
-    (49, m.ClockShared, (_u64, _u64, _u32, _any_blob, _u128)),
-    (50, m.ExchangeOver, (_u64, _flag)),
-    (60, m.RootAsk, (_u64,)),
-    (61, m.RootAnswer, (_u64, _u128, _u64, _u128)),
-    (62, m.WriterAsk, (_u64, _replica)),
-    (63, m.WriterAnswer, (_u64, _replica, _u64, _u64)),
-    (64, m.ClockAsk, (_u32, _u128)),
-    (65, m.ClockTold, (_u32, _u64, _u64, _any_blob, _appended(_wall_ms, 0))),
-    (66, m.FrontierDraft, (_u32, _any_blob)),
-    (67, m.FrontierCovered, (_u32,)),
-    (68, m.FrontierShare, (_any_blob,)),
-    (70, m.AggregatePush, (_epoch, _replica, _u32, _uint(EPOCH_MS_MAX), _mass)),
-    (71, m.AggregateAnswer, (_epoch, _replica, _u32)),
-    (80, m.WriteAsk, (_u64, _dot, _uint(WRITE_WAIT_MS_MAX))),
-    (81, m.WriteTold, (_u64, _flag)),
-    (82, m.HandoverAsk, ()),
-    (83, m.HandoverTold, (_u32, _flag, _any_blob)),
-    (84, m.GatewayAsk, (_zone, _u32)),
-    (85, m.GatewayAnswer, (_zone, _enum(m.GatewayOutcome, "an outcome of a gateway"))),
-    (86, m.RangeAsk, (_u64, _dot, _uint(WRITE_WAIT_MS_MAX), _u64)),
-    (87, m.RouteAsk, (_zone,)),
-    (88, m.RouteAnswer, (_zone, _flag)),
+    (21, messages.RumorAnswer, (_u64, _any_blob)),
+    (22, messages.RumorPull, ()),
+    (30, messages.ChunkAsk, (_key, _u128, _size)),
+    (31, messages.Chunk, (_key, _u128, _size, _any_blob)),
+    (
+        40,
+        messages.ExchangeOpen,
+        (_u64, _u64, _u128, _u64, _u128, _appended(_u64, 0), _appended(_flag, False)),
+    ),
+    (41, messages.ExchangeOpened, (_u64, _u128, _u64, _u128, _fingerprints, _appended(_any_blob, b""))),
+    (42, messages.Compare, (_u64, _u64, _children, _rows, _appended(_u32, 0))),
+    (
+        43,
+        messages.Compared,
+        (_u64, _u64, _children, _rows, _entries, _offers, _hashes, _ranges, _appended(_u32, 0)),
+    ),
+    (44, messages.Fetch, (_u64, _u64, _pairs, _position, _appended(_u32, 0))),
+    (45, messages.Fetched, (_u64, _u64, _entries, _offers, _u32, _u64, _position)),
+    (46, messages.Give, (_u64, _u64, _entries, _offers, _appended(_u32, 0))),
+    (47, messages.Given, (_u64, _u64, _u32, _appended(_hashes, b""), _appended(_any_blob, b""))),
+    (48, messages.ClockShare, (_u64, _u64, _u32, _any_blob, _u128)),
+    (49, messages.ClockShared, (_u64, _u64, _u32, _any_blob, _u128)),
+    (50, messages.ExchangeOver, (_u64, _flag)),
+    (60, messages.RootAsk, (_u64,)),
+    (61, messages.RootAnswer, (_u64, _u128, _u64, _u128)),
+    (62, messages.WriterAsk, (_u64, _replica)),
+    (63, messages.WriterAnswer, (_u64, _replica, _u64, _u64)),
+    (64, messages.ClockAsk, (_u32, _u128)),
+    (65, messages.ClockTold, (_u32, _u64, _u64, _any_blob, _appended(_wall_ms, 0))),
+    (66, messages.FrontierDraft, (_u32, _any_blob)),
+    (67, messages.FrontierCovered, (_u32,)),
+    (68, messages.FrontierShare, (_any_blob,)),
+    (70, messages.AggregatePush, (_epoch, _replica, _u32, _uint(EPOCH_MS_MAX), _mass)),
+    (71, messages.AggregateAnswer, (_epoch, _replica, _u32)),
+    (80, messages.WriteAsk, (_u64, _dot, _uint(WRITE_WAIT_MS_MAX))),
+    (81, messages.WriteTold, (_u64, _flag)),
+    (82, messages.HandoverAsk, ()),
+    (83, messages.HandoverTold, (_u32, _flag, _any_blob)),
+    (84, messages.GatewayAsk, (_zone, _u32)),
+    (85, messages.GatewayAnswer, (_zone, _enum(messages.GatewayOutcome, "an outcome of a gateway"))),
+    (86, messages.RangeAsk, (_u64, _dot, _uint(WRITE_WAIT_MS_MAX), _u64)),
+    (87, messages.RouteAsk, (_zone,)),
+    (88, messages.RouteAnswer, (_zone, _flag)),
 )
 
 _VERSION = bytes([WIRE_VERSION])
 _pack = msgpack.Packer(use_bin_type=True, autoreset=True).pack
-_NUMBERS: dict[type, int] = {cls: number for number, cls, _ in _TABLE}
+_TYPE_NUMBERS: dict[type, int] = {cls: number for number, cls, _ in _TABLE}
 _WRITERS = {number: _writer(cls.__match_args__, fields) for number, cls, fields in _TABLE}
-_LEAST_COUNTS = {number: sum(field.default is _REQUIRED for field in fields) for number, _, fields in _TABLE}
+_REQUIRED_COUNTS = {
+    number: sum(field.default is _REQUIRED for field in fields) for number, _, fields in _TABLE
+}
 """How many fields of each message are always sent."""
 _READERS: dict[int, tuple[type, Fields]] = {number: (cls, fields) for number, cls, fields in _TABLE}

@@ -17,7 +17,7 @@ from kvgossip.model.ids import Generation, Key, ReplicaId, StartNumber
 from kvgossip.model.member import Member, MemberClaim
 
 
-class Carried(NamedTuple):
+class InlineEntry(NamedTuple):
     """An entry, whole."""
 
     key: Key
@@ -38,7 +38,7 @@ class Offer:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class ReplicaInfo:
     """A start of a replica, and the greatest counter that is known of its dots."""
 
     replica: ReplicaId
@@ -50,7 +50,7 @@ class Known:
 NO_START = StartNumber(0)
 
 
-class Search(IntEnum):
+class DiscoveryState(IntEnum):
     """Whether a node still looks for its cluster (``node/membership/seed_discovery.py``)."""
 
     UNKNOWN = 0
@@ -71,19 +71,19 @@ class Hello:
     receiver's start ``your_start`` (``NO_START``: about none), and say nothing to a later start.
     """
 
-    me: Known
-    you: Known | None
-    has_your_word: bool
-    your_start: StartNumber
+    sender: ReplicaInfo
+    receiver: ReplicaInfo | None
+    has_receiver_report: bool
+    receiver_start: StartNumber
     cluster: bytes = b""
     """The identity of the sender's cluster, filled in at sending."""
     digest_seed: int = 0
-    is_kin: bool = False
+    is_same_cluster: bool = False
     """The sender counts the receiver to its cluster."""
     has_data: bool = False
     """The sender, or its cluster, holds data."""
-    search: Search = Search.UNKNOWN
-    is_firm: bool = False
+    discovery: DiscoveryState = DiscoveryState.UNKNOWN
+    is_unconditional: bool = False
     """``is_kin`` holds whatever the receiver has joined meanwhile: it is a member, or an operator asked."""
     name: str = ""
     """What people call the sender."""
@@ -144,8 +144,8 @@ class Claim:
     """A standing without the record. ``by``: the node that suspects the member; 0 in all other states."""
 
     replica: ReplicaId
-    standing: MemberClaim
-    by: ReplicaId
+    claim: MemberClaim
+    suspected_by: ReplicaId
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,7 @@ class Record:
     """A member's record, and its standing as the sender knows it."""
 
     member: Member
-    standing: MemberClaim
+    claim: MemberClaim
     gone_ms: int = 0
     """For how long the member has been down or gone; 0 if it is present, and from releases up to 0.3.0."""
 
@@ -164,7 +164,7 @@ class MemberDigest:
 
     replica: ReplicaId
     version: int
-    standing: MemberClaim
+    claim: MemberClaim
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +175,7 @@ class MemberSyn:
     """
 
     digests: tuple[MemberDigest, ...]
-    is_whole: bool
+    is_complete: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +189,7 @@ class MemberAck:
     digests: tuple[MemberDigest, ...]
     records: tuple[Record, ...]
     claims: tuple[Claim, ...]
-    asked: tuple[ReplicaId, ...]
+    requested: tuple[ReplicaId, ...]
     has_more: bool
 
 
@@ -212,17 +212,17 @@ class MemberNews:
 # -- rumors (Demers et al. 1987) -------------------------------------------------------------------------
 
 
-class Overtaken(NamedTuple):
+class SupersededWrites(NamedTuple):
     """Writes that an item of a push took the place of before everybody had them.
 
     ``place``: that of the item in the answer, which counts entries first.
     """
 
-    place: int
+    item_index: int
     clock: bytes
 
 
-class LogNote(NamedTuple):
+class DeliveryConfirmation(NamedTuple):
     """What a push from the log of its sender's own writes says besides (``protocol/gossip/replication_log.py``).
 
     The members with the fingerprint ``members`` all have the writes at the positions from ``had_from`` to
@@ -231,14 +231,14 @@ class LogNote(NamedTuple):
     """
 
     members: int
-    had_from: int
-    had_to: int
+    acked_from: int
+    acked_to: int
     wait_ms: int = 0
 
 
-NOT_ALL = 0
+NOT_ALL_REACHABLE = 0
 """In the place of a fingerprint: some live member does not answer, so news is to be passed on."""
-MISSED_NOTE = LogNote(NOT_ALL, 1, 0)
+REPLAY_MARKER = DeliveryConfirmation(NOT_ALL_REACHABLE, 1, 0)
 """The push has writes that its receiver has missed while it was away. They are not to be passed on.
 
 From ``BACKLOG_SINCE`` on, this note may have a ``wait_ms``: more such writes follow within that time.
@@ -253,10 +253,10 @@ class RumorPush:
     """
 
     sequence: int
-    entries: tuple[Carried, ...]
+    entries: tuple[InlineEntry, ...]
     offers: tuple[Offer, ...]
-    overtaken: tuple[Overtaken, ...] = ()
-    note: LogNote | None = None
+    superseded: tuple[SupersededWrites, ...] = ()
+    confirmation: DeliveryConfirmation | None = None
     relay_to: tuple[str, ...] = ()
 
 
@@ -265,7 +265,7 @@ class RumorAnswer:
     """One byte for each item of the push, entries first: 1 if it was news, 0 if it was known already."""
 
     sequence: int
-    was_news: bytes
+    was_new: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,7 +311,7 @@ class ExchangeOpen:
     root: int
     row_count: int
     clock_hash: int
-    frontier: int = 0
+    gc_horizon_id: int = 0
     is_behind: bool = False
 
 
@@ -380,7 +380,7 @@ class Compared:
     sequence: int
     children: tuple[RangeChildren, ...]
     rows: tuple[RangeRows, ...]
-    entries: tuple[Carried, ...]
+    entries: tuple[InlineEntry, ...]
     offers: tuple[Offer, ...]
     wanted: bytes
     undescribed: bytes
@@ -411,7 +411,7 @@ class Fetched:
 
     session: int
     sequence: int
-    entries: tuple[Carried, ...]
+    entries: tuple[InlineEntry, ...]
     offers: tuple[Offer, ...]
     done_count: int
     next_hash: int
@@ -427,7 +427,7 @@ class Give:
 
     session: int
     sequence: int
-    entries: tuple[Carried, ...]
+    entries: tuple[InlineEntry, ...]
     offers: tuple[Offer, ...]
     later_count: int = 0
 
@@ -448,9 +448,9 @@ class Given:
 
     session: int
     sequence: int
-    refused_count: int
-    tied: bytes = b""
-    dead: bytes = b""
+    rejected_count: int
+    collisions: bytes = b""
+    stale_decisions: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -538,7 +538,7 @@ class WriteTold:
     """The answer to ``WriteAsk`` and ``RangeAsk``."""
 
     number: int
-    has_it: bool
+    has_write: bool
 
 
 # -- the writer id of a start ----------------------------------------------------------------------------
@@ -588,7 +588,7 @@ class ClockTold:
     members: int
     until: int
     clock: bytes
-    closed_ms: int = 0
+    cleared_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -610,7 +610,7 @@ class FrontierCovered:
 class FrontierShare:
     """The frontier in effect at the sender, encoded."""
 
-    frontier: bytes
+    gc_horizon: bytes
 
 
 # -- leaving ---------------------------------------------------------------------------------------------
@@ -688,7 +688,7 @@ class AggregatePush:
     epoch: int
     starter: ReplicaId
     sequence: int
-    left_ms: int
+    remaining_ms: int
     mass: Mass
 
 
@@ -704,10 +704,10 @@ class AggregateAnswer:
     sequence: int
 
 
-FrontierMessage = ClockAsk | ClockTold | FrontierDraft | FrontierCovered | FrontierShare
+GcMessage = ClockAsk | ClockTold | FrontierDraft | FrontierCovered | FrontierShare
 ExchangeRequest = Compare | Fetch | Give | ClockShare
-ExchangeAnswer = Compared | Fetched | Given | ClockShared
-ExchangeMessage = ExchangeOpen | ExchangeOpened | ExchangeRequest | ExchangeAnswer | ExchangeOver
+ExchangeResponse = Compared | Fetched | Given | ClockShared
+ExchangeMessage = ExchangeOpen | ExchangeOpened | ExchangeRequest | ExchangeResponse | ExchangeOver
 Message = (
     Hello
     | Ping
@@ -737,7 +737,7 @@ Message = (
     | RouteAnswer
     | WriterAsk
     | WriterAnswer
-    | FrontierMessage
+    | GcMessage
     | AggregatePush
     | AggregateAnswer
 )

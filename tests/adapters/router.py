@@ -23,10 +23,10 @@ class Router:
         self.node_ids = [f"n{number}" for number in range(1, node_count + 1)]
         self.frame_count = 0
         self.dropped_count = 0
-        self._cut: set[frozenset[str]] = set()
-        self._next = 0
-        self._answers: dict[int, Json] = {}
-        self._rests: dict[str, bytes] = dict.fromkeys(self.node_ids, b"")
+        self._blocked: set[frozenset[str]] = set()
+        self._last_id = 0
+        self._responses: dict[int, Json] = {}
+        self._partial_lines: dict[str, bytes] = dict.fromkeys(self.node_ids, b"")
         command = [sys.executable, "-m", "kvgossip.adapters.maelstrom", "--workload", workload]
         command += [word for change in tuning for word in ("--tuning", change)]
         self._nodes = {
@@ -43,7 +43,7 @@ class Router:
     def __enter__(self) -> "Router":
         for node_id in self.node_ids:
             body = {"type": "init", "node_id": node_id, "node_ids": self.node_ids}
-            assert self.ask(node_id, body)["type"] == "init_ok"
+            assert self.request(node_id, body)["type"] == "init_ok"
         return self
 
     def __exit__(
@@ -58,43 +58,43 @@ class Router:
             assert process.wait(DEADLINE_S) == 0, "a node ends with its stdin"
             process.stdout.close()
 
-    def ask(self, node_id: str, body: Json) -> Json:
+    def request(self, node_id: str, body: Json) -> Json:
         """Send a request of the client, and return the body of the answer."""
-        number = self.tell(node_id, body)
+        number = self.send(node_id, body)
         deadline_s = time.monotonic() + DEADLINE_S
-        while number not in self._answers:
+        while number not in self._responses:
             assert time.monotonic() < deadline_s, f"{node_id} does not answer {body}"
-            self.carry(0.05)
-        return self._answers.pop(number)
+            self.pump(0.05)
+        return self._responses.pop(number)
 
-    def tell(self, node_id: str, body: Json) -> int:
+    def send(self, node_id: str, body: Json) -> int:
         """The same without waiting. Returns the number of the request."""
-        self._next += 1
-        self._deliver({"src": CLIENT, "dest": node_id, "body": {**body, "msg_id": self._next}})
-        return self._next
+        self._last_id += 1
+        self._deliver({"src": CLIENT, "dest": node_id, "body": {**body, "msg_id": self._last_id}})
+        return self._last_id
 
-    def cut(self, one_side: Sequence[str], other_side: Sequence[str]) -> None:
-        self._cut = {frozenset((one, other)) for one in one_side for other in other_side}
+    def partition(self, one_side: Sequence[str], other_side: Sequence[str]) -> None:
+        self._blocked = {frozenset((first, second)) for first in one_side for second in other_side}
 
     def heal(self) -> None:
-        self._cut.clear()
+        self._blocked.clear()
 
-    def carry(self, seconds: float) -> None:
+    def pump(self, seconds: float) -> None:
         """Carry the messages that come within ``seconds``."""
         ready, _, _ = select.select(list(self._pipes), [], [], seconds)
         for pipe in ready:
             node_id = self._pipes[pipe]
             data = os.read(pipe, 1 << 16)
             assert data, f"{node_id} has died"
-            *lines, self._rests[node_id] = (self._rests[node_id] + data).split(b"\n")
+            *lines, self._partial_lines[node_id] = (self._partial_lines[node_id] + data).split(b"\n")
             for line in lines:
-                self._take(node_id, json.loads(line))
+                self._route(node_id, json.loads(line))
 
-    def _take(self, node_id: str, message: Json) -> None:
+    def _route(self, node_id: str, message: Json) -> None:
         assert message["src"] == node_id
         if message["dest"] == CLIENT:
-            self._answers[message["body"]["in_reply_to"]] = message["body"]
-        elif frozenset((node_id, message["dest"])) in self._cut:
+            self._responses[message["body"]["in_reply_to"]] = message["body"]
+        elif frozenset((node_id, message["dest"])) in self._blocked:
             self.dropped_count += 1
         else:
             self.frame_count += 1

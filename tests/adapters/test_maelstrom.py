@@ -27,18 +27,18 @@ FAST = (
 INIT = '{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}\n'
 
 
-def wait_for(router: Router, what: Callable[[], bool], why: str) -> None:
+def wait_for(router: Router, condition: Callable[[], bool], reason: str) -> None:
     deadline_s = time.monotonic() + DEADLINE_S
-    while not what():
-        assert time.monotonic() < deadline_s, why
-        router.carry(0.05)
+    while not condition():
+        assert time.monotonic() < deadline_s, reason
+        router.pump(0.05)
 
 
 def read(router: Router, node_id: str, field: str) -> object:
-    return router.ask(node_id, {"type": "read"})[field]
+    return router.request(node_id, {"type": "read"})[field]
 
 
-def shows(router: Router, node_id: str, expected: set[int]) -> bool:
+def has_messages(router: Router, node_id: str, expected: set[int]) -> bool:
     found = read(router, node_id, "messages")
     assert isinstance(found, list)
     return set(found) == expected and len(found) == len(expected)
@@ -50,44 +50,46 @@ def test_broadcasts_on_both_sides_of_a_partition_are_on_every_node_after_the_hea
     with Router(5, "broadcast", (*FAST, f"rumor_targets={targets}")) as router:
         nodes = router.node_ids
         topology = dict.fromkeys(nodes, nodes)
-        assert router.ask("n1", {"type": "topology", "topology": topology})["type"] == "topology_ok"
-        answer = router.ask("n1", {"type": "broadcast", "message": 0})
-        assert answer.keys() == {"type", "msg_id", "in_reply_to"}, "Maelstrom refuses any field more"
-        assert answer["type"] == "broadcast_ok"
+        assert router.request("n1", {"type": "topology", "topology": topology})["type"] == "topology_ok"
+        response = router.request("n1", {"type": "broadcast", "message": 0})
+        assert response.keys() == {"type", "msg_id", "in_reply_to"}, "Maelstrom refuses any field more"
+        assert response["type"] == "broadcast_ok"
         for node_id in nodes:
-            wait_for(router, lambda node_id=node_id: shows(router, node_id, {0}), "no broadcast")  # type: ignore[misc]
-        router.cut(nodes[:2], nodes[2:])
+            wait_for(router, lambda node_id=node_id: has_messages(router, node_id, {0}), "no broadcast")  # type: ignore[misc]
+        router.partition(nodes[:2], nodes[2:])
         for number in range(1, 41):
-            router.ask(nodes[number % 5], {"type": "broadcast", "message": number})
+            router.request(nodes[number % 5], {"type": "broadcast", "message": number})
         left, right = ({n for n in range(1, 41) if (n % 5 < 2) is is_left} for is_left in (True, False))
-        wait_for(router, lambda: shows(router, "n1", {0} | left), "the left side")
-        wait_for(router, lambda: shows(router, "n5", {0} | right), "the right side")
+        wait_for(router, lambda: has_messages(router, "n1", {0} | left), "the left side")
+        wait_for(router, lambda: has_messages(router, "n5", {0} | right), "the right side")
         assert router.dropped_count > 0
         router.heal()
         for node_id in nodes:
-            wait_for(router, lambda node_id=node_id: shows(router, node_id, set(range(41))), "lost")  # type: ignore[misc]
+            wait_for(router, lambda node_id=node_id: has_messages(router, node_id, set(range(41))), "lost")  # type: ignore[misc]
 
 
 def test_a_set_is_the_union_of_what_was_added() -> None:
     with Router(3, "g-set") as router:
         elements: list[object] = [1, "two", [3], {"four": 4}]
         for number, element in enumerate(elements):
-            assert router.ask(f"n{number % 3 + 1}", {"type": "add", "element": element})["type"] == "add_ok"
+            assert (
+                router.request(f"n{number % 3 + 1}", {"type": "add", "element": element})["type"] == "add_ok"
+            )
 
-        def is_there() -> bool:
+        def has_union() -> bool:
             found = read(router, "n2", "value")
             assert isinstance(found, list)
             return sorted(map(json.dumps, found)) == sorted(map(json.dumps, elements))
 
-        wait_for(router, is_there, "the union")
+        wait_for(router, has_union, "the union")
 
 
 @pytest.mark.long
 def test_a_counter_is_the_sum_of_what_was_added_at_any_node() -> None:
     with Router(3, "pn-counter", FAST) as router:
-        router.cut(["n1"], ["n2", "n3"])
+        router.partition(["n1"], ["n2", "n3"])
         for number in range(30):
-            router.ask(f"n{number % 3 + 1}", {"type": "add", "delta": number - 10})
+            router.request(f"n{number % 3 + 1}", {"type": "add", "delta": number - 10})
         assert read(router, "n1", "value") == sum(range(-10, 20, 3)), "its own alone"
         router.heal()
         for node_id in router.node_ids:
@@ -97,17 +99,17 @@ def test_a_counter_is_the_sum_of_what_was_added_at_any_node() -> None:
 @pytest.mark.long
 def test_ids_are_unique() -> None:
     with Router(3, "unique-ids") as router:
-        router.cut(["n1"], ["n2", "n3"])
-        answers = [router.ask(f"n{number % 3 + 1}", {"type": "generate"}) for number in range(60)]
-        assert {answer["type"] for answer in answers} == {"generate_ok"}
-        assert len({answer["id"] for answer in answers}) == 60
+        router.partition(["n1"], ["n2", "n3"])
+        responses = [router.request(f"n{number % 3 + 1}", {"type": "generate"}) for number in range(60)]
+        assert {response["type"] for response in responses} == {"generate_ok"}
+        assert len({response["id"] for response in responses}) == 60
 
 
-def test_what_a_workload_does_not_have_is_refused() -> None:
+def test_unsupported_request_is_rejected() -> None:
     with Router(1, "echo") as router:
-        assert router.ask("n1", {"type": "echo", "echo": [1]})["echo"] == [1]
-        refused = router.ask("n1", {"type": "cas", "key": 1, "from": 1, "to": 2})
-        assert (refused["type"], refused["code"]) == ("error", 10)
+        assert router.request("n1", {"type": "echo", "echo": [1]})["echo"] == [1]
+        rejected = router.request("n1", {"type": "cas", "key": 1, "from": 1, "to": 2})
+        assert (rejected["type"], rejected["code"]) == ("error", 10)
 
 
 @pytest.mark.long
@@ -115,13 +117,13 @@ def test_a_node_that_is_started_imports_neither_asyncio_nor_aiohttp() -> None:
     seen = "import sys; print(sorted({'asyncio', 'aiohttp', 'uvloop', 'rocksdict'} & sys.modules.keys()))"
     code = f"from kvgossip.adapters.maelstrom import main; main([]); {seen}"
     out = subprocess.run([sys.executable, "-c", code], input=INIT, capture_output=True, text=True, check=True)
-    answer, modules = out.stdout.splitlines()
-    assert json.loads(answer)["body"]["type"] == "init_ok"
+    response, modules = out.stdout.splitlines()
+    assert json.loads(response)["body"]["type"] == "init_ok"
     assert modules == "[]"
 
 
 @pytest.mark.long
-def test_a_node_answers_init_within_150_ms(tmp_path: Path) -> None:
+def test_node_responds_to_init_within_150_ms(tmp_path: Path) -> None:
     """Processor time counts, of the fastest of several starts, with cached bytecode.
 
     A busy or slow machine takes longer for everything. So a bare interpreter is started in turn with the
@@ -147,9 +149,9 @@ def _start_s(command: list[str], environment: dict[str, str]) -> float:
     with process.stdin, process.stdout:
         process.stdin.write(INIT.encode())
         process.stdin.close()
-        answer = process.stdout.read()
+        response = process.stdout.read()
         _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
     assert process.returncode == 0
-    assert b"init_ok" in answer
+    assert b"init_ok" in response
     return usage.ru_utime + usage.ru_stime

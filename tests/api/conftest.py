@@ -8,11 +8,11 @@ from collections.abc import Iterator
 import pytest
 
 from kvgossip.api.fast_path import FastPath
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 
 @pytest.fixture(scope="module", autouse=True, params=["short", pytest.param("long", marks=pytest.mark.long)])
-def short_or_long(request: pytest.FixtureRequest) -> Iterator[None]:
+def request_path_mode(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "long":
             patch.setattr(FastPath, "begin", lambda *_: False)
@@ -20,6 +20,6 @@ def short_or_long(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def served(short_or_long: None) -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server(request_path_mode: None) -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import TextIO
 from urllib.parse import quote, unquote
 
-from kvgossip.model.permissions import Permission, Permissions, RightError
+from kvgossip.model.permissions import InvalidPermissionError, Permission, Permissions
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.account import Account
-from kvgossip.security.auth.authenticator import Authenticator, Refusal, UnknownClientError
-from tests.api.server import Answer, Served, memory_node
+from kvgossip.security.auth.authenticator import AuthenticationError, Authenticator, AuthFailure
+from tests.api.server import HttpResult, RunningServer, memory_node
 
 SCHEME = "Bearer"
 
@@ -33,63 +33,68 @@ def trusting_node(
         open_metrics=open_metrics,
         log_to=log_to,
     )
-    node.guard = TrustingGuard()
+    node.guard = TrustingAuthenticator()
     return node
 
 
-def header_of(rights: str) -> str:
+def authorization_for(permissions: str) -> str:
     """The header of an account with these rights, separated by commas."""
-    return f"{SCHEME} {quote(rights, safe=' /,')}"
+    return f"{SCHEME} {quote(permissions, safe=' /,')}"
 
 
-def ask(
-    served: Served, rights: str | None, method: str, target: str, body: bytes | None = None, **headers: str
-) -> Answer:
+def request_as(
+    server: RunningServer,
+    permissions: str | None,
+    method: str,
+    target: str,
+    body: bytes | None = None,
+    **headers: str,
+) -> HttpResult:
     """The answer to an account with these rights; to nobody if they are None."""
-    named = {name.replace("_", "-"): text for name, text in headers.items()}
-    if rights is not None:
-        named["Authorization"] = header_of(rights)
-    return served.call(method, target, body, named)
+    request_headers = {name.replace("_", "-"): text for name, text in headers.items()}
+    if permissions is not None:
+        request_headers["Authorization"] = authorization_for(permissions)
+    return server.call(method, target, body, request_headers)
 
 
-class TrustingGuard(Authenticator):
+class TrustingAuthenticator(Authenticator):
     """Like the real one, it recognises only what it has identified before."""
 
     def __init__(self) -> None:
-        self.refused = dict.fromkeys(Refusal, 0)
+        self.failure_counts = dict.fromkeys(AuthFailure, 0)
         self.known: dict[str, Account] = {}
-        self.taken: set[Permission] = set()
+        self.revoked: set[Permission] = set()
         """Rights that nobody has any more."""
         self._hooks: list[Callable[[], None]] = []
-        self._trouble = None
+        self._reload_error = None
 
-    def recognise(self, authorization: str, client: str) -> Account | None:
+    def authenticate_cached(self, authorization: str, client_ip: str) -> Account | None:
         return self.known.get(authorization)
 
-    async def identify(self, authorization: str | None, client: str) -> Account:
+    async def authenticate(self, authorization: str | None, client_ip: str) -> Account:
         await asyncio.sleep(0)  # the real one may take a while
         if authorization is None or not authorization.startswith(SCHEME):
-            raise UnknownClientError("say who you are")
+            raise AuthenticationError("say who you are")
         lines = map(unquote, authorization.removeprefix(SCHEME).strip().split(","))
         try:
-            rights = Permissions(Permission.parse(line) for line in lines if line)
-        except RightError:
-            raise UnknownClientError("no account has this") from None
-        account = Account("ada", authorization, rights)
+            permissions = Permissions(Permission.parse(line) for line in lines if line)
+        except InvalidPermissionError:
+            raise AuthenticationError("no account has this") from None
+        account = Account("ada", authorization, permissions)
         return self.known.setdefault(authorization, account)
 
-    def may(self, account: Account, needed: Permission) -> bool:
-        return needed not in self.taken and account.rights.allows(needed)
+    def is_allowed(self, account: Account, permission: Permission) -> bool:
+        return permission not in self.revoked and account.permissions.allows(permission)
 
     def on_change(self, hook: Callable[[], None]) -> None:
         self._hooks.append(hook)
 
-    def take(self, right: Permission) -> None:
+    def revoke(self, permission: Permission) -> None:
         """Take a right away from everybody."""
-        self.taken.add(right)
+        self.revoked.add(permission)
         self.known.clear()
         for hook in self._hooks:
             hook()
 
-    async def keep_current(self) -> None:
+    async def reload_on_change(self) -> None:
         """There is no file."""

@@ -20,34 +20,34 @@ from typing import Any
 
 from kvgossip.api.connections import Connections
 from kvgossip.api.http.request import Request
-from kvgossip.api.http_server.interfaces import Asker
+from kvgossip.api.http_server.interfaces import FastPathResponder
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.runtime.node import Node
 from tests.api.fake_authenticator import trusting_node
 from tests.api.server import memory_node
 
-QUIET_TURNS = 12
+IDLE_ITERATIONS = 12
 """After this many turns of the loop without a byte and without a waiting write, nothing more will come."""
 REQUESTS_MAX = 6
-_NAMES_OF_WRITES = re.compile(
+_WRITE_IDENTIFIERS = re.compile(
     rb"\b(?:[0-9a-f]{16}){1,2}\b|(?<=Kv-Stamp: )[\d.]+|(?<=\"stamp\": \")[\d.]+"
     rb"|(?<=Kv-Context: )[\w-]+|(?<=Kv-Expires: )\d+"
 )
 DATE = re.compile(rb"Date: [^\r]+")
 
 
-class Wire(asyncio.Transport):
+class FakeTransport(asyncio.Transport):
     """What a connection writes to."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.said = bytearray()
+        self.output = bytearray()
         self.is_closed = False
 
     def write(self, data: Any) -> None:
         assert not self.is_closed
-        self.said += data
+        self.output += data
 
     def close(self) -> None:
         self.is_closed = True
@@ -70,88 +70,91 @@ class Wire(asyncio.Transport):
     def resume_reading(self) -> None: ...
 
 
-class Path:
+class FuzzTarget:
     """A node, with one connection to it at a time."""
 
-    def __init__(self, *, is_short: bool, has_accounts: bool) -> None:
+    def __init__(self, *, has_fast_path: bool, has_accounts: bool) -> None:
         self.node = trusting_node(allow_host=("n",)) if has_accounts else memory_node()
-        self.plain_count = 0
-        self._is_short = is_short
+        self.fast_path_count = 0
+        self._has_fast_path = has_fast_path
 
     async def start(self) -> None:
         await self.node.start()
         self._connections = Connections(self.node)
-        short_path = self._connections.short_path
-        begin = short_path.begin
+        fast_path = self._connections.fast_path
+        begin = fast_path.begin
 
-        def begin_and_count(request: Request, asker: Asker) -> bool:
-            is_plain = self._is_short and begin(request, asker)
-            self.plain_count += is_plain
-            return is_plain
+        def begin_and_count(request: Request, responder: FastPathResponder) -> bool:
+            is_fast = self._has_fast_path and begin(request, responder)
+            self.fast_path_count += is_fast
+            return is_fast
 
-        short_path.begin = begin_and_count  # type: ignore[method-assign]
+        fast_path.begin = begin_and_count  # type: ignore[method-assign]
 
-    async def meet(self, pieces: list[tuple[bytes, bool]]) -> tuple[bytes, bool]:
+    async def run_stream(self, pieces: list[tuple[bytes, bool]]) -> tuple[bytes, bool]:
         """The answer to the pieces, and whether the connection is closed then. True: settle after a piece.
 
         An empty piece is the end of what the client sends.
         """
-        wire, connection = Wire(), self._connections()
-        connection.connection_made(wire)
-        await self._settle(wire)
+        transport, connection = FakeTransport(), self._connections()
+        connection.connection_made(transport)
+        await self._settle(transport)
         for piece, settles in pieces:
-            if wire.is_closed:
+            if transport.is_closed:
                 break
             if piece:
                 connection.data_received(piece)
             elif not connection.eof_received():
-                wire.close()
+                transport.close()
             if settles:
-                await self._settle(wire)
-        await self._settle(wire)
-        is_closed = wire.is_closed
+                await self._settle(transport)
+        await self._settle(transport)
+        is_closed = transport.is_closed
         connection.connection_lost(None)
-        return _numbered(bytes(wire.said)), is_closed
+        return _normalize(bytes(transport.output)), is_closed
 
-    async def _settle(self, wire: Wire) -> None:
-        quiet, said = 0, 0
-        while quiet < QUIET_TURNS:
+    async def _settle(self, transport: FakeTransport) -> None:
+        quiet, output_size = 0, 0
+        while quiet < IDLE_ITERATIONS:
             await asyncio.sleep(0)
-            is_quiet = self.node._running().is_quiet and len(wire.said) == said
-            quiet, said = quiet + 1 if is_quiet else 0, len(wire.said)
+            is_quiet = self.node._require_engine().is_idle and len(transport.output) == output_size
+            quiet, output_size = quiet + 1 if is_quiet else 0, len(transport.output)
 
 
-def _numbered(said: bytes) -> bytes:
+def _normalize(output: bytes) -> bytes:
     seen: dict[bytes, int] = {}
-    dateless = DATE.sub(b"Date: now", said)
-    return _NAMES_OF_WRITES.sub(lambda found: b"#%d" % seen.setdefault(found[0], len(seen)), dateless)
+    dateless = DATE.sub(b"Date: now", output)
+    return _WRITE_IDENTIFIERS.sub(lambda match: b"#%d" % seen.setdefault(match[0], len(seen)), dateless)
 
 
 async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
     """Counts what was sent, and how much of it was plain. Raises ``AssertionError`` with the seed."""
-    began_s, counts = time.monotonic(), Counter[str]()
+    started_s, counts = time.monotonic(), Counter[str]()
     pairs = [
-        [Path(is_short=is_short, has_accounts=has_accounts) for is_short in (True, False)]
+        [
+            FuzzTarget(has_fast_path=has_fast_path, has_accounts=has_accounts)
+            for has_fast_path in (True, False)
+        ]
         for has_accounts in (False, True)
     ]
-    paths = [path for pair in pairs for path in pair]
+    targets = [target for pair in pairs for target in pair]
     try:
-        await asyncio.gather(*(path.start() for path in paths))
+        await asyncio.gather(*(target.start() for target in targets))
         for rng_seed in rng_seeds:
-            if time.monotonic() > began_s + seconds:
+            if time.monotonic() > started_s + seconds:
                 break
             stream = draw_stream(Random(rng_seed))
-            said = [await path.meet(stream) for path in pairs[rng_seed % 2]]
+            outputs = [await target.run_stream(stream) for target in pairs[rng_seed % 2]]
             replay = f"python -m tests.api.fast_path_fuzzing --rng-seed {rng_seed} --rounds 1"
-            assert said[0] == said[1], f"{replay}\n{stream}\nshort: {said[0]}\nlong:  {said[1]}"
-            counts.update(streams=1, answers=said[0][0].count(b"HTTP/1.1 "))
-        for short, long in pairs:
-            assert short.node.measures.requests == long.node.measures.requests
-            assert _values(short.node) == _values(long.node)
-            what = "plain" if short.node.guard is None else "plain_with_accounts"
-            counts.update({what: short.plain_count, "keys": len(_values(short.node))})
+            assert outputs[0] == outputs[1], f"{replay}\n{stream}\nshort: {outputs[0]}\nlong:  {outputs[1]}"
+            counts.update(streams=1, answers=outputs[0][0].count(b"HTTP/1.1 "))
+        for fast, routed in pairs:
+            assert fast.node.measures.requests == routed.node.measures.requests
+            assert _values(fast.node) == _values(routed.node)
+            label = "plain" if fast.node.guard is None else "plain_with_accounts"
+            counts.update({label: fast.fast_path_count, "keys": len(_values(fast.node))})
     finally:
-        await asyncio.gather(*(path.node.stop() for path in paths))
+        await asyncio.gather(*(target.node.stop() for target in targets))
     return counts
 
 
@@ -168,7 +171,7 @@ def draw_stream(rng: Random) -> list[tuple[bytes, bool]]:
     requests = [draw_request(rng, oddity) for _ in range(rng.randint(1, REQUESTS_MAX))]
     if rng.random() < oddity:
         last = rng.randrange(len(requests))
-        requests[last] = _damaged(rng, requests[last])
+        requests[last] = _corrupt(rng, requests[last])
     pieces = requests
     if rng.random() < 0.3:
         data = b"".join(requests)
@@ -185,11 +188,11 @@ def draw_request(rng: Random, oddity: float) -> bytes:
         return rng.random() < oddity
 
     method = rng.choice(METHODS) if is_odd() else rng.choice([b"GET", b"GET", b"HEAD", b"PUT", b"PUT"])
-    target = rng.choice(TARGETS if is_odd() else PLAIN_TARGETS)
+    target = rng.choice(TARGETS if is_odd() else SIMPLE_TARGETS)
     version = rng.choice([b"HTTP/1.0", b"HTTP/2.0", b"HTTP/1.1 "]) if is_odd() else b"HTTP/1.1"
     fields = [
         rng.choice(ODD_HOSTS if is_odd() else HOSTS),
-        *rng.sample(HARMLESS, rng.choice([0, 0, 1, 3])),
+        *rng.sample(COMMON_HEADERS, rng.choice([0, 0, 1, 3])),
         *rng.choice([[], *([[account] for account in (ODD_ACCOUNTS if is_odd() else ACCOUNTS)])]),
     ]
     body = b""
@@ -197,7 +200,7 @@ def draw_request(rng: Random, oddity: float) -> bytes:
         body = GET_A if is_odd() else rng.randbytes(rng.choice([0, 1, 20, 50]))
         fields.append(b"Content-Length: %d" % len(body))
     if is_odd():
-        fields.append(rng.choice(STRANGE))
+        fields.append(rng.choice(UNUSUAL_HEADERS))
     if is_odd():
         fields.append(rng.choice(fields))
     if is_odd():
@@ -206,12 +209,12 @@ def draw_request(rng: Random, oddity: float) -> bytes:
     return b"%b %b %b\r\n%b\r\n%b" % (method, target, version, b"".join(f + b"\r\n" for f in fields), body)
 
 
-def _damaged(rng: Random, data: bytes) -> bytes:
+def _corrupt(rng: Random, data: bytes) -> bytes:
     at, end = rng.randrange(len(data)), rng.randrange(len(data))
     return rng.choice(
         [
-            data[:at] + rng.choice(DAMAGE) + data[at:],
-            data[:at] + rng.choice(DAMAGE) + data[at + 1 :],
+            data[:at] + rng.choice(CORRUPTIONS) + data[at:],
+            data[:at] + rng.choice(CORRUPTIONS) + data[at + 1 :],
             data[:at] + data[at + 1 :],
             data[:at] + data[end:],
             data.replace(b"\r\n", b"\n", rng.randint(1, 5)),
@@ -221,7 +224,7 @@ def _damaged(rng: Random, data: bytes) -> bytes:
 
 GET_A = b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n"
 METHODS = [b"DELETE", b"DELETE", b"DELETE", b"POST", b"get", b"OPTIONS", b"PATCH", b"BREW"]
-PLAIN_TARGETS = [
+SIMPLE_TARGETS = [
     *(b"/v1/kv/" + name for name in (b"a", b"b", b"c/d", b"e-_~.!$&'()*+,;=:@")),
     *(b"/v1/mv/a", b"/v1/mv/b"),
 ]
@@ -264,11 +267,11 @@ ODD_ACCOUNTS = [
     ),
     *(b"Authorization: Bearer \xff", b"Authorization: Bearer operate", b"Authorization: Bearer write\t"),
 ]
-HARMLESS = [
+COMMON_HEADERS = [
     *(b"User-Agent: wrk/4", b"Accept: */*", b"Accept-Encoding: gzip, br", b"accept-language:en"),
     *(b"Connection: keep-alive", b"Content-Type: application/octet-stream"),
 ]
-STRANGE = [
+UNUSUAL_HEADERS = [
     *(b"X-Other: 1", b"CONNECTION: Keep-Alive", b"Content-Type: text/plain; charset=utf-8"),
     *(b"Connection: close", b"Connection: keep-alive, close", b"Connection: upgrade\r\nUpgrade: websocket"),
     *(b"Content-Length: 3", b"Content-Length: 03", b"Content-Length: +3", b"Content-Length: -1"),
@@ -287,7 +290,7 @@ STRANGE = [
     *(b"User-Agent: " + b"x" * 900, b"Accept: text/html", b"Range: bytes=0-1", b"Authorization: x"),
     *(b"Content-Range: bytes 0-0/2", b"Transfer-Encoding: gzip, chunked"),
 ]
-DAMAGE = [b"\r", b"\n", b"\r\n", b"\r\n\r\n", b"\0", b" ", b"\t", b":", b"\xff", b"GET /", b"0", b"9"]
+CORRUPTIONS = [b"\r", b"\n", b"\r\n", b"\r\n\r\n", b"\0", b" ", b"\t", b":", b"\xff", b"GET /", b"0", b"9"]
 
 
 def main() -> None:
@@ -298,7 +301,7 @@ def main() -> None:
     arguments = parser.parse_args()
     first = arguments.rng_seed
     counts = asyncio.run(compare(range(first, first + arguments.rounds), arguments.seconds))
-    print(", ".join(f"{count:,} {what}" for what, count in counts.items()), f"no difference; from {first}")
+    print(", ".join(f"{count:,} {label}" for label, count in counts.items()), f"no difference; from {first}")
 
 
 if __name__ == "__main__":

@@ -29,13 +29,13 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from kvgossip.api.keys.json_lines import LINES_MEDIA
+from kvgossip.api.keys.json_lines import JSON_LINES_TYPE
 from kvgossip.api.keys.watch import WAIT_S_MAX
-from kvgossip.api.streaming_response import EVENTS_MEDIA
+from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
 from kvgossip.cli.local_cluster import LocalCluster
-from tests.api.server import OF_THE_CONNECTION
+from tests.api.server import TRANSPORT_HEADERS
 from tests.faults.memory import MemoryWatch
-from tests.hypothesis_inputs import drawn
+from tests.hypothesis_inputs import seeded_examples
 
 CHECKS: list[CheckFunction] = [
     not_a_server_error,
@@ -75,16 +75,16 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
             can_be_broken = bool(operation.definition.raw["parameters"] or operation.body)
             for mode in MODES if can_be_broken else MODES[:1]:
 
-                @drawn(rng_seed, examples)
+                @seeded_examples(rng_seed, examples)
                 @given(case=operation.as_strategy(generation_mode=mode))
                 def check(case: Case[Any]) -> None:
                     if "key" in case.path_parameters and len(str(case.path_parameters["key"])) % 2:
                         case.path_parameters["key"] = SHARED_KEY
                     shorten_wait(case)
-                    answer = call(case, base_url, session)
-                    counts[f"{case.method} {case.path}", answer.status_code] += 1
-                    case.validate_response(answer, checks=CHECKS)
-                    check_headers(case, answer)
+                    response = call(case, base_url, session)
+                    counts[f"{case.method} {case.path}", response.status_code] += 1
+                    case.validate_response(response, checks=CHECKS)
+                    check_headers(case, response)
 
                 fill_shared_key(session, base_url, siblings=1 + MODES.index(mode))
                 try:
@@ -104,11 +104,11 @@ def shorten_wait(case: Case[Any]) -> None:
 
 def call(case: Case[Any], base_url: str, session: requests.Session) -> Response:
     """The answer to one request; of an endless one, the first part."""
-    wanted = case.as_transport_kwargs(base_url=base_url)
-    raw = session.request(**wanted, timeout=TIMEOUT_S, stream=True, allow_redirects=False)
+    request_kwargs = case.as_transport_kwargs(base_url=base_url)
+    raw = session.request(**request_kwargs, timeout=TIMEOUT_S, stream=True, allow_redirects=False)
     media = raw.headers.get("Content-Type")
-    is_watch = media == LINES_MEDIA and "watch" in (case.query or {})
-    if (media == EVENTS_MEDIA or is_watch) and case.method != "HEAD":
+    is_watch = media == JSON_LINES_TYPE and "watch" in (case.query or {})
+    if (media == EVENT_STREAM_TYPE or is_watch) and case.method != "HEAD":
         raw._content = next(raw.iter_content(None))
     else:
         assert raw.content is not None  # read to the end
@@ -125,12 +125,12 @@ def fill_shared_key(session: requests.Session, base_url: str, *, siblings: int) 
             session.put(url, data=f"{number}", headers={"Content-Type": "text/plain"}, timeout=TIMEOUT_S)
 
 
-def check_headers(case: Case[Any], answer: Response) -> None:
+def check_headers(case: Case[Any], response: Response) -> None:
     """Check that the document names all headers for this status."""
     responses = case.operation.definition.raw["responses"]
-    named = {name.lower() for name in responses[str(answer.status_code)]["headers"]}
-    unknown = {name.lower() for name in answer.headers} - named - OF_THE_CONNECTION
-    assert not unknown, f"{case.method} {case.path} {answer.status_code} has undocumented headers {unknown}"
+    documented = {name.lower() for name in responses[str(response.status_code)]["headers"]}
+    unknown = {name.lower() for name in response.headers} - documented - TRANSPORT_HEADERS
+    assert not unknown, f"{case.method} {case.path} {response.status_code} has undocumented headers {unknown}"
 
 
 def main() -> None:
@@ -140,23 +140,23 @@ def main() -> None:
     parser.add_argument("--examples", type=int, default=50, help="requests an operation and mode in a round")
     parser.add_argument("--rng-seed", type=int, default=int(time.time()), help="of the first round")
     arguments = parser.parse_args()
-    began_s, counts = time.monotonic(), Counts()
+    started_s, counts = time.monotonic(), Counts()
     with LocalCluster(1, flags=("--allow-faults",)) as cluster:
         node = cluster.nodes[0]
         cluster.start()
         cluster.wait_ready()
         memory = MemoryWatch(node)
         for number in range(arguments.rounds):
-            if time.monotonic() - began_s > arguments.seconds:
+            if time.monotonic() - started_s > arguments.seconds:
                 break
             rng_seed = arguments.rng_seed + number
             counts += fuzz(node.url, examples=arguments.examples, rng_seed=rng_seed, without=(LEAVE,))
             node.check_alive()
-            memory.look(f"{counts.total():,} requests")
+            memory.sample(f"{counts.total():,} requests")
         print(memory)
     for (operation, status), count in sorted(counts.items()):
         print(f"{operation:32} {status} {count:8,}")
-    took_s = time.monotonic() - began_s
+    took_s = time.monotonic() - started_s
     print(f"{counts.total():,} requests in {took_s:.0f} s, no violation; seeds from {arguments.rng_seed}")
 
 

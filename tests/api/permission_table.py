@@ -3,39 +3,39 @@
 python -m tests.api.permission_table          prints the rows, which the pages go on with what a path is for
 """
 
-from kvgossip.api.http.cors import READING
-from kvgossip.api.routes.table import TABLE
-from kvgossip.model.permissions import Act
+from kvgossip.api.http.cors import SAFE_METHODS
+from kvgossip.api.routes.table import ROUTES
+from kvgossip.model.permissions import Action
 
 APPLICATIONS, OPERATORS = "docs/HTTP.md", "docs/OPERATORS-API.md"
-OF_KEYS = {(), (Act.READ,), (Act.WRITE,)}
+DATA_PERMISSIONS = {(), (Action.READ,), (Action.WRITE,)}
 """The rights of applications. Whatever needs another one, or none, is for operators."""
 
 
-def listed(page: str) -> list[list[str]]:
+def endpoint_rows(page: str) -> list[list[str]]:
     """The first three cells of each row on ``page``. HEAD is left out: it goes with each GET."""
-    found: list[list[str]] = []
-    for path in dict.fromkeys(route.path for route in TABLE):
-        needed = {route.method: route.rights for route in TABLE if route.path == path}
+    rows: list[list[str]] = []
+    for path in dict.fromkeys(route.path for route in ROUTES):
+        needed = {route.method: route.permissions for route in ROUTES if route.path == path}
         assert needed.pop("HEAD", None) == needed.get("GET")
-        is_of_keys = set(needed.values()) <= OF_KEYS or path.startswith("/v1/history/")
-        if page == (APPLICATIONS if is_of_keys else OPERATORS):
-            found.append([f"`{path}`", ", ".join(needed), _rights(needed)])
-    return found
+        is_data_endpoint = set(needed.values()) <= DATA_PERMISSIONS or path.startswith("/v1/history/")
+        if page == (APPLICATIONS if is_data_endpoint else OPERATORS):
+            rows.append([f"`{path}`", ", ".join(needed), _permissions_cell(needed)])
+    return rows
 
 
-def _rights(needed: dict[str, tuple[Act, ...] | None]) -> str:
-    reading = {_name(rights) for method, rights in needed.items() if method in READING}
-    changing = {_name(rights) for method, rights in needed.items() if method not in READING}
+def _permissions_cell(needed: dict[str, tuple[Action, ...] | None]) -> str:
+    reading = {_name(permissions) for method, permissions in needed.items() if method in SAFE_METHODS}
+    changing = {_name(permissions) for method, permissions in needed.items() if method not in SAFE_METHODS}
     return "; ".join([*reading, *(f"{name} to modify" if reading else name for name in changing)])
 
 
-def _name(rights: tuple[Act, ...] | None) -> str:
-    if rights is None:
+def _name(permissions: tuple[Action, ...] | None) -> str:
+    if permissions is None:
         return "none"
-    return " and ".join(f"`{right}`" for right in rights) or "any account"
+    return " and ".join(f"`{permission}`" for permission in permissions) or "any account"
 
 
 if __name__ == "__main__":
-    for cells in listed(APPLICATIONS) + listed(OPERATORS):
+    for cells in endpoint_rows(APPLICATIONS) + endpoint_rows(OPERATORS):
         print(f"| {' | '.join(cells)} |")

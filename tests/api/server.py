@@ -24,12 +24,12 @@ TIMEOUT_S = 10.0
 
 T = TypeVar("T")
 
-OF_THE_CONNECTION = {"connection", "content-length", "content-type", "keep-alive", "transfer-encoding"}
+TRANSPORT_HEADERS = {"connection", "content-length", "content-type", "keep-alive", "transfer-encoding"}
 """Headers that an OpenAPI document need not name."""
 
 
 @dataclass
-class Answer:
+class HttpResult:
     status: int
     headers: dict[str, str]
     body: bytes
@@ -48,7 +48,7 @@ class Answer:
 
 
 @dataclass
-class Served:
+class RunningServer:
     node: Node
     port: int
     api: ApiServer
@@ -60,36 +60,36 @@ class Served:
         target: str,
         body: bytes | Iterator[bytes] | None = None,
         headers: dict[str, str] | None = None,
-    ) -> Answer:
+    ) -> HttpResult:
         """Send the target exactly as given; head and body in one piece, as most clients do."""
         connection = _SingleWriteConnection("127.0.0.1", self.port, timeout=TIMEOUT_S)
         try:
             connection.request(method, target, body=body, headers=headers or {})
-            answer = connection.getresponse()
-            lowered = {name.lower(): value for name, value in answer.getheaders()}
-            return Answer(answer.status, lowered, answer.read())
+            response = connection.getresponse()
+            lowered = {name.lower(): value for name, value in response.getheaders()}
+            return HttpResult(response.status, lowered, response.read())
         finally:
             connection.close()
 
-    def put(self, target: str, body: bytes, **headers: str) -> Answer:
+    def put(self, target: str, body: bytes, **headers: str) -> HttpResult:
         return self.call(
             "PUT", target, body, {name.replace("_", "-"): text for name, text in headers.items()}
         )
 
-    def get(self, target: str) -> Answer:
+    def get(self, target: str) -> HttpResult:
         return self.call("GET", target)
 
     def send_raw(self, data: bytes, *, timeout_s: float = TIMEOUT_S) -> bytes:
         """All that comes back until the node closes the connection."""
-        with socket.create_connection(("127.0.0.1", self.port), timeout=timeout_s) as raw:
-            raw.sendall(data)
-            return read_to_end(raw)
+        with socket.create_connection(("127.0.0.1", self.port), timeout=timeout_s) as sock:
+            sock.sendall(data)
+            return read_to_end(sock)
 
 
-def read_to_end(raw: socket.socket) -> bytes:
+def read_to_end(sock: socket.socket) -> bytes:
     parts = []
     try:
-        while part := raw.recv(65_536):
+        while part := sock.recv(65_536):
             parts.append(part)
     except ConnectionResetError:  # closed while we still had things to say
         pass
@@ -102,7 +102,7 @@ def serving(
     make_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop,
     *,
     port: int = 0,
-) -> Iterator[Served]:
+) -> Iterator[RunningServer]:
     """Serve ``node`` in a thread of its own."""
     loop = make_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)
@@ -112,7 +112,7 @@ def serving(
     try:
         api = _run(loop, _start(node, listening))
         try:
-            yield Served(node, port, api, loop)
+            yield RunningServer(node, port, api, loop)
         finally:
             _run(loop, _stop(node, api))
     finally:
@@ -191,7 +191,7 @@ async def _start(node: Node, listening: socket.socket) -> ApiServer:
 
 async def _stop(node: Node, api: ApiServer) -> None:
     await asyncio.gather(node.stop(), api.close())
-    left = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in left:
+    remaining = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in remaining:
         task.cancel()
-    await asyncio.gather(*left, return_exceptions=True)
+    await asyncio.gather(*remaining, return_exceptions=True)

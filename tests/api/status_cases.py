@@ -14,16 +14,16 @@ from kvgossip.api.http_server import connection, head_parser
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.ids import Key
-from kvgossip.node.interface.results import Refusal, Refused
+from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.security.auth.account import Account
-from kvgossip.security.auth.authenticator import UnknownClientError
+from kvgossip.security.auth.authenticator import AuthenticationError
 from kvgossip.store.memory import MemoryStore
-from tests.api.fake_authenticator import TrustingGuard, header_of
-from tests.api.server import Answer, Served
+from tests.api.fake_authenticator import TrustingAuthenticator, authorization_for
+from tests.api.server import HttpResult, RunningServer
 
-Got = tuple[int, str]
+StatusAndProblem = tuple[int, str]
 """Status and problem; the second is empty if there is none."""
-Bring = Callable[[Served, pytest.MonkeyPatch], Got]
+Trigger = Callable[[RunningServer, pytest.MonkeyPatch], StatusAndProblem]
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,184 +31,186 @@ class Cause:
     status: int
     problem: str
     text: str
-    bring: Bring
+    trigger: Trigger
 
 
-def got(answer: Answer) -> Got:
-    return answer.status, answer.problem if answer.status >= 400 else ""
+def status_and_problem(response: HttpResult) -> StatusAndProblem:
+    return response.status, response.problem if response.status >= 400 else ""
 
 
-def ask(method: str, target: str, body: bytes | None = None, **headers: str) -> Bring:
-    named = {name.replace("_", "-"): text for name, text in headers.items()}
-    return lambda served, patch: got(served.call(method, target, body, named))
+def request(method: str, target: str, body: bytes | None = None, **headers: str) -> Trigger:
+    request_headers = {name.replace("_", "-"): text for name, text in headers.items()}
+    return lambda server, patch: status_and_problem(server.call(method, target, body, request_headers))
 
 
-def after(first: tuple[str, str, bytes | None], last: Bring) -> Bring:
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
-        served.call(*first)
-        return last(served, patch)
+def after(first: tuple[str, str, bytes | None], then: Trigger) -> Trigger:
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+        server.call(*first)
+        return then(server, patch)
 
-    return bring
+    return trigger
 
 
-def after_named(last: Bring) -> Bring:
+def after_idempotent_increment(then: Trigger) -> Trigger:
     """After an add whose name is ``a``."""
 
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
-        served.call("POST", "/v1/kv/cause-named?add=1", None, {"Idempotency-Key": "a"})
-        return last(served, patch)
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+        server.call("POST", "/v1/kv/cause-named?add=1", None, {"Idempotency-Key": "a"})
+        return then(server, patch)
 
-    return bring
-
-
-def send(data: bytes) -> Bring:
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
-        answer = served.send_raw(data)
-        _, _, rest = answer.partition(b"/problems/")
-        return int(answer.split(b" ")[1]), rest.partition(b'"')[0].decode()
-
-    return bring
+    return trigger
 
 
-def refused(reason: Refusal) -> Bring:
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
-        refusal = Refused(reason, "refused by a test")
-        patch.setattr(served.node, "begin_put", lambda _key, _value, reply, *_: reply(refusal))
-        patch.setattr(served.node, "begin_writes", lambda _changes, reply: reply(refusal))
-        return got(served.put("/v1/kv/refused", b"x"))
+def send(data: bytes) -> Trigger:
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+        response = server.send_raw(data)
+        _, _, rest = response.partition(b"/problems/")
+        return int(response.split(b" ")[1]), rest.partition(b'"')[0].decode()
 
-    return bring
-
-
-def patched(attribute: str, value: object, last: Bring) -> Bring:
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
-        patch.setattr(served.node, attribute, value)
-        return last(served, patch)
-
-    return bring
+    return trigger
 
 
-def patch_of(name: str, value: object, last: Bring) -> Bring:
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
+def rejected_write(reason: RejectReason) -> Trigger:
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+        rejection = Rejected(reason, "refused by a test")
+        patch.setattr(server.node, "begin_put", lambda _key, _value, reply, *_: reply(rejection))
+        patch.setattr(server.node, "begin_writes", lambda _changes, reply: reply(rejection))
+        return status_and_problem(server.put("/v1/kv/refused", b"x"))
+
+    return trigger
+
+
+def with_node_attribute(attribute: str, value: object, then: Trigger) -> Trigger:
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+        patch.setattr(server.node, attribute, value)
+        return then(server, patch)
+
+    return trigger
+
+
+def with_patch(name: str, value: object, then: Trigger) -> Trigger:
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
         patch.setattr(name, value)
-        return last(served, patch)
+        return then(server, patch)
 
-    return bring
+    return trigger
 
 
-def guarded(last: Bring) -> Bring:
+def with_accounts(then: Trigger) -> Trigger:
     """With accounts, of which one may read keys that begin with ``a``."""
-    return patched("guard", TrustingGuard(), last)
+    return with_node_attribute("guard", TrustingAuthenticator(), then)
 
 
-def bring_too_many_guesses(served: Served, patch: pytest.MonkeyPatch) -> Got:
-    async def refuse(self: TrustingGuard, authorization: str | None, client: str) -> Account:
-        raise UnknownClientError("wait", wait_s=9)
+def trigger_too_many_guesses(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+    async def reject(self: TrustingAuthenticator, authorization: str | None, client: str) -> Account:
+        raise AuthenticationError("wait", retry_after_s=9)
 
-    patch.setattr(TrustingGuard, "identify", refuse)
-    return guarded(ask("GET", "/v1/kv/a"))(served, patch)
+    patch.setattr(TrustingAuthenticator, "authenticate", reject)
+    return with_accounts(request("GET", "/v1/kv/a"))(server, patch)
 
 
-def unreadable(error: type[CorruptRowError]) -> Bring:
-    def fail(store: MemoryStore, asked: Key | list[Key]) -> None:
+def unreadable(error: type[CorruptRowError]) -> Trigger:
+    def fail(store: MemoryStore, keys: Key | list[Key]) -> None:
         raise error("raised by a test")
 
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
         patch.setattr(MemoryStore, "get", fail)
         patch.setattr(MemoryStore, "get_many", fail)
-        return got(served.get("/v1/kv/a"))
+        return status_and_problem(server.get("/v1/kv/a"))
 
-    return bring
+    return trigger
 
 
-def bring_too_many_connections(served: Served, patch: pytest.MonkeyPatch) -> Got:
+def trigger_too_many_connections(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
     patch.setattr(connection, "CONNECTIONS_MAX", 0)
-    return send(b"")(served, patch)
+    return send(b"")(server, patch)
 
 
-def bring_siblings(served: Served, patch: pytest.MonkeyPatch) -> Got:
+def trigger_siblings(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
     for number in range(2):
-        served.put("/v1/mv/cause-siblings", b"%d" % number)
-    return got(served.get("/v1/mv/cause-siblings"))
+        server.put("/v1/mv/cause-siblings", b"%d" % number)
+    return status_and_problem(server.get("/v1/mv/cause-siblings"))
 
 
-def bring_too_many_siblings(served: Served, patch: pytest.MonkeyPatch) -> Got:
+def trigger_too_many_siblings(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
     for number in range(SIBLINGS_MAX):
-        served.put("/v1/mv/cause-many", b"%d" % number)
-    return got(served.put("/v1/mv/cause-many", b"x"))
+        server.put("/v1/mv/cause-many", b"%d" % number)
+    return status_and_problem(server.put("/v1/mv/cause-many", b"x"))
 
 
-def bring_entry_too_large(served: Served, patch: pytest.MonkeyPatch) -> Got:
+def trigger_entry_too_large(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
     for number in range(3):
-        served.put("/v1/mv/cause-large", b"%d" % number * VALUE_BYTES_MAX)
-    return got(served.put("/v1/mv/cause-large", b"x" * VALUE_BYTES_MAX))
+        server.put("/v1/mv/cause-large", b"%d" % number * VALUE_BYTES_MAX)
+    return status_and_problem(server.put("/v1/mv/cause-large", b"x" * VALUE_BYTES_MAX))
 
 
-def bring_line_too_long(served: Served, patch: pytest.MonkeyPatch) -> Got:
+def trigger_line_too_long(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
     patch.setattr("kvgossip.api.batches.handler.LINE_BYTES_MAX", 10)
-    return line(b'{"op": "get", "key": "a"}')(served, patch)
+    return batch_line(b'{"op": "get", "key": "a"}')(server, patch)
 
 
-def bring_slow_body(served: Served, patch: pytest.MonkeyPatch) -> Got:
+def trigger_slow_body(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
     patch.setattr("kvgossip.api.http.body.BODY_TIMEOUT_S", 0.1)
-    return send(b"PUT /v1/kv/slow HTTP/1.1\r\nHost: n\r\nContent-Length: 3\r\n\r\nx")(served, patch)
+    return send(b"PUT /v1/kv/slow HTTP/1.1\r\nHost: n\r\nContent-Length: 3\r\n\r\nx")(server, patch)
 
 
-def bring_purged(served: Served, patch: pytest.MonkeyPatch) -> Got:
-    dot = served.put("/v1/kv/cause-purged", b"x").headers["kv-dot"]
-    served.call("DELETE", "/v1/history/kv/cause-purged")
-    return got(served.get(f"/v1/history/kv/cause-purged?version={dot}"))
+def trigger_purged(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+    dot = server.put("/v1/kv/cause-purged", b"x").headers["kv-dot"]
+    server.call("DELETE", "/v1/history/kv/cause-purged")
+    return status_and_problem(server.get(f"/v1/history/kv/cause-purged?version={dot}"))
 
 
-def bring_expired_version(served: Served, patch: pytest.MonkeyPatch) -> Got:
-    written = served.put("/v1/kv/cause-expired?ttl=1h", b"x").headers
+def trigger_expired_version(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+    written = server.put("/v1/kv/cause-expired?ttl=1h", b"x").headers
     patch.setattr("kvgossip.service.caller.Caller.wall_ms", lambda _: 1 << 44)
-    return got(served.call("POST", f"/v1/revert/kv/cause-expired?to={written['kv-dot']}"))
+    return status_and_problem(server.call("POST", f"/v1/revert/kv/cause-expired?to={written['kv-dot']}"))
 
 
-def line(raw: bytes) -> Bring:
+def batch_line(raw: bytes) -> Trigger:
     """The status of a line of a batch; the batch itself is 200."""
 
-    def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
-        answer = served.call("POST", "/v1/batch", raw)
-        assert answer.status == 200
-        document = answer.json()
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+        response = server.call("POST", "/v1/batch", raw)
+        assert response.status == 200
+        document = response.json()
         problem = document.get("problem", {})
         assert isinstance(document["status"], int)
         assert isinstance(problem, dict)
         return document["status"], str(problem.get("type", "")).removeprefix("/problems/")
 
-    return bring
+    return trigger
 
 
 X = b"x"
 GET_A = b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n"
-MADE = ("PUT", "/v1/kv/cause", X)
+CREATE_KEY = ("PUT", "/v1/kv/cause", X)
 
 CAUSES = [
-    Cause(200, "", "A successful GET.", after(MADE, ask("GET", "/v1/kv/cause"))),
-    Cause(200, "", "Any batch, whatever the results of its lines.", ask("POST", "/v1/batch", b"{")),
-    Cause(201, "", "A PUT created a key that had no value on this node.", ask("PUT", "/v1/kv/cause-new", X)),
+    Cause(200, "", "A successful GET.", after(CREATE_KEY, request("GET", "/v1/kv/cause"))),
+    Cause(200, "", "Any batch, whatever the results of its lines.", request("POST", "/v1/batch", b"{")),
+    Cause(
+        201, "", "A PUT created a key that had no value on this node.", request("PUT", "/v1/kv/cause-new", X)
+    ),
     Cause(
         202,
         "",
         "The write is stored, but has not yet reached as many nodes"
         " as [`copies`](#waiting-for-replicas) requires.",
-        ask("PUT", "/v1/kv/cause?copies=2", X),
+        request("PUT", "/v1/kv/cause?copies=2", X),
     ),
-    Cause(204, "", "A PUT replaced an existing value.", after(MADE, ask("PUT", "/v1/kv/cause", X))),
+    Cause(204, "", "A PUT replaced an existing value.", after(CREATE_KEY, request("PUT", "/v1/kv/cause", X))),
     Cause(
         204,
         "",
         "A successful DELETE of one key, whether or not the key existed.",
-        ask("DELETE", "/v1/kv/cause-unknown"),
+        request("DELETE", "/v1/kv/cause-unknown"),
     ),
-    Cause(300, "", "The `mv` key has several values.", bring_siblings),
+    Cause(300, "", "The `mv` key has several values.", trigger_siblings),
     Cause(
         304,
         "",
         "The version on this node matches `If-None-Match`.",
-        after(MADE, ask("GET", "/v1/kv/cause", If_None_Match="*")),
+        after(CREATE_KEY, request("GET", "/v1/kv/cause", If_None_Match="*")),
     ),
     Cause(
         400,
@@ -216,156 +218,161 @@ CAUSES = [
         "The request is not valid HTTP/1.1, or has an invalid `Host`, a `Content-Range` or a corrupt body.",
         send(b"GET / HTTP/1.1\r\nbroken\r\n\r\n"),
     ),
-    Cause(400, "bad-target", "The request target contains a `#`.", ask("GET", "/v1/kv/a#b")),
-    Cause(400, "bad-key", "The key is empty, too long or not UTF-8.", ask("GET", "/v1/kv/%ff")),
+    Cause(400, "bad-target", "The request target contains a `#`.", request("GET", "/v1/kv/a#b")),
+    Cause(400, "bad-key", "The key is empty, too long or not UTF-8.", request("GET", "/v1/kv/%ff")),
     Cause(
         400,
         "bad-context",
         "The causal context belongs to another key or cluster, or was sent for a `kv` key.",
-        ask("PUT", "/v1/mv/a", X, Kv_Context="AAAA"),
+        request("PUT", "/v1/mv/a", X, Kv_Context="AAAA"),
     ),
     Cause(
         400,
         "bad-token",
         "The watch token or session token was not issued by this cluster.",
-        ask("GET", "/v1/kv?watch&token=AAAA"),
+        request("GET", "/v1/kv?watch&token=AAAA"),
     ),
     Cause(
         400,
         "unknown-parameter",
         "The endpoint does not support this query parameter.",
-        ask("GET", "/v1/kv?limits=1"),
+        request("GET", "/v1/kv?limits=1"),
     ),
-    Cause(400, "bad-parameter", "A query parameter has an invalid value.", ask("GET", "/v1/kv?limit=0")),
+    Cause(400, "bad-parameter", "A query parameter has an invalid value.", request("GET", "/v1/kv?limit=0")),
     Cause(
         400,
         "bad-ttl",
         "The TTL is zero, longer than ten years or not a duration.",
-        ask("PUT", "/v1/kv/a?ttl=0", X),
+        request("PUT", "/v1/kv/a?ttl=0", X),
     ),
-    Cause(400, "bad-cursor", "The cursor belongs to a different listing.", ask("GET", "/v1/kv?cursor=x")),
+    Cause(400, "bad-cursor", "The cursor belongs to a different listing.", request("GET", "/v1/kv?cursor=x")),
     Cause(
-        400, "bad-body", "The body is not the JSON that the endpoint expects.", ask("POST", "/v1/set/a", b"{")
+        400,
+        "bad-body",
+        "The body is not the JSON that the endpoint expects.",
+        request("POST", "/v1/set/a", b"{"),
     ),
-    Cause(400, "bad-line", "A batch line is not a valid operation.", line(b"{")),
+    Cause(400, "bad-line", "A batch line is not a valid operation.", batch_line(b"{")),
     Cause(
         400,
         "bad-precondition",
         "`If-Match` or `If-None-Match` is neither `*` nor a list of ETags.",
-        ask("GET", "/v1/kv/a", If_Match="x"),
+        request("GET", "/v1/kv/a", If_Match="x"),
     ),
     Cause(
         401,
         "unknown-account",
         "The credentials are missing or wrong.",
-        guarded(ask("GET", "/v1/kv/a")),
+        with_accounts(request("GET", "/v1/kv/a")),
     ),
     Cause(
         403,
         "missing-right",
         "The account lacks a [permission](#authentication), which `detail` names.",
-        guarded(ask("GET", "/v1/kv/b", Authorization=header_of("read a"))),
+        with_accounts(request("GET", "/v1/kv/b", Authorization=authorization_for("read a"))),
     ),
     Cause(
         403,
         "foreign-page",
         "A web page from [another origin](#cross-origin-requests) attempted a write.",
-        ask("POST", "/v1/batch", X, Origin="http://foreign.example"),
+        request("POST", "/v1/batch", X, Origin="http://foreign.example"),
     ),
-    Cause(404, "unknown-path", "There is no such endpoint.", ask("GET", "/nowhere")),
-    Cause(404, "not-found", "The key has no value on this node.", ask("GET", "/v1/kv/cause-none")),
+    Cause(404, "unknown-path", "There is no such endpoint.", request("GET", "/nowhere")),
+    Cause(404, "not-found", "The key has no value on this node.", request("GET", "/v1/kv/cause-none")),
     Cause(
         404,
         "unknown-version",
         "The [history](HISTORY.md) of the key has no such version on this node, or a key to revert has no "
         "version at all.",
-        ask("GET", "/v1/history/kv/cause?version=31c9-88"),
+        request("GET", "/v1/history/kv/cause?version=31c9-88"),
     ),
     Cause(
         405,
         "method-not-allowed",
         "The endpoint does not support this method. See the `Allow` header.",
-        ask("POST", "/v1/kv/a", X),
+        request("POST", "/v1/kv/a", X),
     ),
     Cause(
         406,
         "not-acceptable",
         "`Accept` matches none of the [response formats](#response-formats) of the `mv` key.",
-        after(("PUT", "/v1/mv/cause", X), ask("GET", "/v1/mv/cause", Accept="text/none")),
+        after(("PUT", "/v1/mv/cause", X), request("GET", "/v1/mv/cause", Accept="text/none")),
     ),
-    Cause(408, "request-timeout", "The body or a batch line arrived too slowly.", bring_slow_body),
+    Cause(408, "request-timeout", "The body or a batch line arrived too slowly.", trigger_slow_body),
     Cause(
         409,
         "too-many-siblings",
         "The `mv` key has too many siblings. Read it, and write with the returned context.",
-        bring_too_many_siblings,
+        trigger_too_many_siblings,
     ),
     Cause(
         409,
         "not-a-number",
         "An [increment](TYPES.md#counters) was applied to a value that is not an integer.",
-        after(("PUT", "/v1/kv/cause-text", X), ask("POST", "/v1/kv/cause-text?add=1")),
+        after(("PUT", "/v1/kv/cause-text", X), request("POST", "/v1/kv/cause-text?add=1")),
     ),
     Cause(
         409,
         "out-of-range",
         "The increment would take the counter beyond its [limit](TYPES.md#limits).",
-        after(("PUT", "/v1/kv/cause-high", b"%d" % (2**59 - 1)), ask("POST", "/v1/kv/cause-high?add=1")),
+        after(("PUT", "/v1/kv/cause-high", b"%d" % (2**59 - 1)), request("POST", "/v1/kv/cause-high?add=1")),
     ),
     Cause(
         409,
         "old-member",
         "A node runs an older release that cannot read this write. `detail` names the node.",
-        refused(Refusal.OLD_MEMBER),
+        rejected_write(RejectReason.OLD_MEMBER),
     ),
     Cause(
         409,
         "no-history",
         "A [revert](HISTORY.md#how-a-revert-decides) names a time before the history of its keys began.",
-        ask("POST", "/v1/revert/kv?prefix=cause&to=1d"),
+        request("POST", "/v1/revert/kv?prefix=cause&to=1d"),
     ),
     Cause(
         409,
         "no-version-value",
         "The version is a delete, or its value was purged.",
-        bring_purged,
+        trigger_purged,
     ),
     Cause(
         409,
         "version-expired",
         "The version to restore has expired, and the request has no `ttl`.",
-        bring_expired_version,
+        trigger_expired_version,
     ),
     Cause(
         409,
         "stamps-exhausted",
         "The key already has the highest possible timestamp, in the year 3000.",
-        refused(Refusal.STAMPS_EXHAUSTED),
+        rejected_write(RejectReason.STAMPS_EXHAUSTED),
     ),
     Cause(
         412,
         "precondition-failed",
         "The [condition](#conditional-requests) does not hold on this node.",
-        ask("PUT", "/v1/kv/cause-none", X, If_Match="*"),
+        request("PUT", "/v1/kv/cause-none", X, If_Match="*"),
     ),
-    Cause(413, "line-too-long", "A batch line is too long.", bring_line_too_long),
+    Cause(413, "line-too-long", "A batch line is too long.", trigger_line_too_long),
     Cause(
         413,
         "value-too-large",
         "The value exceeds the [size limit](#limits).",
-        ask("PUT", "/v1/kv/a", b"x" * (VALUE_BYTES_MAX + 1)),
+        request("PUT", "/v1/kv/a", b"x" * (VALUE_BYTES_MAX + 1)),
     ),
     Cause(
         413,
         "too-many-changes",
         "The request changes too many elements or counters at once.",
-        ask("POST", "/v1/set/cause", json.dumps({"add": [str(n) for n in range(CHANGES_MAX + 1)]}).encode()),
+        request(
+            "POST", "/v1/set/cause", json.dumps({"add": [str(n) for n in range(CHANGES_MAX + 1)]}).encode()
+        ),
     ),
     Cause(
         413,
         "entry-too-large",
         "The siblings of the `mv` key would exceed their total size limit.",
-        bring_entry_too_large,
+        trigger_entry_too_large,
     ),
     Cause(
         414,
@@ -377,10 +384,13 @@ CAUSES = [
         415,
         "bad-content-type",
         "The `Content-Type` is malformed.",
-        ask("PUT", "/v1/kv/a", X, Content_Type="x"),
+        request("PUT", "/v1/kv/a", X, Content_Type="x"),
     ),
     Cause(
-        415, "content-encoding", "The body is compressed.", ask("PUT", "/v1/kv/a", X, Content_Encoding="gzip")
+        415,
+        "content-encoding",
+        "The body is compressed.",
+        request("PUT", "/v1/kv/a", X, Content_Encoding="gzip"),
     ),
     Cause(
         417,
@@ -392,15 +402,17 @@ CAUSES = [
         421,
         "unknown-host",
         "`Host` is not one of the node's [allowed host names](#allowed-host-names).",
-        guarded(ask("GET", "/v1/kv/a", Host="any.example")),
+        with_accounts(request("GET", "/v1/kv/a", Host="any.example")),
     ),
     Cause(
         422,
         "key-reused",
         "The `Idempotency-Key` was already used with a different amount.",
-        after_named(ask("POST", "/v1/kv/cause-named?add=2", Idempotency_Key="a")),
+        after_idempotent_increment(request("POST", "/v1/kv/cause-named?add=2", Idempotency_Key="a")),
     ),
-    Cause(429, "too-many-guesses", "This client has sent too many wrong passwords.", bring_too_many_guesses),
+    Cause(
+        429, "too-many-guesses", "This client has sent too many wrong passwords.", trigger_too_many_guesses
+    ),
     Cause(
         431,
         "headers-too-large",
@@ -411,9 +423,9 @@ CAUSES = [
         500,
         "internal-error",
         "The node hit a bug. Its log has the details.",
-        after(MADE, patched("replica", None, ask("GET", "/v1/kv/cause"))),
+        after(CREATE_KEY, with_node_attribute("replica", None, request("GET", "/v1/kv/cause"))),
     ),
-    Cause(501, "unknown-method", "The method is not a standard HTTP method.", ask("PURGE", "/v1/kv/a")),
+    Cause(501, "unknown-method", "The method is not a standard HTTP method.", request("PURGE", "/v1/kv/a")),
     Cause(
         501,
         "transfer-coding",
@@ -424,63 +436,68 @@ CAUSES = [
         503,
         "not-ready",
         "The node is starting, stopping or bootstrapping.",
-        patched("_is_stopping", True, ask("GET", "/readyz")),
+        with_node_attribute("_is_stopping", True, request("GET", "/readyz")),
     ),
     Cause(
         503,
         "incomplete",
         "The result depends on the absence of data, and the node's copy is"
         " [incomplete](RUNNING.md#incomplete-nodes).",
-        patch_of("kvgossip.node.replica.Replica.is_incomplete", True, ask("GET", "/v1/kv")),
+        with_patch("kvgossip.node.replica.Replica.is_incomplete", True, request("GET", "/v1/kv")),
     ),
     Cause(
         503,
         "overloaded",
         "Writes are arriving faster than the disk can store them.",
-        refused(Refusal.OVERLOADED),
+        rejected_write(RejectReason.OVERLOADED),
     ),
     Cause(
-        503, "too-many-connections", "The node has reached its connection limit.", bring_too_many_connections
+        503,
+        "too-many-connections",
+        "The node has reached its connection limit.",
+        trigger_too_many_connections,
     ),
     Cause(
         503,
         "too-many-watches",
         "The node has reached its limit of open watches.",
-        patch_of(
-            "kvgossip.api.connections.Connections.note_watching", lambda *_: False, ask("GET", "/v1/kv?watch")
+        with_patch(
+            "kvgossip.api.connections.Connections.note_watching",
+            lambda *_: False,
+            request("GET", "/v1/kv?watch"),
         ),
     ),
     Cause(
         503,
         "behind",
         "The node has not yet received all writes that the [session](#sessions) has seen.",
-        patch_of(
+        with_patch(
             "kvgossip.service.sessions.SessionToken.is_held",
             lambda *_: False,
-            ask("GET", "/v1/kv/a?max-wait=0", Kv_Session="new"),
+            request("GET", "/v1/kv/a?max-wait=0", Kv_Session="new"),
         ),
     ),
     Cause(
         503,
         "stale",
         "The node's data may be older than [`max-staleness`](#bounded-staleness) allows.",
-        patch_of(
+        with_patch(
             "kvgossip.node.replica.Replica.staleness_ms",
             lambda *_: None,
-            ask("GET", "/v1/kv/a?max-staleness=1&max-wait=0"),
+            request("GET", "/v1/kv/a?max-staleness=1&max-wait=0"),
         ),
     ),
     Cause(
         503,
         "read-only",
         "After a disk failure, the node rejects writes until it is restarted.",
-        refused(Refusal.READ_ONLY),
+        rejected_write(RejectReason.READ_ONLY),
     ),
     Cause(
         503,
         "disk-failed",
         "A disk write failed, and nothing was stored. Retry the request.",
-        refused(Refusal.DISK_FAILED),
+        rejected_write(RejectReason.DISK_FAILED),
     ),
     Cause(503, "disk-failed", "A disk read failed. Retry the request.", unreadable(ReadFailedError)),
     Cause(503, "row-unreadable", "The key is corrupt on this node's disk.", unreadable(CorruptRowError)),
@@ -488,7 +505,7 @@ CAUSES = [
         503,
         "outcome-unknown",
         "The disk failed during the write, or a change to many keys or elements failed partway through.",
-        refused(Refusal.OUTCOME_UNKNOWN),
+        rejected_write(RejectReason.OUTCOME_UNKNOWN),
     ),
     Cause(
         505,
@@ -496,65 +513,65 @@ CAUSES = [
         "The request uses HTTP/2 or HTTP/0.9.",
         send(b"GET /livez HTTP/2.0\r\nHost: n\r\n\r\n"),
     ),
-    Cause(507, "disk-full", "The node is out of disk space.", refused(Refusal.DISK_FULL)),
+    Cause(507, "disk-full", "The node is out of disk space.", rejected_write(RejectReason.DISK_FULL)),
 ]
 """Those that an application meets: docs/HTTP.md."""
 
 OPERATORS_CAUSES = [
-    Cause(303, "", "`/` redirects to the [web UI](BROWSER.md) at `/ui`.", ask("GET", "/")),
+    Cause(303, "", "`/` redirects to the [web UI](BROWSER.md) at `/ui`.", request("GET", "/")),
     Cause(
         202,
         "",
         "The node has accepted a leave, join or compaction request.",
-        ask("POST", "/v1/cluster/leave"),
+        request("POST", "/v1/cluster/leave"),
     ),
     Cause(
         400,
         "bad-faults",
         "The fault rules are malformed or name an unknown node.",
-        ask("POST", "/v1/faults", X),
+        request("POST", "/v1/faults", X),
     ),
     Cause(
         400,
         "bad-tags",
         "The tags are malformed, too many or too long.",
-        ask("PUT", "/v1/cluster/tags", b'{"": "x"}'),
+        request("PUT", "/v1/cluster/tags", b'{"": "x"}'),
     ),
-    Cause(400, "bad-dot", "The dot is malformed.", ask("GET", "/v1/writes/1")),
+    Cause(400, "bad-dot", "The dot is malformed.", request("GET", "/v1/writes/1")),
     Cause(
         404,
         "unknown-member",
         "No node has this name or replica ID.",
-        ask("POST", "/v1/cluster/forget/nobody"),
+        request("POST", "/v1/cluster/forget/nobody"),
     ),
-    Cause(404, "no-peer", "No other node is alive and healthy.", ask("GET", "/gossip/get-peer")),
+    Cause(404, "no-peer", "No other node is alive and healthy.", request("GET", "/gossip/get-peer")),
     Cause(
         409,
         "member-present",
         "The node cannot be forgotten, because it is not down and has not left.",
-        ask("POST", "/v1/cluster/forget/n1"),
+        request("POST", "/v1/cluster/forget/n1"),
     ),
     Cause(
         409,
         "not-drained",
         "The node did not leave, because no peer acknowledged its writes within `drain`.",
-        patch_of(
+        with_patch(
             "kvgossip.node.replica.Replica.count_backlog",
             lambda *_: 1,
-            ask("POST", "/v1/cluster/leave?drain=0"),
+            request("POST", "/v1/cluster/leave?drain=0"),
         ),
     ),
     Cause(
         503,
         "too-many-listeners",
         "The node has reached its limit of membership event streams.",
-        patch_of("kvgossip.runtime.member_feed.LISTENERS_MAX", 0, ask("GET", "/v1/cluster/events")),
+        with_patch("kvgossip.runtime.member_feed.LISTENERS_MAX", 0, request("GET", "/v1/cluster/events")),
     ),
     Cause(
         503,
         "too-many-backups",
         "The node has reached its limit of concurrent backups.",
-        patch_of("kvgossip.api.admin.backup.BACKUPS_MAX", 0, ask("GET", "/v1/backup")),
+        with_patch("kvgossip.api.admin.backup.BACKUPS_MAX", 0, request("GET", "/v1/backup")),
     ),
 ]
 """Those of paths for operators alone: docs/OPERATORS-API.md."""

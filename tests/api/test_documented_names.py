@@ -14,18 +14,18 @@ from tests.docs.markdown import ROOT, read, rows, section
 
 EVENTS = section(read("docs/OPERATORS-API.md"), "Membership events")
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
-FOLDERS = "|".join(sorted(path.parent.name for path in ROOT.glob("kvgossip/*/__init__.py")))
-DOTTED = re.compile(rf"\bkvgossip\.(?:{FOLDERS})\.[\w.]*\w")
+PACKAGES = "|".join(sorted(path.parent.name for path in ROOT.glob("kvgossip/*/__init__.py")))
+DOTTED = re.compile(rf"\bkvgossip\.(?:{PACKAGES})\.[\w.]*\w")
 NAMES = sorted({name for page in PAGES for name in DOTTED.findall(page.read_text())})
 
 
 @pytest.fixture(scope="module", autouse=True)
-def short_or_long() -> None:
+def request_path_mode() -> None:
     """Run once only: how requests are answered does not matter here."""
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_dotted_name_is_a_module_or_stands_in_one(name: str) -> None:
+def test_every_documented_dotted_name_resolves(name: str) -> None:
     module, _, last = name.rpartition(".")
     try:
         import_module(name)
@@ -45,8 +45,8 @@ def test_the_hook_of_the_example_is_called_for_a_new_member() -> None:
     exec(example, names)
     greet_new_members = names["greet_new_members"]
     assert callable(greet_new_members)
-    with serving(memory_node("n1", tuning=QUICK)) as one:
-        greet_new_members(one.node)
-        with joined(one):
+    with serving(memory_node("n1", tuning=QUICK)) as server:
+        greet_new_members(server.node)
+        with joined(server):
             until(lambda: bool(printed))
     assert printed == [("hello,", "n2")]

@@ -13,13 +13,13 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from kvgossip.api.connections import Connections
-from kvgossip.api.fast_path import READ_TOGETHER_MAX
+from kvgossip.api.fast_path import READ_BATCH_MAX
 from kvgossip.api.http import keep_alive
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.http_server import connection
-from kvgossip.api.http_server.states import State
+from kvgossip.api.http_server.states import ConnectionState
 from kvgossip.api.keys import kv
-from kvgossip.api.keys.siblings import WHOLE_BYTES_MAX
+from kvgossip.api.keys.siblings import BUFFERED_BYTES_MAX
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.crdt.entry import Entry
@@ -30,8 +30,8 @@ from kvgossip.runtime.listeners.listener import SHUTDOWN_TIMEOUT_S
 from kvgossip.runtime.node import Node
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
-from tests.api.fast_path_fuzzing import DATE, QUIET_TURNS, Wire, compare
-from tests.api.server import TIMEOUT_S, Served, memory_node, read_to_end, serving
+from tests.api.fast_path_fuzzing import DATE, IDLE_ITERATIONS, FakeTransport, compare
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
 
 PUT = b"PUT /v1/kv/%b HTTP/1.1\r\nHost: n\r\nContent-Length: 1\r\n\r\n%b"
 GET = b"GET /v1/kv/%b HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -39,48 +39,48 @@ LAST = b"GET /livez HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n"
 
 
 @pytest.fixture(scope="module", autouse=True)
-def short_or_long() -> None:
+def request_path_mode() -> None:
     """Only the short path is under test here."""
 
 
-class Disk:
+class BlockableDisk:
     """A disk that can be held."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
-        self.free = threading.Event()
-        self.free.set()
+        self.unblocked = threading.Event()
+        self.unblocked.set()
         write = MemoryStore.write
 
-        def write_when_free(store: MemoryStore, batch: Batch) -> None:
-            assert self.free.wait(TIMEOUT_S)
+        def write_when_unblocked(store: MemoryStore, batch: Batch) -> None:
+            assert self.unblocked.wait(TIMEOUT_S)
             write(store, batch)
 
-        patch.setattr(MemoryStore, "write", write_when_free)
+        patch.setattr(MemoryStore, "write", write_when_unblocked)
 
 
 @pytest.fixture
-def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[Disk]:
-    disk = Disk(monkeypatch)
+def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockableDisk]:
+    disk = BlockableDisk(monkeypatch)
     yield disk
-    disk.free.set()
+    disk.unblocked.set()
 
 
 @pytest.fixture
-def plain(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def fast_responses(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The methods of the requests that took the short path."""
     taken: list[str] = []
-    respond = connection.Connection.answer_plain
+    respond = connection.Connection.send_fast_response
 
-    def note(self: connection.Connection, answer: bytes, *, is_last: bool) -> None:
-        taken.append(answer.split(b"\r\n")[0].decode())
-        respond(self, answer, is_last=is_last)
+    def record(self: connection.Connection, response: bytes, *, is_last: bool) -> None:
+        taken.append(response.split(b"\r\n")[0].decode())
+        respond(self, response, is_last=is_last)
 
-    monkeypatch.setattr(connection.Connection, "answer_plain", note)
+    monkeypatch.setattr(connection.Connection, "send_fast_response", record)
     return taken
 
 
 @pytest.mark.long
-def test_both_paths_say_the_same_to_drawn_streams() -> None:
+def test_fast_path_matches_router_on_random_streams() -> None:
     counts = asyncio.run(compare(range(300)))
     assert counts["plain"] > counts["answers"] / 16, "the short path was hardly taken"
     assert counts["plain_with_accounts"] > counts["answers"] / 64
@@ -89,24 +89,24 @@ def test_both_paths_say_the_same_to_drawn_streams() -> None:
 # -- a connection meanwhile
 
 
-def test_a_connection_returns_to_the_short_path_behind_what_was_not_plain(plain: list[str]) -> None:
-    with serving(memory_node()) as served, connected(served) as raw:
-        for request, answer in (
+def test_connection_returns_to_fast_path_after_routed_request(fast_responses: list[str]) -> None:
+    with serving(memory_node()) as server, connected(server) as sock:
+        for request, status in (
             (PUT % (b"a", b"x"), b"201"),
             (b"PUT /v1/kv/a?ttl=9 HTTP/1.1\r\nHost: n\r\nContent-Length: 1\r\n\r\ny", b"204"),
             (GET % b"a", b"200"),
             (b"DELETE /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n", b"204"),
             (GET % b"a", b"404"),
         ):
-            assert ask(raw, request).startswith(b"HTTP/1.1 " + answer)
-    assert plain == ["HTTP/1.1 201 Created", "HTTP/1.1 200 OK", "HTTP/1.1 404 Not Found"]
+            assert round_trip(sock, request).startswith(b"HTTP/1.1 " + status)
+    assert fast_responses == ["HTTP/1.1 201 Created", "HTTP/1.1 200 OK", "HTTP/1.1 404 Not Found"]
 
 
-def test_a_condition_or_an_mv_key_takes_the_long_path_only_if_it_has_more_to_say(plain: list[str]) -> None:
+def test_conditions_and_mv_keys_use_fast_path_unless_streamed(fast_responses: list[str]) -> None:
     put_new = PUT.replace(b"Host: n", b"Host: n\r\nIf-None-Match: *")
-    large = b"PUT /v1/mv/a HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % (WHOLE_BYTES_MAX + 1)
-    with serving(memory_node()) as served, connected(served) as raw:
-        for request, answer in (
+    large = b"PUT /v1/mv/a HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % (BUFFERED_BYTES_MAX + 1)
+    with serving(memory_node()) as server, connected(server) as sock:
+        for request, response in (
             (put_new % (b"a", b"x"), b"201"),
             (put_new % (b"a", b"y"), b"412"),
             ((PUT % (b"a", b"x")).replace(b"/kv/", b"/mv/"), b"201"),
@@ -114,129 +114,137 @@ def test_a_condition_or_an_mv_key_takes_the_long_path_only_if_it_has_more_to_say
             ((PUT % (b"a", b"y")).replace(b"/kv/", b"/mv/"), b"204"),
             ((GET % b"a").replace(b"/kv/", b"/mv/"), b"300"),
         ):
-            assert ask(raw, request).startswith(b"HTTP/1.1 " + answer)
-        assert [answer[9:12] for answer in plain] == ["201", "412", "201", "200", "204", "300"]
-        served.send_raw(large + b"z" * (WHOLE_BYTES_MAX + 1) + LAST)
-        plain.clear()
-        several = served.get("/v1/mv/a")
-        assert (several.status, several.headers["transfer-encoding"], plain) == (300, "chunked", [])
+            assert round_trip(sock, request).startswith(b"HTTP/1.1 " + response)
+        assert [response[9:12] for response in fast_responses] == ["201", "412", "201", "200", "204", "300"]
+        server.send_raw(large + b"z" * (BUFFERED_BYTES_MAX + 1) + LAST)
+        fast_responses.clear()
+        several = server.get("/v1/mv/a")
+        assert (several.status, several.headers["transfer-encoding"], fast_responses) == (300, "chunked", [])
 
 
-def test_requests_behind_a_put_that_waits_are_answered_behind_it_in_order(
-    disk: Disk, plain: list[str]
+def test_requests_pipelined_after_pending_put_stay_ordered(
+    disk: BlockableDisk, fast_responses: list[str]
 ) -> None:
-    with serving(memory_node()) as served, connected(served) as raw:
-        disk.free.clear()
-        raw.sendall(PUT % (b"a", b"x"))
-        with connected(served) as other:  # other connections are served meanwhile
-            assert ask(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
-        raw.sendall(GET % b"a" + PUT % (b"a", b"y"))
-        raw.sendall(GET % b"a" + LAST)
-        disk.free.set()
-        said = read_to_end(raw)
-    assert [answer[:3] for answer in said.split(b"HTTP/1.1 ")[1:]] == [b"201", b"200", b"204", b"200", b"200"]
-    assert said.index(b"\r\n\r\nx") < said.index(b"\r\n\r\ny")
-    assert [answer[9:12] for answer in plain] == ["404", "201", "200", "204", "200"]
+    with serving(memory_node()) as server, connected(server) as sock:
+        disk.unblocked.clear()
+        sock.sendall(PUT % (b"a", b"x"))
+        with connected(server) as other:  # other connections are served meanwhile
+            assert round_trip(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
+        sock.sendall(GET % b"a" + PUT % (b"a", b"y"))
+        sock.sendall(GET % b"a" + LAST)
+        disk.unblocked.set()
+        output = read_to_end(sock)
+    assert [response[:3] for response in output.split(b"HTTP/1.1 ")[1:]] == [
+        b"201",
+        b"200",
+        b"204",
+        b"200",
+        b"200",
+    ]
+    assert output.index(b"\r\n\r\nx") < output.index(b"\r\n\r\ny")
+    assert [response[9:12] for response in fast_responses] == ["404", "201", "200", "204", "200"]
 
 
-def test_a_put_that_waits_longer_than_an_idle_connection_may_is_answered(
-    disk: Disk, monkeypatch: pytest.MonkeyPatch, plain: list[str]
+def test_idle_timeout_does_not_apply_to_pending_put(
+    disk: BlockableDisk, monkeypatch: pytest.MonkeyPatch, fast_responses: list[str]
 ) -> None:
     monkeypatch.setattr(keep_alive, "GRACE_S", 0.1)
-    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as served, connected(served) as raw:
-        disk.free.clear()
-        raw.sendall(PUT % (b"a", b"x"))
-        with connected(served) as idle:  # opened later, and closed in time
+    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as server, connected(server) as sock:
+        disk.unblocked.clear()
+        sock.sendall(PUT % (b"a", b"x"))
+        with connected(server) as idle:  # opened later, and closed in time
             assert read_to_end(idle) == b""
-        disk.free.set()
-        assert read_to_end(raw).startswith(b"HTTP/1.1 201 ")  # and then it is closed as an idle one
-    assert plain == ["HTTP/1.1 201 Created"]
+        disk.unblocked.set()
+        assert read_to_end(sock).startswith(b"HTTP/1.1 201 ")  # and then it is closed as an idle one
+    assert fast_responses == ["HTTP/1.1 201 Created"]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_cached", [False, True])
-def test_an_answer_gives_the_next_request_its_time(
-    monkeypatch: pytest.MonkeyPatch, plain: list[str], is_cached: bool
+def test_response_resets_idle_timeout(
+    monkeypatch: pytest.MonkeyPatch, fast_responses: list[str], is_cached: bool
 ) -> None:
     monkeypatch.setattr(keep_alive, "GRACE_S", 0.5)
-    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as served, connected(served) as raw:
-        began_s = time.monotonic()
-        while time.monotonic() < began_s + 1.0:
-            assert ask(raw, GET % (b"a" if is_cached else b"%d" % len(plain))).startswith(b"HTTP/1.1 404 ")
-        assert read_to_end(raw) == b""
-    assert (served.node.read_cache.hit_count if is_cached else len(plain)) > 10
+    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as server, connected(server) as sock:
+        started_s = time.monotonic()
+        while time.monotonic() < started_s + 1.0:
+            assert round_trip(sock, GET % (b"a" if is_cached else b"%d" % len(fast_responses))).startswith(
+                b"HTTP/1.1 404 "
+            )
+        assert read_to_end(sock) == b""
+    assert (server.node.read_cache.hit_count if is_cached else len(fast_responses)) > 10
 
 
-def test_a_shutdown_waits_for_a_put(disk: Disk, plain: list[str]) -> None:
-    with serving(memory_node()) as served:
-        raw = connected(served)
-        disk.free.clear()
-        raw.sendall(PUT % (b"a", b"x"))
-        with connected(served) as other:
-            assert ask(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
-        threading.Timer(0.2, disk.free.set).start()
-        began_s = time.monotonic()
-    assert time.monotonic() < began_s + SHUTDOWN_TIMEOUT_S
-    with raw:
-        assert read_to_end(raw).startswith(b"HTTP/1.1 201 ")
-    assert plain[-1] == "HTTP/1.1 201 Created"
+def test_a_shutdown_waits_for_a_put(disk: BlockableDisk, fast_responses: list[str]) -> None:
+    with serving(memory_node()) as server:
+        sock = connected(server)
+        disk.unblocked.clear()
+        sock.sendall(PUT % (b"a", b"x"))
+        with connected(server) as other:
+            assert round_trip(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
+        threading.Timer(0.2, disk.unblocked.set).start()
+        started_s = time.monotonic()
+    assert time.monotonic() < started_s + SHUTDOWN_TIMEOUT_S
+    with sock:
+        assert read_to_end(sock).startswith(b"HTTP/1.1 201 ")
+    assert fast_responses[-1] == "HTTP/1.1 201 Created"
 
 
 @pytest.mark.long
-def test_a_client_that_does_not_read_is_answered_no_further(
-    monkeypatch: pytest.MonkeyPatch, plain: list[str]
+def test_client_that_does_not_read_gets_no_more_responses(
+    monkeypatch: pytest.MonkeyPatch, fast_responses: list[str]
 ) -> None:
-    monkeypatch.setattr(connection, "ANSWER_TIMEOUT_S", 0.2)
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/big", b"x" * (1 << 20))
-        with connected(served) as raw:
+    monkeypatch.setattr(connection, "WRITE_TIMEOUT_S", 0.2)
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/big", b"x" * (1 << 20))
+        with connected(server) as sock:
             for count in range(1, 50):
-                raw.sendall(GET % b"big")  # alone, like a client that waits for each answer
-                wait_until(lambda c=count: len(plain) == c or served.api.connection_count == 0)
-                if served.api.connection_count == 0:
+                sock.sendall(GET % b"big")  # alone, like a client that waits for each answer
+                wait_until(lambda c=count: len(fast_responses) == c or server.api.connection_count == 0)
+                if server.api.connection_count == 0:
                     break
-    assert 0 < plain.count("HTTP/1.1 200 OK") <= 8  # what the sockets hold
+    assert 0 < fast_responses.count("HTTP/1.1 200 OK") <= 8  # what the sockets hold
 
 
-def test_a_client_that_is_lost_while_its_put_waits_leaves_nothing_behind(disk: Disk) -> None:
-    with serving(memory_node()) as served:
-        disk.free.clear()
-        with connected(served) as raw:
-            raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # closes by a reset
-            raw.sendall(PUT % (b"a", b"x"))
-            with connected(served) as other:
-                assert ask(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
-        wait_until(lambda: served.api.connection_count == 0)
-        wait_until(lambda: not served.api._connections.opened)
-        disk.free.set()
-        wait_until(lambda: served.get("/v1/kv/a").status == 200)
+def test_disconnect_during_pending_put_leaks_no_connection(disk: BlockableDisk) -> None:
+    with serving(memory_node()) as server:
+        disk.unblocked.clear()
+        with connected(server) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # closes by a reset
+            sock.sendall(PUT % (b"a", b"x"))
+            with connected(server) as other:
+                assert round_trip(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
+        wait_until(lambda: server.api.connection_count == 0)
+        wait_until(lambda: not server.api._connections.opened)
+        disk.unblocked.set()
+        wait_until(lambda: server.get("/v1/kv/a").status == 200)
 
 
 # -- the GETs of one turn of the loop
 
 
-class NodeOrder:
+class SimultaneousClients:
     """Connections without a network. Each asks for a key in the same turn of the loop."""
 
     def __init__(self, node: Node, count: int) -> None:
         self.connections = Connections(node)
-        self.wires = [Wire() for _ in range(count)]
-        self.opened = [self.connections() for _ in self.wires]
-        for wire, opened in zip(self.wires, self.opened, strict=True):
-            opened.connection_made(wire)
+        self.transports = [FakeTransport() for _ in range(count)]
+        self.opened = [self.connections() for _ in self.transports]
+        for transport, opened in zip(self.transports, self.opened, strict=True):
+            opened.connection_made(transport)
 
-    async def ask(self, request: bytes, *, leaving: Sequence[int] = ()) -> list[bytes]:
+    async def request(self, request: bytes, *, disconnecting: Sequence[int] = ()) -> list[bytes]:
         """The answer to each. Those ``leaving`` are lost in the same turn, before they are answered."""
         for number, opened in enumerate(self.opened):
             opened.data_received(request % (b"k%d" % number))
-        for number in leaving:
+        for number in disconnecting:
             self.opened[number].connection_lost(None)
-        for _ in range(QUIET_TURNS):
+        for _ in range(IDLE_ITERATIONS):
             await asyncio.sleep(0)
-        return [bytes(wire.said) for wire in self.wires]
+        return [bytes(transport.output) for transport in self.transports]
 
 
-async def filled(count: int) -> Node:
+async def node_with_keys(count: int) -> Node:
     node = memory_node()
     await node.start()
     for number in range(count):
@@ -244,86 +252,90 @@ async def filled(count: int) -> Node:
     return node
 
 
-def test_gets_of_one_turn_are_read_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gets_in_one_loop_iteration_are_batched(monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
     get_many = MemoryStore.get_many
 
-    def note(store: MemoryStore, keys: list[Key]) -> list[bytes | None]:
+    def record(store: MemoryStore, keys: list[Key]) -> list[bytes | None]:
         sizes.append(len(keys))
         return get_many(store, keys)
 
-    async def ask() -> list[bytes]:
-        node = await filled(READ_TOGETHER_MAX + 3)
-        monkeypatch.setattr(MemoryStore, "get_many", note)
+    async def run() -> list[bytes]:
+        node = await node_with_keys(READ_BATCH_MAX + 3)
+        monkeypatch.setattr(MemoryStore, "get_many", record)
         try:
-            return await NodeOrder(node, READ_TOGETHER_MAX + 3).ask(GET)
+            return await SimultaneousClients(node, READ_BATCH_MAX + 3).request(GET)
         finally:
             await node.stop()
 
-    said = asyncio.run(ask())
-    assert sizes == [READ_TOGETHER_MAX, 3]
-    assert [answer.endswith(b"\r\n\r\n%d" % number) for number, answer in enumerate(said)] == [True] * len(
-        said
-    )
+    output = asyncio.run(run())
+    assert sizes == [READ_BATCH_MAX, 3]
+    assert [response.endswith(b"\r\n\r\n%d" % number) for number, response in enumerate(output)] == [
+        True
+    ] * len(output)
 
 
-def test_a_row_that_cannot_be_read_fails_its_own_get_and_a_client_that_left_none(
+def test_corrupt_row_or_disconnect_does_not_affect_other_gets(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     get = MemoryStore.get
 
-    def get_if_sound(store: MemoryStore, key: Key) -> bytes | None:
+    def get_unless_corrupt(store: MemoryStore, key: Key) -> bytes | None:
         if key.endswith(b"k1"):
             raise CorruptRowError("planted")
         return get(store, key)
 
-    def get_many_if_sound(store: MemoryStore, keys: list[Key]) -> list[bytes | None]:
-        return [get_if_sound(store, key) for key in keys]
+    def get_many_unless_corrupt(store: MemoryStore, keys: list[Key]) -> list[bytes | None]:
+        return [get_unless_corrupt(store, key) for key in keys]
 
-    async def ask() -> list[bytes]:
-        node = await filled(4)
-        monkeypatch.setattr(MemoryStore, "get", get_if_sound)
-        monkeypatch.setattr(MemoryStore, "get_many", get_many_if_sound)
+    async def run() -> list[bytes]:
+        node = await node_with_keys(4)
+        monkeypatch.setattr(MemoryStore, "get", get_unless_corrupt)
+        monkeypatch.setattr(MemoryStore, "get_many", get_many_unless_corrupt)
         try:
-            return await NodeOrder(node, 4).ask(GET, leaving=[2])
+            return await SimultaneousClients(node, 4).request(GET, disconnecting=[2])
         finally:
             await node.stop()
 
-    said = asyncio.run(ask())
-    assert [answer[9:12] for answer in said] == [b"200", b"503", b"", b"200"]
+    output = asyncio.run(run())
+    assert [response[9:12] for response in output] == [b"200", b"503", b"", b"200"]
 
 
-def test_a_bug_is_500_for_its_own_request_alone_as_on_the_long_path(monkeypatch: pytest.MonkeyPatch) -> None:
-    show = kv.show
+def test_unexpected_error_is_500_for_that_request_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    build_response = kv.build_get_response
 
-    def show_but_one(view, condition) -> Answer:
+    def fail_for_one_value(view, condition) -> BufferedResponse:
         if view.value == Value(b"1"):
             raise ValueError("planted")
-        return show(view, condition)
+        return build_response(view, condition)
 
-    async def ask(request: bytes, is_short: bool) -> tuple[list[bytes], list[bool], int]:
-        node = await filled(3)
+    async def run(request: bytes, has_fast_path: bool) -> tuple[list[bytes], list[bool], int]:
+        node = await node_with_keys(3)
         try:
-            turn = NodeOrder(node, 3)
-            if not is_short:
-                monkeypatch.setattr(turn.connections.short_path, "begin", lambda *_: False)
-            said = await turn.ask(request)
+            clients = SimultaneousClients(node, 3)
+            if not has_fast_path:
+                monkeypatch.setattr(clients.connections.fast_path, "begin", lambda *_: False)
+            output = await clients.request(request)
             count = node.measures.requests["/v1/kv/", request.split()[0].decode(), 500]
-            return [DATE.sub(b"", answer) for answer in said], [wire.is_closed for wire in turn.wires], count
+            return (
+                [DATE.sub(b"", response) for response in output],
+                [transport.is_closed for transport in clients.transports],
+                count,
+            )
         finally:
             await node.stop()
 
-    monkeypatch.setattr(kv, "show", show_but_one)
+    monkeypatch.setattr(kv, "build_get_response", fail_for_one_value)
     for request in (GET, b"HEAD" + GET[3:]):
-        short = asyncio.run(ask(request, True))
-        assert [answer[9:12] for answer in short[0]] == [b"200", b"500", b"200"]
-        assert short[1:] == ([False, True, False], 1)
-        assert asyncio.run(ask(request, False))[0][1] == short[0][1]
+        fast = asyncio.run(run(request, True))
+        assert [response[9:12] for response in fast[0]] == [b"200", b"500", b"200"]
+        assert fast[1:] == ([False, True, False], 1)
+        assert asyncio.run(run(request, False))[0][1] == fast[0][1]
 
 
 def test_a_bug_in_reading_fails_no_other_get(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def ask() -> list[bytes]:
-        node = await filled(3)
+    async def run() -> list[bytes]:
+        node = await node_with_keys(3)
         read, read_many = node.replica.read, node.replica.read_many
 
         def read_unless_planted(key: Key) -> tuple[Entry, str] | None:
@@ -331,68 +343,68 @@ def test_a_bug_in_reading_fails_no_other_get(monkeypatch: pytest.MonkeyPatch) ->
                 raise ValueError("planted")
             return read(key)
 
-        def read_but_one(keys: list[Key]) -> list[tuple[Entry, str] | RowError | None]:
+        def read_many_unless_planted(keys: list[Key]) -> list[tuple[Entry, str] | RowError | None]:
             if any(key.endswith(b"k1") for key in keys):
                 raise ValueError("planted")
             return read_many(keys)
 
         monkeypatch.setattr(node.replica, "read", read_unless_planted)
-        monkeypatch.setattr(node.replica, "read_many", read_but_one)
+        monkeypatch.setattr(node.replica, "read_many", read_many_unless_planted)
         try:
-            return await NodeOrder(node, 3).ask(GET)
+            return await SimultaneousClients(node, 3).request(GET)
         finally:
             await node.stop()
 
-    assert [answer[9:12] for answer in asyncio.run(ask())] == [b"200", b"500", b"200"]
+    assert [response[9:12] for response in asyncio.run(run())] == [b"200", b"500", b"200"]
 
 
-def test_an_answer_that_cannot_be_sent_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_send_does_not_block_other_responses(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(data: bytes) -> None:
         raise RuntimeError("planted")
 
-    async def ask() -> list[bytes]:
-        node = await filled(3)
-        turn = NodeOrder(node, 3)
-        monkeypatch.setattr(turn.wires[1], "write", fail)
+    async def run() -> list[bytes]:
+        node = await node_with_keys(3)
+        clients = SimultaneousClients(node, 3)
+        monkeypatch.setattr(clients.transports[1], "write", fail)
         try:
-            said = await turn.ask(GET)
-            assert turn.opened[1]._state is State.IDLE
-            return said
+            output = await clients.request(GET)
+            assert clients.opened[1]._state is ConnectionState.IDLE
+            return output
         finally:
             await node.stop()
 
-    assert [answer[9:12] for answer in asyncio.run(ask())] == [b"200", b"", b"200"]
+    assert [response[9:12] for response in asyncio.run(run())] == [b"200", b"", b"200"]
 
 
-def test_requests_are_counted_on_either_path(plain: list[str]) -> None:
-    with serving(memory_node()) as served, connected(served) as raw:
+def test_requests_are_counted_on_either_path(fast_responses: list[str]) -> None:
+    with serving(memory_node()) as server, connected(server) as sock:
         for request in (PUT % (b"a", b"x"), GET % b"a", GET % b"b", b"HEAD" + (GET % b"a")[3:]):
-            raw.sendall(request)
-            raw.recv(4_096)
-        assert dict(served.node.measures.requests) == {
+            sock.sendall(request)
+            sock.recv(4_096)
+        assert dict(server.node.measures.requests) == {
             ("/livez", "GET", 200): 1,
             ("/v1/kv/", "PUT", 201): 1,
             ("/v1/kv/", "GET", 200): 1,
             ("/v1/kv/", "GET", 404): 1,
             ("/v1/kv/", "HEAD", 200): 1,
         }
-    assert len(plain) == 4
+    assert len(fast_responses) == 4
 
 
-def connected(served: Served) -> socket.socket:
+def connected(server: RunningServer) -> socket.socket:
     """A connection that has had an answer."""
-    raw = socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S)
-    assert ask(raw, b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n").endswith(b"ok\n")
-    return raw
+    sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+    assert round_trip(sock, b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n").endswith(b"ok\n")
+    return sock
 
 
-def ask(raw: socket.socket, request: bytes) -> bytes:
-    raw.sendall(request)
-    return raw.recv(4_096)
+def round_trip(sock: socket.socket, request: bytes) -> bytes:
+    sock.sendall(request)
+    return sock.recv(4_096)
 
 
-def wait_until(claim: object) -> None:
-    assert callable(claim)
+def wait_until(condition: object) -> None:
+    assert callable(condition)
     deadline_s = time.monotonic() + TIMEOUT_S
-    while not claim():
+    while not condition():
         assert time.monotonic() < deadline_s

@@ -15,32 +15,32 @@ from kvgossip.service import ranges
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.operations import write_each
 from tests.api.admin.test_backup import until
-from tests.api.fake_authenticator import ask, trusting_node
-from tests.api.server import Served, memory_node, serving
+from tests.api.fake_authenticator import request_as, trusting_node
+from tests.api.server import RunningServer, memory_node, serving
 
 EVERYTHING = "write,operate"
-COMMON = ("ts", "level", "event", "node", "cluster")
+COMMON_FIELDS = ("ts", "level", "event", "node", "cluster")
 
 
 @contextmanager
-def logging(event: str) -> Iterator[tuple[Served, list[dict[str, object]]]]:
+def capture_log(event: str) -> Iterator[tuple[RunningServer, list[dict[str, object]]]]:
     """A node with accounts, and a list that has the fields of each such event once the block has ended."""
-    log, found = StringIO(), []
-    with serving(trusting_node(log_to=log)) as served:
+    log, events = StringIO(), []
+    with serving(trusting_node(log_to=log)) as server:
         for name in ("app/a", "app/b", "other"):
             for kind in ("kv", "mv"):
-                ask(served, EVERYTHING, "PUT", f"/v1/{kind}/{name}", b"1")
-        yield served, found
+                request_as(server, EVERYTHING, "PUT", f"/v1/{kind}/{name}", b"1")
+        yield server, events
     for line in map(json.loads, log.getvalue().splitlines()):
         if line["event"] == event:
-            found.append({name: value for name, value in line.items() if name not in COMMON})
+            events.append({name: value for name, value in line.items() if name not in COMMON_FIELDS})
 
 
 @pytest.mark.parametrize("kind", ["kv", "mv"])
 def test_a_delete_by_prefix_is_logged(kind: str) -> None:
-    with logging("prefix-deleted") as (served, lines):
-        assert ask(served, "read", "DELETE", f"/v1/{kind}?prefix=app/").status == 403
-        assert ask(served, "write", "DELETE", f"/v1/{kind}?prefix=app/").status == 200
+    with capture_log("prefix-deleted") as (server, lines):
+        assert request_as(server, "read", "DELETE", f"/v1/{kind}?prefix=app/").status == 403
+        assert request_as(server, "write", "DELETE", f"/v1/{kind}?prefix=app/").status == 200
     assert lines == [{"account": "ada", "kind": kind, "prefix": "app/", "count": 2, "outcome": "complete"}]
 
 
@@ -49,18 +49,18 @@ def test_a_delete_by_prefix_that_fails_midway_is_logged(monkeypatch: pytest.Monk
         return [*await write_each(caller, changes[:1]), OperationError(Reason.OVERLOADED, "injected")]
 
     monkeypatch.setattr(ranges, "write_each", fail_after_one)
-    with logging("prefix-deleted") as (served, lines):
-        assert ask(served, "write", "DELETE", "/v1/kv?prefix=app/").problem == "outcome-unknown"
+    with capture_log("prefix-deleted") as (server, lines):
+        assert request_as(server, "write", "DELETE", "/v1/kv?prefix=app/").problem == "outcome-unknown"
     assert [(line["count"], line["outcome"]) for line in lines] == [(1, "incomplete")]
 
 
 @pytest.mark.parametrize(("kind", "element"), [("set", "member"), ("map", "field")])
 def test_the_delete_of_a_whole_collection_is_logged(kind: str, element: str) -> None:
-    with logging("collection-deleted") as (served, lines):
+    with capture_log("collection-deleted") as (server, lines):
         for name in "abc":
-            ask(served, "write", "PUT", f"/v1/{kind}/admins?{element}={name}", b"")
-        assert ask(served, "write", "DELETE", f"/v1/{kind}/admins?{element}=a").status == 204
-        assert ask(served, "write", "DELETE", f"/v1/{kind}/admins").status == 200
+            request_as(server, "write", "PUT", f"/v1/{kind}/admins?{element}={name}", b"")
+        assert request_as(server, "write", "DELETE", f"/v1/{kind}/admins?{element}=a").status == 204
+        assert request_as(server, "write", "DELETE", f"/v1/{kind}/admins").status == 200
     assert lines == [{"account": "ada", "kind": kind, "name": "admins", "count": 2, "outcome": "complete"}]
 
 
@@ -68,20 +68,20 @@ def test_the_delete_of_a_whole_collection_is_logged(kind: str, element: str) -> 
 def test_a_rewind_of_several_batches_is_one_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_interrupted: bool
 ) -> None:
-    def one_by_one(wanted):  # type: ignore[no-untyped-def]
-        for one in wanted:
-            yield [one]
+    def one_by_one(changes):  # type: ignore[no-untyped-def]
+        for change in changes:
+            yield [change]
             if is_interrupted:
                 raise KeyboardInterrupt
 
-    monkeypatch.setattr(rewind, "in_parts", one_by_one)
+    monkeypatch.setattr(rewind, "in_batches", one_by_one)
     monkeypatch.setenv("KVGOSSIP_TOKEN", EVERYTHING)
     file = str(tmp_path / "backup")
-    with logging("keys-rewound") as (served, lines):
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+    with capture_log("keys-rewound") as (server, lines):
+        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
         assert main(["backup", file]) == ExitCode.OK
         for name in ("app/a", "app/b", "app/new"):
-            ask(served, "write", "PUT", f"/v1/kv/{name}", b"2")
+            request_as(server, "write", "PUT", f"/v1/kv/{name}", b"2")
         command = ["restore", file, "--rewind", "--prefix", "app/"]
         main([*command, "--dry-run"])
         assert main(command) == (ExitCode.INTERRUPTED if is_interrupted else ExitCode.OK)
@@ -91,9 +91,9 @@ def test_a_rewind_of_several_batches_is_one_line(
 
 
 @pytest.mark.parametrize("query", ["put=-1", "deleted=x", f"put={'9' * 19}", "incomplete=perhaps"])
-def test_a_malformed_report_of_a_rewind_is_refused_and_not_logged(query: str) -> None:
-    with logging("keys-rewound") as (served, lines):
-        assert ask(served, "write", "POST", f"/v1/rewinds?{query}").problem == "bad-parameter"
+def test_malformed_rewind_report_is_rejected_and_not_logged(query: str) -> None:
+    with capture_log("keys-rewound") as (server, lines):
+        assert request_as(server, "write", "POST", f"/v1/rewinds?{query}").problem == "bad-parameter"
     assert not lines
 
 
@@ -101,13 +101,13 @@ def test_a_forget_is_logged_with_the_members() -> None:
     target = "/v1/cluster/forget/gone"
 
     def states() -> list[str]:
-        members = json.loads(ask(served, "observe", "GET", "/v1/cluster/members").body)["members"]
+        members = json.loads(request_as(server, "observe", "GET", "/v1/cluster/members").body)["members"]
         return [member["state"] for member in members]
 
-    with logging("operator-acted") as (served, lines):
-        seed = served.node.replica.members(served.node.now())[0].member.peer
+    with capture_log("operator-acted") as (server, lines):
+        seed = server.node.replica.members(server.node.now())[0].member.peer
         with serving(memory_node("gone", seeds=(seed,))):
             until(lambda: states() == ["alive", "alive"])
         until(lambda: "left" in states())
-        assert ask(served, "operate", "POST", target).status == 200
+        assert request_as(server, "operate", "POST", target).status == 200
     assert lines == [{"act": f"POST {target}", "account": "ada", "members": "gone", "count": 1}]

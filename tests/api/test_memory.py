@@ -13,7 +13,7 @@ import pytest
 from kvgossip.api.keys import watch
 from kvgossip.config import Tuning
 from kvgossip.runtime import stream_budget
-from tests.api.server import TIMEOUT_S, Served, memory_node, read_to_end, serving
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
 from tests.faults.calls import until
 
 MB = 1_000_000
@@ -33,7 +33,7 @@ FAILING = {
 
 
 @contextmanager
-def without_collections() -> Iterator[None]:
+def tracing_without_gc() -> Iterator[None]:
     """Trace allocations, and free only what no reference cycle holds."""
     gc.disable()
     tracemalloc.start()
@@ -44,12 +44,12 @@ def without_collections() -> Iterator[None]:
         gc.enable()
 
 
-def connect(served: Served, target: str, accept: str = "*/*") -> socket.socket:
+def connect(server: RunningServer, target: str, accept: str = "*/*") -> socket.socket:
     """Send a GET from a client whose kernel takes little for it."""
     client = socket.socket()
     client.settimeout(TIMEOUT_S)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
-    client.connect(("127.0.0.1", served.port))
+    client.connect(("127.0.0.1", server.port))
     client.sendall(f"GET {target} HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n\r\n".encode())
     return client
 
@@ -71,19 +71,19 @@ def begin(client: socket.socket) -> HTTPResponse:
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("is_reset", [False, True], ids=["closed", "reset"])
 @pytest.mark.parametrize("name", FAILING)
-def test_a_failed_upload_releases_its_body(served: Served, name: str, is_reset: bool) -> None:
+def test_a_failed_upload_releases_its_body(server: RunningServer, name: str, is_reset: bool) -> None:
     request = b"%b HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n%b" % FAILING[name]
-    with without_collections():
+    with tracing_without_gc():
         for _ in range(10):
-            with socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S) as client:
+            with socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S) as client:
                 client.sendall(request)
                 if is_reset:
                     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
                 else:
                     client.shutdown(socket.SHUT_WR)
                     assert read_to_end(client).startswith(b"HTTP/1.1 ")
-        assert served.get("/livez").status == 200
-        until(lambda: not served.api.connection_count, "all connections are closed")
+        assert server.get("/livez").status == 200
+        until(lambda: not server.api.connection_count, "all connections are closed")
         until(lambda: tracemalloc.get_traced_memory()[0] < 1.5 * MB, "the bodies are freed")
 
 
@@ -92,16 +92,18 @@ def test_watchers_of_every_format_share_one_encoding(monkeypatch: pytest.MonkeyP
     encoded: list[bytes] = []
     encode = watch._encode_fields
     monkeypatch.setattr(watch, "_encode_fields", lambda fields: encoded.append(encode(fields)) or encoded[-1])
-    monkeypatch.setattr(stream_budget, "SHARED_S", 3_600)
-    ways = [("watch", "*/*"), ("watch", "text/event-stream"), ("watch&only-new&wait=60", "*/*")] * 10
-    with serving(memory_node()) as served, ExitStack() as stack:
-        clients = [stack.enter_context(connect(served, f"/v1/kv/a?{way}", accept)) for way, accept in ways]
-        until(lambda: served.node.key_feed.count == len(ways), "all watch")
-        served.put("/v1/kv/a", b"x" * MB)
+    monkeypatch.setattr(stream_budget, "SHARED_TTL_S", 3_600)
+    variants = [("watch", "*/*"), ("watch", "text/event-stream"), ("watch&only-new&wait=60", "*/*")] * 10
+    with serving(memory_node()) as server, ExitStack() as stack:
+        clients = [
+            stack.enter_context(connect(server, f"/v1/kv/a?{query}", accept)) for query, accept in variants
+        ]
+        until(lambda: server.node.key_feed.count == len(variants), "all watch")
+        server.put("/v1/kv/a", b"x" * MB)
         for client in clients:
-            assert MB < served.node.streams.held_bytes < 2 * MB or client is clients[0]
+            assert MB < server.node.streams.reserved_bytes < 2 * MB or client is clients[0]
             assert next_put(begin(client))["value"] == "x" * MB
-        until(lambda: not served.node.streams.held_bytes, "nothing is held")
+        until(lambda: not server.node.streams.reserved_bytes, "nothing is held")
     assert sum(len(buffer) > MB for buffer in encoded) == 1
 
 
@@ -113,29 +115,29 @@ def test_watchers_of_every_format_share_one_encoding(monkeypatch: pytest.MonkeyP
     ],
 )
 def test_a_shared_event_is_not_reused_after_a_renewal(
-    served: Served, monkeypatch: pytest.MonkeyPatch, put: str, renew: str, target: str
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch, put: str, renew: str, target: str
 ) -> None:
     def first_event() -> dict[str, object]:
-        with connect(served, target) as client:
+        with connect(server, target) as client:
             return next_put(begin(client)) | {"token": ""}
 
-    served.put(put, b"x" * 10_000)
+    server.put(put, b"x" * 10_000)
     first_event()
-    assert served.call("POST", renew).status == 204
+    assert server.call("POST", renew).status == 204
     shared = first_event()
     monkeypatch.setattr(watch, "SHARED_BYTES_MIN", MB)
     assert shared == first_event()
 
 
-def test_clients_that_do_not_read_make_room_for_one_that_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_watchers_are_evicted_for_active_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream_budget, "STALLED_S", 0.0)
     node = memory_node(tuning=Tuning(stream_bytes_max=3 * MB))
-    with serving(node) as served, ExitStack() as stack:
+    with serving(node) as server, ExitStack() as stack:
         for number in range(9):
-            served.put(f"/v1/kv/{number}", b"x" * MB)
+            server.put(f"/v1/kv/{number}", b"x" * MB)
         for number in range(8):
-            begin(stack.enter_context(connect(served, f"/v1/kv/{number}?watch")))
-            assert node.streams.held_bytes < 4.1 * MB
+            begin(stack.enter_context(connect(server, f"/v1/kv/{number}?watch")))
+            assert node.streams.reserved_bytes < 4.1 * MB
         until(lambda: node.key_feed.count <= 3, "the others are disconnected")
-        reader = stack.enter_context(connect(served, "/v1/kv/8?watch"))
+        reader = stack.enter_context(connect(server, "/v1/kv/8?watch"))
         assert next_put(begin(reader))["value"] == "x" * MB

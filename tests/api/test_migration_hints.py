@@ -4,22 +4,22 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
 
 @pytest.fixture(autouse=True)
-def flags(served: Served) -> None:
+def flags(server: RunningServer) -> None:
     for name in ("a", "b+c"):
-        served.put(f"/v1/kv/flags/{name}", b"on", Content_Type="text/plain")
+        server.put(f"/v1/kv/flags/{name}", b"on", Content_Type="text/plain")
 
 
 @pytest.mark.parametrize("query", ["raw", "raw=true", "stale&raw"])
-def test_what_asks_for_what_happens_anyway_is_accepted(served: Served, query: str) -> None:
-    assert served.get(f"/v1/kv/flags/a?{query}").body == b"on"
+def test_parameters_matching_default_behavior_are_accepted(server: RunningServer, query: str) -> None:
+    assert server.get(f"/v1/kv/flags/a?{query}").body == b"on"
 
 
 @pytest.mark.parametrize(
-    ("method", "target", "advice"),
+    ("method", "target", "hint"),
     [
         ("GET", "/v1/kv/flags/?recurse", "GET /v1/kv?prefix=flags/&values"),
         ("GET", "/v1/kv/flags/?recurse=true", "GET /v1/kv?prefix=flags/&values"),
@@ -35,24 +35,24 @@ def test_what_asks_for_what_happens_anyway_is_accepted(served: Served, query: st
         ("PUT", "/v1/kv/flags/a?ex=60", "ttl=60"),
     ],
 )
-def test_a_parameter_of_consul_is_told_our_way(served: Served, method: str, target: str, advice: str) -> None:
-    answer = served.call(method, target, b"x")
-    assert (answer.status, answer.problem) == (400, "unknown-parameter")
-    assert advice in str(answer.json()["detail"])
-    assert served.get("/v1/kv/flags/a").body == b"on"
+def test_consul_parameter_gets_hint(server: RunningServer, method: str, target: str, hint: str) -> None:
+    response = server.call(method, target, b"x")
+    assert (response.status, response.problem) == (400, "unknown-parameter")
+    assert hint in str(response.json()["detail"])
+    assert server.get("/v1/kv/flags/a").body == b"on"
 
 
 @pytest.mark.parametrize(
-    ("key", "found"), [("flags/", ["flags/a", "flags/b+c"]), ("flags/b+", ["flags/b+c"])]
+    ("key", "expected"), [("flags/", ["flags/a", "flags/b+c"]), ("flags/b+", ["flags/b+c"])]
 )
-def test_the_advice_for_a_key_works_as_it_stands(served: Served, key: str, found: list[str]) -> None:
-    detail = str(served.get(f"/v1/kv/{key}?keys").json()["detail"])
-    advised = detail.partition("GET ")[2].partition(" ")[0]
-    assert served.get(advised).json()["keys"] == found
+def test_suggested_request_works_verbatim(server: RunningServer, key: str, expected: list[str]) -> None:
+    detail = str(server.get(f"/v1/kv/{key}?keys").json()["detail"])
+    suggested = detail.partition("GET ")[2].partition(" ")[0]
+    assert server.get(suggested).json()["keys"] == expected
 
 
 @pytest.mark.parametrize(
-    ("method", "target", "advice"),
+    ("method", "target", "hint"),
     [
         ("POST", "/v3/kv/range", "GET /v1/kv/KEY"),
         ("POST", "/v3beta/kv/put", "PUT /v1/kv/KEY"),
@@ -67,16 +67,14 @@ def test_the_advice_for_a_key_works_as_it_stands(served: Served, key: str, found
         ("GET", "/nowhere", "see /openapi.json"),
     ],
 )
-def test_a_path_of_another_store_is_told_our_way(
-    served: Served, method: str, target: str, advice: str
-) -> None:
-    answer = served.call(method, target, b"{}")
-    assert (answer.status, answer.problem) == (404, "unknown-path")
-    assert advice in str(answer.json()["detail"])
+def test_foreign_endpoint_gets_hint(server: RunningServer, method: str, target: str, hint: str) -> None:
+    response = server.call(method, target, b"{}")
+    assert (response.status, response.problem) == (404, "unknown-path")
+    assert hint in str(response.json()["detail"])
 
 
 @pytest.mark.parametrize(
-    ("method", "query", "advice"),
+    ("method", "query", "hint"),
     [
         ("GET", "", "GET /v1/kv?keys"),
         ("GET", "?keys", "GET /v1/kv?keys"),
@@ -86,22 +84,20 @@ def test_a_path_of_another_store_is_told_our_way(
         ("DELETE", "?recurse", "nothing was deleted"),
     ],
 )
-def test_a_slash_without_a_key_is_told_what_is_missing(
-    served: Served, method: str, query: str, advice: str
-) -> None:
-    answer = served.call(method, f"/v1/kv/{query}", b"x")
-    assert (answer.status, answer.problem) == (400, "bad-key")
-    assert advice in str(answer.json()["detail"])
-    assert served.get("/v1/kv/flags/a").status == 200
+def test_missing_key_gets_hint(server: RunningServer, method: str, query: str, hint: str) -> None:
+    response = server.call(method, f"/v1/kv/{query}", b"x")
+    assert (response.status, response.problem) == (400, "bad-key")
+    assert hint in str(response.json()["detail"])
+    assert server.get("/v1/kv/flags/a").status == 200
 
 
 @pytest.mark.parametrize("flag", [True, 1, "TRUE", "true", ""])
-def test_a_flag_may_be_written_as_programs_write_it(served: Served, flag: object) -> None:
+def test_flag_accepts_common_boolean_spellings(server: RunningServer, flag: object) -> None:
     query = urlencode({"prefix": "flags/a", "keys": flag})
-    assert served.get(f"/v1/kv?{query}").json() == {"keys": ["flags/a"], "cursor": None}
-    assert "items" in served.get("/v1/kv?keys=False").json()
-    assert "items" in served.get("/v1/kv?keys=0").json()
+    assert server.get(f"/v1/kv?{query}").json() == {"keys": ["flags/a"], "cursor": None}
+    assert "items" in server.get("/v1/kv?keys=False").json()
+    assert "items" in server.get("/v1/kv?keys=0").json()
 
 
-def test_an_empty_cursor_is_where_a_listing_begins(served: Served) -> None:
-    assert served.get("/v1/kv?cursor=&keys").json() == served.get("/v1/kv?keys").json()
+def test_empty_cursor_starts_listing(server: RunningServer) -> None:
+    assert server.get("/v1/kv?cursor=&keys").json() == server.get("/v1/kv?keys").json()

@@ -20,14 +20,14 @@ from tests.faults.calls import until
 
 pytestmark = pytest.mark.long
 
-EACH = 1_000
-LOST_SHARE = 0.1
+WRITES_PER_CLIENT = 1_000
+RESPONSE_LOSS_RATE = 0.1
 """Requests whose answer is not waited for."""
 Target = Callable[[int, int], str]
 
 
 @pytest.fixture(scope="module", autouse=True)
-def short_or_long() -> None:
+def request_path_mode() -> None:
     """Run once only: these nodes are processes of their own."""
 
 
@@ -41,24 +41,24 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def knows_all(node: NodeProcess) -> bool:
-    return len(ask(node, "GET", "/v1/cluster/members")[1]["members"]) == 3
+    return len(request(node, "GET", "/v1/cluster/members")[1]["members"]) == 3
 
 
 def wait_for(cluster: LocalCluster, target: str, expected: object) -> None:
     """Until every node answers the same."""
     until(
-        lambda: [ask(node, "GET", target)[1] for node in cluster.nodes] == [expected] * 3,
+        lambda: [request(node, "GET", target)[1] for node in cluster.nodes] == [expected] * 3,
         f"{target}: {expected}",
     )
 
 
-def ask(node: NodeProcess, method: str, target: str, body: bytes | None = None, **headers: str):
+def request(node: NodeProcess, method: str, target: str, body: bytes | None = None, **headers: str):
     host, _, port = node.api.partition(":")
     connection = HTTPConnection(host, int(port), timeout=5)
     try:
         connection.request(method, target, body, headers)
-        answer = connection.getresponse()
-        return answer.status, json.loads(answer.read() or b"0")
+        response = connection.getresponse()
+        return response.status, json.loads(response.read() or b"0")
     finally:
         connection.close()
 
@@ -70,7 +70,7 @@ def send_until_done(nodes: list[NodeProcess], rng: Random, method: str, target: 
         connection = HTTPConnection(host, int(port), timeout=5)
         try:
             connection.request(method, target, b"1" if "field=" in target else None, headers)
-            if rng.random() >= LOST_SHARE and connection.getresponse().status in (200, 201, 204):
+            if rng.random() >= RESPONSE_LOSS_RATE and connection.getresponse().status in (200, 201, 204):
                 return
         except (OSError, HTTPException):
             time.sleep(0.02)  # the node is dead or starts
@@ -78,107 +78,112 @@ def send_until_done(nodes: list[NodeProcess], rng: Random, method: str, target: 
             connection.close()
 
 
-def trouble(cluster: LocalCluster, is_over: threading.Event) -> None:
+def inject_faults(cluster: LocalCluster, finished: threading.Event) -> None:
     """Cut one node off, kill another one, and begin again with the next."""
-    for turn in count():
-        alone, killed = cluster.nodes[turn % 3], cluster.nodes[(turn + 1) % 3]
-        others = [node.peer for node in cluster.nodes if node is not alone]
-        cut = json.dumps({"drop_to": others, "drop_from": others}).encode()
-        ask(alone, "POST", "/v1/faults", cut)
-        is_over.wait(0.5)
+    for round_number in count():
+        isolated, killed = cluster.nodes[round_number % 3], cluster.nodes[(round_number + 1) % 3]
+        others = [node.peer for node in cluster.nodes if node is not isolated]
+        partition = json.dumps({"drop_to": others, "drop_from": others}).encode()
+        request(isolated, "POST", "/v1/faults", partition)
+        finished.wait(0.5)
         killed.kill()
         killed.start()
         killed.wait_ready()
-        ask(alone, "POST", "/v1/faults", b"{}")
-        if is_over.wait(0.5):
+        request(isolated, "POST", "/v1/faults", b"{}")
+        if finished.wait(0.5):
             return
 
 
-def write_in_trouble(cluster: LocalCluster, write: Callable[[int, int, Random], None]) -> None:
+def write_under_faults(cluster: LocalCluster, write: Callable[[int, int, Random], None]) -> None:
     """``EACH`` writes of three clients, each with its number and that of the client."""
 
     def work(client: int) -> None:
         rng = Random(client)
-        for number in range(EACH):
+        for number in range(WRITES_PER_CLIENT):
             write(client, number, rng)
 
-    is_over = threading.Event()
+    finished = threading.Event()
     clients = [threading.Thread(target=work, args=(client,)) for client in range(3)]
-    troublemaker = threading.Thread(target=trouble, args=(cluster, is_over))
-    for thread in (*clients, troublemaker):
+    nemesis = threading.Thread(target=inject_faults, args=(cluster, finished))
+    for thread in (*clients, nemesis):
         thread.start()
     for thread in clients:
         thread.join()
-    is_over.set()
-    troublemaker.join()
+    finished.set()
+    nemesis.join()
 
 
-def test_three_thousand_named_adds_are_three_thousand(cluster) -> None:
+def test_idempotent_increments_count_exactly_once(cluster) -> None:
     def add(client: int, number: int, rng: Random) -> None:
-        named = {"Idempotency-Key": f"{client}-{number}"}
-        send_until_done([cluster.nodes[client]], rng, "POST", "/v1/kv/visits?add=1", **named)
+        headers = {"Idempotency-Key": f"{client}-{number}"}
+        send_until_done([cluster.nodes[client]], rng, "POST", "/v1/kv/visits?add=1", **headers)
 
-    write_in_trouble(cluster, add)
-    wait_for(cluster, "/v1/kv/visits", 3 * EACH)
+    write_under_faults(cluster, add)
+    wait_for(cluster, "/v1/kv/visits", 3 * WRITES_PER_CLIENT)
 
 
-def test_three_thousand_named_amounts_are_exact_wherever_the_repeats_go(cluster) -> None:
+def test_amounts_in_map_fields_sum_exactly_with_retries_on_any_node(cluster) -> None:
     def pay(client: int, number: int, rng: Random) -> None:
         send_until_done(cluster.nodes, rng, "PUT", f"/v1/map/invoice?field={client}-{number}")
 
-    write_in_trouble(cluster, pay)
-    expected = {"sum": 3 * EACH, "count": 3 * EACH}
+    write_under_faults(cluster, pay)
+    expected = {"sum": 3 * WRITES_PER_CLIENT, "count": 3 * WRITES_PER_CLIENT}
     wait_for(cluster, "/v1/map/invoice?sum", expected)
 
 
-def test_a_repeat_at_a_node_that_has_not_heard_of_the_first_try_counts_again(cluster) -> None:
+def test_retry_on_partitioned_node_counts_twice(cluster) -> None:
     first, other, _ = cluster.nodes
     others = [node.peer for node in cluster.nodes if node is not first]
-    ask(first, "POST", "/v1/faults", json.dumps({"drop_to": others, "drop_from": others}).encode())
+    request(first, "POST", "/v1/faults", json.dumps({"drop_to": others, "drop_from": others}).encode())
     for node in (first, other):
-        assert ask(node, "POST", "/v1/kv/sold?add=1", **{"Idempotency-Key": "order-7"}) == (200, 1)
-    ask(first, "POST", "/v1/faults", b"{}")
+        assert request(node, "POST", "/v1/kv/sold?add=1", **{"Idempotency-Key": "order-7"}) == (200, 1)
+    request(first, "POST", "/v1/faults", b"{}")
     wait_for(cluster, "/v1/kv/sold", 2)
 
 
 ROUNDS = 10
-PEOPLE = 12
+MEMBER_COUNT = 12
 Adds = dict[str, set[tuple[int, int, int]]]
 """The adds of each member that no remove had seen, by round, client and number."""
 
 
-def cut_off(cluster: LocalCluster, node: NodeProcess) -> None:
+def isolate(cluster: LocalCluster, node: NodeProcess) -> None:
     others = [other.peer for other in cluster.nodes if other is not node]
-    ask(node, "POST", "/v1/faults", json.dumps({"drop_to": others, "drop_from": others}).encode())
+    request(node, "POST", "/v1/faults", json.dumps({"drop_to": others, "drop_from": others}).encode())
 
 
-def change_alone(cluster: LocalCluster, client: int, turn: int, seen: Adds, removed: Adds) -> None:
+def update_while_isolated(
+    cluster: LocalCluster, client: int, round_number: int, seen: Adds, removed: Adds
+) -> None:
     """Add and remove members at a node that hears of nobody, as random as can be. It is killed once."""
-    node, rng = cluster.nodes[client], Random(f"{client} {turn}")
-    for number in range(EACH // ROUNDS):
-        if number == 50 and client == turn % 3:
+    node, rng = cluster.nodes[client], Random(f"{client} {round_number}")
+    for number in range(WRITES_PER_CLIENT // ROUNDS):
+        if number == 50 and client == round_number % 3:
             node.kill()
             node.start()
             node.wait_ready()
-            cut_off(cluster, node)  # the others have not heard it meanwhile
-        member = f"p{rng.randrange(PEOPLE)}"
+            isolate(cluster, node)  # the others have not heard it meanwhile
+        member = f"p{rng.randrange(MEMBER_COUNT)}"
         is_add = rng.random() < 0.5
         send_until_done([node], rng, "PUT" if is_add else "DELETE", f"/v1/set/people?member={member}")
         if is_add:
-            seen.setdefault(member, set()).add((turn, client, number))
+            seen.setdefault(member, set()).add((round_number, client, number))
         else:
             removed.setdefault(member, set()).update(seen.pop(member, ()))
 
 
-def test_a_set_has_the_members_of_which_no_remove_had_seen_an_add(cluster) -> None:
+def test_set_has_add_wins_semantics_across_partitions(cluster) -> None:
     adds: Adds = {}
-    for turn in range(ROUNDS):
+    for round_number in range(ROUNDS):
         for node in cluster.nodes:
-            cut_off(cluster, node)
-        seen: list[Adds] = [{member: set(those) for member, those in adds.items()} for _ in range(3)]
+            isolate(cluster, node)
+        seen: list[Adds] = [{member: set(tags) for member, tags in adds.items()} for _ in range(3)]
         removed: list[Adds] = [{}, {}, {}]
         clients = [
-            threading.Thread(target=change_alone, args=(cluster, client, turn, seen[client], removed[client]))
+            threading.Thread(
+                target=update_while_isolated,
+                args=(cluster, client, round_number, seen[client], removed[client]),
+            )
             for client in range(3)
         ]
         for thread in clients:
@@ -186,9 +191,17 @@ def test_a_set_has_the_members_of_which_no_remove_had_seen_an_add(cluster) -> No
         for thread in clients:
             thread.join()
         for node in cluster.nodes:
-            ask(node, "POST", "/v1/faults", b"{}")
-        members = {member for own in seen for member in own}
-        every = {member: set().union(*(own.get(member, ()) for own in seen)) for member in members}
-        gone = {member: set().union(*(own.get(member, ()) for own in removed)) for member in members}
-        adds = {member: every[member] - gone[member] for member in members if every[member] - gone[member]}
+            request(node, "POST", "/v1/faults", b"{}")
+        members = {member for per_client in seen for member in per_client}
+        all_adds = {
+            member: set().union(*(per_client.get(member, ()) for per_client in seen)) for member in members
+        }
+        removed_adds = {
+            member: set().union(*(per_client.get(member, ()) for per_client in removed)) for member in members
+        }
+        adds = {
+            member: all_adds[member] - removed_adds[member]
+            for member in members
+            if all_adds[member] - removed_adds[member]
+        }
         wait_for(cluster, "/v1/set/people", {"members": sorted(adds), "cursor": None})

@@ -9,166 +9,172 @@ import pytest
 
 from kvgossip.api import access
 from kvgossip.model.permissions import Permission
-from kvgossip.security.auth import authenticator as guard
-from tests.api.fake_authenticator import TrustingGuard, ask, header_of, trusting_node
-from tests.api.server import TIMEOUT_S, Served, memory_node, read_to_end, serving
+from kvgossip.security.auth import authenticator
+from tests.api.fake_authenticator import TrustingAuthenticator, authorization_for, request_as, trusting_node
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
 from tests.security.accounts import token, write_accounts
 
 LAST_CHUNK = b"0\r\n\r\n"
-MANY = 24
+LARGE_VALUE_COUNT = 24
 """Values of 1 MiB: more than fits into the sockets between a node and a client that does not read."""
 
 
 @pytest.fixture(scope="module", autouse=True)
-def short_or_long() -> None:
+def request_path_mode() -> None:
     """Run once only: no stream takes the short path."""
 
 
 @pytest.fixture
-def served() -> Iterator[Served]:
-    with serving(trusting_node()) as served:
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(trusting_node()) as server:
+        yield server
 
 
-def begin(served: Served, rights: str, head: str, body: bytes = b"") -> socket.socket:
+def start_request(server: RunningServer, permissions: str, head: str, body: bytes = b"") -> socket.socket:
     """Send a request. ``head`` is its first line without the version, and further headers."""
-    raw = socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S)
+    sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
     method_and_target, _, fields = head.partition("\r\n")
-    raw.sendall(
-        f"{method_and_target} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {header_of(rights)}\r\n"
+    sock.sendall(
+        f"{method_and_target} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {authorization_for(permissions)}\r\n"
         f"{fields}\r\n".encode()
         + body
     )
-    return raw
+    return sock
 
 
-def take(served: Served, line: str) -> None:
+def revoke(server: RunningServer, line: str) -> None:
     """Take a right away from everybody."""
-    trusting = served.node.guard
-    assert isinstance(trusting, TrustingGuard)
-    served.api._listener.get_loop().call_soon_threadsafe(trusting.take, Permission.parse(line))
+    authenticator = server.node.guard
+    assert isinstance(authenticator, TrustingAuthenticator)
+    server.api._acceptor.get_loop().call_soon_threadsafe(authenticator.revoke, Permission.parse(line))
 
 
-def fill(served: Served) -> None:
-    for number in range(MANY):
-        assert ask(served, "write", "PUT", f"/v1/kv/big/{number}", b"x" * (1 << 20)).status == 201
+def fill(server: RunningServer) -> None:
+    for number in range(LARGE_VALUE_COUNT):
+        assert request_as(server, "write", "PUT", f"/v1/kv/big/{number}", b"x" * (1 << 20)).status == 201
 
 
-def test_a_stream_of_events_ends_with_the_reason(served: Served) -> None:
-    with begin(served, "observe", "GET /v1/cluster/events") as raw:
-        assert raw.recv(4_096).startswith(b"HTTP/1.1 200 ")
-        take(served, "observe")
-        assert b'event: end\ndata: {"kind": "end", "reason": "forbidden"}' in read_to_end(raw)
-
-
-@pytest.mark.long
-def test_a_listing_ends_with_the_right_that_is_missing(served: Served) -> None:
-    fill(served)
-    with begin(served, "read big/", "GET /v1/kv?values\r\nAccept: application/x-ndjson\r\n") as raw:
-        assert raw.recv(4_096).startswith(b"HTTP/1.1 200 ")
-        take(served, "read big/")
-        said = read_to_end(raw)
-    assert said.count(b'"value"') < MANY
-    assert b'"status": 403, "detail": "read big/"}}\n' in said[-200:]
-    assert not said.endswith(LAST_CHUNK)
-
-
-def test_a_backup_ends_before_its_end(served: Served) -> None:
-    fill(served)
-    with begin(served, "operate,read", "GET /v1/backup") as raw:
-        assert raw.recv(4_096).startswith(b"HTTP/1.1 200 ")
-        take(served, "read")
-        said = read_to_end(raw)
-    assert len(said) < MANY << 20
-    assert b"permission to take backups was revoked" in said[-200:]
-    assert not said.endswith(LAST_CHUNK)
+def test_a_stream_of_events_ends_with_the_reason(server: RunningServer) -> None:
+    with start_request(server, "observe", "GET /v1/cluster/events") as sock:
+        assert sock.recv(4_096).startswith(b"HTTP/1.1 200 ")
+        revoke(server, "observe")
+        assert b'event: end\ndata: {"kind": "end", "reason": "forbidden"}' in read_to_end(sock)
 
 
 @pytest.mark.long
-def test_a_client_that_does_not_read_is_cut_off(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listing_ends_with_missing_permission_error(server: RunningServer) -> None:
+    fill(server)
+    with start_request(server, "read big/", "GET /v1/kv?values\r\nAccept: application/x-ndjson\r\n") as sock:
+        assert sock.recv(4_096).startswith(b"HTTP/1.1 200 ")
+        revoke(server, "read big/")
+        output = read_to_end(sock)
+    assert output.count(b'"value"') < LARGE_VALUE_COUNT
+    assert b'"status": 403, "detail": "read big/"}}\n' in output[-200:]
+    assert not output.endswith(LAST_CHUNK)
+
+
+def test_backup_is_aborted(server: RunningServer) -> None:
+    fill(server)
+    with start_request(server, "operate,read", "GET /v1/backup") as sock:
+        assert sock.recv(4_096).startswith(b"HTTP/1.1 200 ")
+        revoke(server, "read")
+        output = read_to_end(sock)
+    assert len(output) < LARGE_VALUE_COUNT << 20
+    assert b"permission to take backups was revoked" in output[-200:]
+    assert not output.endswith(LAST_CHUNK)
+
+
+@pytest.mark.long
+def test_stalled_client_is_disconnected_after_grace_period(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(access, "GRACE_S", 0.1)
-    fill(served)
-    with begin(served, "read big/", "GET /v1/kv?values\r\nAccept: application/x-ndjson\r\n") as raw:
-        assert raw.recv(1).startswith(b"H")
-        take(served, "read big/")
-        until(lambda: not served.api.connection_count)
-        assert not read_to_end(raw).endswith(LAST_CHUNK)
+    fill(server)
+    with start_request(server, "read big/", "GET /v1/kv?values\r\nAccept: application/x-ndjson\r\n") as sock:
+        assert sock.recv(1).startswith(b"H")
+        revoke(server, "read big/")
+        until(lambda: not server.api.connection_count)
+        assert not read_to_end(sock).endswith(LAST_CHUNK)
 
 
-def test_a_batch_takes_no_further_line(served: Served) -> None:
+def test_a_batch_takes_no_further_line(server: RunningServer) -> None:
     line = b'{"key": "a", "value": "x"}\n'
-    with begin(
-        served, "write a", "POST /v1/batch\r\nTransfer-Encoding: chunked\r\n", b"1b\r\n" + line + b"\r\n"
-    ) as raw:
-        while b'"status":201' not in (said := raw.recv(4_096)):
-            assert said
-        take(served, "write a")
-        rest = read_to_end(raw)
+    with start_request(
+        server, "write a", "POST /v1/batch\r\nTransfer-Encoding: chunked\r\n", b"1b\r\n" + line + b"\r\n"
+    ) as sock:
+        while b'"status":201' not in (output := sock.recv(4_096)):
+            assert output
+        revoke(server, "write a")
+        rest = read_to_end(sock)
     assert b'"status":403,"problem"' in rest
     assert b'"detail":"write a"' in rest
 
 
-def test_a_put_that_is_still_coming_is_refused(served: Served) -> None:
-    with begin(served, "write a", "PUT /v1/kv/a\r\nContent-Length: 2\r\nExpect: 100-continue\r\n") as raw:
-        assert raw.recv(4_096).startswith(b"HTTP/1.1 100 ")
-        raw.sendall(b"x")
-        take(served, "write a")
-        said = read_to_end(raw)
-    assert said.startswith(b"HTTP/1.1 403 ")
-    assert ask(served, "read", "GET", "/v1/kv/a").status == 404
+def test_put_with_incomplete_body_is_rejected(server: RunningServer) -> None:
+    with start_request(
+        server, "write a", "PUT /v1/kv/a\r\nContent-Length: 2\r\nExpect: 100-continue\r\n"
+    ) as sock:
+        assert sock.recv(4_096).startswith(b"HTTP/1.1 100 ")
+        sock.sendall(b"x")
+        revoke(server, "write a")
+        output = read_to_end(sock)
+    assert output.startswith(b"HTTP/1.1 403 ")
+    assert request_as(server, "read", "GET", "/v1/kv/a").status == 404
 
 
 @pytest.mark.long
-def test_a_right_that_is_not_used_takes_nothing_with_it(served: Served) -> None:
-    fill(served)
-    with begin(
-        served,
+def test_revoking_unused_permission_has_no_effect(server: RunningServer) -> None:
+    fill(server)
+    with start_request(
+        server,
         "read big/,read other/,operate",
         "GET /v1/kv?prefix=big/&values\r\nAccept: application/x-ndjson\r\n",
-    ) as raw:
-        begun = raw.recv(4_096)  # the first lines may come with the headers
-        assert begun.startswith(b"HTTP/1.1 200 ")
-        take(served, "read other/")
-        take(served, "operate")
-        take(served, "read")
-        assert (begun + read_to_end_of_chunks(raw)).count(b'"value"') == MANY
+    ) as sock:
+        first_bytes = sock.recv(4_096)  # the first lines may come with the headers
+        assert first_bytes.startswith(b"HTTP/1.1 200 ")
+        revoke(server, "read other/")
+        revoke(server, "operate")
+        revoke(server, "read")
+        assert (first_bytes + read_to_end_of_chunks(sock)).count(b'"value"') == LARGE_VALUE_COUNT
 
 
-def read_to_end_of_chunks(raw: socket.socket) -> bytes:
-    said = b""
-    while not said.endswith(LAST_CHUNK):
-        part = raw.recv(1 << 20)
+def read_to_end_of_chunks(sock: socket.socket) -> bytes:
+    output = b""
+    while not output.endswith(LAST_CHUNK):
+        part = sock.recv(1 << 20)
         assert part
-        said += part
-    return said
+        output += part
+    return output
 
 
-def test_a_file_of_accounts_that_changes_counts_on_either_path(
+def test_accounts_reload_applies_to_fast_path_and_router(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(guard, "LOOK_S", 0.01)
-    monkeypatch.setattr(guard, "SETTLE_S", 0.01)
+    monkeypatch.setattr(authenticator, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(authenticator, "DEBOUNCE_S", 0.01)
     accounts = write_accounts(tmp_path / "accounts", ada=[token("sesame"), "write a/"])
-    named = {"Authorization": "Bearer sesame"}
-    with serving(memory_node(accounts=accounts)) as served:
-        raw = socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S)
+    headers = {"Authorization": "Bearer sesame"}
+    with serving(memory_node(accounts=accounts)) as server:
+        sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
 
         def status() -> bytes:
-            raw.sendall(b"GET /v1/kv/a/1 HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer sesame\r\n\r\n")
-            return raw.recv(4_096).split()[1]
+            sock.sendall(
+                b"GET /v1/kv/a/1 HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer sesame\r\n\r\n"
+            )
+            return sock.recv(4_096).split()[1]
 
-        assert served.call("PUT", "/v1/kv/a/1", b"x", named).status == 201
+        assert server.call("PUT", "/v1/kv/a/1", b"x", headers).status == 201
         assert {status() for _ in range(9)} == {b"200"}
         write_accounts(accounts, ada=[token("sesame"), "write b/"])
         until(lambda: status() == b"403")
-        assert served.call("GET", "/v1/kv?keys", headers=named).json() == {"keys": [], "cursor": None}
+        assert server.call("GET", "/v1/kv?keys", headers=headers).json() == {"keys": [], "cursor": None}
         write_accounts(accounts, bob=[token("other"), "write"])
         until(lambda: status() == b"401")
-        raw.close()
+        sock.close()
 
 
-def until(claim: Callable[[], bool]) -> None:
+def until(condition: Callable[[], bool]) -> None:
     deadline_s = time.monotonic() + TIMEOUT_S
-    while not claim():
+    while not condition():
         assert time.monotonic() < deadline_s
         time.sleep(0.01)

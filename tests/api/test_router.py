@@ -8,7 +8,7 @@ from aiohttp import HttpVersion11
 from aiohttp.streams import EMPTY_PAYLOAD
 from multidict import CIMultiDict
 
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.router import Router
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
@@ -29,11 +29,11 @@ CALLS_MAX = {
 
 
 @pytest.fixture(scope="module", autouse=True)
-def short_or_long() -> None:
+def request_path_mode() -> None:
     """No server is involved."""
 
 
-class HandMade(dict):
+class FakeRequest(dict):
     """A GET as handlers see it."""
 
     method, version, content, remote = "GET", HttpVersion11, EMPTY_PAYLOAD, "127.0.0.1"
@@ -45,53 +45,55 @@ class HandMade(dict):
         self.headers = CIMultiDict({name.replace("_", "-"): text for name, text in headers.items()}, Host="n")
 
 
-def answered(router: Router, request: HandMade) -> Answer:
+def handle_synchronously(router: Router, request: FakeRequest) -> BufferedResponse:
     """The answer, which no request here has to wait for."""
     try:
         router.handle(request).send(None)
-    except StopIteration as ended:
-        return ended.value
+    except StopIteration as stop:
+        return stop.value
     raise AssertionError("the request waits")
 
 
-def headers_of(answer: Answer) -> dict[str, str]:
-    return dict(line.split(": ", 1) for line in answer._lines().splitlines())
+def headers_of(response: BufferedResponse) -> dict[str, str]:
+    return dict(line.split(": ", 1) for line in response._lines().splitlines())
 
 
 @pytest.mark.parametrize("kind", CALLS_MAX)
-def test_a_read_makes_no_more_calls_than_it_did(tmp_path: Path, kind: str) -> None:
+def test_routed_read_stays_within_call_budget(tmp_path: Path, kind: str) -> None:
     calls = asyncio.run(count(kind, tmp_path))
     print(f"{kind}: {calls} calls")
     assert 30 < calls <= CALLS_MAX[kind]
 
 
-async def count(kind: str, folder: Path) -> int:
+async def count(kind: str, directory: Path) -> int:
     accounts = None
     if kind == "account":
-        accounts = write_accounts(folder / "accounts", ada=[token("sesame"), "write k/"])
+        accounts = write_accounts(directory / "accounts", ada=[token("sesame"), "write k/"])
     node = memory_node(accounts=accounts, allow_host=("n",))
     await node.start()
     try:
         if node.guard is not None:
-            await node.guard.identify("Bearer sesame", HandMade.remote)
+            await node.guard.authenticate("Bearer sesame", FakeRequest.remote)
         for stored in (Kind.KV, Kind.MV):
             await node.put(make_key(stored, b"k/1"), Value(b"v" * 100))
         router = Router(Service(node))
         path, headers = "/v1/mv/k/1" if "mv" in kind else "/v1/kv/k/1", {}
         if kind == "account":
             headers = {"Authorization": "Bearer sesame"}
-        first = headers_of(answered(router, HandMade(path, Kv_Session="new", **headers)))
+        first = headers_of(handle_synchronously(router, FakeRequest(path, Kv_Session="new", **headers)))
         headers |= {
             "condition": {"If_None_Match": first["ETag"]},
             "session": {"Kv_Session": first["Kv-Session"]},
             "mv with its context": {"Kv_Context": first.get("Kv-Context", "")},
         }.get(kind, {})
-        answers = []
+        responses = []
         calls = 0
         for _ in range(2):  # the first one fills the caches
-            request = HandMade(path, **headers)
-            calls = count_calls(lambda request=request: answers.append(answered(router, request)))
-        assert answers[-1].status == (304 if kind == "condition" else 200)
+            request = FakeRequest(path, **headers)
+            calls = count_calls(
+                lambda request=request: responses.append(handle_synchronously(router, request))
+            )
+        assert responses[-1].status == (304 if kind == "condition" else 200)
         return calls
     finally:
         await node.stop()

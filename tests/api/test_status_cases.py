@@ -6,24 +6,24 @@ from typing import cast
 
 import pytest
 
-from kvgossip.api.batches import handler as batch
+from kvgossip.api.batches import handler
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.keys import listing
 from kvgossip.api.routes import openapi
 from kvgossip.api.routes.openapi_components import HEADERS, PARAMETERS
-from kvgossip.api.routes.table import TABLE
+from kvgossip.api.routes.table import ROUTES
 from kvgossip.model.aggregate import METRICS
 from kvgossip.service import pipeline, ranges
 from kvgossip.service.validation import TTL_S_MAX
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.api.status_cases import CAUSES, OPERATORS_CAUSES, Cause, table
 from tests.docs.markdown import read, rows, section
 
 PAGE = read("docs/HTTP.md")
 OPERATORS_PAGE = read("docs/OPERATORS-API.md")
 NAME = re.compile(r"`([\w-]+)`")
-OF_HTTP = {"Content-Type", "WWW-Authenticate"}
-FOR_BROWSERS = {
+STANDARD_HEADERS = {"Content-Type", "WWW-Authenticate"}
+INFRASTRUCTURE_HEADERS = {
     *("Accept-Encoding", "Access-Control-Allow-Origin", "Access-Control-Expose-Headers", "Cache-Control"),
     *("Content-Security-Policy", "Date", "Set-Cookie", "Vary", "X-Accel-Buffering", "X-Content-Type-Options"),
     *("Location", "Referrer-Policy"),
@@ -33,23 +33,25 @@ ALL = [*CAUSES, *OPERATORS_CAUSES]
 
 
 @pytest.fixture(scope="module")
-def served(short_or_long: None) -> Iterator[Served]:
-    with serving(memory_node(allow_faults=True)) as served:
-        yield served
+def server(request_path_mode: None) -> Iterator[RunningServer]:
+    with serving(memory_node(allow_faults=True)) as server:
+        yield server
 
 
 @pytest.mark.sampled(24)
 @pytest.mark.parametrize("cause", ALL, ids=lambda cause: f"{cause.status} {cause.problem or cause.text}")
-def test_every_cause_has_its_status(served: Served, monkeypatch: pytest.MonkeyPatch, cause: Cause) -> None:
-    assert cause.bring(served, monkeypatch) == (cause.status, cause.problem)
+def test_every_cause_has_its_status(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch, cause: Cause
+) -> None:
+    assert cause.trigger(server, monkeypatch) == (cause.status, cause.problem)
 
 
-def test_the_pages_have_the_tables_that_are_made_from_the_causes() -> None:
-    for causes, shown in (
+def test_documented_tables_match_causes() -> None:
+    for causes, documented in (
         (CAUSES, section(PAGE, "Status codes")),
         (OPERATORS_CAUSES, section(OPERATORS_PAGE, "Status codes")),
     ):
-        assert rows(shown) == rows(table(causes)), "python -m tests.api.status_cases prints them"
+        assert rows(documented) == rows(table(causes)), "python -m tests.api.status_cases prints them"
 
 
 def test_every_problem_has_a_cause() -> None:
@@ -59,10 +61,13 @@ def test_every_problem_has_a_cause() -> None:
 
 
 def test_every_header_and_parameter_is_on_the_page_and_no_other() -> None:
-    shown = rows(section(PAGE, "Headers")) + rows(section(PAGE, "Query parameters"))
-    listed = {name for row in shown for name in NAME.findall(row[0])}
+    documented = rows(section(PAGE, "Headers")) + rows(section(PAGE, "Query parameters"))
+    listed = {name for row in documented for name in NAME.findall(row[0])}
     in_paths, for_operators = {"key", "name", "node", "dot"}, {"metric", "after", "drain"}
-    assert listed - OF_HTTP == {*HEADERS, *PARAMETERS} - OF_HTTP - FOR_BROWSERS - in_paths - for_operators
+    assert (
+        listed - STANDARD_HEADERS
+        == {*HEADERS, *PARAMETERS} - STANDARD_HEADERS - INFRASTRUCTURE_HEADERS - in_paths - for_operators
+    )
     assert all(f"`{metric}`" in section(OPERATORS_PAGE, "Aggregates") for metric in METRICS)
 
 
@@ -72,7 +77,7 @@ def test_the_limits_of_listings_batches_and_expiry_are_on_the_page() -> None:
         f"{listing.LIST_LIMIT_MAX:,} at most",
         f"{ranges.PAGE_ROWS_MAX:,} rows",
         f"{ranges.PAGE_BYTES_MAX >> 20} MiB",
-        f"{batch.LINE_BYTES_MAX >> 20} MiB",
+        f"{handler.LINE_BYTES_MAX >> 20} MiB",
         f"{pipeline.IN_FLIGHT_MAX} lines",
         f"{pipeline.BYTES_IN_FLIGHT_MAX >> 20} MiB",
         f"{TTL_S_MAX:,}",
@@ -81,7 +86,7 @@ def test_the_limits_of_listings_batches_and_expiry_are_on_the_page() -> None:
 
 
 def test_every_documented_status_has_a_cause_and_no_other() -> None:
-    paths = cast(dict[str, dict[str, dict[str, dict[str, object]]]], openapi.document(TABLE)["paths"])
+    paths = cast(dict[str, dict[str, dict[str, dict[str, object]]]], openapi.document(ROUTES)["paths"])
     documented = {
         int(status)
         for methods in paths.values()

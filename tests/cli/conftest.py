@@ -2,10 +2,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 
 @pytest.fixture(scope="module")
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server

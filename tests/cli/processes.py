@@ -21,7 +21,7 @@ def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[sub
         text=True,
         cwd=ROOT,
         env={**os.environ, **(env or {})},
-        preexec_fn=_hear_interrupts,
+        preexec_fn=_restore_default_signals,
     )
     try:
         yield process
@@ -30,10 +30,10 @@ def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[sub
         process.communicate()
 
 
-def _hear_interrupts() -> None:
+def _restore_default_signals() -> None:
     """Stop ignoring the signals that a process ignores if it was started in the background or by nohup."""
-    for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_DFL)
+    for signum in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
+        signal.signal(signum, signal.SIG_DFL)
 
 
 def read_until(process: subprocess.Popen[str], text: str) -> str:
@@ -47,6 +47,6 @@ def read_until(process: subprocess.Popen[str], text: str) -> str:
     )
 
 
-def end(process: subprocess.Popen[str], number: signal.Signals) -> int:
-    process.send_signal(number)
+def signal_and_wait(process: subprocess.Popen[str], signum: signal.Signals) -> int:
+    process.send_signal(signum)
     return process.wait(TIMEOUT_S)

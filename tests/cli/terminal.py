@@ -12,20 +12,20 @@ from tests.cli.processes import ROOT, TIMEOUT_S
 
 def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = None) -> tuple[int, bytes]:
     """The exit code, and all that the terminal showed, with ``typed``."""
-    terminal, inside = pty.openpty()
+    terminal, child_end = pty.openpty()
     try:
         process = subprocess.Popen(
             [sys.executable, "-m", "kvgossip", *argv],
-            stdin=inside,
-            stdout=inside,
-            stderr=inside,
+            stdin=child_end,
+            stdout=child_end,
+            stderr=child_end,
             cwd=ROOT,
             env={**os.environ, **(env or {})},
         )
-        os.close(inside)
+        os.close(child_end)
         os.write(terminal, typed.encode())
-        shown = b"".join(iter(lambda: _read(terminal), b""))
-        return process.wait(TIMEOUT_S), shown.replace(b"\r\n", b"\n")
+        output = b"".join(iter(lambda: _read(terminal), b""))
+        return process.wait(TIMEOUT_S), output.replace(b"\r\n", b"\n")
     finally:
         os.close(terminal)
 
@@ -35,29 +35,29 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
 
     The command has no other terminal, so it cannot ask the person who runs the tests.
     """
-    terminal, inside = pty.openpty()
+    terminal, child_end = pty.openpty()
     process = subprocess.Popen(
         [sys.executable, "-m", "kvgossip", *argv],
-        stdin=inside,
-        stdout=inside,
-        stderr=inside,
+        stdin=child_end,
+        stdout=child_end,
+        stderr=child_end,
         cwd=ROOT,
         start_new_session=True,
     )
-    os.close(inside)
+    os.close(child_end)
     watchdog = Timer(TIMEOUT_S, process.kill)
     watchdog.start()
-    shown = b""
+    output = b""
     try:
         for question, answer in answers:
-            while question not in shown:
-                part = _read(terminal)
-                assert part, f"{question!r} was not asked: {shown!r}"
-                shown += part
+            while question not in output:
+                chunk = _read(terminal)
+                assert chunk, f"{question!r} was not asked: {output!r}"
+                output += chunk
             os.write(terminal, answer + b"\n")
-            shown = b""
-        shown = b"".join(iter(lambda: _read(terminal), b""))
-        return process.wait(TIMEOUT_S), shown.replace(b"\r\n", b"\n")
+            output = b""
+        output = b"".join(iter(lambda: _read(terminal), b""))
+        return process.wait(TIMEOUT_S), output.replace(b"\r\n", b"\n")
     finally:
         watchdog.cancel()
         process.kill()

@@ -11,23 +11,23 @@ from types import ModuleType, SimpleNamespace
 import pytest
 
 from kvgossip import __main__
-from kvgossip.cli.cluster.status_format import describe
+from kvgossip.cli.cluster.status_format import describe_status
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
 Captured = pytest.CaptureFixture[bytes]
 Run = Callable[..., int]
 
 
 @pytest.fixture
-def run(served: Served, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
+    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
     return lambda *argv: main([str(argument) for argument in argv])
 
 
-def test_what_was_put_is_got(run: Run, capfdbinary: Captured, tmp_path: Path) -> None:
+def test_put_and_get_round_trip_binary_data(run: Run, capfdbinary: Captured, tmp_path: Path) -> None:
     file = tmp_path / "a.html"
     file.write_bytes(b"\x00\xff\n")
     assert run("put", "cli/file", file) == ExitCode.OK
@@ -36,31 +36,33 @@ def test_what_was_put_is_got(run: Run, capfdbinary: Captured, tmp_path: Path) ->
     assert (out, err) == (b"\x00\xff\n", b"")
 
 
-def test_the_name_of_a_file_tells_its_type(run: Run, served: Served, tmp_path: Path) -> None:
+def test_content_type_is_inferred_from_the_file_name(run: Run, server: RunningServer, tmp_path: Path) -> None:
     file = tmp_path / "a.html"
     file.write_text("x")
     run("put", "cli/type", file)
-    assert served.get("/v1/kv/cli/type").headers["content-type"] == "text/html"
+    assert server.get("/v1/kv/cli/type").headers["content-type"] == "text/html"
 
 
 @pytest.mark.parametrize(
     "name", ["a.yaml", "a.toml", ".env", ".env.local", "a.conf", "a.INI", "a.sh", "a.txt"]
 )
-def test_configuration_is_text_on_every_machine(
-    run: Run, served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+def test_configuration_files_are_text_on_every_host(
+    run: Run, server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     """Also on one whose own table calls shell scripts programs."""
     monkeypatch.setattr("mimetypes.types_map", {".sh": "application/x-sh", ".conf": "application/x-mine"})
     (tmp_path / name).write_text("a=ü")
     assert run("put", "cli/put-text", tmp_path / name) == run("load", tmp_path, "cli/text") == ExitCode.OK
     for key in ("put-text", f"text/{name}"):
-        assert served.get(f"/v1/kv/cli/{key}").headers["content-type"] == "text/plain; charset=utf-8"
+        assert server.get(f"/v1/kv/cli/{key}").headers["content-type"] == "text/plain; charset=utf-8"
 
 
-def test_text_in_another_encoding_is_not_called_utf_8(run: Run, served: Served, tmp_path: Path) -> None:
+def test_text_in_another_encoding_is_not_called_utf_8(
+    run: Run, server: RunningServer, tmp_path: Path
+) -> None:
     (tmp_path / "a.ini").write_bytes("a=ü".encode("latin-1"))
     run("put", "cli/latin", tmp_path / "a.ini")
-    assert served.get("/v1/kv/cli/latin").headers["content-type"] == "text/plain"
+    assert server.get("/v1/kv/cli/latin").headers["content-type"] == "text/plain"
 
 
 def test_a_value_can_be_an_argument_or_stdin(
@@ -74,25 +76,25 @@ def test_a_value_can_be_an_argument_or_stdin(
     assert capfdbinary.readouterr().out == b"as argumentas stdin"
 
 
-def test_keys_are_bytes(run: Run, served: Served) -> None:
+def test_keys_are_bytes(run: Run, server: RunningServer) -> None:
     run("put", "cli/ ü?#%/../x", "--value", "x")
-    assert served.get("/v1/kv/cli/%20%C3%BC%3F%23%25/../x").body == b"x"
+    assert server.get("/v1/kv/cli/%20%C3%BC%3F%23%25/../x").body == b"x"
 
 
-def test_an_unknown_key_ends_with_3(run: Run, capfdbinary: Captured) -> None:
+def test_unknown_key_exits_with_3(run: Run, capfdbinary: Captured) -> None:
     assert run("get", "cli/unknown") == ExitCode.NOT_FOUND
     out, err = capfdbinary.readouterr()
     assert out == b""
     assert err.startswith(b"kvgossip: The key has no value")
 
 
-def test_a_deleted_key_ends_with_3(run: Run) -> None:
+def test_deleted_key_exits_with_3(run: Run) -> None:
     run("put", "cli/deleted", "--value", "x")
     assert run("delete", "cli/deleted") == ExitCode.OK
     assert run("get", "cli/deleted") == ExitCode.NOT_FOUND
 
 
-def test_nobody_there_ends_with_4(run: Run, capfdbinary: Captured) -> None:
+def test_unreachable_node_exits_with_4(run: Run, capfdbinary: Captured) -> None:
     assert run("get", "x", "--url", "http://127.0.0.1:1") == ExitCode.UNREACHABLE
     assert b"http://127.0.0.1:1: " in capfdbinary.readouterr().err
 
@@ -101,27 +103,27 @@ def test_nobody_there_ends_with_4(run: Run, capfdbinary: Captured) -> None:
     "url",
     ["127.0.0.1", "ftp://a", "http://", "http://a:b", "http://a:0", "http://a?b", "http://a:99999", ","],
 )
-def test_a_bad_url_ends_with_2(run: Run, url: str) -> None:
+def test_invalid_url_exits_with_2(run: Run, url: str) -> None:
     assert run("get", "x", "--url", url) == ExitCode.USAGE
 
 
 @pytest.mark.parametrize(
     "argv", [[], ["got"], ["get"], ["put", "k", "f", "--value", "v"], ["get", "--context", "x", "k"]]
 )
-def test_wrong_arguments_end_with_2(run: Run, argv: list[str]) -> None:
-    with pytest.raises(SystemExit) as end:
+def test_invalid_arguments_exit_with_2(run: Run, argv: list[str]) -> None:
+    with pytest.raises(SystemExit) as exit_info:
         run(*argv)
-    assert end.value.code == ExitCode.USAGE
+    assert exit_info.value.code == ExitCode.USAGE
 
 
-def test_a_context_without_mv_ends_with_2(run: Run) -> None:
+def test_context_without_mv_exits_with_2(run: Run) -> None:
     for command in (["put", "k", "--value", "v"], ["delete", "k"]):
-        with pytest.raises(SystemExit) as end:
+        with pytest.raises(SystemExit) as exit_info:
             run(*command, "--context", "x")
-        assert end.value.code == ExitCode.USAGE
+        assert exit_info.value.code == ExitCode.USAGE
 
 
-def test_siblings_end_with_6_and_a_context_resolves_them(run: Run, capfdbinary: Captured) -> None:
+def test_siblings_exit_with_6_and_a_context_resolves_them(run: Run, capfdbinary: Captured) -> None:
     for value in ("1", "2"):
         run("put", "--mv", "cli/mv", "--value", value)
     capfdbinary.readouterr()
@@ -159,14 +161,14 @@ def test_resolve_writes_with_the_context_of_what_was_read(
     assert capfdbinary.readouterr().out == b"both"
 
 
-def test_resolve_ends_with_6_if_others_wrote_meanwhile(
-    run: Run, served: Served, monkeypatch: pytest.MonkeyPatch, capfdbinary: Captured
+def test_resolve_exits_with_6_after_a_concurrent_write(
+    run: Run, server: RunningServer, monkeypatch: pytest.MonkeyPatch, capfdbinary: Captured
 ) -> None:
     run("put", "--mv", "cli/race", "--value", "a")
 
     class Stdin(io.BytesIO):
         def read(self, size: int | None = -1, /) -> bytes:
-            served.put("/v1/mv/cli/race", b"b")
+            server.put("/v1/mv/cli/race", b"b")
             return super().read(size)
 
     monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=Stdin(b"c")))
@@ -178,9 +180,9 @@ def test_resolve_brings_back_a_deleted_key_and_needs_mv(run: Run) -> None:
     run("put", "--mv", "cli/again", "--value", "x")
     run("delete", "--mv", "cli/again")
     assert run("get", "--mv", "cli/again", "--resolve", "y") == ExitCode.OK
-    with pytest.raises(SystemExit) as end:
+    with pytest.raises(SystemExit) as exit_info:
         run("get", "cli/again", "--resolve", "y")
-    assert end.value.code == ExitCode.USAGE
+    assert exit_info.value.code == ExitCode.USAGE
 
 
 def test_a_forged_context_is_a_failure(run: Run, capfdbinary: Captured) -> None:
@@ -202,7 +204,7 @@ def test_a_missing_file_is_a_failure(run: Run, capfdbinary: Captured) -> None:
 
 
 def test_load_puts_every_file_below_a_directory(
-    run: Run, served: Served, capfdbinary: Captured, tmp_path: Path
+    run: Run, server: RunningServer, capfdbinary: Captured, tmp_path: Path
 ) -> None:
     contents = {"a.py": b"a", "b/c.txt": b"c", "b/d/e": b"", "b/d/ü ?": b"u"}
     for name, content in contents.items():
@@ -213,10 +215,12 @@ def test_load_puts_every_file_below_a_directory(
     for name, content in contents.items():
         assert run("get", f"loaded/{name}") == ExitCode.OK
         assert capfdbinary.readouterr().out == content
-    assert served.get("/v1/kv/loaded/b/c.txt").headers["content-type"] == "text/plain; charset=utf-8"
+    assert server.get("/v1/kv/loaded/b/c.txt").headers["content-type"] == "text/plain; charset=utf-8"
 
 
-def test_load_names_and_skips_what_exceeds_a_limit(run: Run, capfdbinary: Captured, tmp_path: Path) -> None:
+def test_load_reports_and_skips_files_that_exceed_a_limit(
+    run: Run, capfdbinary: Captured, tmp_path: Path
+) -> None:
     (tmp_path / "fits").write_bytes(b"x" * VALUE_BYTES_MAX)
     (tmp_path / "large").write_bytes(b"x" * (VALUE_BYTES_MAX + 1))
     deep = tmp_path.joinpath(*["d" * 200] * 6)
@@ -240,17 +244,17 @@ def test_load_names_and_skips_what_exceeds_a_limit(run: Run, capfdbinary: Captur
     assert run("get", "large") == ExitCode.NOT_FOUND
 
 
-def test_load_ends_when_nobody_answers(run: Run, tmp_path: Path) -> None:
+def test_load_aborts_if_the_node_is_unreachable(run: Run, tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"x")
     assert run("load", tmp_path, "p", "--url", "http://127.0.0.1:1") == ExitCode.UNREACHABLE
 
 
-def test_load_of_no_directory_is_a_failure(run: Run, capfdbinary: Captured) -> None:
+def test_load_of_a_missing_directory_fails(run: Run, capfdbinary: Captured) -> None:
     assert run("load", "/nowhere", "p") == ExitCode.FAILURE
     assert b"/nowhere is not a directory" in capfdbinary.readouterr().err
 
 
-def test_members_status_and_check_speak_of_the_node(run: Run, capfdbinary: Captured) -> None:
+def test_members_status_and_check_describe_a_single_node(run: Run, capfdbinary: Captured) -> None:
     assert run("members") == ExitCode.OK
     lines = capfdbinary.readouterr().out.decode().splitlines()
     assert lines[0].split()[:2] == ["NODE", "STATE"]
@@ -273,11 +277,11 @@ def test_status_counts_the_keys_that_a_list_shows(run: Run, capfdbinary: Capture
     assert run("list", "--count") == run("list", "--mv", "--count") == ExitCode.OK
     key_count = sum(map(int, capfdbinary.readouterr().out.split()))
     assert run("status") == ExitCode.OK
-    shown = dict(
+    rows = dict(
         re.split(r": +", line, maxsplit=1) for line in capfdbinary.readouterr().out.decode().splitlines()
     )
-    assert shown["keys"] == str(key_count)
-    assert shown["health"] == "reads and writes work"
+    assert rows["keys"] == str(key_count)
+    assert rows["health"] == "reads and writes work"
 
 
 NODE = {"node": "n1", "cluster": "c", "software": "1", "root": "0", "seeds": []}
@@ -287,23 +291,23 @@ NODE["retirement"] = {"waiting": 0, "is_behind": False}
 def test_status_gives_the_advice_about_seeds_once() -> None:
     seeds = [{"seed": name, "state": "unreachable", "reason": "start it"} for name in ("n2", "n3")]
     state = {"is_ready": True, "troubles": [], "read_only_because": None, "clock_correction_ms": 0}
-    shown = dict(describe(NODE | state | {"seeds": seeds}, 0))
-    assert shown["seed n2"] == "unreachable (start it)"
-    assert shown["seed n3"] == "unreachable (same reason as n2)"
+    rows = dict(describe_status(NODE | state | {"seeds": seeds}, 0))
+    assert rows["seed n2"] == "unreachable (start it)"
+    assert rows["seed n3"] == "unreachable (same reason as n2)"
 
 
-def test_status_names_links_that_can_be_read_and_why_a_node_is_not_ready() -> None:
+def test_status_reports_unencrypted_links_and_the_not_ready_reason() -> None:
     status = {**NODE, "clock_correction_ms": 0}
     state = {"is_ready": False, "troubles": ["data-incomplete"], "read_only_because": None}
-    why = {"not_ready_because": "has no complete copy yet"}
+    reason = {"not_ready_because": "has no complete copy yet"}
     links = {"unencrypted_links": ["127.0.0.1:7701", "n2:7701"]}
-    shown = dict(describe(status | state | why | links, 0))
-    assert shown["health"] == "not serving clients, because it has no complete copy yet"
-    assert shown["links"] == "not encrypted with n2:7701"
+    rows = dict(describe_status(status | state | reason | links, 0))
+    assert rows["health"] == "not serving clients, because it has no complete copy yet"
+    assert rows["links"] == "not encrypted with n2:7701"
 
 
 @pytest.mark.parametrize(
-    ("troubles", "why", "health"),
+    ("problems", "reason", "health"),
     [
         ([], None, "reads and writes work"),
         (["clock-wrong"], None, "its clock is wrong"),
@@ -312,9 +316,9 @@ def test_status_names_links_that_can_be_read_and_why_a_node_is_not_ready() -> No
         (["a-later-release"], None, "a-later-release"),
     ],
 )
-def test_status_says_in_words_how_a_node_is(troubles: list[str], why: str | None, health: str) -> None:
-    state = {"is_ready": True, "troubles": troubles, "read_only_because": why, "clock_correction_ms": 0}
-    assert dict(describe(NODE | state, 0))["health"] == health
+def test_status_describes_health_problems(problems: list[str], reason: str | None, health: str) -> None:
+    state = {"is_ready": True, "troubles": problems, "read_only_because": reason, "clock_correction_ms": 0}
+    assert dict(describe_status(NODE | state, 0))["health"] == health
 
 
 def test_an_interrupt_while_a_command_is_loaded_ends_it_quietly(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -337,11 +341,11 @@ def test_a_one_shot_command_imports_nothing_heavy(argv: tuple[str, ...]) -> None
         "import sys, argparse; argparse.ArgumentParser().parse_args([]); print(*sys.modules);"
         " from kvgossip.cli.main import main; code = main(sys.argv[1:]); print(*sys.modules); sys.exit(code)"
     )
-    ended = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", script, *argv, "--url", "http://127.0.0.1:1"], capture_output=True
     )
-    assert ended.returncode == ExitCode.UNREACHABLE
-    parsed, modules = (set(line.split()) for line in ended.stdout.decode().splitlines())
+    assert result.returncode == ExitCode.UNREACHABLE
+    parsed, modules = (set(line.split()) for line in result.stdout.decode().splitlines())
     heavy = {
         "aiohttp",
         "httptools",

@@ -19,28 +19,28 @@ def script(capfd: pytest.CaptureFixture[str]) -> str:
     return capfd.readouterr().out
 
 
-def complete(script: str, *words: str, folder: Path | None = None) -> set[str]:
+def complete(script: str, *argv: str, directory: Path | None = None) -> set[str]:
     """What bash offers for the last of ``words``."""
     run = (
         f'{script}\nCOMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _kvgossip; printf "%s\\n" "${{COMPREPLY[@]}}"'
     )
-    ended = subprocess.run(
-        ["bash", "--norc", "-c", run, "bash", "kvgossip", *words],
+    result = subprocess.run(
+        ["bash", "--norc", "-c", run, "bash", "kvgossip", *argv],
         capture_output=True,
         text=True,
         check=True,
-        cwd=folder,
+        cwd=directory,
     )
-    assert ended.stderr == ""
-    return set(ended.stdout.split("\n")) - {""}
+    assert result.stderr == ""
+    return set(result.stdout.split("\n")) - {""}
 
 
 @pytest.mark.long
 @needs_bash
 def test_every_command_and_every_flag_is_offered(script: str) -> None:
     for path, command in commands_of(build_parser()):
-        for at, word in enumerate(path):
-            assert word in complete(script, *path[:at], "")
+        for index, word in enumerate(path):
+            assert word in complete(script, *path[:index], "")
         flags = {flag for action in command._actions for flag in action.option_strings}
         assert complete(script, *path, "-") == flags
 
@@ -54,20 +54,20 @@ def test_an_alias_has_the_flags_of_its_command(script: str) -> None:
 
 
 @needs_bash
-def test_a_beginning_is_completed(script: str) -> None:
+def test_partial_word_is_completed(script: str) -> None:
     assert complete(script, "mem") == {"members"}
     assert complete(script, "sim", "check", "--see") == {"--seeds"}
 
 
 @needs_bash
-def test_values_of_flags_are_offered_and_files_where_files_go(script: str, tmp_path: Path) -> None:
+def test_flag_values_and_file_names_are_completed(script: str, tmp_path: Path) -> None:
     (tmp_path / "a file").touch()
     (tmp_path / "folder").mkdir()
     assert complete(script, "get", "-o", "") == {"table", "json", "plain"}
     assert complete(script, "completion", "z") == {"zsh"}
-    assert complete(script, "put", "key", "a", folder=tmp_path) == {"a file"}
-    assert complete(script, "serve", "--data-dir", "", folder=tmp_path) == {"folder"}
-    assert complete(script, "get", "--url", "", folder=tmp_path) == set()
+    assert complete(script, "put", "key", "a", directory=tmp_path) == {"a file"}
+    assert complete(script, "serve", "--data-dir", "", directory=tmp_path) == {"folder"}
+    assert complete(script, "get", "--url", "", directory=tmp_path) == set()
 
 
 @needs_bash

@@ -24,27 +24,27 @@ def script(capfd: pytest.CaptureFixture[str]) -> str:
     return capfd.readouterr().out
 
 
-def complete(script: str, home: Path, *lines: str, folder: Path | None = None) -> list[dict[str, str]]:
+def complete(script: str, home: Path, *lines: str, directory: Path | None = None) -> list[dict[str, str]]:
     """What fish offers at the end of each line, with what it says of it."""
-    asked = "".join(f"complete -C {line!r}; echo ---\n" for line in lines)
-    ended = subprocess.run(
-        ["fish", "--no-config", "-c", f"{script}\n{asked}"],
+    queries = "".join(f"complete -C {line!r}; echo ---\n" for line in lines)
+    result = subprocess.run(
+        ["fish", "--no-config", "-c", f"{script}\n{queries}"],
         capture_output=True,
         text=True,
         check=True,
-        cwd=folder,
+        cwd=directory,
         env={"HOME": str(home), "PATH": "/usr/bin:/bin"},
     )
-    assert ended.stderr == ""
-    answers = ended.stdout.split("---\n")[:-1]
-    return [dict((f"{offer}\t".split("\t")[:2]) for offer in answer.splitlines()) for answer in answers]
+    assert result.stderr == ""
+    responses = result.stdout.split("---\n")[:-1]
+    return [dict((f"{offer}\t".split("\t")[:2]) for offer in response.splitlines()) for response in responses]
 
 
 @pytest.mark.long
 def test_every_command_and_every_flag_is_offered(script: str, home: Path) -> None:
     commands = dict(commands_of(build_parser()))
-    asked = [f"kvgossip {' '.join(path)} --" for path in commands]
-    for (path, command), offers in zip(commands.items(), complete(script, home, *asked), strict=True):
+    queries = [f"kvgossip {' '.join(path)} --" for path in commands]
+    for (path, command), offers in zip(commands.items(), complete(script, home, *queries), strict=True):
         flags = {flag for action in command._actions for flag in action.option_strings}
         assert offers.keys() == {flag for flag in flags if flag.startswith("--")}, path
         assert all(offers.values())
@@ -53,7 +53,7 @@ def test_every_command_and_every_flag_is_offered(script: str, home: Path) -> Non
     assert second.keys() == {path[1] for path in commands if path[0] == "sim"}
 
 
-def test_values_are_offered_and_files_where_files_go(script: str, home: Path, tmp_path: Path) -> None:
+def test_flag_values_and_file_names_are_completed(script: str, home: Path, tmp_path: Path) -> None:
     (tmp_path / "a-file").touch()
     (tmp_path / "folder").mkdir()
     lines = {
@@ -68,5 +68,5 @@ def test_values_are_offered_and_files_where_files_go(script: str, home: Path, tm
         "kvgossip get --url ": set(),
         "kvgossip get sim --res": {"--resolve"},
     }
-    offered = complete(script, home, *lines, folder=tmp_path)
+    offered = complete(script, home, *lines, directory=tmp_path)
     assert [set(offers) for offers in offered] == list(lines.values())

@@ -17,16 +17,16 @@ from rich.console import Console
 
 from kvgossip.cli.demo.client import DemoClient
 from kvgossip.cli.demo.corpus import find_corpus
-from kvgossip.cli.demo.expected_state import Ledger
-from kvgossip.cli.demo.verification import Proof, compare_all
-from kvgossip.cli.demo.view import LiveView, Row
-from kvgossip.client.http.request import Reply
-from tests.api.server import Served
-from tests.cli.processes import TIMEOUT_S, command, end, read_until
+from kvgossip.cli.demo.expected_state import ExpectedState
+from kvgossip.cli.demo.verification import VerificationResult, compare_all
+from kvgossip.cli.demo.view import LiveView, StatusRow
+from kvgossip.client.http.request import HttpResponse
+from tests.api.server import RunningServer
+from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
 
 pytestmark = pytest.mark.long
 
-STORY_TIMEOUT_S = 300
+DEMO_TIMEOUT_S = 300
 
 
 def nodes_in(directory: Path) -> list[int]:
@@ -46,9 +46,9 @@ def check_nothing_is_left(directory: Path) -> None:
     assert nodes_in(directory) == []
 
 
-def test_the_story_ends_with_proof_and_leaves_nothing(tmp_path: Path) -> None:
+def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
-        out, err = process.communicate(timeout=STORY_TIMEOUT_S)
+        out, err = process.communicate(timeout=DEMO_TIMEOUT_S)
     assert (process.returncode, err) == (0, "")
     for text in (
         "Loading",
@@ -64,47 +64,47 @@ def test_the_story_ends_with_proof_and_leaves_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("width", [80, 120])
-def test_a_terminal_shows_colours_and_whole_words(width: int) -> None:
-    shown = StringIO()
-    view = LiveView(Console(file=shown, force_terminal=True, color_system="standard", width=width))
+def test_live_view_uses_colors_and_wraps_between_words(width: int) -> None:
+    output = StringIO()
+    view = LiveView(Console(file=output, force_terminal=True, color_system="standard", width=width))
     line = "read 1,870 keys [all] through each of 5 nodes: 140,080,245 bytes, and 310 reads of deleted keys"
-    view.show([Row("n1", root="a" * 32), Row("n2", root="b" * 32)])
-    view.say(line)  # this draws the table again
-    view.show([Row("n1", root="a" * 32), Row("n2", root="a" * 32)])
+    view.show([StatusRow("n1", root="a" * 32), StatusRow("n2", root="b" * 32)])
+    view.log(line)  # this draws the table again
+    view.show([StatusRow("n1", root="a" * 32), StatusRow("n2", root="a" * 32)])
     view.close()
-    text = re.sub(r"\x1b\[[\d;?]*[A-Za-z]", "", shown.getvalue())
+    text = re.sub(r"\x1b\[[\d;?]*[A-Za-z]", "", output.getvalue())
     words = text.split()
     assert [word for word in line.split() if word not in words] == []
     assert max(len(row) for row in text.splitlines()) <= width
     assert "[/]" not in text
-    assert "\x1b[33m" in shown.getvalue(), "roots that differ are yellow"
-    assert "\x1b[32m" in shown.getvalue(), "equal ones are green"
+    assert "\x1b[33m" in output.getvalue(), "roots that differ are yellow"
+    assert "\x1b[32m" in output.getvalue(), "equal ones are green"
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.parametrize("moment", ["Starting", "Loading"])
-def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, number: signal.Signals, moment: str) -> None:
+@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("step", ["Starting", "Loading"])
+def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, signum: signal.Signals, step: str) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
-        read_until(process, moment)
-        assert end(process, number) == 130
+        read_until(process, step)
+        assert signal_and_wait(process, signum) == 130
     check_nothing_is_left(tmp_path)
 
 
 @pytest.mark.linux
-def test_a_node_that_dies_is_named(tmp_path: Path) -> None:
+def test_node_crash_is_reported(tmp_path: Path) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
         read_until(process, "Loading")
         os.kill(nodes_in(tmp_path)[0], signal.SIGKILL)
-        _, err = process.communicate(timeout=STORY_TIMEOUT_S)
+        _, err = process.communicate(timeout=DEMO_TIMEOUT_S)
     assert process.returncode == 1
     assert " died with exit code -9" in err.splitlines()[0]
     check_nothing_is_left(tmp_path)
 
 
 @pytest.mark.linux
-def test_a_kept_cluster_runs_on_and_says_how_to_use_and_stop_it(tmp_path: Path) -> None:
+def test_keep_leaves_the_cluster_running_with_instructions(tmp_path: Path) -> None:
     with command("demo", "--keep", env={"TMPDIR": str(tmp_path)}) as process:
-        out, _ = process.communicate(timeout=STORY_TIMEOUT_S)
+        out, _ = process.communicate(timeout=DEMO_TIMEOUT_S)
     nodes = nodes_in(tmp_path)
     try:
         assert (process.returncode, len(nodes)) == (0, 5)
@@ -122,50 +122,50 @@ def test_the_lab_is_served_at_the_printed_address_and_leaves_nothing(tmp_path: P
     with command("demo", "--lab", env={"TMPDIR": str(tmp_path), **no_desktop}) as process:
         with urlopen(read_until(process, "/ui/lab").split()[-1], timeout=TIMEOUT_S) as response:
             assert b'id="graph"' in response.read()
-        assert end(process, signal.SIGINT) == 0
+        assert signal_and_wait(process, signal.SIGINT) == 0
     check_nothing_is_left(tmp_path)
 
 
-def test_the_corpus_is_the_standard_library_without_what_was_installed() -> None:
-    files, left_out = find_corpus()
+def test_corpus_is_the_standard_library_without_site_packages() -> None:
+    files, skipped = find_corpus()
     assert len(files) > 500
     assert "json/decoder.py" in files
     assert not any("site-packages" in key for key in files)
-    assert not set(files.values()) & set(left_out)
+    assert not set(files.values()) & set(skipped)
 
 
-def answer(milliseconds: int, replica: str) -> Reply:
-    return Reply(204, {"Kv-Stamp": f"{milliseconds}.0", "Kv-Dot": f"{replica}-1"}, b"")
+def write_response(milliseconds: int, replica: str) -> HttpResponse:
+    return HttpResponse(204, {"Kv-Stamp": f"{milliseconds}.0", "Kv-Dot": f"{replica}-1"}, b"")
 
 
-def test_of_two_writes_the_later_stamp_then_the_greater_replica_is_expected() -> None:
-    ledger = Ledger({})
-    ledger.record("a", "n1", answer(10, "0f"), b"later")
-    ledger.record("a", "n2", answer(9, "ff"), None)
-    ledger.record("b", "n1", answer(10, "0f"), b"lesser")
-    ledger.record("b", "n2", answer(10, "ff"), None)
-    assert ledger.expected("a").digest == sha256(b"later").hexdigest()
-    assert ledger.expected("b").digest is None
+def test_expected_winner_has_the_latest_stamp_then_the_highest_replica_id() -> None:
+    state = ExpectedState({})
+    state.record("a", "n1", write_response(10, "0f"), b"later")
+    state.record("a", "n2", write_response(9, "ff"), None)
+    state.record("b", "n1", write_response(10, "0f"), b"lesser")
+    state.record("b", "n2", write_response(10, "ff"), None)
+    assert state.expected("a").digest == sha256(b"later").hexdigest()
+    assert state.expected("b").digest is None
 
 
-def test_every_kind_of_difference_is_named(served: Served, tmp_path: Path) -> None:
+def test_every_kind_of_mismatch_is_reported(server: RunningServer, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_bytes(b"on disk")
     for key, body in {"same": b"on disk", "other": b"another", "back": b"resurrected"}.items():
-        served.put(f"/v1/kv/{key}", body)
-    ledger = Ledger({"same": file, "other": file, "lost": file})
-    ledger.record("back", "n1", answer(1, "01"), None)
-    ledger.record("gone", "n1", answer(1, "01"), None)
+        server.put(f"/v1/kv/{key}", body)
+    state = ExpectedState({"same": file, "other": file, "lost": file})
+    state.record("back", "n1", write_response(1, "01"), None)
+    state.record("gone", "n1", write_response(1, "01"), None)
 
-    async def compare() -> Proof:
-        node = SimpleNamespace(name="n1", url=f"http://127.0.0.1:{served.port}")
+    async def compare() -> VerificationResult:
+        node = SimpleNamespace(name="n1", url=f"http://127.0.0.1:{server.port}")
         with closing(DemoClient(node)) as client:  # type: ignore[arg-type]
-            return await compare_all([client], ledger)
+            return await compare_all([client], state)
 
-    proof = asyncio.run(asyncio.wait_for(compare(), TIMEOUT_S))
-    assert (proof.read_count, proof.deleted_count) == (5, 1)
-    back, lost, other = proof.differences
+    result = asyncio.run(asyncio.wait_for(compare(), TIMEOUT_S))
+    assert (result.read_count, result.deleted_count) == (5, 1)
+    back, lost, other = result.differences
     assert back == "n1: back: a value of 11 bytes, but the delete through n1 removed it"
     assert lost == f"n1: lost: status 404, but expected 200 from the file {file}"
-    found, wanted = (sha256(body).hexdigest() for body in (b"another", b"on disk"))
-    assert other == f"n1: other: SHA-256 {found}, but expected {wanted} from the file {file}"
+    found, expected = (sha256(body).hexdigest() for body in (b"another", b"on disk"))
+    assert other == f"n1: other: SHA-256 {found}, but expected {expected} from the file {file}"

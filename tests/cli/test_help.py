@@ -20,8 +20,8 @@ def test_every_command_shows_an_example_that_can_be_run(path: str) -> None:
     assert examples.strip()
     for example in map(str.strip, examples.strip().splitlines()):
         assert example in COMMANDS[path].format_help(), "it is not wrapped, so it can be pasted"
-        program, *words = shlex.split(example)
-        assert (program, *PARSER.parse_args(words).path) == ("kvgossip", *path.split())
+        program, *argv = shlex.split(example)
+        assert (program, *PARSER.parse_args(argv).path) == ("kvgossip", *path.split())
 
 
 @pytest.mark.parametrize("path", COMMANDS)
@@ -59,15 +59,15 @@ def test_a_missing_command_prints_the_commands_and_is_a_usage_error(
 ) -> None:
     assert main(["help", *path]) == ExitCode.OK
     expected = capsys.readouterr().out
-    with pytest.raises(SystemExit) as end:
+    with pytest.raises(SystemExit) as exit_info:
         main([*flags, *path])
-    assert (end.value.code, *capsys.readouterr()) == (ExitCode.USAGE, "", expected)
+    assert (exit_info.value.code, *capsys.readouterr()) == (ExitCode.USAGE, "", expected)
 
 
-def test_a_shortened_flag_is_no_flag() -> None:
-    with pytest.raises(SystemExit) as end:
+def test_abbreviated_flag_is_rejected() -> None:
+    with pytest.raises(SystemExit) as exit_info:
         build_parser().parse_args(["get", "key", "--ur", "http://a"])
-    assert end.value.code == ExitCode.USAGE
+    assert exit_info.value.code == ExitCode.USAGE
 
 
 @pytest.mark.long

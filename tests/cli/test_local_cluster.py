@@ -22,13 +22,13 @@ def test_settings_of_the_users_own_nodes_do_not_reach_a_local_cluster(
         host, port = cluster.nodes[0].api.rsplit(":", 1)
         connection = HTTPConnection(host, int(port), timeout=10)
         connection.request("GET", "/v1/status")
-        answer = connection.getresponse()
+        response = connection.getresponse()
         connection.close()
-    assert answer.status == 200
-    assert answer.headers["Keep-Alive"] == "timeout=77", "those of the tuning do: benchmarks set them"
+    assert response.status == 200
+    assert response.headers["Keep-Alive"] == "timeout=77", "those of the tuning do: benchmarks set them"
 
 
-def test_no_address_is_chosen_again_before_somebody_can_listen_there() -> None:
+def test_free_addresses_are_not_handed_out_twice() -> None:
     """Whoever asks twice would else start two servers at one address."""
     chosen = [address for _ in range(300) for address in free_addresses(2)]
     assert len(set(chosen)) == len(chosen)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.processes import ROOT, TIMEOUT_S
 from tests.cli.terminal import on_terminal
 
@@ -15,12 +15,12 @@ NAMES = ["-dash", " space ", "a\\b", "a\nb", "a\\nb", "tab\t", "ü", "\x1b[2J"]
 
 
 @pytest.fixture
-def named(monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
-    with serving(memory_node(tag=("city=Zürich",))) as served:
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+def populated_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
+    with serving(memory_node(tag=("city=Zürich",))) as server:
+        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
         for name in NAMES:
-            served.put("/v1/kv/" + "".join(f"%{byte:02x}" for byte in name.encode()), name.encode())
-        yield served
+            server.put("/v1/kv/" + "".join(f"%{byte:02x}" for byte in name.encode()), name.encode())
+        yield server
 
 
 def shell(script: str, **env: str) -> str:
@@ -37,28 +37,28 @@ def shell(script: str, **env: str) -> str:
 
 
 @pytest.mark.long
-def test_a_loop_deletes_what_was_listed(named: Served) -> None:
+def test_a_loop_deletes_what_was_listed(populated_server: RunningServer) -> None:
     shell(
         "kvgossip delete $'a\\nb'; kvgossip list | while IFS= read -r k; do kvgossip delete -- \"$k\"; done"
     )
-    assert named.get("/v1/kv?keys").json()["keys"] == []
+    assert populated_server.get("/v1/kv?keys").json()["keys"] == []
 
 
 @pytest.mark.long
-def test_a_nul_ends_names_with_line_breaks(named: Served) -> None:
+def test_a_nul_ends_names_with_line_breaks(populated_server: RunningServer) -> None:
     shell("kvgossip list -0 | while IFS= read -r -d '' k; do kvgossip delete -- \"$k\"; done")
-    assert named.get("/v1/kv?keys").json()["keys"] == []
+    assert populated_server.get("/v1/kv?keys").json()["keys"] == []
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "latin-1"])
-def test_the_escapes_on_a_terminal_stand_for_one_name(named: Served, encoding: str) -> None:
-    code, shown = on_terminal("list", env={"PYTHONIOENCODING": encoding})
-    lines = shown.decode(encoding).splitlines()
+def test_terminal_escapes_are_reversible(populated_server: RunningServer, encoding: str) -> None:
+    code, output = on_terminal("list", env={"PYTHONIOENCODING": encoding})
+    lines = output.decode(encoding).splitlines()
     assert code == 0
     assert (("ü" if encoding == "utf-8" else "\\u00fc") in lines) is True
-    again = [shell("printf '%b.' \"$line\"", line=line, LC_ALL="C.UTF-8")[:-1] for line in lines]
-    assert sorted(again) == sorted(NAMES)
+    decoded = [shell("printf '%b.' \"$line\"", line=line, LC_ALL="C.UTF-8")[:-1] for line in lines]
+    assert sorted(decoded) == sorted(NAMES)
 
 
 @pytest.mark.sampled(3)
@@ -75,10 +75,10 @@ def test_the_escapes_on_a_terminal_stand_for_one_name(named: Served, encoding: s
         ("members",),
     ],
 )
-def test_no_terminal_ends_a_command_with_a_traceback(
-    named: Served, env: dict[str, str], argv: tuple[str, ...]
+def test_non_utf_8_terminal_causes_no_traceback(
+    populated_server: RunningServer, env: dict[str, str], argv: tuple[str, ...]
 ) -> None:
-    named.put("/v1/kv/%c3%bc", "ü…€".encode(), Content_Type="text/plain")
-    code, shown = on_terminal(*argv, env=env)
-    assert code == 0, shown
-    assert b"Traceback" not in shown
+    populated_server.put("/v1/kv/%c3%bc", "ü…€".encode(), Content_Type="text/plain")
+    code, output = on_terminal(*argv, env=env)
+    assert code == 0, output
+    assert b"Traceback" not in output

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from tests.api.server import Served
+from tests.api.server import RunningServer
 from tests.cli.processes import TIMEOUT_S
 
 needs_dev_full = pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
@@ -16,15 +16,15 @@ DISK_FULL = (1, "kvgossip: stdout: No space left on device\n")
 
 
 @pytest.fixture(scope="module")
-def url(served: Served) -> str:
-    url = f"http://127.0.0.1:{served.port}"
+def url(server: RunningServer) -> str:
+    url = f"http://127.0.0.1:{server.port}"
     for key, value in (("small", "1"), ("large", "x" * 200_000)):
         assert main(["set", key, value, "--url", url]) == 0
     return url
 
 
 def shell(line: str, url: str, *, unbuffered: str = "", stdout: int | None = None) -> tuple[int, str]:
-    ended = subprocess.run(
+    result = subprocess.run(
         ["sh", "-c", f'kvgossip() {{ exec "$0" -m kvgossip "$@"; }}; {line}', sys.executable],
         input='{"op": "put", "key": "new", "value": "1"}\n',
         stdout=stdout,
@@ -33,27 +33,27 @@ def shell(line: str, url: str, *, unbuffered: str = "", stdout: int | None = Non
         env={**os.environ, "PYTHONUNBUFFERED": unbuffered, "KVGOSSIP_URL": url},
         timeout=TIMEOUT_S,
     )
-    return ended.returncode, ended.stderr
+    return result.returncode, result.stderr
 
 
 @needs_dev_full
-@pytest.mark.parametrize("words", ["get small", "get --help"])
-def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, words: str) -> None:
-    assert shell(f"kvgossip {words} >/dev/full", url) == DISK_FULL
+@pytest.mark.parametrize("argv", ["get small", "get --help"])
+def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, argv: str) -> None:
+    assert shell(f"kvgossip {argv} >/dev/full", url) == DISK_FULL
 
 
 @pytest.mark.long
 @needs_dev_full
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize(
-    "words",
+    "argv",
     [
         *("get large", "get small absent", "list", "status", "check", "members", "watch small", "backup -"),
         *("batch -", "import -", "--version", "completion bash", "serve --print-config"),
     ],
 )
-def test_every_kind_of_output_reports_a_full_disk(url: str, words: str, unbuffered: str) -> None:
-    assert shell(f"kvgossip {words} >/dev/full", url, unbuffered=unbuffered) == DISK_FULL
+def test_every_kind_of_output_reports_a_full_disk(url: str, argv: str, unbuffered: str) -> None:
+    assert shell(f"kvgossip {argv} >/dev/full", url, unbuffered=unbuffered) == DISK_FULL
 
 
 @pytest.mark.long

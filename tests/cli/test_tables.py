@@ -10,7 +10,7 @@ from termios import TIOCSWINSZ
 import pytest
 
 from kvgossip.cli.terminal.output import print_rows, table_lines
-from tests.api.server import Served
+from tests.api.server import RunningServer
 from tests.cli.processes import ROOT, TIMEOUT_S
 
 HEADER = ("NODE", "ZONE", "HEALTH")
@@ -77,17 +77,17 @@ def test_no_cell_is_ever_cut(width: int) -> None:
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("argv", [("members",), ("status",), ("check",)])
-def test_what_matters_fits_a_real_terminal_of_80_columns(served: Served, argv: tuple[str, ...]) -> None:
-    ours, terminal = os.openpty()
+def test_default_tables_fit_an_80_column_terminal(server: RunningServer, argv: tuple[str, ...]) -> None:
+    controller, terminal = os.openpty()
     ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
     environment = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
-    url = f"http://127.0.0.1:{served.port}"
-    shown = [sys.executable, "-m", "kvgossip", *argv, "--url", url]
-    ended = subprocess.run(shown, stdout=terminal, env=environment, cwd=ROOT, timeout=TIMEOUT_S)
-    lines = os.read(ours, 65_536).decode().splitlines()
-    os.close(ours)
+    url = f"http://127.0.0.1:{server.port}"
+    command = [sys.executable, "-m", "kvgossip", *argv, "--url", url]
+    result = subprocess.run(command, stdout=terminal, env=environment, cwd=ROOT, timeout=TIMEOUT_S)
+    lines = os.read(controller, 65_536).decode().splitlines()
+    os.close(controller)
     os.close(terminal)
-    assert ended.returncode == 0
+    assert result.returncode == 0
     assert 1 < len(lines) < 24
     assert max(map(len, lines)) <= 80
     assert "…" not in "".join(lines)

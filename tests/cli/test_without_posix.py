@@ -23,18 +23,18 @@ for name in ("fork", "getuid", "killpg", "register_at_fork"):
 COMMAND = "from kvgossip.__main__ import run; sys.exit(run())"
 
 
-def without_posix(folder: Path, code: str, *words: str) -> subprocess.CompletedProcess[str]:
+def without_posix(directory: Path, code: str, *argv: str) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "PYTHONPATH": str(Path(kvgossip.__file__).parent.parent)}
-    command = [sys.executable, "-c", HIDE_POSIX + code, *words]
-    return subprocess.run(command, capture_output=True, text=True, cwd=folder, env=environment, timeout=60)
+    command = [sys.executable, "-c", HIDE_POSIX + code, *argv]
+    return subprocess.run(command, capture_output=True, text=True, cwd=directory, env=environment, timeout=60)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("flag", "shown"), [("--version", kvgossip.__version__), ("--help", "serve")])
-def test_version_and_help_work(tmp_path: Path, flag: str, shown: str) -> None:
+@pytest.mark.parametrize(("flag", "expected"), [("--version", kvgossip.__version__), ("--help", "serve")])
+def test_version_and_help_work(tmp_path: Path, flag: str, expected: str) -> None:
     done = without_posix(tmp_path, COMMAND, flag)
     assert (done.returncode, done.stderr) == (0, "")
-    assert shown in done.stdout
+    assert expected in done.stdout
 
 
 @pytest.mark.long
@@ -48,7 +48,7 @@ def test_version_and_help_work(tmp_path: Path, flag: str, shown: str) -> None:
         "account add ada --token --read",
     ],
 )
-def test_what_cannot_run_says_so_in_one_line_and_leaves_nothing(tmp_path: Path, line: str) -> None:
+def test_unsupported_command_fails_with_one_line_and_leaves_no_files(tmp_path: Path, line: str) -> None:
     done = without_posix(tmp_path, COMMAND, *line.split())
     assert (done.returncode, done.stderr) == (1, f"kvgossip: this command {kvgossip.NEEDS_POSIX}\n")
     assert not list(tmp_path.iterdir())

@@ -8,39 +8,39 @@ from collections.abc import Iterator
 import pytest
 
 import kvgossip
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 TIMEOUT_S = 30.0
 
 
-class Blocking:
+class BlockingAdapter:
     """An object of ``asyncio`` whose methods wait for their results."""
 
     def __init__(self, inner, loop):
         self.inner = inner
         self.loop = loop
 
-    def _wait(self, awaited):
-        return asyncio.run_coroutine_threadsafe(awaited, self.loop).result(TIMEOUT_S)
+    def _wait(self, awaitable):
+        return asyncio.run_coroutine_threadsafe(awaitable, self.loop).result(TIMEOUT_S)
 
-    def _shown(self, result):
+    def _to_blocking(self, result):
         if inspect.isawaitable(result):
             result = self._wait(result)
         if hasattr(result, "__aiter__"):
             return self._items(result)
-        return Blocking(result, self.loop) if type(result).__name__.startswith("Async") else result
+        return BlockingAdapter(result, self.loop) if type(result).__name__.startswith("Async") else result
 
     def _items(self, stream):
         stream = stream.__aiter__()
-        end = object()
-        while (item := self._wait(_next(stream, end))) is not end:
+        sentinel = object()
+        while (item := self._wait(_next(stream, sentinel))) is not sentinel:
             yield item
 
     def __getattr__(self, name):
-        found = getattr(self.inner, name)
-        if not callable(found):
-            return self._shown(found)
-        return lambda *args, **named: self._shown(found(*args, **named))
+        attribute = getattr(self.inner, name)
+        if not callable(attribute):
+            return self._to_blocking(attribute)
+        return lambda *args, **kwargs: self._to_blocking(attribute(*args, **kwargs))
 
     def __enter__(self):
         self._wait(self.inner.__aenter__())
@@ -50,14 +50,14 @@ class Blocking:
         self._wait(self.inner.__aexit__(None, None, None))
 
 
-async def _next(stream, end):
-    return await anext(stream, end)
+async def _next(stream, sentinel):
+    return await anext(stream, sentinel)
 
 
 @pytest.fixture(scope="module")
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -74,19 +74,19 @@ def loop():
 @pytest.fixture(params=["Client", "AsyncClient"])
 def connect(request, loop):
     """Makes a client of either kind."""
-    made = []
+    clients = []
 
-    def connect(*args, **named):
-        kind = getattr(kvgossip, request.param)
-        client = kind(*args, **named)
-        made.append(client if request.param == "Client" else Blocking(client, loop))
-        return made[-1]
+    def connect(*args, **kwargs):
+        client_class = getattr(kvgossip, request.param)
+        client = client_class(*args, **kwargs)
+        clients.append(client if request.param == "Client" else BlockingAdapter(client, loop))
+        return clients[-1]
 
     yield connect
-    for client in made:
+    for client in clients:
         client.close()
 
 
 @pytest.fixture
-def kv(connect, served):
-    return connect(f"http://127.0.0.1:{served.port}")
+def kv(connect, server):
+    return connect(f"http://127.0.0.1:{server.port}")

@@ -14,9 +14,9 @@ from kvgossip.client.async_collections import AsyncMap, AsyncSet
 from kvgossip.client.collections import Map, Set
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.service.validation import TTL_S_MAX
-from tests.client.conftest import Blocking
+from tests.client.conftest import BlockingAdapter
 
-GOOD = [f"{number:04}" for number in range(699)]
+VALID_NAMES = [f"{number:04}" for number in range(699)]
 
 
 class Color(str, enum.Enum):  # noqa: UP042
@@ -37,10 +37,10 @@ def offline(request, loop):
 
     if request.param == "sync":
         return Set(send, "s"), Map(send, "m")
-    return Blocking(AsyncSet(send, "s"), loop), Blocking(AsyncMap(send, "m"), loop)
+    return BlockingAdapter(AsyncSet(send, "s"), loop), BlockingAdapter(AsyncMap(send, "m"), loop)
 
 
-def test_the_limits_are_those_of_a_node():
+def test_client_limits_match_node_limits():
     assert (arguments.ELEMENT_BYTES_MAX + 1, arguments.VALUE_BYTES_MAX) == (KEY_BYTES_MAX, VALUE_BYTES_MAX)
     assert arguments.TTL_S_MAX == TTL_S_MAX
 
@@ -54,7 +54,7 @@ def test_an_ill_typed_prefix_does_not_match_every_key(kv, name, prefix):
     assert kv.get(name) == 1
 
 
-def test_none_is_the_default_prefix_of_a_read_and_no_prefix_of_a_delete(kv, name):
+def test_none_is_a_valid_prefix_for_reads_but_not_for_deletes(kv, name):
     kv.set(name, 1)
     with pytest.raises(TypeError):
         kv.delete_prefix(None)
@@ -71,7 +71,7 @@ def test_a_number_as_a_prefix_means_its_digits(kv, name):
 @pytest.mark.parametrize("condition", [False, 0, b"", [], True, Written(True), Entry("k", b"", "")])
 def test_a_condition_without_an_etag_does_not_make_a_write_unconditional(kv, name, condition):
     kv.set(name, 1)
-    for use in (lambda **by: kv.set(name, 2, **by), lambda **by: kv.delete(name, **by)):
+    for use in (lambda **kwargs: kv.set(name, 2, **kwargs), lambda **kwargs: kv.delete(name, **kwargs)):
         with pytest.raises((TypeError, InvalidArgument)):
             use(if_match=condition)
     with pytest.raises((TypeError, InvalidArgument)):
@@ -87,8 +87,12 @@ def test_none_as_a_context_does_not_delete_all_siblings(kv, name):
     assert kv.mv.get(name).values == ("a",)
 
 
-def test_none_as_a_name_is_refused(kv):
-    for use in (kv.counter(None).add, kv.counter(None).get, *(of.clear for of in collections(kv, None))):
+def test_none_as_a_name_is_rejected(kv):
+    for use in (
+        kv.counter(None).add,
+        kv.counter(None).get,
+        *(handle.clear for handle in collections(kv, None)),
+    ):
         with pytest.raises(TypeError):
             use()
     for collection in collections(kv, ""):
@@ -97,12 +101,12 @@ def test_none_as_a_name_is_refused(kv):
 
 
 def collections(kv, name):
-    if isinstance(kv, Blocking):
-        return [Blocking(named[name], kv.loop) for named in (kv.inner.sets, kv.inner.maps)]
+    if isinstance(kv, BlockingAdapter):
+        return [BlockingAdapter(named[name], kv.loop) for named in (kv.inner.sets, kv.inner.maps)]
     return [kv.sets[name], kv.maps[name]]
 
 
-def test_a_batch_refuses_an_ill_typed_argument_when_it_is_queued(kv):
+def test_a_batch_rejects_an_ill_typed_argument_when_it_is_queued(kv):
     batch = kv.batch()
     for use in (batch.get, batch.delete, lambda key: batch.set(key, 1)):
         with pytest.raises(TypeError):
@@ -112,7 +116,7 @@ def test_a_batch_refuses_an_ill_typed_argument_when_it_is_queued(kv):
     assert batch.run() == []
 
 
-def test_every_field_names_only_itself(kv, name):
+def test_non_string_fields_do_not_collide(kv, name):
     _, fields = collections(kv, name)
     identifier = uuid.uuid4()
     for field in ("", True, False, 0, 1.5, identifier):
@@ -123,7 +127,7 @@ def test_every_field_names_only_itself(kv, name):
     assert len(fields.copy()) == 4
 
 
-def test_none_is_no_field_and_no_member(offline):
+def test_none_is_not_a_valid_field_or_member(offline):
     members, fields = offline
     assert (fields.get(None, 7), fields.pop(None, 7), members.discard(None)) == (7, 7, None)
     for use in (fields.pop, members.remove):
@@ -145,7 +149,7 @@ def test_a_bad_member_raises_before_the_first_is_sent(offline, bad):
     members, _ = offline
     for use in (members.update, members.replace, members.symmetric_difference_update):
         with pytest.raises((TypeError, InvalidArgument)):
-            use([*GOOD, bad])
+            use([*VALID_NAMES, bad])
 
 
 @pytest.mark.parametrize(
@@ -164,11 +168,11 @@ def test_a_bad_field_or_value_raises_before_the_first_is_sent(offline, bad):
     _, fields = offline
     for use in (fields.update, fields.replace):
         with pytest.raises((TypeError, ValueError)):
-            use([*((field, 1) for field in GOOD), bad])
+            use([*((field, 1) for field in VALID_NAMES), bad])
 
 
 @pytest.mark.parametrize("ttl", [0, -1, timedelta(0), float("nan"), float("inf"), 1e12, "soon", ""])
-def test_a_bad_ttl_is_still_refused_under_the_name_that_a_node_gives(offline, ttl):
+def test_an_invalid_ttl_is_rejected_locally_with_the_nodes_problem_type(offline, ttl):
     members, fields = offline
     for use in (
         lambda: members.add("a", ttl=ttl),
@@ -201,7 +205,7 @@ def test_never_is_still_a_ttl_for_touch():
     assert element_calls.touch("kv", "k", "never").request.target == "/v1/kv/k?ttl=never"
 
 
-def test_a_timedelta_is_accepted_wherever_seconds_are(kv, served, name):
+def test_a_timedelta_is_accepted_wherever_seconds_are(kv, server, name):
     day, start_ms = timedelta(days=1), time.time() * 1_000
     members, fields = collections(kv, name)
     kv.set(f"{name}/set", 1, ttl=day)
@@ -215,7 +219,7 @@ def test_a_timedelta_is_accepted_wherever_seconds_are(kv, served, name):
     expiries = [kv.get_entry(key, max_staleness=day).expires_ms for key in kv.list(name)]
     expiries.append(kv.mv.get(name).entries[0].expires_ms)
     for target in (f"/v1/set/{name}?member=a", f"/v1/map/{name}?field=a"):
-        expiries.append(int(served.get(target).headers["kv-expires"]))
+        expiries.append(int(server.get(target).headers["kv-expires"]))
     assert [round((expires_ms - start_ms) / 3_600_000) for expires_ms in expiries] == [24] * 7
     assert members.touch(day)
     assert fields.touch(day)
@@ -231,6 +235,6 @@ def test_numbers_bytes_and_enums_are_members_as_in_redis(kv, name):
 
 
 @pytest.mark.parametrize("name", ["", "two words", "é", "x" * 65])
-def test_a_bad_name_of_an_increment_raises_before_anything_is_sent(offline, name):
+def test_an_invalid_idempotency_key_raises_before_anything_is_sent(offline, name):
     with pytest.raises(ValueError, match="1 to 64"):
         offline[1].add("hits", name=name)

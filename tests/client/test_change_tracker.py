@@ -6,64 +6,64 @@ from random import Random
 import pytest
 
 from kvgossip.client.errors import NotAllowed, NotReached, Refused, RequestError
-from kvgossip.client.following.change_tracker import Mirror
-from kvgossip.client.following.reconnect_policy import PAUSE_S_MAX, Reconnecting
-from tests.client.test_failover import turn
+from kvgossip.client.following.change_tracker import ChangeTracker
+from kvgossip.client.following.reconnect_policy import DELAY_S_MAX, ReconnectPolicy
+from tests.client.test_failover import make_node_order
 
 
-def put(key, value, **more):
+def put(key, value, **extra):
     return {
         "event": "put",
         "key": key,
         "value": value,
         "type": "text/plain",
         "etag": f'"{key}{value}"',
-        **more,
+        **extra,
     }
 
 
-def take(mirror, *events):
+def feed(tracker, *events):
     """The changes of some lines, as (key, value)."""
     lines = [json.dumps(event).encode() + b"\n" for event in events]
-    return [(key, entry and entry.value) for line in lines for key, entry in mirror.take(line)]
+    return [(key, entry and entry.value) for line in lines for key, entry in tracker.handle_line(line)]
 
 
-def test_each_version_of_a_key_is_told_once():
-    mirror = Mirror("a")
-    assert mirror.request().target == "/v1/kv?prefix=a&watch"
-    assert take(mirror, put("a", "1"), put("a", "1"), put("a", "2")) == [("a", "1"), ("a", "2")]
-    assert take(mirror, {"event": "delete", "key": "a"}, {"event": "expire", "key": "a"}) == [("a", None)]
+def test_each_version_of_a_key_is_reported_once():
+    tracker = ChangeTracker("a")
+    assert tracker.request().target == "/v1/kv?prefix=a&watch"
+    assert feed(tracker, put("a", "1"), put("a", "1"), put("a", "2")) == [("a", "1"), ("a", "2")]
+    assert feed(tracker, {"event": "delete", "key": "a"}, {"event": "expire", "key": "a"}) == [("a", None)]
 
 
-def test_what_is_not_shown_again_was_deleted():
-    mirror = Mirror("")
-    take(mirror, put("a", "1"), put("b", "1"), {"event": "present", "token": "t"})
-    assert mirror.request().target == "/v1/kv?watch&token=t"
-    assert take(mirror, {"event": "reset", "reason": "it was away"}, put("b", "1")) == []
-    assert mirror.request().target == "/v1/kv?watch", "nothing says any more what was seen"
-    assert take(mirror, put("b", "1"), {"event": "present", "token": "u"}) == [("a", None)]
+def test_keys_not_resent_after_a_reset_are_reported_as_deleted():
+    tracker = ChangeTracker("")
+    feed(tracker, put("a", "1"), put("b", "1"), {"event": "present", "token": "t"})
+    assert tracker.request().target == "/v1/kv?watch&token=t"
+    assert feed(tracker, {"event": "reset", "reason": "it was away"}, put("b", "1")) == []
+    assert tracker.request().target == "/v1/kv?watch", "nothing says any more what was seen"
+    assert feed(tracker, put("b", "1"), {"event": "present", "token": "u"}) == [("a", None)]
 
 
-def test_a_walk_goes_on_at_another_node():
-    mirror = Mirror("")
-    take(mirror, put("a", "1"), put("b", "1"), {"event": "present", "token": "t"})
-    take(mirror, {"event": "reset"}, put("a", "1", token="t.a"))
-    assert mirror.request().target == "/v1/kv?watch&token=t.a"
-    assert take(mirror, put("b", "2"), {"event": "present"}) == [("b", "2")], "a was shown before the break"
+def test_an_interrupted_resend_resumes_on_another_node():
+    tracker = ChangeTracker("")
+    feed(tracker, put("a", "1"), put("b", "1"), {"event": "present", "token": "t"})
+    feed(tracker, {"event": "reset"}, put("a", "1", token="t.a"))
+    assert tracker.request().target == "/v1/kv?watch&token=t.a"
+    assert feed(tracker, put("b", "2"), {"event": "present"}) == [("b", "2")], "a was shown before the break"
 
 
-def test_only_a_wait_that_can_help_is_made():
-    mirror = Mirror("")
-    retry = Reconnecting(turn())
+def test_backoff_grows_to_its_limit_and_resets_after_progress():
+    tracker = ChangeTracker("")
+    policy = ReconnectPolicy(make_node_order())
     errors = [NotReached(""), Refused("", status=400), NotAllowed("", status=401), RequestError("")]
-    pauses = [retry.pause_s(mirror, error) for error in errors * 3]
-    assert pauses[:3] == pytest.approx([0.1, 0.3, 0.7])
-    assert pauses[-1] == PAUSE_S_MAX
-    take(mirror, {"event": "mark", "token": "t"})
-    assert retry.pause_s(mirror, None) == 0.1
-    assert take(mirror, {"event": "end", "reason": "stopping"}) == []
+    delays = [policy.next_delay_s(tracker, error) for error in errors * 3]
+    assert delays[:3] == pytest.approx([0.1, 0.3, 0.7])
+    assert delays[-1] == DELAY_S_MAX
+    feed(tracker, {"event": "mark", "token": "t"})
+    assert policy.next_delay_s(tracker, None) == 0.1
+    assert feed(tracker, {"event": "end", "reason": "stopping"}) == []
     with pytest.raises(NotAllowed):
-        take(mirror, {"event": "end", "reason": "forbidden"})
+        feed(tracker, {"event": "end", "reason": "forbidden"})
 
 
 @pytest.mark.parametrize(
@@ -77,79 +77,82 @@ def test_only_a_wait_that_can_help_is_made():
     ],
 )
 def test_only_a_token_that_is_rejected_is_dropped(error, token):
-    mirror = Mirror("", token="t")
-    Reconnecting(turn()).pause_s(mirror, error)
-    assert mirror.token == token
+    tracker = ChangeTracker("", token="t")
+    ReconnectPolicy(make_node_order()).next_delay_s(tracker, error)
+    assert tracker.token == token
 
 
 @pytest.mark.parametrize("status", [400, 403, 404, 429])
-def test_a_node_that_refuses_a_watch_is_not_asked_first_again(status):
-    nodes = turn()
-    refusing = nodes.first
-    Reconnecting(nodes).pause_s(Mirror(""), Refused("", status=status))
-    assert nodes.first != refusing
+def test_a_node_that_rejects_a_watch_is_no_longer_preferred(status):
+    nodes = make_node_order()
+    rejecting = nodes.first
+    ReconnectPolicy(nodes).next_delay_s(ChangeTracker(""), Refused("", status=status))
+    assert nodes.first != rejecting
 
 
 @pytest.mark.parametrize("is_stopping", [False, True])
-def test_a_watch_that_worked_leaves_its_node_only_if_that_is_stopping(is_stopping):
-    nodes, mirror = turn(), Mirror("")
-    source, retry = nodes.first, Reconnecting(nodes)
-    retry.connected()
-    take(mirror, {"event": "present", "token": "t"}, *[{"event": "end", "reason": "stopping"}] * is_stopping)
-    retry.pause_s(mirror, None)
+def test_a_healthy_watch_switches_nodes_only_if_its_node_is_stopping(is_stopping):
+    nodes, tracker = make_node_order(), ChangeTracker("")
+    source, policy = nodes.first, ReconnectPolicy(nodes)
+    policy.on_connected()
+    feed(tracker, {"event": "present", "token": "t"}, *[{"event": "end", "reason": "stopping"}] * is_stopping)
+    policy.next_delay_s(tracker, None)
     assert (nodes.first != source) is is_stopping
 
 
 @pytest.mark.parametrize("line", [b"<html>", b"[]", b"{}", b"null", b'{"event": "put", "token": "x"}'])
-def test_half_a_line_is_no_change_and_another_text_is_no_node(line):
-    mirror = Mirror("", token="t")
-    assert mirror.take(b'{"event": "put", "ke') == []
+def test_a_truncated_line_is_ignored_and_a_malformed_event_is_an_error(line):
+    tracker = ChangeTracker("", token="t")
+    assert tracker.handle_line(b'{"event": "put", "ke') == []
     with pytest.raises(RequestError, match="correct the URL"):
-        mirror.take(line + b"\n")
-    assert mirror.token == "t"
+        tracker.handle_line(line + b"\n")
+    assert tracker.token == "t"
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_the_changes_add_up_to_what_the_node_holds(seed):
+def test_replaying_the_changes_gives_the_nodes_state(seed):
     """A node that begins anew at any time, a connection that breaks, and keys that change all the while."""
     random = Random(seed)
-    held: dict[str, str] = {}
-    known: dict[str, str] = {}
-    mirror = Mirror("")
+    stored: dict[str, str] = {}
+    reported: dict[str, str] = {}
+    tracker = ChangeTracker("")
 
-    def tell(*events):
-        for key, value in take(mirror, *events):
-            assert known.get(key) != value, "nothing is told twice"
-            known.pop(key, None)
+    def deliver(*events):
+        for key, value in feed(tracker, *events):
+            assert reported.get(key) != value, "nothing is told twice"
+            reported.pop(key, None)
             if value is not None:
-                known[key] = value
+                reported[key] = value
 
     def change():
         key = random.choice("abcdef")
-        held.pop(key, None)
+        stored.pop(key, None)
         if random.random() < 0.7:
-            held[key] = str(random.randrange(1_000))
+            stored[key] = str(random.randrange(1_000))
         return key
 
     for _ in range(20):
-        mirror.request()
-        if mirror.token and random.random() < 0.5:  # the node knows what the client has seen
+        tracker.request()
+        if tracker.token and random.random() < 0.5:  # the node knows what the client has seen
             changed = {change() for _ in range(random.randrange(4))}
-            tell(
-                *(put(key, held[key]) if key in held else {"event": "delete", "key": key} for key in changed)
+            deliver(
+                *(
+                    put(key, stored[key]) if key in stored else {"event": "delete", "key": key}
+                    for key in changed
+                )
             )
         else:
             for _ in range(random.randrange(4)):
                 change()
-            if mirror.token:
-                tell({"event": "reset"})
-            for key in sorted(held):
-                tell(put(key, held[key]))
+            if tracker.token:
+                deliver({"event": "reset"})
+            for key in sorted(stored):
+                deliver(put(key, stored[key]))
                 if random.random() < 0.1:
                     break  # the connection
             else:
-                tell({"event": "present", "token": "t"})
-                assert known == held
+                deliver({"event": "present", "token": "t"})
+                assert reported == stored
             continue
-        tell({"event": "mark", "token": "t"})
-        assert known == held
+        deliver({"event": "mark", "token": "t"})
+        assert reported == stored

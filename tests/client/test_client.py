@@ -21,10 +21,10 @@ from kvgossip import (
 from kvgossip.client import listings
 from kvgossip.client.async_client import AsyncMv
 from kvgossip.client.client import Mv
-from kvgossip.client.http.async_pool import REQUESTS_MAX
-from kvgossip.client.web_session import read_for
+from kvgossip.client.http.async_pool import CONCURRENT_REQUESTS_MAX
+from kvgossip.client.web_session import read_with_token
 from tests.api.server import memory_node, serving
-from tests.cli.test_several_nodes import NOBODY, hang_up, server
+from tests.cli.test_several_nodes import UNREACHABLE_URL, hang_up, stub_server
 from tests.faults.calls import until
 
 
@@ -44,27 +44,27 @@ def test_any_text_is_a_key(kv, key):
     assert f"names/{key}" in list(kv.list("names/"))
 
 
-def test_conditions_say_that_somebody_was_quicker(kv):
+def test_a_failed_precondition_raises_conflict(kv):
     kv.delete("cas")
     kv.set("cas", 1, if_absent=True)
     with pytest.raises(Conflict) as error:
         kv.set("cas", 2, if_absent=True)
     assert error.value.problem == "precondition-failed"
-    seen = kv.get_entry("cas")
-    assert isinstance(seen, Entry)
-    kv.set("cas", 2, if_match=seen)
+    entry = kv.get_entry("cas")
+    assert isinstance(entry, Entry)
+    kv.set("cas", 2, if_match=entry)
     with pytest.raises(Conflict):
-        kv.delete("cas", if_match=seen)
+        kv.delete("cas", if_match=entry)
     assert kv.get("cas") == 2
 
 
-def test_what_was_read_is_the_condition_also_if_it_was_nothing(kv):
+def test_if_match_accepts_an_entry_a_write_result_or_none(kv):
     kv.delete("count")
     for _ in range(2):
-        seen = kv.get_entry("count")
-        written = kv.set("count", seen.value + 1 if seen else 1, if_match=seen)
+        entry = kv.get_entry("count")
+        written = kv.set("count", entry.value + 1 if entry else 1, if_match=entry)
         with pytest.raises(Conflict):
-            kv.set("count", 0, if_match=seen)
+            kv.set("count", 0, if_match=entry)
     assert kv.get("count") == 2
     with pytest.raises(Conflict):
         kv.delete("count", if_match=None)
@@ -78,7 +78,7 @@ def test_a_value_may_expire_and_has_a_type(kv):
     assert 0 < entry.expires_ms / 1_000 - time.time() <= 61
 
 
-def test_copies_that_are_not_there_are_an_error_that_says_how_many_are(kv):
+def test_too_few_copies_reports_the_acknowledgment_count(kv):
     assert kv.set("copied", 1, copies=1).copies == 1
     with pytest.raises(TooFewCopies) as error:
         kv.set("copied", 2, copies=2)
@@ -86,7 +86,7 @@ def test_copies_that_are_not_there_are_an_error_that_says_how_many_are(kv):
     assert kv.get("copied") == 2, "it is stored"
 
 
-def test_many_keys_come_in_order_page_by_page(kv, monkeypatch):
+def test_listings_are_sorted_and_paginated(kv, monkeypatch):
     monkeypatch.setattr(listings, "PAGE_MAX", 2)
     names = [f"many/{number}" for number in range(5)]
     kv.batch().set(names[4], 4).set(names[0], 0).run()
@@ -115,7 +115,7 @@ def test_a_batch_has_a_result_for_each_operation(kv):
 
 
 @pytest.mark.long
-def test_a_large_batch_needs_no_patience(kv):
+def test_a_large_batch_does_not_deadlock(kv):
     """Neither side may wait until the other one has read."""
     batch = kv.batch()
     for number in range(40):
@@ -124,7 +124,7 @@ def test_a_large_batch_needs_no_patience(kv):
     assert kv.delete_prefix("large/") == 40
 
 
-def test_concurrent_values_stay_until_somebody_has_seen_them(kv):
+def test_siblings_are_kept_until_a_write_with_their_context(kv):
     kv.mv.delete("cart")
     kv.mv.set("cart", "milk")
     kv.mv.set("cart", "eggs")
@@ -139,19 +139,19 @@ def test_concurrent_values_stay_until_somebody_has_seen_them(kv):
 
 
 @pytest.fixture
-def own_node():
+def dedicated_node():
     """A node that no other test uses, for one that gives it a member."""
-    with serving(memory_node()) as served:
-        yield served
+    with serving(memory_node()) as server:
+        yield server
 
 
 @pytest.mark.long
-def test_own_writes_are_read_at_every_node(connect, own_node):
+def test_read_your_writes_holds_on_every_node(connect, dedicated_node):
     """Also by another client that is given the session, as the processes of a web application do."""
-    peer = own_node.node.replica.members(own_node.node.now())[0].member.peer
+    peer = dedicated_node.node.replica.members(dedicated_node.node.now())[0].member.peer
     with serving(memory_node("other", seeds=(peer,))) as other:
         until(lambda: other.node.is_ready and other.node.has_joined, "it has joined")
-        clients = [connect(f"http://127.0.0.1:{one.port}") for one in (own_node, other)]
+        clients = [connect(f"http://127.0.0.1:{member.port}") for member in (dedicated_node, other)]
         session = ""
         for number in range(100):
             client = clients[number % 2].resume(session)
@@ -161,62 +161,62 @@ def test_own_writes_are_read_at_every_node(connect, own_node):
 
 
 @pytest.mark.long
-def test_a_browser_whose_last_write_was_lost_sees_what_is_left(served):
-    kv = kvgossip.Client(f"http://127.0.0.1:{served.port}")
+def test_a_browser_whose_last_write_was_lost_reads_the_surviving_value(server):
+    kv = kvgossip.Client(f"http://127.0.0.1:{server.port}")
     kv.set("visitor", 1)
     with serving(memory_node("lost")) as lost:
         browser = kvgossip.Client(f"http://127.0.0.1:{lost.port}")
         browser.set("visitor", 2)
-    strict = kvgossip.Client(f"http://127.0.0.1:{served.port}", strict_session=True)
+    strict = kvgossip.Client(f"http://127.0.0.1:{server.port}", strict_session=True)
     with pytest.raises(Unavailable) as error:
         strict.resume(browser.session).get("visitor")
     assert kv.resume(browser.session).get("visitor") == 1
     assert error.value.problem == "behind"
-    entry, visitor = read_for(strict, browser.session, "visitor")
+    entry, visitor = read_with_token(strict, browser.session, "visitor")
     assert entry.value == 1
     visitor.set("visitor", 3)
-    assert read_for(kv, visitor.session, "visitor")[0].value == 3
+    assert read_with_token(kv, visitor.session, "visitor")[0].value == 3
 
 
-def test_what_is_no_session_begins_a_new_one(kv):
+def test_a_malformed_session_token_starts_a_new_session(kv):
     """It may come from the cookie of a browser."""
     kv.set("a", 1)
     for text in ("no token", "line\nbreak", "\u1234", "eyJ2IjoxfQ.Zx.c2ln"):
         assert kv.resume(text).get("a") == 1
 
 
-def test_a_path_that_is_not_the_nodes_hides_no_value(connect, served):
-    wrong = connect(f"http://127.0.0.1:{served.port}/v1")
+def test_a_wrong_url_path_raises_instead_of_reporting_a_missing_key(connect, server):
+    wrong = connect(f"http://127.0.0.1:{server.port}/v1")
     with pytest.raises(SettingError, match="remove /v1 from the URL"):
         wrong.get("a")
 
 
 @pytest.mark.long
-def test_many_tasks_share_some_connections(served):
-    most = 0
+def test_concurrent_tasks_share_a_bounded_number_of_connections(server):
+    connection_count = 0
 
     async def main():
-        nonlocal most
-        async with AsyncClient(f"http://127.0.0.1:{served.port}") as kv:
+        nonlocal connection_count
+        async with AsyncClient(f"http://127.0.0.1:{server.port}") as kv:
             loop = asyncio.get_running_loop()
             connect = loop.create_connection
             monkey = pytest.MonkeyPatch()
 
-            async def counted(*args, **named):
-                nonlocal most
-                most += 1
-                return await connect(*args, **named)
+            async def counting_connect(*args, **kwargs):
+                nonlocal connection_count
+                connection_count += 1
+                return await connect(*args, **kwargs)
 
             with monkey.context() as patched:
-                patched.setattr(loop, "create_connection", counted)
+                patched.setattr(loop, "create_connection", counting_connect)
                 return await asyncio.gather(*[kv.get("none", number) for number in range(300)])
 
     assert asyncio.run(main()) == list(range(300))
-    assert 0 < most <= REQUESTS_MAX
+    assert 0 < connection_count <= CONCURRENT_REQUESTS_MAX
 
 
-def test_a_client_outlives_an_event_loop(served):
-    kv = AsyncClient(f"http://127.0.0.1:{served.port}")
+def test_a_client_outlives_an_event_loop(server):
+    kv = AsyncClient(f"http://127.0.0.1:{server.port}")
 
     async def get():
         return await kv.get("none", "nothing")
@@ -226,8 +226,8 @@ def test_a_client_outlives_an_event_loop(served):
 
 
 @pytest.mark.long
-def test_threads_share_a_client(served):
-    with kvgossip.Client(f"http://127.0.0.1:{served.port}") as kv, ThreadPoolExecutor(8) as threads:
+def test_threads_share_a_client(server):
+    with kvgossip.Client(f"http://127.0.0.1:{server.port}") as kv, ThreadPoolExecutor(8) as threads:
 
         def count(name):
             for number in range(20):
@@ -236,28 +236,28 @@ def test_threads_share_a_client(served):
             return True
 
         assert all(threads.map(count, range(8)))
-        (idle,) = kv._asker._idle.values()
+        (idle,) = kv._pool._idle.values()
         assert 0 < len(idle) <= 8
 
 
-def test_the_next_node_answers_in_place_of_one_that_is_gone(connect, served):
-    kv = connect([NOBODY, f"http://127.0.0.1:{served.port}"])
+def test_requests_fail_over_from_an_unreachable_node(connect, server):
+    kv = connect([UNREACHABLE_URL, f"http://127.0.0.1:{server.port}"])
     kv.set("next", 1)
     assert kv.get("next") == 1
-    with server(hang_up) as broken:
-        kv = connect(f"{broken.url},http://127.0.0.1:{served.port}")
+    with stub_server(hang_up) as broken:
+        kv = connect(f"{broken.url},http://127.0.0.1:{server.port}")
         with pytest.raises(NotReached, match="may have been applied") as error:
             kv.set("next", 2)
         assert error.value.may_be_done
         kv.set("next", 3)
         assert kv.get("next") == 3
-        kv = connect(f"{broken.url},http://127.0.0.1:{served.port}")
+        kv = connect(f"{broken.url},http://127.0.0.1:{server.port}")
         kv.set("next", 4, repeat=True)
         assert kv.get("next") == 4
 
 
-def test_settings_come_from_the_variables_of_the_command_line(connect, served, monkeypatch, tmp_path):
-    monkeypatch.setenv("KVGOSSIP_URL", f"127.0.0.1:{served.port}")
+def test_settings_come_from_environment_variables(connect, server, monkeypatch, tmp_path):
+    monkeypatch.setenv("KVGOSSIP_URL", f"127.0.0.1:{server.port}")
     connect().set("by-variable", 1)
     monkeypatch.setenv("KVGOSSIP_CA_FILE", str(tmp_path / "none.pem"))
     with pytest.raises(SettingError, match="cannot be read"):
@@ -269,7 +269,7 @@ def test_settings_come_from_the_variables_of_the_command_line(connect, served, m
         connect(token="two words")
 
 
-def test_a_value_that_cannot_be_stored_is_named(kv):
+def test_invalid_keys_and_values_raise_descriptive_errors(kv):
     with pytest.raises(TypeError, match=r"^odd: .*a string, bytes or JSON-serializable"):
         kv.set("odd", object())
     with pytest.raises(ValueError, match=r"^odd: .*surrogates not allowed; a value must be a string"):
@@ -284,19 +284,20 @@ def test_a_value_that_cannot_be_stored_is_named(kv):
 
 
 @pytest.mark.parametrize("kinds", [(kvgossip.Client, kvgossip.AsyncClient), (Mv, AsyncMv)])
-def test_both_clients_have_the_same_calls(kinds):
-    one, other = (
+def test_both_clients_have_the_same_method_signatures(kinds):
+    sync_methods, async_methods = (
         {
             name: [
-                (argument.name, argument.default) for argument in inspect.signature(found).parameters.values()
+                (argument.name, argument.default)
+                for argument in inspect.signature(method).parameters.values()
             ]
-            for name, found in vars(kind).items()
-            if inspect.isfunction(found) and not name.startswith("__")
+            for name, method in vars(kind).items()
+            if inspect.isfunction(method) and not name.startswith("__")
         }
         for kind in kinds
     )
-    assert one == other
-    assert all(getattr(kinds[0], name).__doc__ for name in one if not name.startswith("_"))
+    assert sync_methods == async_methods
+    assert all(getattr(kinds[0], name).__doc__ for name in sync_methods if not name.startswith("_"))
 
 
 def test_every_name_of_the_package_can_be_imported():

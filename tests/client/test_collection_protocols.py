@@ -35,8 +35,8 @@ def name():
 
 
 @pytest.fixture
-def client(served):
-    with kvgossip.Client(f"http://127.0.0.1:{served.port}") as client:
+def client(server):
+    with kvgossip.Client(f"http://127.0.0.1:{server.port}") as client:
         yield client
 
 
@@ -89,15 +89,15 @@ def test_values_come_back_as_they_were_stored(kv, name, at_once):
     assert typed((field, fields.get(field, 0)) for field in VALUES) == expected
 
 
-def test_values_of_other_programs_are_decoded_alike_by_all_reads(kv, served, name):
+def test_values_of_other_programs_are_decoded_alike_by_all_reads(kv, server, name):
     _, fields = collections(kv, name)
     for field, body, content_type, value in [
         ("form", b"true", "application/x-www-form-urlencoded", "true"),
         ("latin", b"\xe9", "text/plain; charset=latin-1", "é"),
         ("suffix", b"[1]", "application/problem+json", [1]),
     ]:
-        served.put(f"/v1/map/{name}?field={field}", body, Content_Type=content_type)
-        served.put(f"/v1/kv/{name}", body, Content_Type=content_type)
+        server.put(f"/v1/map/{name}?field={field}", body, Content_Type=content_type)
+        server.put(f"/v1/kv/{name}", body, Content_Type=content_type)
         assert fields.get(field) == dict(fields.items())[field] == value
         assert kv.get(name) == dict(kv.items(name))[name] == kv.batch().get(name).run()[0] == value
 
@@ -174,10 +174,10 @@ def test_an_in_place_operator_works_on_an_item_of_sets(client, name, change):
         assert client.sets[name] == expected
 
 
-def test_assigning_a_collection_to_itself_writes_nothing(client, served, name):
+def test_assigning_a_collection_to_itself_writes_nothing(client, server, name):
     client.sets[name].add("a", ttl=3_600)
     client.sets[name] |= {"b"}
-    assert "kv-expires" in served.get(f"/v1/set/{name}?member=a").headers
+    assert "kv-expires" in server.get(f"/v1/set/{name}?member=a").headers
 
 
 def test_the_operators_of_a_dict(client, name):
@@ -207,7 +207,7 @@ def test_views_still_work_as_iterators(client, name):
 
 
 def test_sets_and_maps_are_mappings_of_names():
-    with serving(memory_node()) as served, kvgossip.Client(f"http://127.0.0.1:{served.port}") as kv:
+    with serving(memory_node()) as server, kvgossip.Client(f"http://127.0.0.1:{server.port}") as kv:
         for named, elements in ((kv.sets, {"x"}), (kv.maps, {"x": 1})):
             assert not named
             named["ab"] = named["b"] = elements
@@ -221,9 +221,9 @@ def test_sets_and_maps_are_mappings_of_names():
             assert dict(named) == {"ab": elements}
 
 
-def test_the_async_collections_take_each_other(served, name):
+def test_async_collections_accept_each_other_as_operands(server, name):
     async def use():
-        async with kvgossip.AsyncClient(f"http://127.0.0.1:{served.port}") as kv:
+        async with kvgossip.AsyncClient(f"http://127.0.0.1:{server.port}") as kv:
             await kv.sets[name].add("a")
             await kv.sets[f"{name}/2"].update(kv.sets[name], ["b"])
             assert await kv.sets[name].issubset(kv.sets[f"{name}/2"])
@@ -247,12 +247,12 @@ def racing(client, rival):
     def send(call):
         if call.request.method != "GET" and rivals:
             rivals.pop()()
-        return client._do(call)
+        return client._execute(call)
 
     return send
 
 
-def test_two_clients_of_a_node_never_pop_the_same(client, name):
+def test_two_clients_of_a_node_never_pop_the_same_element(client, name):
     members, fields = client.sets[name], client.maps[name]
     members.update(["a", "b"])
     assert Set(racing(client, members.pop), name).pop() == "b"

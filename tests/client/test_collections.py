@@ -8,25 +8,25 @@ import kvgossip
 from kvgossip import Conflict
 
 
-def url_of(served):
-    return f"http://127.0.0.1:{served.port}"
+def url_of(server):
+    return f"http://127.0.0.1:{server.port}"
 
 
-def test_a_counter_counts_a_named_add_once(kv):
+def test_an_increment_with_an_idempotency_key_is_applied_once(kv):
     kv.delete("client/visits")
     visits, name = kv.counter("client/visits"), f"{id(kv)}"
     assert [visits.add(), visits.add(10), visits.add(-1)] == [1, 11, 10]
     assert [visits.add(name=name), visits.add(name=name)] == [11, 11]
     assert kv.get("client/visits") == "11"
     kv.set("client/text", "x")
-    with pytest.raises(Conflict) as refused:
+    with pytest.raises(Conflict) as raised:
         kv.counter("client/text").add()
-    assert refused.value.problem == "not-a-number"
+    assert raised.value.problem == "not-a-number"
     with pytest.raises(TypeError):
         visits.add(1.5)
 
 
-def test_a_touch_moves_the_end_and_nothing_else(kv):
+def test_touch_changes_only_the_expiry(kv):
     assert not kv.touch("client/none", 60)
     kv.set("client/session", "ada")
     etag = kv.get_entry("client/session").etag
@@ -38,8 +38,8 @@ def test_a_touch_moves_the_end_and_nothing_else(kv):
     assert kv.get_entry("client/session").expires_ms is None
 
 
-def test_a_set_is_one_of_python(served):
-    with kvgossip.Client(url_of(served)) as kv:
+def test_a_set_behaves_like_a_python_set(server):
+    with kvgossip.Client(url_of(server)) as kv:
         admins = kv.sets["client/admins"]
         admins.add("ada")
         assert admins.update(["ada", "bob", "eve/ü"]) == 2
@@ -60,8 +60,8 @@ def test_a_set_is_one_of_python(served):
         assert not admins
 
 
-def test_a_map_is_one_of_python(served):
-    with kvgossip.Client(url_of(served)) as kv:
+def test_a_map_behaves_like_a_python_dict(server):
+    with kvgossip.Client(url_of(server)) as kv:
         site = kv.maps["client/site"]
         fields = {"theme": "dark", "beta": True, "limits": {"a": [1]}, "raw": b"\xff"}
         for name, value in fields.items():
@@ -81,17 +81,17 @@ def test_a_map_is_one_of_python(served):
 
 
 @pytest.mark.long
-def test_many_elements_come_in_pages(served):
-    with kvgossip.Client(url_of(served)) as kv:
+def test_many_elements_come_in_pages(server):
+    with kvgossip.Client(url_of(server)) as kv:
         many = kv.sets["client/many"]
         assert many.update(f"{number:04}" for number in range(1_500)) == 1_500
         assert [int(member) for member in many] == list(range(1_500))
         assert many.difference_update(map(str, range(1_000, 2_000))) == 500
 
 
-def test_the_async_client_has_the_same(served):
+def test_the_async_client_supports_sets_and_maps(server):
     async def use():
-        async with kvgossip.AsyncClient(url_of(served)) as kv:
+        async with kvgossip.AsyncClient(url_of(server)) as kv:
             admins, site = kv.sets["async/admins"], kv.maps["async/site"]
             await admins.add("ada")
             assert await admins.update(["ada", "bob"]) == 1
@@ -106,16 +106,16 @@ def test_the_async_client_has_the_same(served):
             assert [field async for field in site] == ["hits", "theme"]
             assert (await site.get("theme"), await site.get("beta", 7)) == ("dark", 7)
             assert "async/site" in [name async for name in kv.maps]
-            for whole in (admins, site):
-                assert await whole.touch(60)
-                await whole.clear()
-                assert await whole.count() == 0
+            for collection in (admins, site):
+                assert await collection.touch(60)
+                await collection.clear()
+                assert await collection.count() == 0
 
     asyncio.run(use())
 
 
-def test_none_as_a_field_never_selects_the_whole_map(served):
-    with kvgossip.Client(url_of(served)) as kv:
+def test_none_as_a_field_never_selects_the_whole_map(server):
+    with kvgossip.Client(url_of(server)) as kv:
         cart = kv.maps["client/cart"]
         cart.update({"tea": 1, "milk": 2})
         assert (cart.pop(None, 7), cart.get(None, 7), None in cart) == (7, 7, False)
@@ -128,9 +128,9 @@ def test_none_as_a_field_never_selects_the_whole_map(served):
         assert dict(cart.items()) == {"tea": 1, "milk": 2}
 
 
-def test_none_as_a_field_never_selects_the_whole_map_of_the_async_client(served):
+def test_none_as_a_field_never_selects_the_whole_map_of_the_async_client(server):
     async def use():
-        async with kvgossip.AsyncClient(url_of(served)) as kv:
+        async with kvgossip.AsyncClient(url_of(server)) as kv:
             cart = kv.maps["async/cart"]
             await cart.update({"tea": 1, "milk": 2})
             assert await cart.get(None, 7) == 7

@@ -43,8 +43,8 @@ def conflict(url):
 
 
 @pytest.mark.long
-def test_an_error_in_a_worker_reaches_the_parent(served):
+def test_an_error_in_a_worker_reaches_the_parent(server):
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-        error = pool.submit(conflict, f"http://127.0.0.1:{served.port}").exception(120)
+        error = pool.submit(conflict, f"http://127.0.0.1:{server.port}").exception(120)
     assert isinstance(error, kvgossip.Conflict)
     assert (error.status, error.problem) == (412, "precondition-failed")

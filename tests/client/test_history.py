@@ -10,9 +10,9 @@ from kvgossip import AsyncClient, Client, Conflict, InvalidArgument, Node, Refus
 from kvgossip.client import listings
 from kvgossip.client.history import calls
 from kvgossip.errors import EncodingError
-from kvgossip.node.history.recorder import Recorder
+from kvgossip.node.history.recorder import HistoryRecorder
 from kvgossip.service.history import revert, versions
-from tests.client.conftest import Blocking
+from tests.client.conftest import BlockingAdapter
 from tests.client.timestamps import moment
 
 LARGE = bytes(range(256)) * 40
@@ -20,18 +20,18 @@ LARGE = bytes(range(256)) * 40
 
 @pytest.fixture(scope="module")
 def embedded(loop):
-    node = Blocking(Node(node="n1", peer_listen="127.0.0.1:0"), loop)
+    node = BlockingAdapter(Node(node="n1", peer_listen="127.0.0.1:0"), loop)
     with node:
         yield node
 
 
 @pytest.fixture(params=["Client", "AsyncClient", "Node"])
-def kv(request, served, loop):
+def kv(request, server, loop):
     if request.param == "Node":
         yield request.getfixturevalue("embedded")
         return
-    url = f"http://127.0.0.1:{served.port}"
-    client = Client(url) if request.param == "Client" else Blocking(AsyncClient(url), loop)
+    url = f"http://127.0.0.1:{server.port}"
+    client = Client(url) if request.param == "Client" else BlockingAdapter(AsyncClient(url), loop)
     with client:
         yield client
 
@@ -45,16 +45,16 @@ def p(kv):
 
 
 def test_policies_are_set_listed_and_removed(kv, p):
-    def own(history):
-        return [(one.prefix, one.keep_ms, one.versions) for one in history.policies() if p in one.prefix]
+    def matching_policies(history):
+        return [(item.prefix, item.keep_ms, item.versions) for item in history.policies() if p in item.prefix]
 
     kv.history.enable(p, keep="2h", versions=5)
     kv.history.disable(p + "secrets/")
     kv.mv.history.enable(p, keep=60)
-    assert own(kv.history) == [(p, 7_200_000, 5), (p + "secrets/", 0, 100)]
-    assert own(kv.mv.history) == [(p, 60_000, 100)]
+    assert matching_policies(kv.history) == [(p, 7_200_000, 5), (p + "secrets/", 0, 100)]
+    assert matching_policies(kv.mv.history) == [(p, 60_000, 100)]
     kv.mv.history.disable(p)
-    assert own(kv.mv.history) == []
+    assert matching_policies(kv.mv.history) == []
 
 
 def test_versions_have_their_values_whatever_the_size(kv, p):
@@ -64,20 +64,20 @@ def test_versions_have_their_values_whatever_the_size(kv, p):
     kv.set(key, LARGE)
     kv.delete(key)
     deleted, large, first = found = kv.history.versions(key)
-    assert [one.value for one in found] == [None, LARGE, {"n": 1}]
-    assert [one.state for one in found] == ["current", "replaced", "replaced"]
+    assert [item.value for item in found] == [None, LARGE, {"n": 1}]
+    assert [item.state for item in found] == ["current", "replaced", "replaced"]
     assert (deleted.is_deleted, deleted.parents, large.size) == (True, (large.id,), len(LARGE))
     assert (first.node, first.account, first.source, first.expires_ms) == ("n1", None, "write", expires_ms)
     assert first.time < between < large.time
     assert kv.history.versions(key, since=between) == [deleted, large]
     assert kv.history.versions(key, conflicts=True) == []
-    assert [one.body for one in kv.history.versions(key, values=False)] == [None] * 3
+    assert [item.body for item in kv.history.versions(key, values=False)] == [None] * 3
     assert kv.history.get(key, first.id).value == {"n": 1}
     with pytest.raises(Conflict, match="is a delete"):
         kv.history.get(key, deleted)
-    with pytest.raises(Refused, match="no version") as refusal:
+    with pytest.raises(Refused, match="no version") as rejection:
         kv.history.get(key, "abcd-999999")
-    assert (refusal.value.status, refusal.value.problem) == (404, "unknown-version")
+    assert (rejection.value.status, rejection.value.problem) == (404, "unknown-version")
 
 
 def test_a_value_that_is_purged_during_a_listing_is_shown_as_purged(kv, p):
@@ -86,16 +86,16 @@ def test_a_value_that_is_purged_during_a_listing_is_shown_as_purged(kv, p):
     listing = kv.history.scan(p)
     assert next(listing).body == LARGE
     kv.history.purge(p + "a")
-    assert [(one.is_purged, one.body) for one in listing] == [(True, None)]
-    assert [one.is_purged for one in kv.history.versions(p + "a")] == [True, True]
+    assert [(item.is_purged, item.body) for item in listing] == [(True, None)]
+    assert [item.is_purged for item in kv.history.versions(p + "a")] == [True, True]
     assert kv.get(p + "a") == LARGE
 
 
 def test_later_pages_use_the_absolute_time_of_the_first(kv, p, monkeypatch):
-    asked = []
+    parsed_times = []
 
     def spy(text, wall_ms, parse=versions.parse_time_ms):
-        asked.append(text)
+        parsed_times.append(text)
         return parse(text, wall_ms)
 
     for module in (versions, revert):
@@ -105,12 +105,15 @@ def test_later_pages_use_the_absolute_time_of_the_first(kv, p, monkeypatch):
     for name in "abc":
         kv.set(p + name, name)
     moment()
-    assert [one.value for one in kv.history.scan(p, since="1h")] == ["a", "b", "c"]
-    assert (asked[0], len(set(asked[1:]))) == ("1h", 1)
-    assert datetime.fromisoformat(asked[1])
-    asked.clear()
+    assert [item.value for item in kv.history.scan(p, since="1h")] == ["a", "b", "c"]
+    assert (parsed_times[0], len(set(parsed_times[1:]))) == ("1h", 1)
+    assert datetime.fromisoformat(parsed_times[1])
+    parsed_times.clear()
     result = kv.history.revert_prefix(p, 0)
-    assert (asked[0], {datetime.fromisoformat(text) for text in asked[1:]}) == ("0", {result.to})
+    assert (parsed_times[0], {datetime.fromisoformat(text) for text in parsed_times[1:]}) == (
+        "0",
+        {result.to},
+    )
 
 
 def test_a_key_is_reverted_to_a_version_or_a_time(kv, p):
@@ -128,11 +131,11 @@ def test_a_key_is_reverted_to_a_version_or_a_time(kv, p):
 
 
 def test_the_revert_of_a_prefix_reports_all_its_pages(kv, p, monkeypatch):
-    monkeypatch.setattr(revert, "PAGE_S", 0)
+    monkeypatch.setattr(revert, "PAGE_TIME_LIMIT_S", 0)
     for name in ("deleted", "purged", "same"):
         kv.set(p + name, name)
     members = getattr(kv, "inner", kv).sets[p + "set"]
-    if isinstance(kv, Blocking):
+    if isinstance(kv, BlockingAdapter):
         kv._wait(members.add("x"))
     else:
         members.add("x")
@@ -142,11 +145,11 @@ def test_the_revert_of_a_prefix_reports_all_its_pages(kv, p, monkeypatch):
     kv.set(p + "purged", 2)
     kv.history.purge(p + "purged")
     result = kv.history.revert_prefix(p, before)
-    assert {one.key: one.action for one in result.written} == {
+    assert {item.key: item.action for item in result.written} == {
         p + "created": "delete",
         p + "deleted": "restore",
     }
-    assert [(one.key, one.action) for one in result.failed] == [(p + "purged", "purged")]
+    assert [(item.key, item.action) for item in result.failed] == [(p + "purged", "purged")]
     assert (result.is_complete, result.not_covered) == (False, (("set", p + "set"),))
     assert dict(kv.items(p)) == {p + "deleted": "deleted", p + "purged": 2, p + "same": "same"}
     with pytest.raises(Conflict, match="earliest allowed time"):
@@ -172,12 +175,12 @@ def test_an_unrecorded_write_is_reported(kv, p, monkeypatch, caplog):
 
     for name in "abc":
         assert not kv.set(p + name, 1).is_unrecorded
-    monkeypatch.setattr(Recorder, "_record", fail)
+    monkeypatch.setattr(HistoryRecorder, "_record", fail)
     assert kv.set(p + "d", 1).is_unrecorded
     assert kv.batch().delete(p + "a").run()[0].is_unrecorded
     kv.delete(p + "b")
     assert kv.delete_prefix(p) == 2
-    assert [one.args for one in caplog.records if one.name == "kvgossip.client"] == [(1,), (2,)]
+    assert [item.args for item in caplog.records if item.name == "kvgossip.client"] == [(1,), (2,)]
 
 
 def test_arguments_that_would_widen_or_shift_a_revert_are_rejected():
@@ -190,12 +193,12 @@ def test_arguments_that_would_widen_or_shift_a_revert_are_rejected():
 
 
 @pytest.mark.long
-def test_a_revert_may_synchronize_for_longer_than_the_timeout(connect, served, monkeypatch):
+def test_a_revert_may_synchronize_for_longer_than_the_timeout(connect, server, monkeypatch):
     async def synchronize(_):
         await asyncio.sleep(1.2)
         return ["n2"]
 
-    url = f"http://127.0.0.1:{served.port}"
+    url = f"http://127.0.0.1:{server.port}"
     connect(url).history.enable("slow/", keep="1d")
     monkeypatch.setattr(revert, "synchronize", synchronize)
     assert connect(url, timeout=1).history.revert_prefix("slow/", moment()).unsynchronized == ("n2",)

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.client import listings
 from kvgossip.client.http.headers import Headers
-from kvgossip.client.http.request import Reply
+from kvgossip.client.http.request import HttpResponse
 from kvgossip.client.http.urls import RawText, target_of
 
 
@@ -15,7 +15,7 @@ def read(listing, *documents):
     found, targets = [], []
     for page, document in zip(listing, documents, strict=True):
         targets.append(page.request.target)
-        found += page.read(Reply(200, Headers(), json.dumps(document).encode()))
+        found += page.read(HttpResponse(200, Headers(), json.dumps(document).encode()))
     return found, targets
 
 

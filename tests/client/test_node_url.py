@@ -11,8 +11,8 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.errors import SettingError
-from kvgossip.client.nodes.node_url import parse_urls, without_secrets
-from tests.cli.test_several_nodes import said, server
+from kvgossip.client.nodes.node_url import parse_urls, redact_secrets
+from tests.cli.test_several_nodes import respond_with, stub_server
 
 Captured = pytest.CaptureFixture[str]
 BASIC = "Basic b3BzOnNlY3JldC8="
@@ -20,25 +20,25 @@ BASIC = "Basic b3BzOnNlY3JldC8="
 
 
 def test_each_part_of_a_url_is_found() -> None:
-    one, two = parse_urls("https://ops:p%2C%40@a.example/kv/, http://[::1]:7700")
-    assert (one.is_encrypted, one.host, one.port, one.path) == (True, "a.example", 443, "/kv")
-    assert (one.credentials, one.shown) == ("ops:p,@", "https://***@a.example/kv/")
-    assert (two.is_encrypted, two.host, two.port, two.path) == (False, "::1", 7700, "")
-    assert two.credentials is None
+    first, second = parse_urls("https://ops:p%2C%40@a.example/kv/, http://[::1]:7700")
+    assert (first.is_encrypted, first.host, first.port, first.path) == (True, "a.example", 443, "/kv")
+    assert (first.credentials, first.redacted) == ("ops:p,@", "https://***@a.example/kv/")
+    assert (second.is_encrypted, second.host, second.port, second.path) == (False, "::1", 7700, "")
+    assert second.credentials is None
 
 
-def test_the_address_that_members_shows_is_a_url() -> None:
-    one, two, three = parse_urls("n1.example:7700, 127.0.0.1:7701,http://ops:a,b@n3.example")
-    assert (one.host, one.port, one.shown) == ("n1.example", 7700, "http://n1.example:7700")
-    assert (two.host, two.port) == ("127.0.0.1", 7701)
-    assert (three.host, three.credentials) == ("n3.example", "ops:a,b")
+def test_a_host_and_port_without_a_scheme_is_accepted() -> None:
+    first, second, third = parse_urls("n1.example:7700, 127.0.0.1:7701,http://ops:a,b@n3.example")
+    assert (first.host, first.port, first.redacted) == ("n1.example", 7700, "http://n1.example:7700")
+    assert (second.host, second.port) == ("127.0.0.1", 7701)
+    assert (third.host, third.credentials) == ("n3.example", "ops:a,b")
 
 
 def test_user_password_and_path_go_to_the_proxy(capfd: Captured) -> None:
-    with server(said(200, b"value")) as proxy:
+    with stub_server(respond_with(200, b"value")) as proxy:
         url = proxy.url.replace("//", "//ops:secret%2F@") + "/store"
         assert main(["get", "a", "--url", url]) == ExitCode.OK
-        assert proxy.asked == [("GET", "/store/v1/kv/a", BASIC)]
+        assert proxy.requests == [("GET", "/store/v1/kv/a", BASIC)]
     assert capfd.readouterr().out == "value"
 
 
@@ -80,7 +80,7 @@ def test_a_password_is_never_printed(
     assert "ret@" not in out + err
 
 
-def test_settings_that_were_printed_without_their_password_say_so(capfd: Captured) -> None:
+def test_a_redacted_url_is_rejected_with_a_hint(capfd: Captured) -> None:
     assert main(["get", "a", "--url", "http://***@a"]) == ExitCode.USAGE
     assert "replace *** with user:password" in capfd.readouterr().err
 
@@ -93,35 +93,35 @@ def test_settings_that_were_printed_without_their_password_say_so(capfd: Capture
         (502, {}, "it could not reach a node (HTTP status 502)", ExitCode.UNREACHABLE),
     ],
 )
-def test_what_a_proxy_answers_is_explained(
+def test_proxy_error_responses_are_explained(
     capfd: Captured, status: int, headers: dict[str, str], message: str, code: ExitCode
 ) -> None:
-    with server(said(status, b"<html>", **headers)) as proxy:
+    with stub_server(respond_with(status, b"<html>", **headers)) as proxy:
         assert main(["get", "a", "--url", proxy.url.replace("//", "//ops:secret@")]) == code
     err = capfd.readouterr().err
     assert message in err
     assert "secret" not in err
 
 
-def test_a_proxy_that_wants_a_password_gets_one_by_url(capfd: Captured) -> None:
-    with server(said(401)) as proxy:
+def test_a_401_from_a_proxy_suggests_credentials_in_the_url(capfd: Captured) -> None:
+    with stub_server(respond_with(401)) as proxy:
         assert main(["get", "a", "--url", proxy.url]) == ExitCode.USAGE
     assert "requires a user name and password; use https://user:password@host" in capfd.readouterr().err
 
 
-def test_no_url_at_all_is_refused() -> None:
+def test_an_empty_url_list_is_rejected() -> None:
     with pytest.raises(SettingError, match="expected http://host:port"):
         parse_urls(" , ")
 
 
 def test_a_text_without_a_secret_stays_as_it_is() -> None:
     text = "a@b is not at http://127.0.0.1:7700/v1"
-    assert without_secrets(text) == text
+    assert redact_secrets(text) == text
 
 
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
-def test_https_works_with_a_certificate_that_is_trusted_and_with_no_other(
+def test_https_requires_a_trusted_certificate(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     certificate, key = tmp_path / "certificate.pem", tmp_path / "key.pem"
@@ -145,11 +145,11 @@ def test_https_works_with_a_certificate_that_is_trusted_and_with_no_other(
     )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)
-    with server(said(200, b"value")) as proxy:
+    with stub_server(respond_with(200, b"value")) as proxy:
         plain = proxy.url.replace("http:", "https:")
         assert main(["get", "a", "--url", plain]) == ExitCode.UNREACHABLE
         assert "does not speak TLS; use http:// instead of https://" in capfd.readouterr().err
-    with server(said(200, b"value"), context) as proxy:
+    with stub_server(respond_with(200, b"value"), context) as proxy:
         url = proxy.url.replace("http:", "https:")
         assert main(["get", "a", "--url", url]) == ExitCode.UNREACHABLE
         assert "its certificate is not trusted (self" in capfd.readouterr().err

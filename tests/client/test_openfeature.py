@@ -8,14 +8,14 @@ from openfeature.provider import ProviderStatus
 
 import kvgossip.openfeature
 from kvgossip import Client, NotReached
-from kvgossip.node.watches import cursor as watch
+from kvgossip.node.watches import cursor
 from kvgossip.openfeature import Flags
 from tests.api.server import memory_node, serving
 from tests.faults.calls import until
 
 
-def test_flags_have_types_and_defaults_and_tell_changes(served, monkeypatch):
-    kv = Client(f"http://127.0.0.1:{served.port}")
+def test_flags_have_types_and_defaults_and_emit_change_events(server, monkeypatch):
+    kv = Client(f"http://127.0.0.1:{server.port}")
     kv.delete_prefix("flags/")
     for name, value in {"ui": True, "share": 0.5, "limit": 3, "colour": "blue", "sizes": [1, 2]}.items():
         kv.set(f"flags/{name}", value)
@@ -44,10 +44,10 @@ def test_flags_have_types_and_defaults_and_tell_changes(served, monkeypatch):
     api.shutdown()
 
 
-def test_flags_come_when_the_first_node_does(monkeypatch):
+def test_the_provider_becomes_ready_once_a_node_starts(monkeypatch):
     """An application may be started before its nodes."""
-    with serving(memory_node()) as served:
-        port = served.port
+    with serving(memory_node()) as server:
+        port = server.port
     kv = Client(f"http://127.0.0.1:{port}")
     monkeypatch.setattr(kvgossip.openfeature, "TIMEOUT_S", 0.1)
     with pytest.raises(NotReached):
@@ -62,8 +62,8 @@ def test_flags_come_when_the_first_node_does(monkeypatch):
 
 
 @pytest.fixture
-def provider(served):
-    kv = Client(f"http://127.0.0.1:{served.port}")
+def provider(server):
+    kv = Client(f"http://127.0.0.1:{server.port}")
     kv.delete_prefix("flags/")
     values = {"version": "1.10", "quoted": '"blue"', "form": b"green", "number": 3, "huge": 10**400}
     for name, value in {**values, "limits": {"uploads": [5]}, "typed": "true"}.items():
@@ -74,7 +74,7 @@ def provider(served):
     api.shutdown()
 
 
-def test_text_stays_text_and_an_object_is_the_callers_own(provider):
+def test_text_flags_stay_text_and_object_flags_are_copied(provider):
     flags = api.get_client()
     names = ("version", "quoted", "form", "number")
     assert [flags.get_string_value(name, "default") for name in names] == ["1.10", "blue", "green", "default"]
@@ -100,8 +100,8 @@ def test_the_status_follows_the_connection(monkeypatch, tmp_path):
     def has_status(status):
         return lambda: flags.get_provider_status() == status
 
-    with serving(memory_node()) as served:
-        kv = Client(f"http://127.0.0.1:{served.port}")
+    with serving(memory_node()) as server:
+        kv = Client(f"http://127.0.0.1:{server.port}")
         kv.set("flags/ui", True)
         api.set_provider_and_wait(Flags(kv, saved=tmp_path / "copy"))
     flags = api.get_client()
@@ -114,7 +114,7 @@ def test_the_status_follows_the_connection(monkeypatch, tmp_path):
     monkeypatch.setattr(kvgossip.openfeature, "STALE_S", 0)
     until(has_status(ProviderStatus.ERROR), "a long outage is an error")
     assert flags.get_boolean_value("ui", False) is True
-    monkeypatch.setattr(watch, "CATCH_UP_MS_MAX", 100)
-    with serving(memory_node(), port=served.port):
+    monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)
+    with serving(memory_node(), port=server.port):
         until(has_status(ProviderStatus.READY), "it recovers, also without any flag")
     api.shutdown()

@@ -9,7 +9,7 @@ from textwrap import dedent
 
 import pytest
 
-BEGINNING = """
+PREAMBLE = """
 import asyncio, ctypes, os, signal, sys, time
 from kvgossip import AsyncClient, Client
 
@@ -34,15 +34,15 @@ fork_in_c = ctypes.PyDLL(None).fork
 """
 
 
-def run(served, program, before=""):
-    code = dedent(before) + BEGINNING + f"URL = 'http://127.0.0.1:{served.port}'\n" + dedent(program)
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stderr
+def run(server, program, before=""):
+    code = dedent(before) + PREAMBLE + f"URL = 'http://127.0.0.1:{server.port}'\n" + dedent(program)
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120)
+    assert result.returncode == 0, result.stderr
 
 
-def test_processes_forked_in_c_do_not_share_a_connection(served):
+def test_processes_forked_in_c_do_not_share_a_connection(server):
     run(
-        served,
+        server,
         """
         kv = Client(URL)
         for number in range(3):
@@ -58,9 +58,9 @@ def test_processes_forked_in_c_do_not_share_a_connection(served):
     )
 
 
-def test_a_follower_starts_again_at_the_first_read_after_an_unannounced_fork(served):
+def test_a_follower_starts_again_at_the_first_read_after_an_unannounced_fork(server):
     run(
-        served,
+        server,
         """
         kv = Client(URL)
         kv.set("unannounced/a", 1)
@@ -80,9 +80,9 @@ def test_a_follower_starts_again_at_the_first_read_after_an_unannounced_fork(ser
 
 
 @pytest.mark.long
-def test_a_watch_continues_on_its_own_connection_in_a_new_process(served):
+def test_a_watch_continues_on_its_own_connection_in_a_new_process(server):
     run(
-        served,
+        server,
         """
         kv = Client(URL)
         kv.set("shared/a", 1)
@@ -100,9 +100,9 @@ def test_a_watch_continues_on_its_own_connection_in_a_new_process(served):
     )
 
 
-def test_an_event_loop_that_outlives_a_fork_gets_new_connections(served):
+def test_an_event_loop_that_outlives_a_fork_gets_new_connections(server):
     run(
-        served,
+        server,
         """
         kv, loop = AsyncClient(URL), asyncio.SelectorEventLoop(__import__("selectors").PollSelector())
 
@@ -133,9 +133,9 @@ def test_an_event_loop_that_outlives_a_fork_gets_new_connections(served):
 @pytest.mark.parametrize(
     "call", ["kv.get('a')", "kv.set('a', 1)", "kv.close()", "kv.follow('none/').close()"]
 )
-def test_a_signal_handler_may_use_the_client_at_any_line_of_it(served, call):
+def test_a_signal_handler_may_use_the_client_at_any_line_of_it(server, call):
     run(
-        served,
+        server,
         f"""
         kv, seen = Client(URL), set()
         keys = kv.follow("signals/")
@@ -161,9 +161,9 @@ def test_a_signal_handler_may_use_the_client_at_any_line_of_it(served, call):
     )
 
 
-def test_the_client_needs_nothing_that_windows_lacks(served):
+def test_the_client_needs_nothing_that_windows_lacks(server):
     run(
-        served,
+        server,
         """
         kv = Client(URL)
         kv.set("windows/a", 1)

@@ -16,7 +16,7 @@ from kvgossip.client.http.response_parser import (
     NotHttp,
     ResponseError,
     ResponseParser,
-    parse_whole,
+    parse_simple_response,
 )
 from kvgossip.client.http.streams import take_lines
 
@@ -40,7 +40,7 @@ def parse(pieces, method="GET"):
 
 
 def single_bytes(data):
-    return [data[at : at + 1] for at in range(len(data))]
+    return [data[offset : offset + 1] for offset in range(len(data))]
 
 
 @pytest.mark.parametrize(
@@ -72,8 +72,8 @@ def test_the_end_of_a_body_is_found_however_the_bytes_arrive(data, body, is_reus
 def test_the_response_to_a_head_request_has_no_body():
     data = OK + b"Content-Length: 2\r\n\r\n"
     assert parse([data], "HEAD")[2:] == (b"", True)
-    assert parse_whole("HEAD", data).body == b""
-    assert parse_whole("GET", data) is None
+    assert parse_simple_response("HEAD", data).body == b""
+    assert parse_simple_response("GET", data) is None
 
 
 def test_headers_are_unfolded_and_found_in_any_case():
@@ -134,27 +134,27 @@ REJECTED = {
 @pytest.mark.parametrize("name", REJECTED)
 def test_a_malformed_response_is_rejected_without_waiting_for_more(name):
     data, error = REJECTED[name]
-    assert parse_whole("GET", data) is None
+    assert parse_simple_response("GET", data) is None
     for size in (len(data), len(data) // 100 + 1):
         parser = ResponseParser("GET")
         with pytest.raises(error):
-            [parser.feed(data[at : at + size]) for at in range(0, len(data), size)]
+            [parser.feed(data[offset : offset + size]) for offset in range(0, len(data), size)]
 
 
 def test_a_head_may_be_as_long_as_the_limit_and_no_longer():
     head = (OK + b"Content-Length: 0\r\nKv-Session: ").ljust(HEAD_BYTES_MAX - 4, b"x")
     assert parse([head + b"\r\n\r\n"])[0] == 200
-    assert parse_whole("GET", head + b"x\r\n\r\n") is None
+    assert parse_simple_response("GET", head + b"x\r\n\r\n") is None
     with pytest.raises(NotHttp):
         parse([head + b"x\r\n\r\n"])
 
 
 @pytest.mark.parametrize("data", [OK + b"Content-Length: 2\r\n\r\nab", CHUNKED + b"2\r\nab\r\n0\r\n\r\n"])
-def test_no_part_of_a_response_passes_for_the_whole(data):
+def test_a_truncated_response_is_never_treated_as_complete(data):
     with pytest.raises(ConnectionResetError):
         parse([])
     for size in range(1, len(data)):
-        assert parse_whole("GET", data[:size]) is None
+        assert parse_simple_response("GET", data[:size]) is None
         with pytest.raises(NotHttp if size < len(OK) else BrokenResponse):
             parse([data[:size]])
 
@@ -213,8 +213,13 @@ def test_valid_responses_are_read_as_llhttp_reads_them():
     rng = Random(1)
     for _ in range(1_000):
         data = valid_response(rng)
-        other = Llhttp(data)
-        assert parse(split(rng, data)) == (other.status, other.fields, other.body, other.is_reusable), data
+        reference = Llhttp(data)
+        assert parse(split(rng, data)) == (
+            reference.status,
+            reference.fields,
+            reference.body,
+            reference.is_reusable,
+        ), data
 
 
 def outcome_of(pieces, method):
@@ -226,20 +231,20 @@ def outcome_of(pieces, method):
 
 @pytest.mark.long
 def test_a_damaged_response_has_one_outcome_however_it_arrives_and_whichever_parser_reads_it():
-    rng, whole_count, rejected_count = Random(2), 0, 0
+    rng, fast_path_count, rejected_count = Random(2), 0, 0
     for _ in range(4_000):
         data, method = valid_response(rng), rng.choice(["GET", "GET", "PUT", "HEAD"])
         for _ in range(rng.randrange(3)):
-            at = rng.choice([rng.randrange(len(data)), data.find(b"\n", rng.randrange(len(data))) + 1])
-            data = data[:at] + rng.choice([b"", *INSERTS]) + data[at + rng.randrange(2) :]
+            offset = rng.choice([rng.randrange(len(data)), data.find(b"\n", rng.randrange(len(data))) + 1])
+            data = data[:offset] + rng.choice([b"", *INSERTS]) + data[offset + rng.randrange(2) :]
         outcome = outcome_of([data], method)
         assert outcome_of(split(rng, data), method) == outcome, data
         rejected_count += outcome in (NotHttp, BrokenResponse)
-        reply = parse_whole(method, data)
-        if reply is not None:
-            whole_count += 1
-            assert (reply.status, fields_of(reply.headers), reply.body, True) == outcome, data
-    assert min(whole_count, rejected_count) > 400
+        response = parse_simple_response(method, data)
+        if response is not None:
+            fast_path_count += 1
+            assert (response.status, fields_of(response.headers), response.body, True) == outcome, data
+    assert min(fast_path_count, rejected_count) > 400
 
 
 def test_the_lines_of_a_stream_do_not_depend_on_its_parts():

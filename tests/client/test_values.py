@@ -1,7 +1,7 @@
 import pytest
 
 from kvgossip.client.entry import Entry
-from kvgossip.client.following.live_mapping import LiveCopy
+from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.values import decode, encode
 
 DEEP = b"[" * 100_000
@@ -16,7 +16,7 @@ def test_a_value_comes_back_as_it_was_set(value):
     assert type(decode(*encode(value))) is type(value)
 
 
-def test_what_json_lacks_is_refused():
+def test_values_that_json_cannot_represent_are_rejected():
     for value in (object(), {1, 2}, float("nan")):
         with pytest.raises((TypeError, ValueError)):
             encode(value)
@@ -36,7 +36,7 @@ def test_what_json_lacks_is_refused():
         (b"a", "", b"a"),
     ],
 )
-def test_a_value_of_another_program_is_read_by_its_type(body, content_type, value):
+def test_a_value_is_decoded_by_its_content_type(body, content_type, value):
     assert decode(body, content_type) == value
 
 
@@ -52,5 +52,5 @@ def test_a_value_of_another_program_is_read_by_its_type(body, content_type, valu
     ],
 )
 def test_flags_that_were_set_by_curl_are_json(body, value):
-    flags = LiveCopy("", json=True, on_change=None, saved=None)
+    flags = LiveMapping("", json=True, on_change=None, saved=None)
     assert flags._decode("a", Entry("a", body, "text/plain")) == value

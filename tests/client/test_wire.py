@@ -7,8 +7,8 @@ from threading import Event
 import pytest
 
 from kvgossip import AsyncClient, Client, NotReached
-from kvgossip.api.http_server.header_validation import Heads
-from kvgossip.api.http_server.request_reader import Reader
+from kvgossip.api.http_server.header_validation import HeadCache
+from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import calls
@@ -16,39 +16,39 @@ from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.request import Request
 from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.transport import Transport
-from kvgossip.client.settings import find_nodes
-from tests.cli.test_several_nodes import hang_up, server, url_of
+from kvgossip.client.settings import resolve_settings
+from tests.cli.test_several_nodes import hang_up, stub_server, url_of
 from tests.client.conftest import TIMEOUT_S
 
 NODE = b"HTTP/1.1 200 OK\r\nKv-Session: s\r\nContent-Type: text/plain\r\n"
 
 
 def encoder_for(url):
-    turn, access = find_nodes(url, "", None)
-    return RequestEncoder(turn.first, access)
+    node_order, credentials = resolve_settings(url, "", None)
+    return RequestEncoder(node_order.first, credentials)
 
 
-def test_equal_requests_are_equal_bytes_in_one_write_and_take_the_fast_path(served, monkeypatch):
+def test_equal_requests_are_equal_bytes_in_one_write_and_take_the_fast_path(server, monkeypatch):
     sent, round_trip = [], Transport.round_trip
     monkeypatch.setattr(
         Transport, "round_trip", lambda self, data: sent.append(data) or round_trip(self, data)
     )
     key = "cache/:1:ada@example.com"
-    with Client(url_of(served), token="sesame") as kv:
+    with Client(url_of(server), token="sesame") as kv:
         kv.set(key, "value")
         assert kv.get(key) == kv.get(key) == "value"
     assert sent[1] == sent[2]
     for data, body in zip(sent, [b"value", b"", b""], strict=True):
-        reader = Reader(Heads())
+        reader = RequestReader(HeadCache())
         reader.receive(data)
         request = reader.next(None)
         assert (request.key[1:], request.body) == (key.encode(), body)
-        assert request.head.plain.session
+        assert request.head.simple.session
 
 
-def test_the_responses_of_a_node_need_no_incremental_parser(served, monkeypatch):
-    monkeypatch.delattr(Connection, "_read")
-    with Client(url_of(served)) as kv:
+def test_the_responses_of_a_node_need_no_incremental_parser(server, monkeypatch):
+    monkeypatch.delattr(Connection, "_read_response")
+    with Client(url_of(server)) as kv:
         assert kv.get("usual") is None
         assert [kv.set("usual", 1).is_new, kv.set("usual", 2).is_new, kv.get("usual")] == [True, False, 2]
 
@@ -56,7 +56,7 @@ def test_the_responses_of_a_node_need_no_incremental_parser(served, monkeypatch)
 @pytest.mark.parametrize("options", [{}, {"ttl": 5}, {"ttl": 0.5, "content_type": "a/b", "repeat": True}])
 def test_a_plain_put_is_the_request_that_its_operation_describes(options):
     request = calls.put("a b", 1, **options).request
-    assert request == calls.request_of(request.operation, may_repeat="repeat" in options)
+    assert request == calls.build_write_request(request.operation, may_repeat="repeat" in options)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_the_host_header_is_what_a_proxy_expects(url, host):
         *(Request("GET", "/", headers={"If-Match": text}) for text in ("a\r", "a\nb", "\0", b"\r\n")),
     ],
 )
-def test_nothing_can_add_a_line_to_a_request(request_):
+def test_line_breaks_in_a_target_or_header_are_rejected(request_):
     encoder = encoder_for("http://n:1")
     for _ in range(2):
         with pytest.raises(ValueError, match="illegal"):
@@ -107,34 +107,34 @@ def test_a_content_type_may_be_bytes_or_a_member_of_an_enum(kv):
         (NODE + b"Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n", "the connection broke"),
     ],
 )
-def test_an_invalid_response_is_no_value(connect, data, message):
-    def answer(to):
-        to.wfile.write(data)
-        hang_up(to)
+def test_an_invalid_response_raises_not_reached(connect, data, message):
+    def respond(handler):
+        handler.wfile.write(data)
+        hang_up(handler)
 
-    with server(answer) as other, pytest.raises(NotReached, match=message):
-        connect(other.url).get("a")
+    with stub_server(respond) as stub, pytest.raises(NotReached, match=message):
+        connect(stub.url).get("a")
 
 
 def test_bytes_after_a_response_do_not_answer_the_next_request(connect):
     data = NODE + b"Content-Length: 3\r\n\r\n"
-    with server(lambda to: to.wfile.write(data + b"one" + data + b"two")) as other:
-        kv = connect(other.url)
+    with stub_server(lambda handler: handler.wfile.write(data + b"one" + data + b"two")) as stub:
+        kv = connect(stub.url)
         assert [kv.get("a"), kv.get("a")] == ["one", "one"]
 
 
 def test_bytes_that_arrive_on_an_idle_connection_do_not_answer_the_next_request():
     data, has_read = NODE + b"Content-Length: 3\r\n\r\n", Event()
 
-    def answer(to):
-        to.wfile.write(data + b"one")
-        if len(to.server.asked) == 1 and has_read.wait(TIMEOUT_S):
-            to.wfile.write(data + b"two")
+    def respond(handler):
+        handler.wfile.write(data + b"one")
+        if len(handler.server.requests) == 1 and has_read.wait(TIMEOUT_S):
+            handler.wfile.write(data + b"two")
 
-    with server(answer) as other, Client(other.url) as kv:
+    with stub_server(respond) as stub, Client(stub.url) as kv:
         assert kv.get("a") == "one"
         has_read.set()
-        ((connection,),) = kv._asker._idle.values()
+        ((connection,),) = kv._pool._idle.values()
         connection._transport._wait(is_send=False)
         assert kv.get("a") == "one"
 
@@ -142,33 +142,33 @@ def test_bytes_that_arrive_on_an_idle_connection_do_not_answer_the_next_request(
 def test_bytes_that_the_event_loop_has_buffered_do_not_answer_the_next_request():
     data, has_read = NODE + b"Content-Length: 3\r\n\r\n", Event()
 
-    def answer(to):
-        to.wfile.write(data + b"one")
-        if len(to.server.asked) == 1 and has_read.wait(TIMEOUT_S):
-            to.wfile.write(data + b"two")
+    def respond(handler):
+        handler.wfile.write(data + b"one")
+        if len(handler.server.requests) == 1 and has_read.wait(TIMEOUT_S):
+            handler.wfile.write(data + b"two")
 
     async def read_twice(url):
         async with asyncio.timeout(TIMEOUT_S), AsyncClient(url) as kv:
             assert await kv.get("a") == "one"
-            ((connection,),) = kv._asker._pool().idle.values()
+            ((connection,),) = kv._pool._current_pool().idle.values()
             assert connection.is_open
             has_read.set()
             await connection._reader._wait_for_data("read")
             assert await kv.get("a") == "one"
 
-    with server(answer) as other:
-        asyncio.run(read_twice(other.url))
+    with stub_server(respond) as stub:
+        asyncio.run(read_twice(stub.url))
 
 
 def test_a_stream_that_ends_between_two_chunks_is_not_complete(capfd):
-    def answer(to):
+    def respond(handler):
         line = b'{"line": 1, "status": 204}\n'
-        while to.rfile.readline() not in (b"0\r\n", b""):
+        while handler.rfile.readline() not in (b"0\r\n", b""):
             pass
-        to.rfile.readline()
-        to.wfile.write(NODE + b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" % (len(line), line))
-        hang_up(to)
+        handler.rfile.readline()
+        handler.wfile.write(NODE + b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" % (len(line), line))
+        hang_up(handler)
 
-    with server(answer) as other:
-        assert main(["batch", __file__, "--url", other.url]) == ExitCode.UNREACHABLE
+    with stub_server(respond) as stub:
+        assert main(["batch", __file__, "--url", stub.url]) == ExitCode.UNREACHABLE
     assert "the connection broke" in capfd.readouterr().err

@@ -46,11 +46,11 @@ class Site(ThreadingHTTPServer):
 
     daemon_threads = True
 
-    def __init__(self, behind: int | None) -> None:
+    def __init__(self, upstream_port: int | None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.behind = behind
+        self.upstream_port = upstream_port
         self.script = ""
-        self.said: Queue[Any] = Queue()
+        self.results: Queue[Any] = Queue()
 
     @property
     def port(self) -> int:
@@ -62,21 +62,21 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         if self.path == "/":
-            self._answer(200, PAGE.replace("SCRIPT", self.server.script).encode(), "text/html")
-        elif self.server.behind is None:
-            self._answer(404, b"", "text/plain")
+            self._respond(200, PAGE.replace("SCRIPT", self.server.script).encode(), "text/html")
+        elif self.server.upstream_port is None:
+            self._respond(404, b"", "text/plain")
         else:
-            node = HTTPConnection("127.0.0.1", self.server.behind, timeout=TIMEOUT_S)
+            node = HTTPConnection("127.0.0.1", self.server.upstream_port, timeout=TIMEOUT_S)
             node.request("GET", self.path, headers=dict(self.headers))
-            answer = node.getresponse()
-            self._answer(answer.status, answer.read(), answer.headers.get_content_type())
+            response = node.getresponse()
+            self._respond(response.status, response.read(), response.headers.get_content_type())
             node.close()
 
     def do_POST(self) -> None:
-        self.server.said.put(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-        self._answer(200, b"", "text/plain")
+        self.server.results.put(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        self._respond(200, b"", "text/plain")
 
-    def _answer(self, status: int, body: bytes, content_type: str) -> None:
+    def _respond(self, status: int, body: bytes, content_type: str) -> None:
         self.send_response(status)
         self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(body)))
@@ -88,8 +88,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def site(*, behind: int | None = None) -> Iterator[Site]:
-    with Site(behind) as running:
+def site(*, upstream_port: int | None = None) -> Iterator[Site]:
+    with Site(upstream_port) as running:
         thread = Thread(target=running.serve_forever, kwargs={"poll_interval": 0.05}, daemon=True)
         thread.start()
         try:
@@ -110,29 +110,29 @@ def trust(home: Path, authority: Path) -> None:
         subprocess.run(["certutil", "-d", f"sql:{store}", *arguments], check=True, timeout=TIMEOUT_S)
 
 
-def visit(home: Path, visited: Site, script: str, *, name: str = "localhost") -> Any:
+def visit(home: Path, test_site: Site, script: str, *, name: str = "localhost") -> Any:
     """Open the page of ``visited`` by ``name``, and return what ``script`` returns there.
 
     Other tests make and remove network interfaces. A visit that this disturbs is made again.
     """
-    visited.script = script
+    test_site.script = script
     for _ in range(VISITS_MAX):
-        said = _visit(home, visited, name)
+        result = _visit(home, test_site, name)
         if NETWORK_CHANGED not in (home / "requests.json").read_text("utf-8", "replace"):
-            return said
+            return result
     raise AssertionError(f"the network of this machine changed during each of {VISITS_MAX} visits")
 
 
-def _visit(home: Path, visited: Site, name: str) -> Any:
-    only = f"--host-resolver-rules=MAP {name} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
-    command = ["chromium", *FLAGS, only, f"--user-data-dir={home}/profile"]
-    command += [f"--log-net-log={home}/requests.json", f"http://{name}:{visited.port}/"]
+def _visit(home: Path, test_site: Site, name: str) -> Any:
+    resolver_rules = f"--host-resolver-rules=MAP {name} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    command = ["chromium", *FLAGS, resolver_rules, f"--user-data-dir={home}/profile"]
+    command += [f"--log-net-log={home}/requests.json", f"http://{name}:{test_site.port}/"]
     with (home / "log").open("ab") as log:
         process = subprocess.Popen(
             command, stdout=log, stderr=log, env={**os.environ, "HOME": str(home)}, start_new_session=True
         )
         try:
-            return visited.said.get(timeout=TIMEOUT_S)
+            return test_site.results.get(timeout=TIMEOUT_S)
         finally:
             os.killpg(process.pid, 15)
             process.wait(TIMEOUT_S)

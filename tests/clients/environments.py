@@ -27,7 +27,7 @@ TIMEOUT_S = 900
 class Environment:
     """A virtual environment in ``folder``."""
 
-    folder: Path
+    directory: Path
 
     @property
     def python(self) -> Path:
@@ -35,53 +35,53 @@ class Environment:
 
     def program(self, name: str) -> Path:
         """The path of an installed command, such as ``gunicorn``."""
-        return self.folder / "bin" / name
+        return self.directory / "bin" / name
 
     def run(
         self, *arguments: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None
     ) -> str:
         """Run ``python`` with these arguments and extra variables. Assert success and return its stdout."""
-        done = subprocess.run(
+        result = subprocess.run(
             [self.python, *arguments],
-            cwd=cwd or self.folder,
+            cwd=cwd or self.directory,
             env={**os.environ, **(env or {})},
             capture_output=True,
             text=True,
             timeout=TIMEOUT_S,
         )
-        assert done.returncode == 0, f"{done.stdout[-10_000:]}\n{done.stderr[-10_000:]}"
-        return done.stdout
+        assert result.returncode == 0, f"{result.stdout[-10_000:]}\n{result.stderr[-10_000:]}"
+        return result.stdout
 
     def version(self, package: str) -> str:
         """The installed version of a package."""
         return self.run("-c", f"from importlib.metadata import version; print(version({package!r}))").strip()
 
-    def unpack_source(self, package: str, *folders: str) -> Path:
+    def unpack_source(self, package: str, *directories: str) -> Path:
         """Download the source distribution of an installed package, and return the root of its files.
 
         Only ``folders`` (such as ``tests/cache``) are unpacked.
         """
-        downloads = self.folder / "sources" / package
-        wanted = f"{package}=={self.version(package)}"
-        _pip(self, "download", "--no-deps", "--no-binary", package, "--dest", str(downloads), wanted)
+        downloads = self.directory / "sources" / package
+        requirement = f"{package}=={self.version(package)}"
+        _pip(self, "download", "--no-deps", "--no-binary", package, "--dest", str(downloads), requirement)
         (archive,) = downloads.glob("*.tar.gz")
-        prefixes = tuple(f"{folder}/" for folder in folders)
+        prefixes = tuple(f"{directory}/" for directory in directories)
         with tarfile.open(archive) as opened:
             # Where Python has it (3.11.4), the filter refuses names that lead out of the folder.
             opened.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
-            members = [one for one in opened if one.name.partition("/")[2].startswith(prefixes)]
+            members = [member for member in opened if member.name.partition("/")[2].startswith(prefixes)]
             opened.extractall(downloads, members)
         return downloads / members[0].name.partition("/")[0]
 
 
-def build_environment(folder: Path, *requirements: str, pip_options: Sequence[str] = ()) -> Environment:
+def build_environment(directory: Path, *requirements: str, pip_options: Sequence[str] = ()) -> Environment:
     """Create a virtual environment in ``folder`` with ``requirements`` and this checkout on its path.
 
     ``pip_options`` are passed to ``pip install``. A package that is compiled for one interpreter, such as
     uWSGI, needs ``["--no-cache-dir"]``.
     """
-    venv.create(folder, symlinks=True)
-    environment = Environment(folder)
+    venv.create(directory, symlinks=True)
+    environment = Environment(directory)
     if requirements:
         _pip(environment, "install", "--no-compile", *pip_options, *requirements)
     packages = environment.run("-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip()
@@ -92,8 +92,8 @@ def build_environment(folder: Path, *requirements: str, pip_options: Sequence[st
 def _pip(environment: Environment, command: str, *arguments: str) -> None:
     """Run the project's pip for ``environment``, which saves installing a pip into each one."""
     pip = [sys.executable, "-m", "pip", "--python", str(environment.python), "--disable-pip-version-check"]
-    done = subprocess.run(
+    result = subprocess.run(
         [*pip, command, "--quiet", *arguments], capture_output=True, text=True, timeout=TIMEOUT_S
     )
-    if done.returncode != 0:
-        cannot_run(f"pip {command} {' '.join(arguments)} failed: {done.stderr[-2_000:]}")
+    if result.returncode != 0:
+        cannot_run(f"pip {command} {' '.join(arguments)} failed: {result.stderr[-2_000:]}")

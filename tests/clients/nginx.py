@@ -34,23 +34,25 @@ http {{
 
 
 @contextmanager
-def proxy(folder: Path, nodes: Sequence[str], *, site: str = SITE) -> Iterator[str]:
+def proxy(directory: Path, nodes: Sequence[str], *, site: str = SITE) -> Iterator[str]:
     """Run nginx before ``nodes``, of which there are at most three. Yields its URL, without a password."""
     [address] = free_addresses(1)
     for number in (1, 2, 3):
         name = f"server n{number}.example:7700"
         assert name in site
         site = site.replace(name, f"server {nodes[number - 1]}" if number <= len(nodes) else f"# {name}")
-    site = site.replace("listen 443 ssl", f"listen {address} ssl").replace("/etc/nginx", str(folder))
-    (folder / "site.conf").write_text(site)
-    (folder / "nginx.conf").write_text(MAIN.format(folder=folder))
-    make_certificate(folder)
+    site = site.replace("listen 443 ssl", f"listen {address} ssl").replace("/etc/nginx", str(directory))
+    (directory / "site.conf").write_text(site)
+    (directory / "nginx.conf").write_text(MAIN.format(folder=directory))
+    make_certificate(directory)
     hashed = subprocess.run(
         ["openssl", "passwd", "-apr1", PASSWORD], capture_output=True, text=True, check=True
     )
-    (folder / "kvgossip.users").write_text(f"{USER}:{hashed.stdout}")
-    log = folder / "error.log"
-    process = subprocess.Popen(["nginx", "-e", log, "-c", folder / "nginx.conf"], stderr=subprocess.DEVNULL)
+    (directory / "kvgossip.users").write_text(f"{USER}:{hashed.stdout}")
+    log = directory / "error.log"
+    process = subprocess.Popen(
+        ["nginx", "-e", log, "-c", directory / "nginx.conf"], stderr=subprocess.DEVNULL
+    )
 
     def listens() -> bool:
         assert process.poll() is None, log.read_text()
@@ -69,9 +71,9 @@ def proxy(folder: Path, nodes: Sequence[str], *, site: str = SITE) -> Iterator[s
         process.wait(STOP_TIMEOUT_S)
 
 
-def make_certificate(folder: Path) -> None:
+def make_certificate(directory: Path) -> None:
     """For 127.0.0.1, signed by itself."""
     names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
-    files = ["-keyout", folder / "kvgossip.key", "-out", folder / "kvgossip.crt"]
+    files = ["-keyout", directory / "kvgossip.key", "-out", directory / "kvgossip.crt"]
     command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]
     subprocess.run([*command, *names, *files], capture_output=True, check=True)

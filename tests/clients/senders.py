@@ -14,8 +14,8 @@ import requests
 
 from kvgossip.client.http.async_connection import AsyncConnection
 from kvgossip.client.http.connection import Connection
-from kvgossip.client.http.request import Reply, Request
-from kvgossip.client.settings import find_nodes
+from kvgossip.client.http.request import HttpResponse, Request
+from kvgossip.client.settings import resolve_settings
 from tests.faults.conftest import need
 
 TIMEOUT_S = 30
@@ -31,7 +31,7 @@ fetch(url, {method, headers, body: sent}).then(async answer => {
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ClientResponse:
     status: int
     headers: dict[str, str]
     """By their names in lower case."""
@@ -52,7 +52,7 @@ class Target:
     certificate: Path | None = None
 
 
-Send = Callable[[Target, str, str, dict[str, str], bytes | None], Answer]
+Send = Callable[[Target, str, str, dict[str, str], bytes | None], ClientResponse]
 """Method, path, headers, body."""
 
 
@@ -61,22 +61,24 @@ def basic(user: tuple[str, str]) -> str:
     return "Basic " + b64encode(":".join(user).encode()).decode()
 
 
-def by_curl(to: Target, method: str, path: str, headers: dict[str, str], body: bytes | None) -> Answer:
+def send_with_curl(
+    target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
+) -> ClientResponse:
     need("curl")
     command = ["curl", "--silent", "--show-error", "--fail-with-body", "--include", "--path-as-is"]
-    command += ["--user", ":".join(to.user)] if to.user else []
-    command += ["--cacert", str(to.certificate)] if to.certificate else []
+    command += ["--user", ":".join(target.user)] if target.user else []
+    command += ["--cacert", str(target.certificate)] if target.certificate else []
     for name, value in headers.items():
         command += ["--header", f"{name}: {value}"]
     command += [] if body is None else ["--data-binary", "@-"]
-    done = subprocess.run(
-        [*command, "--request", method, to.url + path],
+    result = subprocess.run(
+        [*command, "--request", method, target.url + path],
         input=body or b"",
         capture_output=True,
         timeout=TIMEOUT_S,
     )
-    assert done.returncode in (0, 22), done.stderr
-    head, _, value = done.stdout.partition(b"\r\n\r\n")
+    assert result.returncode in (0, 22), result.stderr
+    head, _, value = result.stdout.partition(b"\r\n\r\n")
     while head.startswith(b"HTTP/1.1 100"):  # curl asks before it sends much
         head, _, value = value.partition(b"\r\n\r\n")
     status, *lines = head.decode().split("\r\n")
@@ -84,73 +86,94 @@ def by_curl(to: Target, method: str, path: str, headers: dict[str, str], body: b
     for line in lines:
         name, text = line.split(": ", 1)
         received[name.lower()] = ", ".join(filter(None, (received.get(name.lower()), text)))
-    return Answer(int(status.split()[1]), received, value, not done.returncode)
+    return ClientResponse(int(status.split()[1]), received, value, not result.returncode)
 
 
-def by_requests(to: Target, method: str, path: str, headers: dict[str, str], body: bytes | None) -> Answer:
-    verify = str(to.certificate) if to.certificate else True
-    answer = requests.request(
-        method, to.url + path, headers=headers, data=body, auth=to.user, verify=verify, timeout=TIMEOUT_S
+def send_with_requests(
+    target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
+) -> ClientResponse:
+    verify = str(target.certificate) if target.certificate else True
+    response = requests.request(
+        method,
+        target.url + path,
+        headers=headers,
+        data=body,
+        auth=target.user,
+        verify=verify,
+        timeout=TIMEOUT_S,
     )
-    received = {name.lower(): text for name, text in answer.headers.items()}
-    return Answer(answer.status_code, received, answer.content, answer.ok)
+    received = {name.lower(): text for name, text in response.headers.items()}
+    return ClientResponse(response.status_code, received, response.content, response.ok)
 
 
-def by_fetch(to: Target, method: str, path: str, headers: dict[str, str], body: bytes | None) -> Answer:
+def send_with_fetch(
+    target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
+) -> ClientResponse:
     """Of Node.js, which reads the certificate from a variable."""
     need("node")
-    if to.user:
-        headers = {**headers, "Authorization": basic(to.user)}
-    request = [to.url + path, method, headers, None if body is None else b64encode(body).decode()]
-    done = subprocess.run(
+    if target.user:
+        headers = {**headers, "Authorization": basic(target.user)}
+    request = [target.url + path, method, headers, None if body is None else b64encode(body).decode()]
+    result = subprocess.run(
         ["node", "-e", FETCH],
         input=json.dumps(request).encode(),
         capture_output=True,
         timeout=TIMEOUT_S,
-        env={**os.environ, **({"NODE_EXTRA_CA_CERTS": str(to.certificate)} if to.certificate else {})},
+        env={
+            **os.environ,
+            **({"NODE_EXTRA_CA_CERTS": str(target.certificate)} if target.certificate else {}),
+        },
     )
-    assert done.returncode == 0, done.stderr
-    status, received, value, is_ok = json.loads(done.stdout)
-    return Answer(status, received, b64decode(value), is_ok)
+    assert result.returncode == 0, result.stderr
+    status, received, value, is_ok = json.loads(result.stdout)
+    return ClientResponse(status, received, b64decode(value), is_ok)
 
 
-def by_kvgossip(to: Target, method: str, path: str, headers: dict[str, str], body: bytes | None) -> Answer:
+def send_with_client(
+    target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
+) -> ClientResponse:
     """The client for Python."""
-    turn, access = find_nodes(to.url, None, to.certificate)
-    connection = Connection(turn.first, TIMEOUT_S, access)
+    node_order, credentials = resolve_settings(target.url, None, target.certificate)
+    connection = Connection(node_order.first, TIMEOUT_S, credentials)
     try:
-        return _answer(connection.ask(_request(to, method, path, headers, body), connect_s=TIMEOUT_S))
+        return _convert_response(
+            connection.send(_request(target, method, path, headers, body), connect_timeout_s=TIMEOUT_S)
+        )
     finally:
         connection.close()
 
 
-def by_kvgossip_async(
-    to: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
-) -> Answer:
-    async def ask() -> Reply:
-        turn, access = find_nodes(to.url, None, to.certificate)
-        connection = AsyncConnection(turn.first, TIMEOUT_S, access)
+def send_with_async_client(
+    target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
+) -> ClientResponse:
+    async def send() -> HttpResponse:
+        node_order, credentials = resolve_settings(target.url, None, target.certificate)
+        connection = AsyncConnection(node_order.first, TIMEOUT_S, credentials)
         try:
-            return await connection.ask(_request(to, method, path, headers, body), connect_s=TIMEOUT_S)
+            return await connection.send(
+                _request(target, method, path, headers, body), connect_timeout_s=TIMEOUT_S
+            )
         finally:
             connection.close()
 
-    return _answer(asyncio.run(ask()))
+    return _convert_response(asyncio.run(send()))
 
 
-def _request(to: Target, method: str, path: str, headers: dict[str, str], body: bytes | None) -> Request:
-    return Request(method, path, body, {**headers, **({"Authorization": basic(to.user)} if to.user else {})})
+def _request(target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None) -> Request:
+    return Request(
+        method, path, body, {**headers, **({"Authorization": basic(target.user)} if target.user else {})}
+    )
 
 
-def _answer(reply: Reply) -> Answer:
-    received = {name.lower(): ", ".join(reply.headers.get_all(name)) for name in reply.headers}
-    return Answer(reply.status, received, reply.body, reply.status < 400)
+def _convert_response(response: HttpResponse) -> ClientResponse:
+    received = {name.lower(): ", ".join(response.headers.get_all(name)) for name in response.headers}
+    return ClientResponse(response.status, received, response.body, response.status < 400)
 
 
 SENDERS: dict[str, Send] = {
-    "curl": by_curl,
-    "requests": by_requests,
-    "fetch": by_fetch,
-    "kvgossip": by_kvgossip,
-    "kvgossip-async": by_kvgossip_async,
+    "curl": send_with_curl,
+    "requests": send_with_requests,
+    "fetch": send_with_fetch,
+    "kvgossip": send_with_client,
+    "kvgossip-async": send_with_async_client,
 }

@@ -28,8 +28,8 @@ class Tab:
 
     def __init__(self, to_browser: int, from_browser: int) -> None:
         self._to, self._from = to_browser, from_browser
-        self._rest = b""
-        self._number = 0
+        self._buffer = b""
+        self._last_message_id = 0
         self._session = ""
         self.errors: list[str] = []
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
@@ -39,16 +39,16 @@ class Tab:
         self.call("Emulation.setScrollbarsHidden", hidden=True)
 
     def call(self, method: str, **params: Any) -> dict[str, Any]:
-        self._number += 1
-        message = {"id": self._number, "method": method, "params": params}
+        self._last_message_id += 1
+        message = {"id": self._last_message_id, "method": method, "params": params}
         if self._session:
             message["sessionId"] = self._session
         os.write(self._to, json.dumps(message).encode() + b"\0")
-        while (told := self._receive()).get("id") != self._number:
-            self._note(told)
-        if "error" in told:
-            raise PageError(told)
-        return dict(told["result"])
+        while (response := self._receive()).get("id") != self._last_message_id:
+            self._record_error(response)
+        if "error" in response:
+            raise PageError(response)
+        return dict(response["result"])
 
     def open(self, url: str, *, width: int = 1280, height: int = 900, dark: bool = False) -> None:
         scheme = [{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}]
@@ -75,17 +75,17 @@ class Tab:
     def until(self, script: str, timeout_s: float = TIMEOUT_S) -> Any:
         """Wait until ``script`` gives something that is true, such as an element."""
         deadline_s = time.monotonic() + timeout_s
-        asked = f"(() => {{ const found = {script}; return found instanceof Node || found; }})()"
-        why: object = "it gives nothing that is true"
+        expression = f"(() => {{ const found = {script}; return found instanceof Node || found; }})()"
+        reason: object = "it gives nothing that is true"
         while time.monotonic() < deadline_s:
             try:
-                found = self.run(asked)
+                found = self.run(expression)
             except PageError as error:
-                found, why = None, error
+                found, reason = None, error
             if found:
                 return found
             time.sleep(POLL_S)
-        raise AssertionError(f"{script}: {why}\n{self.text()}\n{self.errors}")
+        raise AssertionError(f"{script}: {reason}\n{self.text()}\n{self.errors}")
 
     def text(self) -> str:
         """What the page shows."""
@@ -97,8 +97,8 @@ class Tab:
 
     def click(self, label: str, within: str = "document") -> None:
         """Click on the button or link that is called ``label``, once it is there and works."""
-        is_meant = f"one.textContent.trim() === {json.dumps(label)} && !one.disabled && one.checkVisibility()"
-        found = f"[...{within}.querySelectorAll('button, a, summary')].find((one) => {is_meant})"
+        is_match = f"one.textContent.trim() === {json.dumps(label)} && !one.disabled && one.checkVisibility()"
+        found = f"[...{within}.querySelectorAll('button, a, summary')].find((one) => {is_match})"
         self.until(f"(() => {{ const one = {found}; one?.click(); return !!one; }})()")
 
     def type(self, label: str, text: str) -> None:
@@ -106,28 +106,28 @@ class Tab:
         names = (
             "[one.getAttribute('aria-label'), one.placeholder, ...[...one.labels].map((l) => l.textContent)]"
         )
-        is_meant = f"{names}.includes({json.dumps(label)})"
-        found = f"[...document.querySelectorAll('input, textarea, select')].find((one) => {is_meant})"
-        told = "['input', 'change'].forEach((name) => one.dispatchEvent(new Event(name, {bubbles: true})))"
-        write = f"one.value = {json.dumps(text)}; {told}"
+        is_match = f"{names}.includes({json.dumps(label)})"
+        found = f"[...document.querySelectorAll('input, textarea, select')].find((one) => {is_match})"
+        notify = "['input', 'change'].forEach((name) => one.dispatchEvent(new Event(name, {bubbles: true})))"
+        write = f"one.value = {json.dumps(text)}; {notify}"
         self.until(f"(() => {{ const one = {found}; if (one) {{ {write}; }} return !!one; }})()")
 
-    def picture(self, path: Path) -> None:
+    def screenshot(self, path: Path) -> None:
         shot = self.call("Page.captureScreenshot", format="png", captureBeyondViewport=True)
         path.write_bytes(b64decode(shot["data"]))
 
     def _receive(self) -> dict[str, Any]:
-        while b"\0" not in self._rest:
+        while b"\0" not in self._buffer:
             part = os.read(self._from, 1 << 20)
             assert part, "the browser has ended"
-            self._rest += part
-        message, _, self._rest = self._rest.partition(b"\0")
+            self._buffer += part
+        message, _, self._buffer = self._buffer.partition(b"\0")
         return dict(json.loads(message))
 
-    def _note(self, told: dict[str, Any]) -> None:
-        params = told.get("params", {})
-        is_error = told.get("method") == "Log.entryAdded" and params["entry"]["level"] == "error"
-        if is_error or told.get("method") == "Runtime.exceptionThrown":
+    def _record_error(self, event: dict[str, Any]) -> None:
+        params = event.get("params", {})
+        is_error = event.get("method") == "Log.entryAdded" and params["entry"]["level"] == "error"
+        if is_error or event.get("method") == "Runtime.exceptionThrown":
             self.errors.append(json.dumps(params)[:500])
 
 
@@ -136,11 +136,11 @@ def open_tab(home: Path) -> Iterator[Tab]:
     """Start a browser with this home directory."""
     read_end, to_browser = os.pipe()
     from_browser, write_end = os.pipe()
-    words = f'exec chromium "$@" 3<&{read_end} 4>&{write_end}'
+    shell_command = f'exec chromium "$@" 3<&{read_end} 4>&{write_end}'
     flags = (*FLAGS, "--remote-debugging-pipe", f"--user-data-dir={home}/profile", "about:blank")
     with (home / "log").open("ab") as log:
         process = subprocess.Popen(
-            ["bash", "-c", words, "chromium", *flags],
+            ["bash", "-c", shell_command, "chromium", *flags],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,

@@ -78,18 +78,19 @@ def test_fastapi_stores_a_cart_once_and_obeys_a_flag(make_cluster: MakeCluster, 
         cluster.nodes[0].process.kill()
         cluster.nodes[0].process.wait()  # what is sent to a node that dies may have been done
         assert [put(url, f"bob-{number}") for number, url in enumerate(urls)] == [200, 200]
-        left = cluster.nodes[2]
+        survivor = cluster.nodes[2]
         until(
-            lambda: json.loads(call(left, "GET", "/v1/kv/carts/ada").body) == {"milk": 1}, "it is everywhere"
+            lambda: json.loads(call(survivor, "GET", "/v1/kv/carts/ada").body) == {"milk": 1},
+            "it is everywhere",
         )
-        call(left, "PUT", "/v1/kv/flags/carts", b"false")
+        call(survivor, "PUT", "/v1/kv/flags/carts", b"false")
         for url in urls:
             until(lambda url=url: put(url, "eve") == 503, "the flag is followed")
 
 
 def test_the_fastapi_example_passes_mypy(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(example("FastAPI"))
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "app.py"],
         cwd=tmp_path,
         env={**os.environ, "MYPYPATH": str(ROOT), "PYTHONPATH": ""},
@@ -97,4 +98,4 @@ def test_the_fastapi_example_passes_mypy(tmp_path: Path) -> None:
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert result.returncode == 0, result.stdout + result.stderr

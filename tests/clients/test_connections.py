@@ -12,7 +12,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.transport.websocket import bind
-from tests.api.server import TIMEOUT_S, Served, memory_node, serving
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
 from tests.faults.conftest import need
 
 pytestmark = pytest.mark.clients
@@ -32,55 +32,64 @@ http {{
 
 
 @pytest.fixture(scope="module")
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
 def run(*command: str | Path, text: str = "") -> str:
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
-    return done.stdout
+    result = subprocess.run(
+        command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S, check=True
+    )
+    return result.stdout
 
 
-def url(served: Served, target: str) -> str:
-    return f"http://127.0.0.1:{served.port}{target}"
+def url(server: RunningServer, target: str) -> str:
+    return f"http://127.0.0.1:{server.port}{target}"
 
 
 # -- curl
 
 
-def status_of_upload(served: Served, folder: Path, key: str, *options: str) -> str:
+def status_of_upload(server: RunningServer, directory: Path, key: str, *options: str) -> str:
     need("curl")
-    (folder / "value").write_text("0123456789")
-    target = url(served, f"/v1/kv/{key}")
+    (directory / "value").write_text("0123456789")
+    target = url(server, f"/v1/kv/{key}")
     return run(
-        "curl", "-s", *options, "-T", folder / "value", "-w", "%{http_code}", "-o", folder / "said", target
+        "curl",
+        "-s",
+        *options,
+        "-T",
+        directory / "value",
+        "-w",
+        "%{http_code}",
+        "-o",
+        directory / "said",
+        target,
     )
 
 
-def test_a_resumed_upload_of_curl_is_refused(served: Served, tmp_path: Path) -> None:
-    assert status_of_upload(served, tmp_path, "resumed", "-C", "4") == "400"
+def test_a_resumed_curl_upload_is_rejected(server: RunningServer, tmp_path: Path) -> None:
+    assert status_of_upload(server, tmp_path, "resumed", "-C", "4") == "400"
     assert "omit -C" in (tmp_path / "said").read_text()
-    assert served.get("/v1/kv/resumed").status == 404
+    assert server.get("/v1/kv/resumed").status == 404
 
 
-def test_an_upload_that_curl_says_is_compressed_for_the_transfer_is_refused(
-    served: Served, tmp_path: Path
-) -> None:
+def test_an_upload_with_gzip_transfer_encoding_is_rejected(server: RunningServer, tmp_path: Path) -> None:
     header = ("-H", "Transfer-Encoding: gzip, chunked")
-    assert status_of_upload(served, tmp_path, "coded", *header) == "501"
-    assert served.get("/v1/kv/coded").status == 404
+    assert status_of_upload(server, tmp_path, "coded", *header) == "501"
+    assert server.get("/v1/kv/coded").status == 404
 
 
-def test_an_upload_of_curl_by_http_1_0_is_stored(served: Served, tmp_path: Path) -> None:
-    assert status_of_upload(served, tmp_path, "old", "-0", "-H", "Expect: 100-continue") == "201"
-    assert served.get("/v1/kv/old").body == b"0123456789"
+def test_an_http_1_0_upload_is_stored(server: RunningServer, tmp_path: Path) -> None:
+    assert status_of_upload(server, tmp_path, "old", "-0", "-H", "Expect: 100-continue") == "201"
+    assert server.get("/v1/kv/old").body == b"0123456789"
 
 
-def test_curl_gets_another_form_than_the_one_whose_etag_it_has_saved(served: Served, tmp_path: Path) -> None:
+def test_a_saved_etag_does_not_match_another_representation(server: RunningServer, tmp_path: Path) -> None:
     need("curl")
-    served.put("/v1/mv/form", b"milk", Content_Type="text/plain")
-    tag, target = tmp_path / "tag", url(served, "/v1/mv/form")
+    server.put("/v1/mv/form", b"milk", Content_Type="text/plain")
+    tag, target = tmp_path / "tag", url(server, "/v1/mv/form")
     assert run("curl", "-s", "--etag-save", tag, target) == "milk"
     assert run("curl", "-s", "--etag-compare", tag, target) == ""
     assert '"value": "bWlsaw=="' in run(
@@ -91,30 +100,30 @@ def test_curl_gets_another_form_than_the_one_whose_etag_it_has_saved(served: Ser
 # -- Node.js
 
 
-def test_fetch_of_node_js_ends_an_idle_connection_before_the_node_does() -> None:
+def test_node_js_fetch_closes_an_idle_connection_before_the_server_does() -> None:
     need("node")
-    with serving(memory_node(tuning=Tuning(connection_idle_ms=3_000))) as served:
+    with serving(memory_node(tuning=Tuning(connection_idle_ms=3_000))) as server:
         script = (
             "const [target] = process.argv.slice(1);"
             "fetch(target, {method: 'PUT', body: 'x'}).then(a => a.text()).then(() => console.log('done'));"
             "setTimeout(() => {}, 60000);"
         )
         with subprocess.Popen(
-            ["node", "-e", script, url(served, "/v1/kv/a")], stdout=subprocess.PIPE
+            ["node", "-e", script, url(server, "/v1/kv/a")], stdout=subprocess.PIPE
         ) as client:
             try:
                 assert client.stdout is not None
                 assert client.stdout.readline() == b"done\n"
-                answered_s = time.monotonic()
-                assert served.api.connection_count == 1
-                while served.api.connection_count:
-                    assert time.monotonic() < answered_s + TIMEOUT_S
-                assert time.monotonic() < answered_s + 3.0
+                responded_s = time.monotonic()
+                assert server.api.connection_count == 1
+                while server.api.connection_count:
+                    assert time.monotonic() < responded_s + TIMEOUT_S
+                assert time.monotonic() < responded_s + 3.0
             finally:
                 client.kill()
 
 
-def test_a_socket_of_node_js_that_ends_with_its_request_gets_the_whole_answer(served: Served) -> None:
+def test_a_half_closed_node_js_socket_receives_the_complete_response(server: RunningServer) -> None:
     need("node")
     script = (
         "const [port] = process.argv.slice(1);"
@@ -124,20 +133,20 @@ def test_a_socket_of_node_js_that_ends_with_its_request_gets_the_whole_answer(se
         "link.write(`POST /v1/batch HTTP/1.1\\r\\nHost: n\\r\\nContent-Length: ${lines.length}\\r\\n\\r\\n`);"
         "link.end(lines);"
     )
-    assert run("node", "-e", script, str(served.port)).count('"status":404') >= 2_000
+    assert run("node", "-e", script, str(server.port)).count('"status":404') >= 2_000
 
 
 # -- nginx
 
 
 @contextmanager
-def behind_nginx(served: Served, folder: Path) -> Iterator[int]:
+def behind_nginx(server: RunningServer, directory: Path) -> Iterator[int]:
     """The port of an nginx that asks by HTTP/1.0 and buffers answers, as it does by default."""
     need("nginx")
     with bind(Endpoint("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    (folder / "nginx.conf").write_text(NGINX.format(folder=folder, port=port, node=served.port))
-    command = ["nginx", "-p", folder, "-e", folder / "errors", "-c", folder / "nginx.conf"]
+    (directory / "nginx.conf").write_text(NGINX.format(folder=directory, port=port, node=server.port))
+    command = ["nginx", "-p", directory, "-e", directory / "errors", "-c", directory / "nginx.conf"]
     with subprocess.Popen(command) as proxy:
         try:
             yield port
@@ -157,13 +166,13 @@ def connect(port: int) -> socket.socket:
 @pytest.mark.parametrize(
     ("target", "first"), [("/v1/cluster/events", b": listening"), ("/v1/kv?watch", b'"present"')]
 )
-def test_nginx_passes_a_stream_on_as_it_comes(
-    served: Served, tmp_path: Path, target: str, first: bytes
+def test_nginx_forwards_a_stream_without_buffering(
+    server: RunningServer, tmp_path: Path, target: str, first: bytes
 ) -> None:
-    with behind_nginx(served, tmp_path) as port, connect(port) as raw:
+    with behind_nginx(server, tmp_path) as port, connect(port) as raw:
         raw.sendall(f"GET {target} HTTP/1.1\r\nHost: n\r\n\r\n".encode())
-        said = b""
-        while first not in said:
+        received = b""
+        while first not in received:
             part = raw.recv(4_096)
             assert part
-            said += part
+            received += part

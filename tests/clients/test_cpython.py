@@ -82,7 +82,7 @@ _NUMBERS = itertools.count()
 
 @pytest.fixture(scope="module")
 def kv():
-    with serving(memory_node()) as served, kvgossip.Client(f"http://127.0.0.1:{served.port}") as client:
+    with serving(memory_node()) as server, kvgossip.Client(f"http://127.0.0.1:{server.port}") as client:
         yield client
 
 

@@ -23,15 +23,15 @@ TEXT = {"Content-Type": "text/plain"}
 
 @pytest.fixture(scope="module", params=["directly", "behind nginx"])
 def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
-    with serving(memory_node()) as served:
-        node = f"127.0.0.1:{served.port}"
+    with serving(memory_node()) as server:
+        node = f"127.0.0.1:{server.port}"
         if request.param == "directly":
             yield Target(f"http://{node}")
             return
         need("nginx", "openssl")
-        folder = tmp_path_factory.mktemp("nginx")
-        with proxy(folder, [node]) as url:
-            yield Target(url, (USER, PASSWORD), folder / "kvgossip.crt")
+        directory = tmp_path_factory.mktemp("nginx")
+        with proxy(directory, [node]) as url:
+            yield Target(url, (USER, PASSWORD), directory / "kvgossip.crt")
 
 
 @pytest.fixture(params=SENDERS)
@@ -51,9 +51,7 @@ def test_a_value_is_written_read_and_deleted(target: Target, client: tuple[str, 
     assert (gone.status, gone.is_ok, gone.headers["kv-deleted"]) == (404, False, "true")
 
 
-def test_of_two_writers_that_read_the_same_the_second_is_refused(
-    target: Target, client: tuple[str, Send]
-) -> None:
+def test_the_second_of_two_conditional_writes_is_rejected(target: Target, client: tuple[str, Send]) -> None:
     name, send = client
     path = f"/v1/kv/{name}/counter"
     assert send(target, "PUT", path, {**TEXT, "If-None-Match": "*"}, b"1").status == 201
@@ -65,7 +63,7 @@ def test_of_two_writers_that_read_the_same_the_second_is_refused(
     assert send(target, "GET", path, {}, None).body == b"2"
 
 
-def test_a_batch_is_answered_line_by_line(target: Target, client: tuple[str, Send]) -> None:
+def test_a_batch_returns_one_line_per_operation(target: Target, client: tuple[str, Send]) -> None:
     name, send = client
     operations = [
         {"op": "put", "key": f"{name}/batch/a", "value": "1"},
@@ -73,9 +71,9 @@ def test_a_batch_is_answered_line_by_line(target: Target, client: tuple[str, Sen
         {"op": "get", "key": f"{name}/batch/none"},
     ]
     lines = "".join(json.dumps(operation) + "\n" for operation in operations).encode()
-    answer = send(target, "POST", "/v1/batch", {"Content-Type": "application/x-ndjson"}, lines)
-    found = [json.loads(line) for line in answer.body.splitlines()]
-    assert [one["status"] for one in found] == [201, 200, 404]
+    response = send(target, "POST", "/v1/batch", {"Content-Type": "application/x-ndjson"}, lines)
+    found = [json.loads(line) for line in response.body.splitlines()]
+    assert [result["status"] for result in found] == [201, 200, 404]
     assert b64decode(found[1]["value_base64"]) == b"1"
 
 
@@ -104,7 +102,7 @@ def test_siblings_are_read_and_resolved(target: Target, client: tuple[str, Send]
     assert send(target, "GET", path, {}, None).body == b"milk, eggs"
 
 
-def test_a_write_without_ttl_ends_the_expiry(target: Target, client: tuple[str, Send]) -> None:
+def test_a_write_without_a_ttl_clears_the_expiry(target: Target, client: tuple[str, Send]) -> None:
     name, send = client
     path = f"/v1/kv/{name}/session"
     send(target, "PUT", f"{path}?ttl=60", TEXT, b"x")
@@ -133,12 +131,12 @@ def test_the_python_clients_send_and_receive_large_bodies_and_streams(target: Ta
     asyncio.run(read_asynchronously())
 
 
-def test_wget_takes_siblings_for_success(tmp_path: Path) -> None:
+def test_wget_treats_a_siblings_response_as_success(tmp_path: Path) -> None:
     need("wget")
-    with serving(memory_node()) as served:
+    with serving(memory_node()) as server:
         for value in (b"milk", b"eggs"):
-            served.put("/v1/mv/cart", value)
-        url = f"http://127.0.0.1:{served.port}/v1/mv/cart"
-        done = subprocess.run(["wget", "-q", "--no-proxy", "-O", tmp_path / "cart", url])
-    assert done.returncode == 0
+            server.put("/v1/mv/cart", value)
+        url = f"http://127.0.0.1:{server.port}/v1/mv/cart"
+        result = subprocess.run(["wget", "-q", "--no-proxy", "-O", tmp_path / "cart", url])
+    assert result.returncode == 0
     assert len(json.loads((tmp_path / "cart").read_text())) == 2

@@ -40,15 +40,15 @@ def test_a_session_behind_a_load_balancer_counts_every_click(
         nginx = subprocess.Popen(["nginx", "-p", tmp_path, "-c", "nginx.conf", "-e", "error.log"])
         try:
             with requests.Session() as browser:
-                until(lambda: _answers(f"http://{address}/"), "nginx answers")
-                shown = [browser.get(f"http://{address}/", timeout=30).text for _ in range(CLICKS)]
-            assert shown == [f"old {number}" for number in range(1, CLICKS + 1)]
+                until(lambda: _is_responding(f"http://{address}/"), "nginx answers")
+                pages = [browser.get(f"http://{address}/", timeout=30).text for _ in range(CLICKS)]
+            assert pages == [f"old {number}" for number in range(1, CLICKS + 1)]
         finally:
             nginx.terminate()
             nginx.wait(30)
 
 
-def _answers(url: str) -> bool:
+def _is_responding(url: str) -> bool:
     try:
         return requests.get(url, timeout=30).ok
     except requests.ConnectionError:

@@ -17,16 +17,16 @@ TIMEOUT_S = 300
 
 def test_a_generated_client_for_typescript_compiles_and_works(tmp_path: Path) -> None:
     need("node", "npm")
-    folder = copytree(Path(__file__).with_name("typescript"), tmp_path / "typescript")
+    directory = copytree(Path(__file__).with_name("typescript"), tmp_path / "typescript")
 
     def run(*command: str) -> str:
-        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=TIMEOUT_S)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        result = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=TIMEOUT_S)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
 
     run("npm", "install", "--no-fund", "--no-audit")
-    with serving(memory_node()) as served:
-        url = f"http://127.0.0.1:{served.port}"
+    with serving(memory_node()) as server:
+        url = f"http://127.0.0.1:{server.port}"
         run("npx", "openapi-ts", "--silent", "--input", f"{url}/openapi.json", "--output", "kvgossip")
         run("npx", "tsc")
         assert json.loads(run("node", "built/use.js", url)) == [

@@ -42,16 +42,16 @@ def freeze(node, others, kv):
 
 
 @pytest.mark.parametrize("fault", [kill_with_unreplicated_writes, restart, freeze])
-def test_the_application_goes_on(make_cluster, fault):
+def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
     cluster = make_cluster(3)
     cluster.start()
     cluster.wait_ready()
     kv = Client([node.url for node in cluster.nodes])
-    until(lambda: _is_everywhere(kv), "all nodes have the value")
-    done, rounds, unknown = Event(), [0] * THREADS, []
+    until(lambda: _is_fully_replicated(kv), "all nodes have the value")
+    stop, rounds, unknown = Event(), [0] * THREADS, []
 
     def work(thread):
-        while not done.is_set():
+        while not stop.is_set():
             assert kv.get("config") == "fixed"
             assert list(kv.list("conf")) == ["config"]
             kv.set(f"repeatable/{thread}", rounds[thread], repeat=True)
@@ -69,11 +69,11 @@ def test_the_application_goes_on(make_cluster, fault):
         working = [pool.submit(work, thread) for thread in range(THREADS)]
         try:
             wait_for_progress()
-            (node,) = [one for one in cluster.nodes if one.url == kv._asker.turn.first.shown]
-            fault(node, [one for one in cluster.nodes if one is not node], kv)
+            (node,) = [member for member in cluster.nodes if member.url == kv._pool.node_order.first.redacted]
+            fault(node, [member for member in cluster.nodes if member is not node], kv)
             wait_for_progress()
         finally:
-            done.set()
+            stop.set()
         for worker in working:
             worker.result()
         kv.set("flags/a", True, repeat=True)
@@ -83,7 +83,7 @@ def test_the_application_goes_on(make_cluster, fault):
     assert len(unknown) == len(set(unknown)), "only a write that was under way fails"
 
 
-def _is_everywhere(kv):
+def _is_fully_replicated(kv):
     try:
         return kv.set("config", "fixed", copies=3).copies == 3
     except TooFewCopies:
@@ -91,9 +91,9 @@ def _is_everywhere(kv):
 
 
 def test_a_client_outlasts_the_restart_of_a_single_node_without_a_disk():
-    with serving(memory_node()) as served:
-        kv = Client(f"http://127.0.0.1:{served.port}")
+    with serving(memory_node()) as server:
+        kv = Client(f"http://127.0.0.1:{server.port}")
         kv.set("a", 1)
-    with serving(memory_node(), port=served.port):
+    with serving(memory_node(), port=server.port):
         assert kv.get("a") is None
         kv.set("a", 2)

@@ -31,11 +31,11 @@ def curl(*arguments: str | Path) -> str:
     return subprocess.run(command, capture_output=True, check=True, text=True, timeout=TIMEOUT_S).stdout
 
 
-def store(url: str, prefix: str, count: int, folder: Path) -> None:
+def store(url: str, prefix: str, count: int, directory: Path) -> None:
     lines = (json.dumps({"key": f"{prefix}{number:05}", "value": "on"}) for number in range(count))
-    (folder / "stored").write_text("\n".join(lines))
-    answered = curl("--data-binary", f"@{folder / 'stored'}", f"{url}/v1/batch").splitlines()
-    assert {json.loads(line)["status"] for line in answered} == {201}
+    (directory / "stored").write_text("\n".join(lines))
+    results = curl("--data-binary", f"@{directory / 'stored'}", f"{url}/v1/batch").splitlines()
+    assert {json.loads(line)["status"] for line in results} == {201}
 
 
 def count(url: str, prefix: str) -> int:
@@ -47,12 +47,12 @@ def test_an_unset_variable_deletes_nothing(url: str, tmp_path: Path) -> None:
     store(url, "unset/", 3, tmp_path)
     for target in ("/v1/kv?prefix=$UNSET", "/v1/kv/$UNSET", "/v1/kv/$UNSET?recurse"):
         script = f'curl -sX DELETE "{url}{target}"'
-        answer = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
-        assert json.loads(answer)["status"] == 400
+        response = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
+        assert json.loads(response)["status"] == 400
     assert count(url, "unset/") == 3
 
 
-def test_a_delete_that_was_broken_off_can_be_repeated(url: str, tmp_path: Path) -> None:
+def test_an_interrupted_prefix_delete_can_be_repeated(url: str, tmp_path: Path) -> None:
     store(url, "broken/", 5_000, tmp_path)
     target = f"{url}/v1/kv?prefix=broken/"
     with subprocess.Popen(["curl", "-sX", "DELETE", target], stdout=subprocess.DEVNULL) as first:
@@ -72,16 +72,16 @@ def test_a_stream_is_sent_back_as_a_batch(url: str, tmp_path: Path) -> None:
     assert count(url, "copied/") == 1_500
 
 
-def test_a_file_whose_line_ends_curl_removed_is_told_how_to_keep_them(url: str, tmp_path: Path) -> None:
+def test_a_batch_whose_newlines_curl_stripped_gets_a_hint(url: str, tmp_path: Path) -> None:
     lines = tmp_path / "lines"
     lines.write_text('{"op": "put", "key": "ends/a", "value": "1"}\n{"op": "get", "key": "ends/a"}\n')
-    (answer,) = curl("-d", f"@{lines}", f"{url}/v1/batch").splitlines()
-    assert "--data-binary @file" in json.loads(answer)["problem"]["detail"]
+    (response,) = curl("-d", f"@{lines}", f"{url}/v1/batch").splitlines()
+    assert "--data-binary @file" in json.loads(response)["problem"]["detail"]
     _, got = curl("--data-binary", f"@{lines}", f"{url}/v1/batch").splitlines()
     assert json.loads(got)["status"] == 200
 
 
-def test_what_people_type_who_know_consul_leads_them_to_our_way(url: str, tmp_path: Path) -> None:
+def test_a_consul_style_request_gets_a_working_hint(url: str, tmp_path: Path) -> None:
     store(url, "consul/", 2, tmp_path)
     assert curl(f"{url}/v1/kv/consul/00000?raw") == "on"
     detail = json.loads(curl(f"{url}/v1/kv/consul/?recurse"))["detail"]

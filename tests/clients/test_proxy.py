@@ -18,14 +18,14 @@ from kvgossip.cli.main import main
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.nginx import ONLY_KEYS, PASSWORD, READS, SITE, TLS_TO_NODES, USER, proxy
-from tests.clients.senders import TIMEOUT_S, Answer, Target, basic, by_curl, by_requests
+from tests.clients.senders import TIMEOUT_S, ClientResponse, Target, basic, send_with_curl, send_with_requests
 from tests.faults.conftest import need
 
 pytestmark = pytest.mark.clients
 
-Call = Callable[..., Answer]
+Call = Callable[..., ClientResponse]
 
 
 @pytest.fixture(autouse=True)
@@ -34,34 +34,36 @@ def _nginx() -> None:
 
 
 @pytest.fixture(scope="module")
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
 @contextmanager
-def before(folder: Path, *nodes: str, site: str = SITE) -> Iterator[Call]:
+def through_nginx(directory: Path, *nodes: str, site: str = SITE) -> Iterator[Call]:
     """Calls by curl through nginx: method, path, body, and headers by name."""
-    with proxy(folder, nodes, site=site) as url:
-        target = Target(url, (USER, PASSWORD), folder / "kvgossip.crt")
+    with proxy(directory, nodes, site=site) as url:
+        target = Target(url, (USER, PASSWORD), directory / "kvgossip.crt")
 
-        def call(method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
-            return by_curl(target, method, path, {k.replace("_", "-"): v for k, v in headers.items()}, body)
+        def call(method: str, path: str, body: bytes | None = None, **headers: str) -> ClientResponse:
+            return send_with_curl(
+                target, method, path, {k.replace("_", "-"): v for k, v in headers.items()}, body
+            )
 
         yield call
 
 
-def at(served: Served) -> str:
-    return f"127.0.0.1:{served.port}"
+def address_of(server: RunningServer) -> str:
+    return f"127.0.0.1:{server.port}"
 
 
 @contextmanager
-def silent() -> Iterator[tuple[str, list[bytes]]]:
+def crashing_upstream() -> Iterator[tuple[str, list[bytes]]]:
     """A node that dies when a request has come. Yields its address and the first line of each request."""
     seen: list[bytes] = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
-        def take() -> None:
+        def accept_and_close() -> None:
             while True:
                 try:
                     connection, _ = listener.accept()
@@ -70,22 +72,24 @@ def silent() -> Iterator[tuple[str, list[bytes]]]:
                 with connection:
                     seen.append(connection.recv(64 << 10).partition(b"\r\n")[0])
 
-        taker = Thread(target=take, daemon=True)
-        taker.start()
+        acceptor = Thread(target=accept_and_close, daemon=True)
+        acceptor.start()
         yield f"127.0.0.1:{listener.getsockname()[1]}", seen
         listener.shutdown(socket.SHUT_RDWR)
-        taker.join(TIMEOUT_S)
+        acceptor.join(TIMEOUT_S)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])
-def test_nobody_gets_in_without_the_password(served: Served, tmp_path: Path, method: str) -> None:
-    with proxy(tmp_path, [at(served)]) as url:
+def test_a_request_without_the_password_is_rejected(
+    server: RunningServer, tmp_path: Path, method: str
+) -> None:
+    with proxy(tmp_path, [address_of(server)]) as url:
         target = Target(url, certificate=tmp_path / "kvgossip.crt")
-        assert by_requests(target, method, "/v1/kv/a", {}, b"x").status == 401
+        assert send_with_requests(target, method, "/v1/kv/a", {}, b"x").status == 401
 
 
 @pytest.fixture
-def secure(tmp_path: Path) -> Iterator[Served]:
+def secure(tmp_path: Path) -> Iterator[RunningServer]:
     """A node with a certificate for the name that nginx asks for, and one account."""
     assert main(["certs", str(tmp_path / "tls"), "n1=kvgossip"]) == 0
     (tmp_path / "password").write_text(PASSWORD)
@@ -98,11 +102,13 @@ def secure(tmp_path: Path) -> Iterator[Served]:
         tls_key=tmp_path / "tls" / "n1.key",
         accounts=tmp_path / "accounts",
     )
-    with serving(Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))) as served:
-        yield served
+    with serving(Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))) as server:
+        yield server
 
 
-def test_nodes_with_tls_and_accounts_get_the_password_from_nginx(secure: Served, tmp_path: Path) -> None:
+def test_nodes_with_tls_and_accounts_get_the_password_from_nginx(
+    secure: RunningServer, tmp_path: Path
+) -> None:
     site = SITE.replace("proxy_pass http:", "proxy_pass https:").replace(
         "gzip off;\n", f"gzip off;\n{TLS_TO_NODES}"
     )
@@ -113,40 +119,40 @@ def test_nodes_with_tls_and_accounts_get_the_password_from_nginx(secure: Served,
         assert line in site
         site = site.replace(line, "")
     (tmp_path / "ca.pem").write_bytes((tmp_path / "tls" / "ca.pem").read_bytes())
-    with proxy(tmp_path, [at(secure)], site=site) as url:
+    with proxy(tmp_path, [address_of(secure)], site=site) as url:
         ada = Target(url, (USER, PASSWORD), tmp_path / "kvgossip.crt")
-        nobody = Target(url, certificate=tmp_path / "kvgossip.crt")
-        assert by_curl(ada, "PUT", "/v1/kv/app/x", {}, b"x").status == 201
-        assert by_curl(ada, "GET", "/v1/kv/app/x", {}, None).body == b"x"
-        assert by_curl(ada, "GET", "/v1/kv/other", {}, None).status == 403
-        assert by_curl(nobody, "GET", "/v1/kv/app/x", {}, None).status == 401
+        anonymous = Target(url, certificate=tmp_path / "kvgossip.crt")
+        assert send_with_curl(ada, "PUT", "/v1/kv/app/x", {}, b"x").status == 201
+        assert send_with_curl(ada, "GET", "/v1/kv/app/x", {}, None).body == b"x"
+        assert send_with_curl(ada, "GET", "/v1/kv/other", {}, None).status == 403
+        assert send_with_curl(anonymous, "GET", "/v1/kv/app/x", {}, None).status == 401
 
 
-def test_check_and_set_works_although_gzip_is_on_elsewhere(served: Served, tmp_path: Path) -> None:
-    for site, wanted in ((SITE, 204), (SITE.replace("gzip off;", ""), 412)):
-        with before(tmp_path, at(served), site=site) as call:
+def test_check_and_set_works_although_gzip_is_on_elsewhere(server: RunningServer, tmp_path: Path) -> None:
+    for site, expected in ((SITE, 204), (SITE.replace("gzip off;", ""), 412)):
+        with through_nginx(tmp_path, address_of(server), site=site) as call:
             call("PUT", "/v1/kv/cas", b"value " * 100)
             etag = call("GET", "/v1/kv/cas", Accept_Encoding="gzip").headers["etag"]
-            assert etag.startswith("W/") == (wanted == 412)
-            answer = call("PUT", "/v1/kv/cas", b"x", If_Match=etag)
-            assert answer.status == wanted
-            assert (b"set gzip off for kvgossip" in answer.body) == (wanted == 412)
+            assert etag.startswith("W/") == (expected == 412)
+            response = call("PUT", "/v1/kv/cas", b"x", If_Match=etag)
+            assert response.status == expected
+            assert (b"set gzip off for kvgossip" in response.body) == (expected == 412)
 
 
-def test_a_session_that_one_node_cannot_serve_takes_it_from_nobody_else(tmp_path: Path) -> None:
+def test_a_node_that_is_behind_a_session_stays_available_to_other_clients(tmp_path: Path) -> None:
     """Two nodes that never meet: each lacks what the other one has."""
     spread = SITE.replace(" backup;", ";")
     reads = f"{READS}{spread}".replace("proxy_pass http://kvgossip;", "proxy_pass http://kvgossip_reads;", 1)
     with serving(memory_node("one")) as one, serving(memory_node("two")) as two:
         session = two.put("/v1/kv/only-two", b"2", Kv_Session="new").headers["kv-session"]
         one.put("/v1/kv/only-one", b"1")
-        for site, is_shunned in ((reads, False), (spread, True)):
-            with before(tmp_path, at(one), at(two), site=site) as call:
+        for site, is_marked_down in ((reads, False), (spread, True)):
+            with through_nginx(tmp_path, address_of(one), address_of(two), site=site) as call:
                 for _ in range(2):
                     found = call("GET", "/v1/kv/only-two?max-wait=0.1", Kv_Session=session)
                     assert found.body == b"2"
                 others = {call("GET", "/v1/kv/only-one").status for _ in range(6)}
-                assert others == ({404} if is_shunned else {200, 404})
+                assert others == ({404} if is_marked_down else {200, 404})
 
 
 @pytest.mark.parametrize(
@@ -162,8 +168,8 @@ def test_a_session_that_one_node_cannot_serve_takes_it_from_nobody_else(tmp_path
         ("%C3%BC+%20;=", "ü+ ;="),
     ],
 )
-def test_keys_arrive_unchanged(served: Served, tmp_path: Path, path: str, key: str) -> None:
-    with before(tmp_path, at(served)) as call:
+def test_keys_arrive_unchanged(server: RunningServer, tmp_path: Path, path: str, key: str) -> None:
+    with through_nginx(tmp_path, address_of(server)) as call:
         for method, body in (("PUT", b"x"), ("GET", None)):
             assert call(method, f"/v1/kv/{path}", body).status in (200, 201)
         assert key in call("GET", "/v1/kv?keys").json()["keys"]
@@ -171,38 +177,40 @@ def test_keys_arrive_unchanged(served: Served, tmp_path: Path, path: str, key: s
         assert key not in call("GET", "/v1/kv?keys").json()["keys"]
 
 
-def test_with_a_path_in_proxy_pass_the_keys_would_be_others(served: Served, tmp_path: Path) -> None:
+def test_a_path_in_proxy_pass_would_rewrite_keys(server: RunningServer, tmp_path: Path) -> None:
     site = SITE.replace(
         "http://kvgossip;\n    }\n\n    location @write", "http://kvgossip/;\n    }\n\n    location @write"
     )
     assert site != SITE
-    served.put("/v1/kv/b", b"another value")
-    with before(tmp_path, at(served), site=site) as call:
+    server.put("/v1/kv/b", b"another value")
+    with through_nginx(tmp_path, address_of(server), site=site) as call:
         assert call("GET", "/v1/kv/a/../b").body == b"another value"
 
 
 @pytest.mark.parametrize("path", ["%00", "../../../x", "..%2F..%2F..%2Fx"])
-def test_keys_that_nginx_refuses_go_in_a_batch(served: Served, tmp_path: Path, path: str) -> None:
-    with before(tmp_path, at(served)) as call:
+def test_keys_that_nginx_rejects_can_be_sent_in_a_batch(
+    server: RunningServer, tmp_path: Path, path: str
+) -> None:
+    with through_nginx(tmp_path, address_of(server)) as call:
         assert call("PUT", f"/v1/kv/{path}", b"x").status == 400
         operation = {"op": "put", "key": path.replace("%2F", "/").replace("%00", "\0"), "value": "x"}
         assert call("POST", "/v1/batch", json.dumps(operation).encode()).json()["status"] in (201, 204)
 
 
-def test_only_the_node_limits_what_is_sent(served: Served, tmp_path: Path) -> None:
-    with before(tmp_path, at(served)) as call:
+def test_only_the_node_limits_what_is_sent(server: RunningServer, tmp_path: Path) -> None:
+    with through_nginx(tmp_path, address_of(server)) as call:
         assert call("PUT", "/v1/kv/large", bytes(1 << 20)).status == 201
         assert call("PUT", "/v1/kv/large", bytes((1 << 20) + 1)).json()["limit"] == "value_bytes_max"
         lines = b"".join(
             b'{"op": "put", "key": "%d", "value": "%s"}\n' % (n, b"x" * 100_000) for n in range(30)
         )
         assert call("POST", "/v1/batch", lines).body.count(b'"status":201') == 30
-        refused = call("PUT", "/v1/mv/a", b"x", Kv_Context="A" * 60_000)
-        assert refused.json()["type"] == "/problems/bad-context"
+        rejected = call("PUT", "/v1/mv/a", b"x", Kv_Context="A" * 60_000)
+        assert rejected.json()["type"] == "/problems/bad-context"
 
 
-def test_a_batch_and_events_pass_at_once(served: Served, tmp_path: Path) -> None:
-    with proxy(tmp_path, [at(served)]) as url:
+def test_batches_and_events_are_not_buffered(server: RunningServer, tmp_path: Path) -> None:
+    with proxy(tmp_path, [address_of(server)]) as url:
         trusted = ssl.create_default_context(cafile=tmp_path / "kvgossip.crt")
         connection = HTTPSConnection(urlsplit(url).netloc, context=trusted, timeout=TIMEOUT_S)
         login = {"Authorization": basic((USER, PASSWORD))}
@@ -215,10 +223,10 @@ def test_a_batch_and_events_pass_at_once(served: Served, tmp_path: Path) -> None
             connection.putheader(name, value)
         connection.endheaders()
         send(b'{"op": "put", "key": "one", "value": "1"}\n')
-        answer = connection.getresponse()
-        assert json.loads(answer.readline())["status"] == 201
+        response = connection.getresponse()
+        assert json.loads(response.readline())["status"] == 201
         send(b'{"op": "get", "key": "one"}\n')
-        assert json.loads(answer.readline())["status"] == 200
+        assert json.loads(response.readline())["status"] == 200
         connection.close()
 
         connection.request("GET", "/v1/cluster/events", headers=login)
@@ -226,44 +234,47 @@ def test_a_batch_and_events_pass_at_once(served: Served, tmp_path: Path) -> None
         connection.close()
 
 
-def test_a_read_goes_to_another_node_and_a_write_that_may_have_begun_does_not(
-    served: Served, tmp_path: Path
+def test_reads_fail_over_but_writes_with_an_unknown_outcome_do_not(
+    server: RunningServer, tmp_path: Path
 ) -> None:
-    served.put("/v1/kv/there", b"x")
+    server.put("/v1/kv/there", b"x")
     for method, status in (("GET", 200), ("PUT", 502), ("DELETE", 502), ("POST", 502)):
-        with silent() as (first, seen), before(tmp_path, first, at(served)) as call:
+        with crashing_upstream() as (first, seen), through_nginx(tmp_path, first, address_of(server)) as call:
             path = "/v1/batch" if method == "POST" else "/v1/kv/there"
             assert call(method, path, None if method == "GET" else b"y").status == status
             assert [line.split()[0].decode() for line in seen] == [method]
             assert call("GET", "/v1/kv/there").body == b"x"
 
 
-def test_by_default_nginx_would_repeat_a_write(served: Served, tmp_path: Path) -> None:
+def test_by_default_nginx_would_repeat_a_write(server: RunningServer, tmp_path: Path) -> None:
     site = SITE.replace("proxy_next_upstream off;", "")
-    with silent() as (first, seen), before(tmp_path, first, at(served), site=site) as call:
+    with (
+        crashing_upstream() as (first, seen),
+        through_nginx(tmp_path, first, address_of(server), site=site) as call,
+    ):
         assert call("PUT", "/v1/kv/repeated", b"x").status == 201
         assert len(seen) == 1
 
 
-def test_after_a_failure_writes_go_to_another_node(served: Served, tmp_path: Path) -> None:
-    with silent() as (first, _):
+def test_after_a_failure_writes_go_to_another_node(server: RunningServer, tmp_path: Path) -> None:
+    with crashing_upstream() as (first, _):
         pass  # nothing listens there any more
-    with before(tmp_path, first, at(served)) as call:
+    with through_nginx(tmp_path, first, address_of(server)) as call:
         assert call("PUT", "/v1/kv/moved", b"x").status == 502
         assert call("PUT", "/v1/kv/moved", b"x").status == 201
 
 
-def test_a_web_page_behind_the_proxy_needs_an_allowed_origin(served: Served, tmp_path: Path) -> None:
+def test_a_web_page_behind_the_proxy_needs_an_allowed_origin(server: RunningServer, tmp_path: Path) -> None:
     page = {"Origin": "https://kv.example", "Sec_Fetch_Site": "same-origin", "Host": "kv.example"}
     with serving(memory_node(allow_origin=("https://kv.example",))) as allowing:
-        for node, status in ((served, 403), (allowing, 201)):
-            with before(tmp_path, at(node)) as call:
+        for node, status in ((server, 403), (allowing, 201)):
+            with through_nginx(tmp_path, address_of(node)) as call:
                 assert call("PUT", "/v1/kv/page", b"x", **page).status == status
 
 
-def test_clients_can_be_restricted_to_the_data_endpoints(served: Served, tmp_path: Path) -> None:
+def test_clients_can_be_restricted_to_the_data_endpoints(server: RunningServer, tmp_path: Path) -> None:
     site = re.sub(r"(?m)^    location / ", lambda found: f"{ONLY_KEYS}\n{found[0]}", SITE)
-    with before(tmp_path, at(served), site=site) as call:
+    with through_nginx(tmp_path, address_of(server), site=site) as call:
         assert call("PUT", "/v1/kv/a/../../cluster/leave", b"x").status == 201
         assert call("POST", "/v1/set/online", b'{"add": ["ada"]}').status < 300
         assert call("PUT", "/v1/map/user?field=name", b"ada").status < 300

@@ -18,7 +18,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.api.server import TIMEOUT_S, Served, serving
+from tests.api.server import TIMEOUT_S, RunningServer, serving
 from tests.clients.browser import Site, site, trust, visit
 from tests.clients.senders import SENDERS, Send, Target
 from tests.faults.conftest import need
@@ -29,8 +29,8 @@ ADA = ("ada", "lovelace: 1815")
 
 
 @dataclass(frozen=True, slots=True)
-class Secured:
-    served: Served
+class SecuredNode:
+    server: RunningServer
     authority: Path
     token: str
     """Of an account that may read ``flags/`` and write ``app/``."""
@@ -39,23 +39,25 @@ class Secured:
 
     @property
     def url(self) -> str:
-        return f"https://localhost:{self.served.port}"
+        return f"https://localhost:{self.server.port}"
 
 
-def kvgossip(*words: str | Path, text: str = "") -> str:
-    command = [sys.executable, "-m", "kvgossip", *words]
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
-    return done.stdout
+def kvgossip(*arguments: str | Path, text: str = "") -> str:
+    command = [sys.executable, "-m", "kvgossip", *arguments]
+    result = subprocess.run(
+        command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S, check=True
+    )
+    return result.stdout
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
-    folder = tmp_path_factory.mktemp("secured")
-    accounts, tls = folder / "accounts", folder / "tls"
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredNode]:
+    directory = tmp_path_factory.mktemp("secured")
+    accounts, tls = directory / "accounts", directory / "tls"
     kvgossip("certs", tls, "n1")
     kvgossip("account", "add", ADA[0], "--write", "--operate", "--file", accounts, text=f"{ADA[1]}\n")
-    rights = ("--read", "flags/", "--write", "app/")
-    token = kvgossip("account", "add", "app", *rights, "--token", "--file", accounts).strip()
+    permissions = ("--read", "flags/", "--write", "app/")
+    token = kvgossip("account", "add", "app", *permissions, "--token", "--file", accounts).strip()
     with site() as page:
         settings = Settings(
             listen="127.0.0.1:0",
@@ -65,8 +67,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
             accounts=accounts,
             allow_origin=(f"http://localhost:{page.port}",),
         )
-        with serving(Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))) as served:
-            yield Secured(served, tls / "ca.pem", token, page)
+        with serving(Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))) as server:
+            yield SecuredNode(server, tls / "ca.pem", token, page)
 
 
 # -- programs
@@ -77,30 +79,30 @@ def send(request: pytest.FixtureRequest) -> Send:
     return SENDERS[request.param]
 
 
-def test_a_client_writes_and_reads_with_a_password(node: Secured, send: Send) -> None:
+def test_a_client_writes_and_reads_with_a_password(node: SecuredNode, send: Send) -> None:
     ada = Target(node.url, ADA, node.authority)
     assert send(ada, "PUT", "/v1/kv/flags/dark", {"Content-Type": "text/plain"}, b"on").status in (201, 204)
     assert send(ada, "GET", "/v1/kv/flags/dark", {}, None).body == b"on"
 
 
-def test_a_client_with_a_token_may_do_what_its_account_may(node: Secured, send: Send) -> None:
-    anybody, shown = Target(node.url, None, node.authority), {"Authorization": f"Bearer {node.token}"}
-    assert send(anybody, "PUT", "/v1/kv/app/a", shown, b"1").status in (201, 204)
-    assert send(anybody, "GET", "/v1/kv/app/a", shown, None).body == b"1"
-    refused = send(anybody, "PUT", "/v1/kv/flags/dark", shown, b"off")
-    assert refused.status == 403
-    assert "write flags/dark" in refused.json()["detail"]
+def test_a_token_grants_the_permissions_of_its_account(node: SecuredNode, send: Send) -> None:
+    target, authorization = Target(node.url, None, node.authority), {"Authorization": f"Bearer {node.token}"}
+    assert send(target, "PUT", "/v1/kv/app/a", authorization, b"1").status in (201, 204)
+    assert send(target, "GET", "/v1/kv/app/a", authorization, None).body == b"1"
+    rejected = send(target, "PUT", "/v1/kv/flags/dark", authorization, b"off")
+    assert rejected.status == 403
+    assert "write flags/dark" in rejected.json()["detail"]
 
 
-def test_a_client_without_an_account_learns_how_to_show_one(node: Secured, send: Send) -> None:
-    answer = send(Target(node.url, None, node.authority), "GET", "/v1/kv/flags/dark", {}, None)
-    assert answer.status == 401
-    assert {"Basic", "Bearer"} <= set(answer.headers["www-authenticate"].replace(",", " ").split())
+def test_an_unauthenticated_request_gets_the_supported_schemes(node: SecuredNode, send: Send) -> None:
+    response = send(Target(node.url, None, node.authority), "GET", "/v1/kv/flags/dark", {}, None)
+    assert response.status == 401
+    assert {"Basic", "Bearer"} <= set(response.headers["www-authenticate"].replace(",", " ").split())
 
 
-def test_openssl_verifies_the_certificate_by_its_name(node: Secured) -> None:
+def test_openssl_verifies_the_certificate_by_its_name(node: SecuredNode) -> None:
     need("openssl")
-    command = ["openssl", "s_client", "-connect", f"127.0.0.1:{node.served.port}", "-CAfile", node.authority]
+    command = ["openssl", "s_client", "-connect", f"127.0.0.1:{node.server.port}", "-CAfile", node.authority]
     command += ["-x509_strict", "-verify_return_error", "-verify_hostname"]
     good = subprocess.run([*command, "n1"], input=b"", capture_output=True, timeout=TIMEOUT_S)
     assert b"Verify return code: 0 (ok)" in good.stdout
@@ -109,16 +111,16 @@ def test_openssl_verifies_the_certificate_by_its_name(node: Secured) -> None:
     assert other.returncode
 
 
-def test_wget_reads_with_a_token(node: Secured) -> None:
+def test_wget_reads_with_a_token(node: SecuredNode) -> None:
     need("wget")
-    shown = f"--header=Authorization: Bearer {node.token}"
+    authorization = f"--header=Authorization: Bearer {node.token}"
     command = [
         "wget",
         "-q",
         "-O",
         "-",
         f"--ca-certificate={node.authority}",
-        shown,
+        authorization,
         f"{node.url}/v1/kv/app/w",
     ]
     target, header = Target(node.url, ADA, node.authority), {"Content-Type": "text/plain"}
@@ -126,7 +128,7 @@ def test_wget_reads_with_a_token(node: Secured) -> None:
     assert subprocess.run(command, capture_output=True, timeout=TIMEOUT_S, check=True).stdout == b"hello"
 
 
-def test_curl_trusts_the_node_only_with_its_authority(node: Secured) -> None:
+def test_curl_trusts_the_node_only_with_its_authority(node: SecuredNode) -> None:
     need("curl")
     command = ["curl", "-sS", f"{node.url}/readyz"]
     assert subprocess.run(command, capture_output=True, timeout=TIMEOUT_S).returncode == 60
@@ -134,8 +136,8 @@ def test_curl_trusts_the_node_only_with_its_authority(node: Secured) -> None:
     assert subprocess.run(trusting, capture_output=True, timeout=TIMEOUT_S).stdout.startswith(b"ok")
 
 
-def test_the_command_line_shows_a_token_and_says_which_right_is_missing(
-    node: Secured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+def test_the_cli_sends_a_token_and_reports_the_missing_permission(
+    node: SecuredNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "token").write_text(node.token)
     monkeypatch.setenv("KVGOSSIP_URL", node.url)
@@ -153,9 +155,9 @@ def test_the_command_line_shows_a_token_and_says_which_right_is_missing(
 
 
 def test_a_health_check_of_the_image_needs_neither_a_token_nor_an_authority(
-    node: Secured, monkeypatch: pytest.MonkeyPatch
+    node: SecuredNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("KVGOSSIP_LISTEN", f":{node.served.port}")
+    monkeypatch.setenv("KVGOSSIP_LISTEN", f":{node.server.port}")
     monkeypatch.setenv("KVGOSSIP_TLS_CERT", str(node.authority.with_name("n1.pem")))
     assert main(["status", "--local", "-o", "plain"]) == ExitCode.OK
     assert main(["status", "-o", "plain"]) == ExitCode.USAGE
@@ -165,7 +167,7 @@ def test_a_health_check_of_the_image_needs_neither_a_token_nor_an_authority(
 
 
 @pytest.fixture(scope="module")
-def home(node: Secured, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def home(node: SecuredNode, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The home directory of somebody whose browser trusts the authority."""
     need("chromium", "certutil")
     home = tmp_path_factory.mktemp("home")
@@ -173,14 +175,14 @@ def home(node: Secured, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return home
 
 
-def with_token(node: Secured, method: str, value: str | None = None) -> str:
+def with_token(node: SecuredNode, method: str, value: str | None = None) -> str:
     options = {"method": method, "headers": {"Authorization": f"Bearer {node.token}"}}
     return json.dumps(options if value is None else {**options, "body": value})
 
 
-def test_an_allowed_page_reads_and_writes_with_a_token(node: Secured, home: Path) -> None:
+def test_an_allowed_page_reads_and_writes_with_a_token(node: SecuredNode, home: Path) -> None:
     key = f"{node.url}/v1/kv/app/page"
-    written, read, refused = visit(
+    written, read, rejected = visit(
         home,
         node.page,
         f"return [await ask('{key}', {with_token(node, 'PUT', 'by a page')}),"
@@ -188,26 +190,26 @@ def test_an_allowed_page_reads_and_writes_with_a_token(node: Secured, home: Path
     )
     assert written[0] in (201, 204)
     assert read == [200, "by a page"]
-    assert refused[0] == 401
+    assert rejected[0] == 401
 
 
-def test_another_page_neither_reads_nor_writes_with_the_same_token(node: Secured, home: Path) -> None:
+def test_another_page_neither_reads_nor_writes_with_the_same_token(node: SecuredNode, home: Path) -> None:
     key, ada = f"{node.url}/v1/kv/app/foreign", Target(node.url, ADA, node.authority)
     SENDERS["requests"](ada, "PUT", "/v1/kv/app/foreign", {}, b"kept")
     batch = json.dumps({"op": "put", "key": "app/foreign", "value": "taken"})
     with site() as foreign:
-        said = visit(
+        results = visit(
             home,
             foreign,
             f"return [await ask('{key}', {with_token(node, 'PUT', 'taken')}),"
             f" await ask('{key}', {with_token(node, 'GET')}),"
             f" await ask('{node.url}/v1/batch', {{method: 'POST', mode: 'no-cors', body: '{batch}'}})]",
         )
-    assert [status for status, _ in said] == [0, 0, 0]
+    assert [status for status, _ in results] == [0, 0, 0]
     assert SENDERS["requests"](ada, "GET", "/v1/kv/app/foreign", {}, None).body == b"kept"
 
 
-def test_a_page_that_lets_its_own_name_point_to_a_node_does_not_read(node: Secured, home: Path) -> None:
+def test_dns_rebinding_cannot_read_from_a_node(node: SecuredNode, home: Path) -> None:
     """A node that changes over to TLS still answers without, and this one has no accounts."""
     tls = node.authority.parent
     settings = Settings(
@@ -218,10 +220,10 @@ def test_a_page_that_lets_its_own_name_point_to_a_node_does_not_read(node: Secur
         tls="allow",
     )
     open_node = Node(settings, log=Log(node="n1", cluster="kvgossip", stream=StringIO()))
-    with serving(open_node) as served, site(behind=served.port) as rebound:
-        served.put("/v1/kv/a", b"secret")
+    with serving(open_node) as server, site(upstream_port=server.port) as rebound:
+        server.put("/v1/kv/a", b"secret")
         read = "return await ask('/v1/kv/a')"
         assert visit(home, rebound, read) == [200, "secret"], "localhost is a name of the node"
-        status, said = visit(home, rebound, read, name="rebound.example")
+        status, body = visit(home, rebound, read, name="rebound.example")
     assert status == 421
-    assert "secret" not in said
+    assert "secret" not in body

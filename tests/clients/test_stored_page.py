@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.browser import FLAGS, TIMEOUT_S
 
 pytestmark = pytest.mark.clients
@@ -31,12 +31,12 @@ PAGES = {
 
 
 @pytest.fixture(scope="module")
-def node() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def node() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
-def shown_by_browser(node: Served, key: str, home: Path) -> str:
+def render_in_browser(node: RunningServer, key: str, home: Path) -> str:
     """The page that a browser makes of a value."""
     return subprocess.run(
         [
@@ -50,20 +50,22 @@ def shown_by_browser(node: Served, key: str, home: Path) -> str:
     ).stdout
 
 
-def test_a_value_that_curl_wrote_is_shown(node: Served, tmp_path: Path) -> None:
+def test_a_value_that_curl_wrote_is_shown(node: RunningServer, tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{node.port}/v1/kv/flag"
     subprocess.run(["curl", "--fail", "-X", "PUT", "-d", "включено", url], check=True, timeout=TIMEOUT_S)
-    assert ">включено</pre>" in shown_by_browser(node, "flag", tmp_path)
+    assert ">включено</pre>" in render_in_browser(node, "flag", tmp_path)
 
 
 @pytest.mark.parametrize("content_type", PAGES)
-def test_a_script_in_a_stored_value_does_not_run(node: Served, content_type: str, tmp_path: Path) -> None:
+def test_a_script_in_a_stored_value_does_not_run(
+    node: RunningServer, content_type: str, tmp_path: Path
+) -> None:
     assert node.put("/v1/kv/secret", b"for the reader alone").status in (201, 204)
     assert node.put("/v1/kv/page", PAGES[content_type].encode(), Content_Type=content_type).status in (
         201,
         204,
     )
-    shown = shown_by_browser(node, "page", tmp_path)
-    assert "shown" in shown
-    assert "ran ran ran" not in shown
+    dom = render_in_browser(node, "page", tmp_path)
+    assert "shown" in dom
+    assert "ran ran ran" not in dom
     assert node.get("/v1/kv/loot").status == 404

@@ -31,39 +31,39 @@ def fetch(address: str) -> str | None:
         connection.close()
 
 
-def test_nginx_serves_what_the_keys_say(tmp_path: Path) -> None:
+def test_nginx_reloads_its_configuration_from_watched_keys(tmp_path: Path) -> None:
     """The example of docs/CLI.md: ``kvgossip watch nginx/ --files … --exec 'nginx -s reload'``."""
     need("nginx")
-    folder, [first, second] = tmp_path / "kvgossip", free_addresses(2)
+    directory, [first, second] = tmp_path / "kvgossip", free_addresses(2)
     main = MAIN.replace("master_process off; ", "").replace("site.conf", "kvgossip/*.conf")
     (tmp_path / "nginx.conf").write_text(main.format(folder=tmp_path))
     nginx = ["nginx", "-e", str(tmp_path / "errors"), "-c", str(tmp_path / "nginx.conf")]
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/nginx/a.conf", SITE.format(address=first, text="one").encode())
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/nginx/a.conf", SITE.format(address=first, text="one").encode())
         process = subprocess.Popen(nginx)
         try:
             until(lambda: (tmp_path / "pid").exists(), "nginx runs")
             reload = " ".join([*nginx, "-s", "reload"])
-            url = f"http://127.0.0.1:{served.port}"
-            with command("watch", "nginx/", "--files", folder, "--exec", reload, "--url", url):
+            url = f"http://127.0.0.1:{server.port}"
+            with command("watch", "nginx/", "--files", directory, "--exec", reload, "--url", url):
                 until(lambda: fetch(first) == "one", "nginx serves the first value")
-                served.put("/v1/kv/nginx/a.conf", SITE.format(address=first, text="two").encode())
-                served.put("/v1/kv/nginx/sub/b.conf", SITE.format(address=second, text="more").encode())
+                server.put("/v1/kv/nginx/a.conf", SITE.format(address=first, text="two").encode())
+                server.put("/v1/kv/nginx/sub/b.conf", SITE.format(address=second, text="more").encode())
                 until(lambda: (fetch(first), fetch(second)) == ("two", "more"), "it serves the new ones")
-                served.call("DELETE", "/v1/kv/nginx/sub/b.conf")
+                server.call("DELETE", "/v1/kv/nginx/sub/b.conf")
                 until(lambda: fetch(second) is None, "it does not serve what was deleted")
         finally:
             process.terminate()
             process.wait(10)
 
 
-def test_a_browser_follows_keys_by_itself(tmp_path: Path) -> None:
+def test_a_browser_watches_keys_with_event_source(tmp_path: Path) -> None:
     need("chromium")
     with site() as page:
         origin = f"http://localhost:{page.port}"
-        with serving(memory_node(allow_origin=(origin,))) as served:
-            served.put("/v1/kv/b/1", b"one")
-            url = f"http://127.0.0.1:{served.port}/v1/kv"
+        with serving(memory_node(allow_origin=(origin,))) as server:
+            server.put("/v1/kv/b/1", b"one")
+            url = f"http://127.0.0.1:{server.port}/v1/kv"
             script = f"""
                 const shown = [], source = new EventSource('{url}?watch&prefix=b/');
                 const write = () => fetch('{url}/b/2', {{method: 'PUT', body: 'two'}});
@@ -75,21 +75,21 @@ def test_a_browser_follows_keys_by_itself(tmp_path: Path) -> None:
             assert visit(tmp_path, page, script) == ["one", True, "two", True]
 
 
-def test_a_browser_comes_back_after_a_restart(tmp_path: Path) -> None:
+def test_a_browser_reconnects_after_a_restart(tmp_path: Path) -> None:
     need("chromium")
-    with site() as page, serving(memory_node(allow_origin=(f"http://localhost:{page.port}",))) as served:
-        served.put("/v1/kv/b/1", b"one")
-        served.node._is_stopping = True
+    with site() as page, serving(memory_node(allow_origin=(f"http://localhost:{page.port}",))) as server:
+        server.put("/v1/kv/b/1", b"one")
+        server.node._is_stopping = True
 
         def start_again() -> None:
-            requests = served.node.measures.requests
+            requests = server.node.measures.requests
             until(lambda: requests["/v1/kv", "GET", 200], "the browser has asked", TIMEOUT_S)
-            served.node._is_stopping = False
+            server.node._is_stopping = False
 
         waiting = Thread(target=start_again)
         waiting.start()
         script = f"""
-                const source = new EventSource('http://127.0.0.1:{served.port}/v1/kv?watch&prefix=b/');
+                const source = new EventSource('http://127.0.0.1:{server.port}/v1/kv?watch&prefix=b/');
                 let errors = 0;
                 source.onerror = () => errors++;
                 return await new Promise(done => source.addEventListener('put', event => {{

@@ -24,7 +24,7 @@ def example(title: str) -> str:
 
 @contextmanager
 def workers(
-    folder: Path,
+    directory: Path,
     cluster: LocalCluster,
     command: Callable[[str], Sequence[str]],
     *,
@@ -41,10 +41,10 @@ def workers(
         for number in range(2):
             address = free_addresses(1)[0]
             order = nodes[number:] + nodes[:number]
-            log = stack.enter_context((folder / f"log-{number}").open("wb"))
+            log = stack.enter_context((directory / f"log-{number}").open("wb"))
             process = subprocess.Popen(
                 [sys.executable, *command(address.rpartition(":")[2])],
-                cwd=folder,
+                cwd=directory,
                 env={
                     **os.environ,
                     "KVGOSSIP_URL": ",".join(order),
@@ -57,24 +57,24 @@ def workers(
             stack.callback(process.terminate)
             urls.append(f"http://{address}")
         for url in urls:
-            until(lambda url=url: _answers(url + path), f"{url} answers")
+            until(lambda url=url: _is_responding(url + path), f"{url} answers")
         yield urls
 
 
 def click(urls: Sequence[str], cluster: LocalCluster, *, path: str = "/") -> list[str]:
     """What a browser is shown that asks in turns. Midway a node is killed."""
-    shown = []
+    pages = []
     with requests.Session() as browser:
         for number in range(CLICKS):
             if number == CLICKS // 2:  # the other node has just shown all that this one took
                 cluster.nodes[number % 2].process.kill()
-            answer = browser.get(urls[number % 2] + path, timeout=TIMEOUT_S)
-            assert answer.status_code == 200, answer.text[-2_000:]
-            shown.append(answer.text)
-    return shown
+            response = browser.get(urls[number % 2] + path, timeout=TIMEOUT_S)
+            assert response.status_code == 200, response.text[-2_000:]
+            pages.append(response.text)
+    return pages
 
 
-def _answers(url: str) -> bool:
+def _is_responding(url: str) -> bool:
     try:
         return requests.get(url, timeout=TIMEOUT_S).status_code < 500
     except requests.ConnectionError:

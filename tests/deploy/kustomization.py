@@ -24,13 +24,13 @@ _FIELDS = {
 }
 
 
-def build(folder: Path) -> list[dict[str, Yaml]]:
+def build(directory: Path) -> list[dict[str, Yaml]]:
     """The resources that ``kubectl kustomize`` would print, in the order of the files."""
-    kustomization = mapping(load(folder / "kustomization.yaml"))
+    kustomization = mapping(load(directory / "kustomization.yaml"))
     assert set(kustomization) <= _FIELDS, set(kustomization) - _FIELDS
     resources: list[dict[str, Yaml]] = []
     for name in cast(list[str], kustomization["resources"]):
-        path = folder / name
+        path = directory / name
         if path.is_dir():
             resources += build(path)
         else:
@@ -77,11 +77,11 @@ def _rename_image(resource: dict[str, Yaml], rule: dict[str, Yaml]) -> int:
 def _patch(resource: Yaml, operation: dict[str, Yaml]) -> None:
     """RFC 6902, add and replace."""
     *path, last = str(operation["path"]).lstrip("/").split("/")
-    place = at(resource, *(int(step) if step.isdigit() else step for step in path))
+    parent = at(resource, *(int(step) if step.isdigit() else step for step in path))
     value = copy.deepcopy(operation["value"])
-    if isinstance(place, list):
+    if isinstance(parent, list):
         assert (operation["op"], last) == ("add", "-"), operation
-        place.append(value)
+        parent.append(value)
     else:
-        assert operation["op"] == "add" or last in mapping(place), operation
-        mapping(place)[last] = value
+        assert operation["op"] == "add" or last in mapping(parent), operation
+        mapping(parent)[last] = value

@@ -17,7 +17,7 @@ SUFFIXES = {
     "info": ("_info",),
 }
 """What a series is called, by the type of its metric."""
-OF_PROMETHEUS = {
+BUILTIN_SERIES = {
     "up": {"job", "instance"},
     "ALERTS": {"alertname", "alertstate", "severity", "instance", "job"},
 }
@@ -38,14 +38,14 @@ class Selector(NamedTuple):
 def series_of_a_node() -> dict[str, set[str]]:
     """The name of every series that a node tells, with its labels."""
     with redis_port() as port:
-        served = port.http
+        server = port.http
         port.connect().pipeline("PING", "GET")  # one command and one error
-        served.put("/v1/kv/a", b"1")
-        text = served.get("/metrics").body.decode()
+        server.put("/v1/kv/a", b"1")
+        text = server.get("/metrics").body.decode()
         deadline_s = time.monotonic() + 20
         while "kvgossip_keys" not in text:  # until the first walk has ended
             assert time.monotonic() < deadline_s
-            text = served.get("/metrics").body.decode()
+            text = server.get("/metrics").body.decode()
     found = dict(ON_DISK)
     for family in text_string_to_metric_families(text):
         labels = {label for sample in family.samples for label in sample.labels}
@@ -82,15 +82,15 @@ def grouped_labels(expression: str) -> Iterator[str]:
 
 def check_expression(expression: str, series: dict[str, set[str]]) -> None:
     """Assert that it parses, and asks only for series and labels that exist."""
-    known = series | OF_PROMETHEUS
-    read = selectors(expression)
-    assert read, f"{expression} reads nothing"
+    known = series | BUILTIN_SERIES
+    used = selectors(expression)
+    assert used, f"{expression} reads nothing"
     labels: set[str] = set()
-    for selector in read:
+    for selector in used:
         assert selector.name in known, f"{selector.name} is no series of a node"
-        own = known[selector.name] | SCRAPED
-        assert selector.labels <= own, f"{selector.name} has no label {selector.labels - own}"
-        labels |= own
+        available = known[selector.name] | SCRAPED
+        assert selector.labels <= available, f"{selector.name} has no label {selector.labels - available}"
+        labels |= available
     assert set(grouped_labels(expression)) <= labels, expression
     for function in ("rate", "increase"):
         for name in re.findall(rf"\b{function}\((\w+)", expression):

@@ -8,9 +8,9 @@ from typing import cast
 
 import pytest
 
-from kvgossip.node.interface.results import Refusal
+from kvgossip.node.interface.results import RejectReason
 from kvgossip.runtime.settings import Settings
-from kvgossip.security.tls.contexts import WARN_DAYS, WARN_SHARE
+from kvgossip.security.tls.contexts import WARN_DAYS, WARN_LIFETIME_DIVISOR
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping
 from tests.deploy.metrics import check_expression, selectors, series_of_a_node
@@ -18,7 +18,7 @@ from tests.docs.markdown import read, rows, section
 
 pytestmark = pytest.mark.long
 
-FOLDER = DOCKER / "observability"
+DIRECTORY = DOCKER / "observability"
 CASES = Path(__file__).parent / "alerts.test.yml"
 
 
@@ -28,7 +28,7 @@ def series() -> dict[str, set[str]]:
 
 
 def rules() -> list[dict[str, Yaml]]:
-    groups = items(at(load(FOLDER / "alerts.yml"), "groups"))
+    groups = items(at(load(DIRECTORY / "alerts.yml"), "groups"))
     return [rule for group in groups for rule in items(group["rules"])]
 
 
@@ -37,7 +37,7 @@ def expression_of(alert: str) -> str:
     return found
 
 
-def test_every_alert_reads_what_a_node_tells(series: dict[str, set[str]]) -> None:
+def test_every_alert_uses_exported_metrics(series: dict[str, set[str]]) -> None:
     assert len(rules()) >= 20
     for rule in rules():
         check_expression(str(rule["expr"]), series)
@@ -55,7 +55,7 @@ def test_every_alert_reads_what_a_node_tells(series: dict[str, set[str]]) -> Non
         "vector(1)",
     ],
 )
-def test_an_expression_that_asks_for_what_is_not_there_is_refused(
+def test_expression_with_an_unknown_series_or_label_is_rejected(
     wrong: str, series: dict[str, set[str]]
 ) -> None:
     with pytest.raises(AssertionError):
@@ -65,12 +65,12 @@ def test_an_expression_that_asks_for_what_is_not_there_is_refused(
 @pytest.mark.parametrize(
     "wrong", ["kvgossip_ready ==", "rate(kvgossip_dials_total)", "sum by instance (up)", ""]
 )
-def test_an_expression_that_does_not_parse_is_refused(wrong: str) -> None:
+def test_expression_that_does_not_parse_is_rejected(wrong: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         selectors(wrong)
 
 
-def test_alerts_have_one_name_each_and_say_how_grave_they_are_and_what_to_do() -> None:
+def test_alerts_have_unique_names_a_severity_and_a_description() -> None:
     names = [str(rule["alert"]) for rule in rules()]
     assert len(set(names)) == len(names)
     for rule in rules():
@@ -83,17 +83,17 @@ def test_alerts_have_one_name_each_and_say_how_grave_they_are_and_what_to_do() -
 def test_values_in_expressions_are_those_of_the_code() -> None:
     assert f"< {VALUES_BYTES_MIN}" in expression_of("KvgossipDiskFull")
     assert f"< {VALUES_BYTES_MIN}" in expression_of("KvgossipDiskFilling")
-    ends = expression_of("KvgossipCertificateEnds")
-    assert f"< {WARN_DAYS} * 86400" in ends, "when the log says it too"
-    assert ends.endswith(f"> kvgossip_certificate_lifetime_seconds / {WARN_SHARE}")
+    expiry_alert = expression_of("KvgossipCertificateEnds")
+    assert f"< {WARN_DAYS} * 86400" in expiry_alert, "when the log says it too"
+    assert expiry_alert.endswith(f"> kvgossip_certificate_lifetime_seconds / {WARN_LIFETIME_DIVISOR}")
     faults_of_the_node = {
-        Refusal.DISK_FULL,
-        Refusal.DISK_FAILED,
-        Refusal.READ_ONLY,
-        Refusal.OVERLOADED,
-        Refusal.OUTCOME_UNKNOWN,
+        RejectReason.DISK_FULL,
+        RejectReason.DISK_FAILED,
+        RejectReason.READ_ONLY,
+        RejectReason.OVERLOADED,
+        RejectReason.OUTCOME_UNKNOWN,
     }
-    named = "|".join(refusal.value for refusal in Refusal if refusal in faults_of_the_node)
+    named = "|".join(refusal.value for refusal in RejectReason if refusal in faults_of_the_node)
     listed = expression_of("KvgossipWritesRefused").partition('=~"')[2].partition('"')[0]
     assert sorted(listed.split("|")) == sorted(named.split("|"))
 
@@ -116,17 +116,17 @@ def test_the_documentation_lists_every_alert_with_its_severity() -> None:
 
 def test_promtool_accepts_the_files_and_the_alerts_fire_when_they_should() -> None:
     for arguments in (
-        ("check", "config", "--syntax-only", str(FOLDER / "prometheus.yml")),
-        ("check", "config", str(FOLDER / "prometheus.open.yml")),
-        ("check", "rules", str(FOLDER / "alerts.yml")),
+        ("check", "config", "--syntax-only", str(DIRECTORY / "prometheus.yml")),
+        ("check", "config", str(DIRECTORY / "prometheus.open.yml")),
+        ("check", "rules", str(DIRECTORY / "alerts.yml")),
         ("test", "rules", str(CASES)),
     ):
-        answer = promtool(*arguments)
-        assert answer.returncode == 0, answer.stdout + answer.stderr
+        response = promtool(*arguments)
+        assert response.returncode == 0, response.stdout + response.stderr
 
 
 def test_promtool_notices_an_alert_that_fires_at_the_wrong_time(tmp_path: Path) -> None:
-    text = (FOLDER / "alerts.yml").read_text()
+    text = (DIRECTORY / "alerts.yml").read_text()
     wrong = text.replace("expr: kvgossip_ready == 0", "expr: kvgossip_ready == 1")
     assert wrong != text
     (tmp_path / "alerts.yml").write_text(wrong)
@@ -146,12 +146,12 @@ def promtool(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([found, *arguments], capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_prometheus_asks_every_node_of_compose_by_its_name() -> None:
+def test_prometheus_scrapes_every_compose_node_by_name() -> None:
     services = mapping(at(load(DOCKER / "compose.yaml"), "services"))
     port = Settings().listen.rpartition(":")[2]
-    config = load(FOLDER / "prometheus.yml")
+    config = load(DIRECTORY / "prometheus.yml")
     assert at(config, "rule_files") == ["alerts.yml"]
-    assert (FOLDER / "alerts.yml").is_file()
+    assert (DIRECTORY / "alerts.yml").is_file()
     (job,) = items(at(config, "scrape_configs"))
     named = {str(target) for target in cast(list[str], at(job, "static_configs", 0, "targets"))}
     named |= {

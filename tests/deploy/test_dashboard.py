@@ -11,7 +11,7 @@ from tests.deploy.metrics import check_expression, series_of_a_node
 GRAFANA = DOCKER / "observability" / "grafana"
 COLUMNS = 24
 KNOWN_UNITS = {"none", "short", "ops", "s", "Bps", "bytes"}
-WANTED = (
+REQUIRED_METRICS = (
     "kvgossip_replication_lag_seconds_bucket",
     "kvgossip_catch_up_missing_entries",
     "kvgossip_requests_total",
@@ -51,15 +51,15 @@ def expression(target: dict[str, Yaml]) -> str:
 
 
 @pytest.mark.linux
-def test_every_panel_reads_what_a_node_tells() -> None:
+def test_every_panel_uses_exported_metrics() -> None:
     series = series_of_a_node()
     for target in targets():
         check_expression(expression(target), series)
 
 
-def test_what_an_operator_looks_for_is_there() -> None:
+def test_dashboard_shows_the_essential_metrics() -> None:
     everything = "\n".join(expression(target) for target in targets())
-    assert [name for name in WANTED if name not in everything] == []
+    assert [name for name in REQUIRED_METRICS if name not in everything] == []
     for quantile in ("0.5", "0.99"):
         assert (
             f"histogram_quantile({quantile}, sum by (instance, le) (rate(kvgossip_replication_lag"
@@ -67,8 +67,8 @@ def test_what_an_operator_looks_for_is_there() -> None:
         )
 
 
-def test_panels_have_titles_units_and_legends_and_no_two_lie_on_one_place() -> None:
-    taken: set[tuple[int, int]] = set()
+def test_panels_have_titles_units_and_legends_and_do_not_overlap() -> None:
+    occupied: set[tuple[int, int]] = set()
     ids = [panel["id"] for panel in panels()]
     assert len(set(map(str, ids))) == len(ids)
     for panel in panels():
@@ -76,8 +76,8 @@ def test_panels_have_titles_units_and_legends_and_no_two_lie_on_one_place() -> N
         x, y, width, height = (cast(int, at(panel, "gridPos", side)) for side in "xywh")
         assert 0 <= x < x + width <= COLUMNS
         cells = {(column, line) for column in range(x, x + width) for line in range(y, y + height)}
-        assert not cells & taken, panel["title"]
-        taken |= cells
+        assert not cells & occupied, panel["title"]
+        occupied |= cells
         if panel["type"] == "row":
             continue
         assert panel["type"] in ("stat", "timeseries")
@@ -89,21 +89,21 @@ def test_panels_have_titles_units_and_legends_and_no_two_lie_on_one_place() -> N
 
 
 @pytest.mark.parametrize("part", ["panels", "templating", "annotations"])
-def test_everything_asks_the_data_source_that_is_provisioned(part: str) -> None:
+def test_all_queries_use_the_provisioned_data_source(part: str) -> None:
     (source,) = items(at(load(GRAFANA / "provisioning" / "datasources" / "prometheus.yml"), "datasources"))
-    asked = {json.dumps(found, sort_keys=True) for found in _data_sources(dashboard()[part])}
-    assert asked == {json.dumps({"type": source["type"], "uid": source["uid"]}, sort_keys=True)}
+    used = {json.dumps(found, sort_keys=True) for found in _data_sources(dashboard()[part])}
+    assert used == {json.dumps({"type": source["type"], "uid": source["uid"]}, sort_keys=True)}
     services = mapping(at(load(DOCKER / "compose.yaml"), "services"))
     host = str(source["url"]).removeprefix("http://").partition(":")[0]
     assert host in services
 
 
-def test_the_dashboard_is_mounted_where_grafana_is_told_to_look() -> None:
+def test_dashboard_is_mounted_at_the_provisioned_path() -> None:
     provider = load(GRAFANA / "provisioning" / "dashboards" / "kvgossip.yml")
-    place = at(provider, "providers", 0, "options", "path")
+    path = at(provider, "providers", 0, "options", "path")
     mounts = cast(list[str], at(load(DOCKER / "compose.yaml"), "services", "grafana", "volumes"))
     inside = {mount.split(":")[1]: mount.split(":")[0] for mount in mounts}
-    assert inside[str(place)] == "./observability/grafana/dashboards"
+    assert inside[str(path)] == "./observability/grafana/dashboards"
     assert inside["/etc/grafana/provisioning"] == "./observability/grafana/provisioning"
     assert "." not in str(dashboard()["uid"])
 

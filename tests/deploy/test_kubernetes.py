@@ -13,8 +13,8 @@ import yaml
 from trustme import CA
 
 from kvgossip import __version__
-from kvgossip.api.routes.route import NOBODY_ASKS
-from kvgossip.api.routes.table import EXACT
+from kvgossip.api.routes.route import PUBLIC
+from kvgossip.api.routes.table import BY_EXACT_PATH
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import Settings
@@ -23,7 +23,7 @@ from tests.deploy.kustomization import build
 from tests.docs.markdown import read
 
 K8S = DOCKER / "k8s"
-FOLDERS = (K8S / "base", K8S / "overlays" / "example")
+DIRECTORIES = (K8S / "base", K8S / "overlays" / "example")
 VERSIONS = ("1.30", "1.37")
 """The oldest Kubernetes that knows all that is used (the pause of preStop), and a new one."""
 STOP_S_MAX = 10
@@ -32,12 +32,12 @@ DNS_CACHE_S = 30
 SERVICES = ("kvgossip", "kvgossip-redis", "kvgossip-peers")
 
 
-def resources(kind: str, folder_index: int = 0) -> list[dict[str, Yaml]]:
-    return [resource for resource in build(FOLDERS[folder_index]) if resource["kind"] == kind]
+def resources(kind: str, directory_index: int = 0) -> list[dict[str, Yaml]]:
+    return [resource for resource in build(DIRECTORIES[directory_index]) if resource["kind"] == kind]
 
 
-def statefulset(folder_index: int = 0) -> dict[str, Yaml]:
-    (found,) = resources("StatefulSet", folder_index)
+def statefulset(directory_index: int = 0) -> dict[str, Yaml]:
+    (found,) = resources("StatefulSet", directory_index)
     return found
 
 
@@ -55,10 +55,10 @@ def service(name: str) -> Yaml:
     return found
 
 
-def environment(folder_index: int = 0) -> dict[str, str]:
+def environment(directory_index: int = 0) -> dict[str, str]:
     """As the pod ``kvgossip-2`` in the namespace ``kvgossip`` would see it."""
     fields = {"metadata.name": "kvgossip-2", "metadata.namespace": "kvgossip"}
-    spec = at(statefulset(folder_index), "spec", "template", "spec", "containers", 0, "env")
+    spec = at(statefulset(directory_index), "spec", "template", "spec", "containers", 0, "env")
     found: dict[str, str] = {}
     for variable in items(spec):
         if "valueFrom" in variable:
@@ -76,9 +76,9 @@ def environment(folder_index: int = 0) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
-def test_every_resource_follows_the_published_schema(folder: Path, version: str) -> None:
-    built = build(folder)
+@pytest.mark.parametrize("directory", DIRECTORIES, ids=lambda directory: directory.name)
+def test_every_resource_follows_the_published_schema(directory: Path, version: str) -> None:
+    built = build(directory)
     assert len(built) >= 5
     for resource in built:
         assert kubernetes_validate.validate(resource, version, strict=True) == version
@@ -114,7 +114,7 @@ def _claim(document: dict[str, Yaml]) -> dict[str, Yaml]:
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.name)
-def test_the_schemas_refuse_a_mistake(mistake: Mistake) -> None:
+def test_schemas_reject_a_mistake(mistake: Mistake) -> None:
     document = copy.deepcopy(statefulset())
     mistake.make(document)
     with pytest.raises(kubernetes_validate.ValidationError):
@@ -135,11 +135,11 @@ def test_values_that_the_schemas_leave_open_are_those_that_exist() -> None:
 # -- kustomize
 
 
-@pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
-def test_every_manifest_is_part_of_its_kustomization(folder: Path) -> None:
-    named = cast(list[str], at(load(folder / "kustomization.yaml"), "resources"))
+@pytest.mark.parametrize("directory", DIRECTORIES, ids=lambda directory: directory.name)
+def test_every_manifest_is_part_of_its_kustomization(directory: Path) -> None:
+    named = cast(list[str], at(load(directory / "kustomization.yaml"), "resources"))
     listed = {name for name in named if name.endswith(".yaml")}
-    assert listed == {file.name for file in folder.glob("*.yaml")} - {"kustomization.yaml"}
+    assert listed == {file.name for file in directory.glob("*.yaml")} - {"kustomization.yaml"}
 
 
 def test_the_overlay_changes_what_it_says() -> None:
@@ -152,7 +152,7 @@ def test_the_overlay_changes_what_it_says() -> None:
         at(overlay, "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests", "storage") == "50Gi"
     )
     (namespace,) = resources("Namespace", 1)
-    for resource in build(FOLDERS[1]):
+    for resource in build(DIRECTORIES[1]):
         if resource["kind"] != "Namespace":
             assert at(resource, "metadata", "namespace") == at(namespace, "metadata", "name")
 
@@ -160,9 +160,9 @@ def test_the_overlay_changes_what_it_says() -> None:
 # -- agreement with the node
 
 
-@pytest.mark.parametrize("folder_index", range(len(FOLDERS)))
-def test_the_environment_is_one_that_a_node_starts_with(folder_index: int) -> None:
-    given = environment(folder_index)
+@pytest.mark.parametrize("directory_index", range(len(DIRECTORIES)))
+def test_the_environment_is_one_that_a_node_starts_with(directory_index: int) -> None:
+    given = environment(directory_index)
     assert {name for name in given if not name.startswith("KVGOSSIP_")} == {"POD_NAMESPACE"}
     settings = settings_of(given)
     assert settings.node == "kvgossip-2"
@@ -171,7 +171,7 @@ def test_the_environment_is_one_that_a_node_starts_with(folder_index: int) -> No
     assert not settings.allow_faults
 
 
-def test_a_misspelt_variable_would_be_noticed() -> None:
+def test_misspelled_variable_would_be_noticed() -> None:
     with pytest.raises(CommandError, match="KVGOSSIP_SEEDS"):
         settings_of(environment() | {"KVGOSSIP_SEED": "a:1"})
 
@@ -203,22 +203,22 @@ def test_a_redis_client_stays_with_one_ready_pod_and_http_clients_are_spread() -
     assert "sessionAffinity" not in mapping(service("kvgossip"))
 
 
-def test_probes_ask_for_paths_that_a_node_answers() -> None:
-    asked = {}
+def test_probes_use_existing_unauthenticated_endpoints() -> None:
+    paths = {}
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         path = str(at(container(), probe, "httpGet", "path"))
         assert at(container(), probe, "httpGet", "port") == "http"
         assert at(container(), probe, "httpGet", "scheme") == "HTTPS"
-        assert EXACT[path].routes["GET"].rights is NOBODY_ASKS, "no probe has an account"
-        asked[probe] = path
-    assert asked["livenessProbe"] == "/livez"
-    assert asked["readinessProbe"] == "/readyz"
-    assert asked["startupProbe"] == "/livez", (
+        assert BY_EXACT_PATH[path].routes["GET"].permissions is PUBLIC, "no probe has an account"
+        paths[probe] = path
+    assert paths["livenessProbe"] == "/livez"
+    assert paths["readinessProbe"] == "/readyz"
+    assert paths["startupProbe"] == "/livez", (
         "a node on a full disk is not ready, and must not be killed for it"
     )
 
 
-def test_a_pod_has_the_time_that_an_orderly_stop_takes() -> None:
+def test_termination_grace_period_allows_a_graceful_shutdown() -> None:
     pause_s = at(container(), "lifecycle", "preStop", "sleep", "seconds")
     grace_s = at(pod_spec(), "terminationGracePeriodSeconds")
     assert isinstance(pause_s, int)
@@ -239,9 +239,9 @@ def test_nodes_find_each_other_by_one_name_before_they_are_ready() -> None:
     assert "publishNotReadyAddresses" not in mapping(service("kvgossip")), "clients go to ready nodes only"
 
 
-@pytest.mark.parametrize("folder_index", range(len(FOLDERS)))
-def test_an_empty_pod_waits_for_its_seeds_for_longer_than_dns_is_cached(folder_index: int) -> None:
-    wait_s = settings_of(environment(folder_index)).wait_for_seeds
+@pytest.mark.parametrize("directory_index", range(len(DIRECTORIES)))
+def test_an_empty_pod_waits_for_its_seeds_for_longer_than_dns_is_cached(directory_index: int) -> None:
+    wait_s = settings_of(environment(directory_index)).wait_for_seeds
     assert wait_s
     assert wait_s > 2 * DNS_CACHE_S, "the cluster's cache, and one on the machine"
 
@@ -267,7 +267,7 @@ def test_data_and_secrets_are_mounted_where_the_settings_look() -> None:
 
 
 def test_the_documentation_makes_the_secrets_that_the_pods_need() -> None:
-    made = {
+    documented = {
         name: set(re.findall(r"--from-file=([^=\s]+)", rest))
         for name, rest in re.findall(
             r"create secret generic (\S+)((?:[^\\\n]|\\\n)*)", read("docs/CONTAINERS.md")
@@ -278,29 +278,31 @@ def test_the_documentation_makes_the_secrets_that_the_pods_need() -> None:
         str(at(source, "secret", "name")): {str(item["key"]) for item in items(at(source, "secret", "items"))}
         for source in items(at(volume, "projected", "sources"))
     }
-    assert made == needed
+    assert documented == needed
 
 
 def test_cert_manager_makes_the_same_secret_for_the_names_of_the_services() -> None:
     documents = [
         mapping(document) for document in yaml.safe_load_all((K8S / "cert-manager.yaml").read_text())
     ]
-    names = {(str(one["kind"]), str(at(one, "metadata", "name"))) for one in documents}
+    names = {(str(manifest["kind"]), str(at(manifest, "metadata", "name"))) for manifest in documents}
     specs = {
-        str(at(one, "metadata", "name")): one["spec"] for one in documents if one["kind"] == "Certificate"
+        str(at(manifest, "metadata", "name")): manifest["spec"]
+        for manifest in documents
+        if manifest["kind"] == "Certificate"
     }
     assert {("Issuer", str(at(spec, "issuerRef", "name"))) for spec in specs.values()} <= names
     assert at(specs["kvgossip"], "secretName") == "kvgossip-tls"
     certified = {str(name) for name in cast(list[str], at(specs["kvgossip"], "dnsNames"))}
     (namespace,) = resources("Namespace", 1)
-    place = at(namespace, "metadata", "name")
+    namespace_name = at(namespace, "metadata", "name")
     *clients, peers = SERVICES
     domains = ("svc", "svc.cluster.local")
     assert certified == {
         *clients,
-        *(f"{name}.{place}" for name in clients),
-        *(f"{name}.{place}.{domain}" for name in clients for domain in domains),
-        *(f"*.{peers}.{place}.{domain}" for domain in domains),
+        *(f"{name}.{namespace_name}" for name in clients),
+        *(f"{name}.{namespace_name}.{domain}" for name in clients for domain in domains),
+        *(f"*.{peers}.{namespace_name}.{domain}" for domain in domains),
     }
     for name in certified:
         assert name in read("docs/CONTAINERS.md") or "." not in name
@@ -314,9 +316,9 @@ def test_a_client_accepts_the_certificate_at_the_address_that_members_shows(sour
         names = given.replace("=", ",").split(",")
     else:
         documents = yaml.safe_load_all((K8S / source).read_text())
-        (names,) = (one["spec"]["dnsNames"] for one in documents if "dnsNames" in one["spec"])
-    shown = Endpoint.parse(settings_of(environment()).api_address()).host
-    assert accepts(shown, names)
+        (names,) = (manifest["spec"]["dnsNames"] for manifest in documents if "dnsNames" in manifest["spec"])
+    advertised = Endpoint.parse(settings_of(environment()).api_address()).host
+    assert accepts(advertised, names)
     assert accepts("kvgossip-redis.kvgossip.svc", names)
     assert not accepts("kvgossip-2.kvgossip-peers", [*names, "*.kvgossip-peers"]), (
         "OpenSSL wants a longer name"
@@ -331,8 +333,8 @@ def accepts(host: str, names: list[str]) -> bool:
     authority.configure_trust(client)
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     accepted = server.wrap_bio(to_server, to_client, server_side=True)
-    dialled = client.wrap_bio(to_client, to_server, server_hostname=host)
-    for side in (dialled, accepted, dialled):
+    dialed = client.wrap_bio(to_client, to_server, server_hostname=host)
+    for side in (dialed, accepted, dialed):
         try:
             side.do_handshake()
         except ssl.SSLWantReadError:
@@ -365,25 +367,25 @@ def test_the_disruption_budget_leaves_a_majority() -> None:
     (budget,) = resources("PodDisruptionBudget")
     unavailable = at(budget, "spec", "maxUnavailable")
     assert unavailable == 1
-    for folder_index in range(len(FOLDERS)):
-        replicas = at(statefulset(folder_index), "spec", "replicas")
+    for directory_index in range(len(DIRECTORIES)):
+        replicas = at(statefulset(directory_index), "spec", "replicas")
         assert isinstance(replicas, int)
         assert replicas - 1 > replicas / 2
 
 
-def test_the_pod_is_as_confined_as_the_restricted_profile_asks() -> None:
-    pod, own = at(pod_spec(), "securityContext"), container()["securityContext"]
+def test_pod_meets_the_restricted_security_profile() -> None:
+    pod, container_context = at(pod_spec(), "securityContext"), container()["securityContext"]
     assert at(pod, "runAsNonRoot") is True
     assert at(pod, "seccompProfile", "type") == "RuntimeDefault"
-    assert at(own, "allowPrivilegeEscalation") is False
-    assert at(own, "readOnlyRootFilesystem") is True
-    assert at(own, "capabilities") == {"drop": ["ALL"]}
+    assert at(container_context, "allowPrivilegeEscalation") is False
+    assert at(container_context, "readOnlyRootFilesystem") is True
+    assert at(container_context, "capabilities") == {"drop": ["ALL"]}
     assert at(pod_spec(), "automountServiceAccountToken") is False
     (namespace,) = resources("Namespace", 1)
     assert at(namespace, "metadata", "labels", "pod-security.kubernetes.io/enforce") == "restricted"
 
 
-def test_user_entry_point_and_version_are_those_of_the_image() -> None:
+def test_user_entry_point_and_version_match_the_image() -> None:
     lines = (DOCKER / "Dockerfile").read_text().splitlines()
     user = at(pod_spec(), "securityContext", "runAsUser")
     assert f"USER {user}:{at(pod_spec(), 'securityContext', 'runAsGroup')}" in lines

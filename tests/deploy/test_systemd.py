@@ -14,8 +14,8 @@ from kvgossip.cli.main import build_parser
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from tests.deploy.documents import DOCKER, settings_of
 
-FOLDER = DOCKER / "systemd"
-UNIT = FOLDER / "kvgossip.service"
+DIRECTORY = DOCKER / "systemd"
+UNIT = DIRECTORY / "kvgossip.service"
 STOP_S_MAX = 10
 """How long an orderly stop may take."""
 EXPOSURE_MAX = 20
@@ -32,23 +32,25 @@ def directives() -> dict[str, list[str]]:
     return found
 
 
-def one(name: str) -> str:
+def directive(name: str) -> str:
     (value,) = directives()[name]
     return value
 
 
 def environment() -> dict[str, str]:
     """As the process gets it, with the example file in its place."""
-    file = [line for line in (FOLDER / "kvgossip.env").read_text().splitlines() if not line.startswith("#")]
+    file = [
+        line for line in (DIRECTORY / "kvgossip.env").read_text().splitlines() if not line.startswith("#")
+    ]
     return dict(text.split("=", 1) for text in (*directives()["Environment"], *file))
 
 
-def installed(folder: Path, text: str) -> Path:
+def installed(directory: Path, text: str) -> Path:
     """The unit with a program that exists, because systemd looks for it."""
-    program = folder / "kvgossip"
+    program = directory / "kvgossip"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)
-    unit = folder / UNIT.name
+    unit = directory / UNIT.name
     unit.write_text(text.replace("/opt/kvgossip/bin/kvgossip", str(program)))
     return unit
 
@@ -64,9 +66,9 @@ def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_systemd_understands_every_line(tmp_path: Path) -> None:
-    answer = analyze("verify", "--man=no", str(installed(tmp_path, UNIT.read_text())))
-    assert answer.returncode == 0
-    assert UNIT.name not in answer.stderr, answer.stderr
+    response = analyze("verify", "--man=no", str(installed(tmp_path, UNIT.read_text())))
+    assert response.returncode == 0
+    assert UNIT.name not in response.stderr, response.stderr
 
 
 @pytest.mark.sampled(1)
@@ -82,8 +84,8 @@ def test_systemd_understands_every_line(tmp_path: Path) -> None:
 def test_systemd_notices_a_mistake(line: str, wrong: str, tmp_path: Path) -> None:
     text = UNIT.read_text()
     assert line in text
-    answer = analyze("verify", "--man=no", str(installed(tmp_path, text.replace(line, wrong))))
-    assert UNIT.name in answer.stderr
+    response = analyze("verify", "--man=no", str(installed(tmp_path, text.replace(line, wrong))))
+    assert UNIT.name in response.stderr
 
 
 def test_systemd_finds_the_service_well_confined(tmp_path: Path) -> None:
@@ -95,32 +97,32 @@ def test_systemd_finds_the_service_well_confined(tmp_path: Path) -> None:
 
 
 def test_the_unit_starts_a_command_that_exists() -> None:
-    program, *arguments = one("ExecStart").split()
+    program, *arguments = directive("ExecStart").split()
     assert program.endswith("/bin/kvgossip")
     assert build_parser().parse_args(arguments).path == ("serve",)
 
 
 def test_the_environment_is_one_that_a_node_starts_with() -> None:
     settings = settings_of(environment())
-    assert str(settings.data_dir) == f"/var/lib/{one('StateDirectory')}"
+    assert str(settings.data_dir) == f"/var/lib/{directive('StateDirectory')}"
     loaded = dict(text.split(":") for text in directives()["LoadCredential"])
     given = (
         *(settings.secret_file, settings.tls_cert, settings.tls_key, settings.tls_ca),
         settings.accounts,
     )
     assert {str(path) for path in given} == {f"/run/credentials/{UNIT.name}/{name}" for name in loaded}
-    assert one("EnvironmentFile") == "-/etc/kvgossip/kvgossip.env"
+    assert directive("EnvironmentFile") == "-/etc/kvgossip/kvgossip.env"
     assert settings.seeds
 
 
-def test_a_misspelt_variable_would_be_noticed() -> None:
+def test_misspelled_variable_would_be_noticed() -> None:
     with pytest.raises(CommandError, match="KVGOSSIP_LISTEN"):
         settings_of(environment() | {"KVGOSSIP_LISTENS": ":7700"})
 
 
 def test_it_is_restarted_unless_the_usage_is_wrong_and_has_the_time_to_stop() -> None:
-    assert one("Restart") == "on-failure"
-    assert one("RestartPreventExitStatus") == str(ExitCode.USAGE.value)
-    assert int(one("TimeoutStopSec")) > STOP_S_MAX
-    assert int(one("LimitNOFILE")) >= OPEN_FILES_MAX
+    assert directive("Restart") == "on-failure"
+    assert directive("RestartPreventExitStatus") == str(ExitCode.USAGE.value)
+    assert int(directive("TimeoutStopSec")) > STOP_S_MAX
+    assert int(directive("LimitNOFILE")) >= OPEN_FILES_MAX
     assert not re.search(r"^KillSignal", UNIT.read_text(), re.MULTILINE), "SIGTERM is the default"

@@ -9,7 +9,7 @@ from urllib.parse import quote
 TIMEOUT_S = 10.0
 
 
-class NoAnswer(Exception):
+class NoResponse(Exception):
     """The node did not answer: nobody knows whether a write took effect."""
 
 
@@ -41,10 +41,10 @@ class Api:
         connection = HTTPConnection("127.0.0.1", self._port, timeout=TIMEOUT_S)
         try:
             connection.request(method, target, body=body, headers=headers or {})
-            answer = connection.getresponse()
-            return Reply(answer.status, answer.headers, answer.read())
+            response = connection.getresponse()
+            return Reply(response.status, response.headers, response.read())
         except (OSError, HTTPException) as error:
-            raise NoAnswer(f"{method} {target}: {error!r}") from None
+            raise NoResponse(f"{method} {target}: {error!r}") from None
         finally:
             connection.close()
 
@@ -86,7 +86,7 @@ class Api:
     def is_ready(self) -> bool:
         try:
             return self.request("GET", "/readyz").status == 200
-        except NoAnswer:
+        except NoResponse:
             return False
 
 

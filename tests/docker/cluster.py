@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from kvgossip.cli.local_cluster import free_addresses
-from tests.docker.api import Api, NoAnswer
+from tests.docker.api import Api, NoResponse
 from tests.docker.engine import DOCKER, IMAGE, find_compose, inspect, run
 
 NODES: Final = ("n1", "n2", "n3", "n4", "n5")
@@ -18,17 +18,17 @@ _POLL_S = 0.05
 
 
 def wait_until(
-    claim: Callable[[], bool], what: str, timeout_s: float = WAIT_S, *, poll_s: float = _POLL_S
+    condition: Callable[[], bool], description: str, timeout_s: float = WAIT_S, *, poll_s: float = _POLL_S
 ) -> float:
     """Poll until ``claim`` holds; a node that does not answer makes it false. Returns the seconds it took."""
     started_s = time.monotonic()
     while True:
         try:
-            if claim():
+            if condition():
                 return time.monotonic() - started_s
-        except NoAnswer:
+        except NoResponse:
             pass
-        assert time.monotonic() - started_s < timeout_s, f"{what}: not within {timeout_s:g} s"
+        assert time.monotonic() - started_s < timeout_s, f"{description}: not within {timeout_s:g} s"
         time.sleep(poll_s)
 
 
@@ -40,7 +40,7 @@ def is_converged(apis: Sequence[Api]) -> bool:
     return len({api.status()["root"] for api in apis}) == 1
 
 
-def is_whole(apis: Sequence[Api]) -> bool:
+def is_formed_and_converged(apis: Sequence[Api]) -> bool:
     """True if all know each other as alive, and hold the same."""
     return all(len(api.names("alive")) == len(apis) for api in apis) and is_converged(apis)
 
@@ -57,18 +57,18 @@ class Cluster:
         is_secure: bool = False,
     ) -> None:
         """``override``: one more file for Compose, which goes on top. ``is_secure``: as users get it."""
-        number = os.getpid()
+        pid = os.getpid()
         self.variant = (
             "" if is_secure else "compose.open.yaml" if secret_file is None else "compose.secret.yaml"
         )
         """The file that takes something away from ``compose.yaml``, if one does."""
         self._override = override
-        self.project = f"{PROJECT_PREFIX}{number}"
+        self.project = f"{PROJECT_PREFIX}{pid}"
         self._ports, self.redis_ports = _free_ports(), _free_ports()
         self.environment = {
             "COMPOSE_PROJECT_NAME": self.project,
             "IMAGE": image,
-            "PEER_SUBNET": f"10.{213 + number // 250 % 40}.{number % 250}.0/24",
+            "PEER_SUBNET": f"10.{213 + pid // 250 % 40}.{pid % 250}.0/24",
             "ALLOW_FAULTS": "true",
             **{f"{name.upper()}_PORT": str(port) for name, port in self._ports.items()},
             **{f"{name.upper()}_REDIS_PORT": str(port) for name, port in self.redis_ports.items()},
@@ -77,7 +77,7 @@ class Cluster:
             self.environment["SECRET_FILE"] = str(secret_file)
         if secret_file is not None or is_secure:  # another cluster, beside the one that all tests share
             self.project = self.environment["COMPOSE_PROJECT_NAME"] = f"{self.project}-secret"
-            self.environment["PEER_SUBNET"] = f"10.{173 + number // 250 % 40}.{number % 250}.0/24"
+            self.environment["PEER_SUBNET"] = f"10.{173 + pid // 250 % 40}.{pid % 250}.0/24"
 
     def compose(self, *arguments: object) -> str:
         command = find_compose()
@@ -142,10 +142,12 @@ class Cluster:
         for name in names or NODES:
             wait_until(self.api(name).is_ready, f"{name} is ready")
 
-    def wait_whole(self, *, extra: int = 0) -> float:
+    def wait_converged(self, *, extra: int = 0) -> float:
         """Until all nodes know each other as alive and hold the same."""
         apis = [*self.apis().values(), *(self.extra_apis() if extra else ())]
-        return wait_until(lambda: is_whole(apis), f"{len(apis)} nodes are one cluster and hold the same")
+        return wait_until(
+            lambda: is_formed_and_converged(apis), f"{len(apis)} nodes are one cluster and hold the same"
+        )
 
     def wait_state(self, name: str, state: str, *, seen_by: Iterable[str]) -> None:
         for other in seen_by:
@@ -157,13 +159,13 @@ class Cluster:
         command = ("docker", "inspect", "--format", "{{.State.Health.Status}}", self.container(name))
         wait_until(lambda: run(*command).strip() == "healthy", f"{name} is healthy")
 
-    def mend(self) -> None:
+    def recover(self) -> None:
         """What a test begins with, whatever the one before it left: all run, agree, and none is cut off."""
         self.up()
         for name in NODES:
             run("docker", "start", self.container(name))
         self.partition("heal")
-        self.wait_whole()
+        self.wait_converged()
 
 
 def _free_ports() -> dict[str, int]:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.docker.cluster import PROJECT_PREFIX, Cluster
-from tests.docker.engine import build_image, need_engine, sweep
+from tests.docker.engine import build_image, need_engine, remove_stale_projects
 
 
 @pytest.fixture(scope="session")
@@ -16,11 +16,11 @@ def image() -> str:
 
 @pytest.fixture(scope="session")
 def started(image: str) -> Iterator[Cluster]:
-    sweep(PROJECT_PREFIX)
+    remove_stale_projects(PROJECT_PREFIX)
     cluster = Cluster()
     try:
         cluster.up()
-        cluster.wait_whole()
+        cluster.wait_converged()
         yield cluster
     finally:
         cluster.down()
@@ -28,5 +28,5 @@ def started(image: str) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(started: Cluster) -> Cluster:
-    started.mend()
+    started.recover()
     return started

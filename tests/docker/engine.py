@@ -32,11 +32,11 @@ def need_engine() -> None:
     """Go on only where an engine answers, Compose is installed, and rules can be set in its containers."""
     if shutil.which("docker") is None:
         cannot_run("docker is not installed")
-    asked = subprocess.run(
+    result = subprocess.run(
         ["docker", "info"], capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )
-    if asked.returncode:
-        cannot_run(f"no Docker engine answers: {asked.stderr.strip()}")
+    if result.returncode:
+        cannot_run(f"no Docker engine answers: {result.stderr.strip()}")
     if find_compose() is None:
         cannot_run("neither docker compose nor docker-compose is installed")
     if os.geteuid() != 0:
@@ -54,10 +54,10 @@ def find_compose() -> tuple[str, ...] | None:
     for command in candidates:
         if shutil.which(command[0]) is None:
             continue
-        asked = subprocess.run(
+        result = subprocess.run(
             [*command, "version"], capture_output=True, timeout=COMMAND_TIMEOUT_S, check=False
         )
-        if asked.returncode == 0:
+        if result.returncode == 0:
             return command
     return None
 
@@ -68,9 +68,9 @@ def run(
     timeout_s: float = COMMAND_TIMEOUT_S,
 ) -> str:
     """The stdout of a command that must end with 0."""
-    done = attempt(*command, env=env, timeout_s=timeout_s)
-    assert done.returncode == 0, f"{' '.join(map(str, command))}: {done.stdout}{done.stderr}"
-    return done.stdout
+    result = attempt(*command, env=env, timeout_s=timeout_s)
+    assert result.returncode == 0, f"{' '.join(map(str, command))}: {result.stdout}{result.stderr}"
+    return result.stdout
 
 
 def attempt(
@@ -89,16 +89,16 @@ def attempt(
     )
 
 
-def inspect(what: str) -> dict[str, object]:
+def inspect(name: str) -> dict[str, object]:
     """Of an image, a container, a volume or a network."""
-    found = json.loads(run("docker", "inspect", what))
+    found = json.loads(run("docker", "inspect", name))
     assert isinstance(found, list)
     document = found[0]
     assert isinstance(document, dict)
     return document
 
 
-def sweep(prefix: str) -> None:
+def remove_stale_projects(prefix: str) -> None:
     """Remove what killed runs have left: projects named ``prefix`` and the id of a process that is gone."""
     label = "com.docker.compose.project"
     for kind, removal in (
@@ -108,9 +108,9 @@ def sweep(prefix: str) -> None:
     ):
         listing = ("ls", "--all") if kind == "container" else ("ls",)
         name = "{{.Name}}" if kind == "volume" else "{{.ID}}"
-        shown = f'{{{{.Label "{label}"}}}} {name}'
+        template = f'{{{{.Label "{label}"}}}} {name}'
         for line in run(
-            "docker", kind, *listing, "--filter", f"label={label}", "--format", shown
+            "docker", kind, *listing, "--filter", f"label={label}", "--format", template
         ).splitlines():
             project, _, found = line.partition(" ")
             process = project.removeprefix(prefix).partition("-")[0]
@@ -124,9 +124,9 @@ def image_bytes(image: str) -> int:
 
 def memory_mib(container: str) -> float:
     """What ``docker stats`` says that the container uses."""
-    said = run("docker", "stats", "--no-stream", "--format", "{{.MemUsage}}", container)
-    used = re.match(r"([0-9.]+)([KMG]i?B)", said)
-    assert used is not None, said
+    output = run("docker", "stats", "--no-stream", "--format", "{{.MemUsage}}", container)
+    used = re.match(r"([0-9.]+)([KMG]i?B)", output)
+    assert used is not None, output
     return float(used[1]) * {"K": 1 / 1_024, "M": 1.0, "G": 1_024.0}[used[2][0]]
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from tests.docker.api import Api, NoAnswer
+from tests.docker.api import Api, NoResponse
 from tests.docker.cluster import wait_until
 
 WRITERS = 4
@@ -35,56 +35,58 @@ class Load:
 
     def expect(self, key: str, found: str | None) -> None:
         """Raise unless ``found`` was acknowledged last, or came later and may have taken effect."""
-        wanted = {self.acknowledged[key], *self.unknown.get(key, ())}
-        assert found in wanted, f"{key}: read {found}, acknowledged {self.acknowledged[key]}"
+        allowed = {self.acknowledged[key], *self.unknown.get(key, ())}
+        assert found in allowed, f"{key}: read {found}, acknowledged {self.acknowledged[key]}"
 
 
 @contextmanager
 def load(apis: Sequence[Api], prefix: str, *, retries: bool = True) -> Iterator[Load]:
     """Write while the block runs, through each node in turn. ``retries``: ask another one after a failure."""
-    made = Load()
+    state = Load()
     threads = [
-        threading.Thread(target=_write, args=(made, apis, f"{prefix}/{number}", number, retries), daemon=True)
+        threading.Thread(
+            target=_write, args=(state, apis, f"{prefix}/{number}", number, retries), daemon=True
+        )
         for number in range(WRITERS)
     ]
     for thread in threads:
         thread.start()
     try:
-        yield made
+        yield state
     finally:
-        made.stop.set()
+        state.stop.set()
         for thread in threads:
             thread.join(30.0)
 
 
-def _write(made: Load, apis: Sequence[Api], prefix: str, number: int, retries: bool) -> None:
+def _write(state: Load, apis: Sequence[Api], prefix: str, number: int, retries: bool) -> None:
     count = 0
-    while not made.stop.is_set():
+    while not state.stop.is_set():
         key, value = f"{prefix}/{count % 200}", f"v{count}"
         begin = (count + number) % len(apis)
-        if _put(made, [*apis[begin:], *apis[:begin]], key, value, retries):
-            made.acknowledged[key] = value
-            made.writes += 1
-            made.unknown.pop(
+        if _put(state, [*apis[begin:], *apis[:begin]], key, value, retries):
+            state.acknowledged[key] = value
+            state.writes += 1
+            state.unknown.pop(
                 key, None
             )  # a write supersedes what its node had seen, and each key has one writer
         count += 1
 
 
-def _put(made: Load, apis: Sequence[Api], key: str, value: str, retries: bool) -> bool:
+def _put(state: Load, apis: Sequence[Api], key: str, value: str, retries: bool) -> bool:
     """True if a node acknowledged it."""
     deadline_s = time.monotonic() + _RETRY_S
-    attempt, said = 0, ""
+    attempt, last_error = 0, ""
     while attempt == 0 or (retries and time.monotonic() < deadline_s):
         try:
             reply = apis[attempt % len(apis)].request("PUT", f"/v1/kv/{key}", body=value.encode())
             if reply.status in (201, 204):
-                made.retried += attempt > 0
+                state.retried += attempt > 0
                 return True
-            said = f"{reply.status} {reply.body[:100]!r}"
-        except NoAnswer as error:
-            said = str(error)
-            made.unknown.setdefault(key, set()).add(value)
+            last_error = f"{reply.status} {reply.body[:100]!r}"
+        except NoResponse as error:
+            last_error = str(error)
+            state.unknown.setdefault(key, set()).add(value)
         attempt += 1
-    made.errors.append(said)
+    state.errors.append(last_error)
     return False

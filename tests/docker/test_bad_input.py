@@ -21,7 +21,7 @@ def cleanup() -> Iterator[ExitStack]:
 
 
 @pytest.mark.parametrize(
-    ("variable", "code", "said"),
+    ("variable", "code", "message"),
     [
         ("KVGOSSIP_SEED=n2:7701", 2, "KVGOSSIP_SEED is not a setting: did you mean KVGOSSIP_SEEDS?"),
         ("KVGOSSIP_LISTEN=nowhere", 2, "listen: 'nowhere' is not an address"),
@@ -33,37 +33,37 @@ def cleanup() -> Iterator[ExitStack]:
         ("KVGOSSIP_PEER_LISTEN=no-such-name.invalid:7701", 1, "peer-listen no-such-name.invalid:7701"),
     ],
 )
-def test_a_wrong_variable_is_one_line(image: str, variable: str, code: int, said: str) -> None:
-    ended = attempt("docker", "run", "--rm", "--env", variable, image)
-    assert ended.returncode == code, ended
-    assert said in _only_line(ended.stderr)
+def test_invalid_variable_fails_with_one_line(image: str, variable: str, code: int, message: str) -> None:
+    result = attempt("docker", "run", "--rm", "--env", variable, image)
+    assert result.returncode == code, result
+    assert message in _only_line(result.stderr)
 
 
-def test_a_volume_that_cannot_be_written_is_named(image: str, tmp_path: Path) -> None:
+def test_volume_that_cannot_be_written_is_reported(image: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
-    ended = attempt("docker", "run", "--rm", "--volume", f"{tmp_path}:/data", image)
-    assert ended.returncode == 1
-    assert "the data directory /data cannot be used: Permission denied" in _only_line(ended.stderr)
+    result = attempt("docker", "run", "--rm", "--volume", f"{tmp_path}:/data", image)
+    assert result.returncode == 1
+    assert "the data directory /data cannot be used: Permission denied" in _only_line(result.stderr)
     assert not list(tmp_path.iterdir())
 
 
-def test_a_volume_that_is_read_only_is_named(image: str, tmp_path: Path) -> None:
+def test_volume_that_is_read_only_is_reported(image: str, tmp_path: Path) -> None:
     os.chown(tmp_path, 10001, 10001)
-    ended = attempt("docker", "run", "--rm", "--volume", f"{tmp_path}:/data:ro", image)
-    assert ended.returncode == 1
-    assert "/data" in _only_line(ended.stderr)
+    result = attempt("docker", "run", "--rm", "--volume", f"{tmp_path}:/data:ro", image)
+    assert result.returncode == 1
+    assert "/data" in _only_line(result.stderr)
 
 
-def test_a_port_that_is_taken_is_named(image: str, cleanup: ExitStack) -> None:
+def test_port_that_is_taken_is_reported(image: str, cleanup: ExitStack) -> None:
     first = _start(image, cleanup)
-    wait_until(lambda: _answers(first), "the first node answers")
-    for variable, said in (
+    wait_until(lambda: _responds(first), "the first node answers")
+    for variable, message in (
         ("KVGOSSIP_PEER_LISTEN=:7702", "listen :7700 cannot be used: Address already in use"),
         ("KVGOSSIP_LISTEN=:7703", "peer-listen :7701 cannot be used: Address already in use"),
     ):
-        ended = attempt("docker", "run", "--rm", "--network", f"container:{first}", "--env", variable, image)
-        assert ended.returncode == 1
-        assert said in _only_line(ended.stderr)
+        result = attempt("docker", "run", "--rm", "--network", f"container:{first}", "--env", variable, image)
+        assert result.returncode == 1
+        assert message in _only_line(result.stderr)
 
 
 def test_a_seed_that_cannot_be_reached_is_waited_for(image: str, cleanup: ExitStack) -> None:
@@ -72,7 +72,7 @@ def test_a_seed_that_cannot_be_reached_is_waited_for(image: str, cleanup: ExitSt
     run("docker", "network", "create", "--internal", network)
     cleanup.callback(run, "docker", "network", "rm", network)
     early = _start(image, cleanup, "--network", network, "--env", "KVGOSSIP_SEEDS=late:7701")
-    wait_until(lambda: _answers(early), "a node without its seed answers")
+    wait_until(lambda: _responds(early), "a node without its seed answers")
     wait_until(lambda: "seed-unresolved" in _log(early), "it says that the seed does not resolve")
     late = _start(image, cleanup, "--network", network, "--network-alias", "late")
     wait_until(lambda: len(_members(early)) == 2, "the early node knows the late one")
@@ -86,24 +86,24 @@ def _start(image: str, cleanup: ExitStack, *options: str) -> str:
     return container
 
 
-def _answers(container: str) -> bool:
+def _responds(container: str) -> bool:
     return (
         attempt("docker", "exec", container, "kvgossip", "status", "--local", "-o", "plain").returncode == 0
     )
 
 
 def _members(container: str) -> list[object]:
-    said = attempt("docker", "exec", container, "kvgossip", "members", "-o", "json")
-    if said.returncode:
+    result = attempt("docker", "exec", container, "kvgossip", "members", "-o", "json")
+    if result.returncode:
         return []
-    members = json.loads(said.stdout)["members"]
+    members = json.loads(result.stdout)["members"]
     assert isinstance(members, list)
     return members
 
 
 def _log(container: str) -> str:
-    said = attempt("docker", "logs", container)
-    return said.stdout + said.stderr
+    result = attempt("docker", "logs", container)
+    return result.stdout + result.stderr
 
 
 def _only_line(stderr: str) -> str:

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.docker.api import TIMEOUT_S
-from tests.docker.cluster import NODES, Cluster, is_whole, wait_until, wait_value
+from tests.docker.cluster import NODES, Cluster, is_formed_and_converged, wait_until, wait_value
 from tests.docker.engine import DOCKER, attempt, inspect, run
 from tests.resp.port import Client
 
 pytestmark = pytest.mark.docker
 
 
-def test_what_is_put_on_each_node_is_read_on_all(cluster: Cluster) -> None:
+def test_write_to_any_node_is_readable_on_all(cluster: Cluster) -> None:
     for name, api in cluster.apis().items():
         api.put(f"everywhere/{name}", f"from {name}")
     for api in cluster.apis().values():
@@ -22,7 +22,7 @@ def test_what_is_put_on_each_node_is_read_on_all(cluster: Cluster) -> None:
             wait_value(api, f"everywhere/{name}", f"from {name}")
 
 
-def test_what_a_redis_client_writes_at_one_node_is_read_at_all(cluster: Cluster) -> None:
+def test_redis_write_is_readable_on_all_nodes(cluster: Cluster) -> None:
     def call(name: str, command: str) -> object:
         connection = socket.create_connection(("127.0.0.1", cluster.redis_ports[name]), TIMEOUT_S)
         with closing(Client(connection)) as client:
@@ -44,13 +44,15 @@ def test_peers_meet_on_their_own_network_and_clients_cannot_reach_their_port(clu
     container = cluster.container("n1")
     settings = inspect(container)["NetworkSettings"]
     assert isinstance(settings, dict)
-    places = {name.rpartition("_")[2]: network["IPAddress"] for name, network in settings["Networks"].items()}
-    assert set(places) == {"clients", "peers"}
-    assert {m["peer"] for m in cluster.api("n2").members() if m["name"] == "n1"} == {
-        f"{places['peers']}:7701"
+    addresses = {
+        name.rpartition("_")[2]: network["IPAddress"] for name, network in settings["Networks"].items()
     }
-    assert _connects(cluster.container("n2"), f"{places['peers']}:7701")
-    assert not _connects(cluster.container("n2"), f"{places['clients']}:7701")
+    assert set(addresses) == {"clients", "peers"}
+    assert {m["peer"] for m in cluster.api("n2").members() if m["name"] == "n1"} == {
+        f"{addresses['peers']}:7701"
+    }
+    assert _connects(cluster.container("n2"), f"{addresses['peers']}:7701")
+    assert not _connects(cluster.container("n2"), f"{addresses['clients']}:7701")
 
 
 def test_the_order_of_start_does_not_matter(cluster: Cluster) -> None:
@@ -60,7 +62,7 @@ def test_the_order_of_start_does_not_matter(cluster: Cluster) -> None:
         run("docker", "start", cluster.container(name))
         cluster.wait_ready(name)
         cluster.api(name).put(f"order/{name}", name)
-    cluster.wait_whole()
+    cluster.wait_converged()
     for api in cluster.apis().values():
         assert [api.value(f"order/{name}") for name in NODES] == list(NODES)
 
@@ -69,7 +71,7 @@ def test_any_number_of_further_nodes_join_by_the_name_of_the_service(cluster: Cl
     cluster.api("n1").put("scale/before", "held by five")
     try:
         cluster.scale(3)
-        cluster.wait_whole(extra=3)
+        cluster.wait_converged(extra=3)
         for number, api in enumerate(cluster.extra_apis()):
             assert api.value("scale/before") == "held by five"
             api.put(f"scale/{number}", "from a further node")
@@ -86,34 +88,34 @@ def test_any_number_of_further_nodes_join_by_the_name_of_the_service(cluster: Cl
 def test_nodes_that_share_a_secret_are_a_cluster_of_their_own(image: str, tmp_path: Path) -> None:
     """One without the secret, that calls itself the same and is on their network, is refused."""
     (tmp_path / "secret").write_text("sixteen bytes or more")
-    sworn = Cluster(image, secret_file=tmp_path / "secret")
-    network = f"{sworn.project}_peers"
-    stranger = ""
+    with_secret = Cluster(image, secret_file=tmp_path / "secret")
+    network = f"{with_secret.project}_peers"
+    outsider = ""
     try:
-        sworn.up("n1", "n2")
-        apis = [sworn.api("n1"), sworn.api("n2")]
-        wait_until(lambda: is_whole(apis), "both are one cluster")
-        log = attempt("docker", "logs", sworn.container("n1")).stderr
+        with_secret.up("n1", "n2")
+        apis = [with_secret.api("n1"), with_secret.api("n2")]
+        wait_until(lambda: is_formed_and_converged(apis), "both are one cluster")
+        log = attempt("docker", "logs", with_secret.container("n1")).stderr
         assert "node-started" in log
         assert "secret-is-default" not in log
         joining = ("--env", "KVGOSSIP_PEER_LISTEN=peers:7701", "--env", "KVGOSSIP_SEEDS=peers:7701")
-        stranger = run(
+        outsider = run(
             *("docker", "run", "--detach", "--network", network, "--network-alias", "peers", *joining, image)
         ).strip()
-        wait_until(lambda: "secret-differs" in attempt("docker", "logs", stranger).stderr, "it is refused")
-        assert is_whole(apis)
+        wait_until(lambda: "secret-differs" in attempt("docker", "logs", outsider).stderr, "it is refused")
+        assert is_formed_and_converged(apis)
     finally:
-        if stranger:
-            run("docker", "rm", "--force", "--volumes", stranger)
-        sworn.down()
+        if outsider:
+            run("docker", "rm", "--force", "--volumes", outsider)
+        with_secret.down()
 
 
 def test_chaos_runs_its_rounds(cluster: Cluster) -> None:
     urls = [f"http://{name}:7700" for name in NODES]
-    said = cluster.compose(
+    output = cluster.compose(
         *("--profile", "chaos", "run", "--rm", "chaos", "--rounds", "2", "--cut-s", "1"), *urls
     )
-    assert said.count("converged") == 2, said
+    assert output.count("converged") == 2, output
 
 
 def test_compose_reads_every_profile_and_every_file_it_mounts_is_there(cluster: Cluster) -> None:
@@ -131,7 +133,7 @@ def test_compose_reads_every_profile_and_every_file_it_mounts_is_there(cluster: 
         assert (DOCKER / path).exists(), path
 
 
-def _connects(container: str, place: str) -> bool:
-    host, _, port = place.rpartition(":")
-    tried = f"import socket; print(socket.socket().connect_ex(('{host}', {port})))"
-    return run("docker", "exec", container, "python", "-c", tried).strip() == "0"
+def _connects(container: str, address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    script = f"import socket; print(socket.socket().connect_ex(('{host}', {port})))"
+    return run("docker", "exec", container, "python", "-c", script).strip() == "0"

@@ -24,11 +24,11 @@ def test_a_killed_container_comes_back_with_all_it_had_acknowledged(cluster: Clu
     run("docker", "start", victim)
     cluster.wait_ready("n2")
     _read_all(cluster, written, "n2")
-    cluster.wait_whole()
+    cluster.wait_converged()
     _read_all(cluster, written, *NODES)
 
 
-def test_a_stopped_container_leaves_in_order_and_comes_back(cluster: Cluster) -> None:
+def test_stopped_container_leaves_gracefully_and_rejoins(cluster: Cluster) -> None:
     container = cluster.container("n4")
     cluster.api("n4").put("stopped/last", "handed on before it left")
     run("docker", "stop", "--time", "10", container)  # after 10 s the engine kills it, and the code is 137
@@ -39,14 +39,14 @@ def test_a_stopped_container_leaves_in_order_and_comes_back(cluster: Cluster) ->
         cluster.wait_state("n4", "left", seen_by=(name,))
         assert cluster.api(name).value("stopped/last") == "handed on before it left"
     run("docker", "start", container)
-    cluster.wait_whole()
+    cluster.wait_converged()
 
 
 def test_a_container_without_its_volume_is_a_new_replica_and_reuses_no_dot(cluster: Cluster) -> None:
     api = cluster.api("n5")
     dots = {api.put(f"wiped/before/{number}", "old").headers["Kv-Dot"] for number in range(20)}
     old = api.status()["replica"]
-    cluster.wait_whole()
+    cluster.wait_converged()
     run("docker", "rm", "--force", cluster.container("n5"))
     run("docker", "volume", "rm", f"{cluster.project}_n5")
     cluster.up("n5")
@@ -55,7 +55,7 @@ def test_a_container_without_its_volume_is_a_new_replica_and_reuses_no_dot(clust
     new = {api.put(f"wiped/after/{number}", "new").headers["Kv-Dot"] for number in range(20)}
     assert not dots & new
     assert not any(dot.startswith(f"{old}-") for dot in new)
-    cluster.wait_whole()
+    cluster.wait_converged()
     for name in NODES:
         for number in range(20):
             assert cluster.api(name).value(f"wiped/before/{number}") == "old"
@@ -74,7 +74,7 @@ def test_a_rolling_restart_under_load_costs_no_client_an_error(cluster: Cluster)
             cluster.wait_ready(name)
     assert not written.errors
     assert written.retried  # or no client met a node that was away
-    cluster.wait_whole()
+    cluster.wait_converged()
     _read_all(cluster, written, *NODES)
 
 
@@ -88,7 +88,7 @@ def test_containers_killed_one_after_the_other_under_load_lose_nothing(cluster: 
             run("docker", "start", container)
             cluster.wait_ready(name)
     assert not written.errors
-    cluster.wait_whole()
+    cluster.wait_converged()
     _read_all(cluster, written, *NODES)
 
 

@@ -53,7 +53,7 @@ def test_the_image_can_import_from_redis(image: str) -> None:
     assert "loaded" in run("docker", "run", "--rm", "--entrypoint", "python", image, "-c", program)
 
 
-def test_the_image_says_how_it_is_to_be_run(image: str) -> None:
+def test_image_metadata_is_complete(image: str) -> None:
     config = inspect(image)["Config"]
     assert isinstance(config, dict)
     assert config["User"] == "10001:10001"
@@ -70,7 +70,7 @@ def test_the_image_says_how_it_is_to_be_run(image: str) -> None:
     assert not any(variable.startswith("KVGOSSIP_REDIS_LISTEN=") for variable in config["Env"])
 
 
-def test_a_node_runs_without_rights_and_writes_nowhere_but_to_its_data(start: Start) -> None:
+def test_node_runs_unprivileged_and_writes_only_to_its_volume(start: Start) -> None:
     container = start()
     wait_until(lambda: _is_up(container), "the node answers")
     status = run("docker", "exec", container, "cat", "/proc/1/status")
@@ -84,9 +84,9 @@ def test_a_node_runs_without_rights_and_writes_nowhere_but_to_its_data(start: St
 def test_the_health_check_is_quick_and_turns_healthy(start: Start) -> None:
     container = start("--health-interval", "1s")
     wait_until(lambda: _health(container) == "healthy", "the health check says healthy")
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     run("docker", "exec", container, "kvgossip", "status", "-o", "plain")
-    assert time.monotonic() - began_s < HEALTH_S_MAX
+    assert time.monotonic() - started_s < HEALTH_S_MAX
     imported = run(
         *("docker", "exec", container, "python", "-X", "importtime", "-c"),
         "import sys, kvgossip.cli.main as main; main.main(['status', '-o', 'plain']);"
@@ -108,12 +108,12 @@ def test_an_idle_container_holds_at_most_70_mib(start: Start) -> None:
     assert memory_mib(container) <= IDLE_MIB_MAX
 
 
-def test_sigterm_ends_a_node_in_order(start: Start) -> None:
+def test_sigterm_stops_a_node_gracefully(start: Start) -> None:
     container = start()
     wait_until(lambda: _is_up(container), "the node answers")
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     run("docker", "stop", "--time", "30", container)
-    assert time.monotonic() - began_s < STOP_S_MAX
+    assert time.monotonic() - started_s < STOP_S_MAX
     state = inspect(container)["State"]
     assert isinstance(state, dict)
     assert state["ExitCode"] == 0
@@ -129,5 +129,5 @@ def _health(container: str) -> str:
 
 
 def _log(container: str) -> str:
-    said = attempt("docker", "logs", container)
-    return said.stdout + said.stderr
+    output = attempt("docker", "logs", container)
+    return output.stdout + output.stderr

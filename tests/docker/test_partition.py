@@ -16,7 +16,7 @@ pytestmark = pytest.mark.docker
 LEFT, RIGHT = ("n1", "n2"), ("n3", "n4", "n5")
 
 
-def test_both_sides_of_a_cut_serve_and_converge_after_the_heal(cluster: Cluster) -> None:
+def test_both_sides_of_a_partition_serve_and_converge_after_healing(cluster: Cluster) -> None:
     apis = cluster.apis()
     apis["n1"].put("cut/deleted-left", "old")
     apis["n1"].put("cut/deleted-right", "old")
@@ -24,7 +24,7 @@ def test_both_sides_of_a_cut_serve_and_converge_after_the_heal(cluster: Cluster)
     for api in apis.values():
         wait_value(api, "cut/deleted-left", "old")
         wait_value(api, "cut/deleted-right", "old")
-    cluster.wait_whole()
+    cluster.wait_converged()
     with load(list(apis.values()), "cut-load", retries=False) as written:
         cluster.partition("cut", ",".join(LEFT), ",".join(RIGHT))
         left, right = apis["n1"], apis["n4"]
@@ -38,7 +38,7 @@ def test_both_sides_of_a_cut_serve_and_converge_after_the_heal(cluster: Cluster)
         right.delete("cut/deleted-right")
         for side in (left, right):
             side.put("cut/cart", f"from {side is left}", kind="mv", context=_context(side, "cut/cart"))
-        _both_sides_notice(cluster)
+        _wait_partition_detected(cluster)
         for name in LEFT:
             assert apis[name].value("cut/right") is None
             assert apis[name].value("cut/both") == "left"
@@ -47,19 +47,19 @@ def test_both_sides_of_a_cut_serve_and_converge_after_the_heal(cluster: Cluster)
             assert apis[name].value("cut/left") is None
             assert apis[name].value("cut/both") == "right, later"
             assert apis[name].value("cut/deleted-left") == "old"
-        shown = cluster.partition("status").splitlines()
-        assert [line.partition(" (")[0] for line in shown] == [
+        status_lines = cluster.partition("status").splitlines()
+        assert [line.partition(" (")[0] for line in status_lines] == [
             "n1: drops packets from n3 n4 n5",
             "n2: drops packets from n3 n4 n5",
             "n3: drops packets from n1 n2",
             "n4: drops packets from n1 n2",
             "n5: drops packets from n1 n2",
         ]
-        assert all("(0 packets" not in line for line in shown), shown
+        assert all("(0 packets" not in line for line in status_lines), status_lines
         cluster.partition("heal")
     assert not written.errors
     assert len(written.acknowledged) > 100
-    cluster.wait_whole()
+    cluster.wait_converged()
     for api in apis.values():
         assert api.value("cut/left") == "written on the left"
         assert api.value("cut/right") == "written on the right"
@@ -71,7 +71,7 @@ def test_both_sides_of_a_cut_serve_and_converge_after_the_heal(cluster: Cluster)
             written.expect(key, api.value(key))
 
 
-def test_a_cut_one_way_stops_no_data(cluster: Cluster) -> None:
+def test_one_way_partition_does_not_stop_replication(cluster: Cluster) -> None:
     """n2 does not hear n1: no connection between the two holds, and all goes by way of the others."""
     cluster.partition("cut", "--one-way", "n1", "n2")
     for number in range(20):
@@ -80,8 +80,8 @@ def test_a_cut_one_way_stops_no_data(cluster: Cluster) -> None:
     wait_value(cluster.api("n2"), "one-way/19", "to n2")
     wait_value(cluster.api("n1"), "one-way/back/19", "to n1")
     wait_until(lambda: "(0 packets" not in cluster.partition("status"), "packets were dropped")
-    (deaf,) = (line for line in cluster.partition("status").splitlines() if "drops packets from" in line)
-    assert deaf.startswith("n2: drops packets from n1 (")
+    (dropping,) = (line for line in cluster.partition("status").splitlines() if "drops packets from" in line)
+    assert dropping.startswith("n2: drops packets from n1 (")
 
 
 def test_a_node_without_its_network_serves_clients_and_comes_back(cluster: Cluster) -> None:
@@ -93,27 +93,27 @@ def test_a_node_without_its_network_serves_clients_and_comes_back(cluster: Clust
     assert cluster.api("n3").value("alone/n3") == "written alone"
     assert cluster.api("n3").value("alone/others") is None
     cluster.partition("heal")
-    cluster.wait_whole()
+    cluster.wait_converged()
     for api in cluster.apis().values():
         assert api.value("alone/n3") == "written alone"
         assert api.value("alone/others") == "written meanwhile"
 
 
-def test_a_link_that_comes_and_goes_costs_nothing_but_time(cluster: Cluster) -> None:
+def test_flapping_link_loses_no_writes(cluster: Cluster) -> None:
     apis = cluster.apis()
     with load(list(apis.values()), "flap-load", retries=False) as written:
         for _, side in zip(range(6), cycle(("n1,n2", "n2,n3", "n5")), strict=False):
             cluster.partition("cut", side)
             cluster.partition("heal")
     assert not written.errors
-    cluster.wait_whole()
+    cluster.wait_converged()
     for name in NODES:
         for key in written.acknowledged:
             written.expect(key, apis[name].value(key))
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "said"),
+    ("arguments", "code", "message"),
     [
         (("cut", "n1", "n9"), 1, "node n9 is not running"),
         (("cut", "n1,n2,n3,n4,n5"), 1, "is the whole cluster"),
@@ -123,21 +123,21 @@ def test_a_link_that_comes_and_goes_costs_nothing_but_time(cluster: Cluster) -> 
         (("mend",), 2, "partition.sh heal"),
     ],
 )
-def test_what_cannot_be_cut_is_said_and_changes_nothing(
-    cluster: Cluster, words: tuple[str, ...], code: int, said: str
+def test_invalid_partition_command_fails_and_changes_nothing(
+    cluster: Cluster, arguments: tuple[str, ...], code: int, message: str
 ) -> None:
-    ended = attempt(DOCKER / "partition.sh", *words, env=cluster.environment)
-    assert ended.returncode == code
-    assert said in ended.stderr
+    result = attempt(DOCKER / "partition.sh", *arguments, env=cluster.environment)
+    assert result.returncode == code
+    assert message in result.stderr
     assert cluster.partition("status").splitlines() == [f"{name}: connected" for name in NODES]
 
 
-def _both_sides_notice(cluster: Cluster) -> None:
+def _wait_partition_detected(cluster: Cluster) -> None:
     """Until each node misses all of the other side, so that the cut is a cut."""
     for side, others in ((LEFT, RIGHT), (RIGHT, LEFT)):
         for name in others:
             cluster.wait_state(name, "down", seen_by=side)
-        assert all(cluster.api(one).names("alive") == list(side) for one in side)
+        assert all(cluster.api(member).names("alive") == list(side) for member in side)
 
 
 def _context(api: Api, key: str) -> str:
@@ -147,4 +147,4 @@ def _context(api: Api, key: str) -> str:
 
 
 def _siblings(body: bytes) -> set[str]:
-    return {base64.b64decode(one["value"]).decode() for one in json.loads(body)}
+    return {base64.b64decode(sibling["value"]).decode() for sibling in json.loads(body)}

@@ -31,7 +31,7 @@ def secure(image: str) -> Iterator[Cluster]:
         cluster.api("n1").put("older", "kept")
         cluster.variant = ""
         cluster.compose("up", "-d", "--no-build", *NODES)
-        wait_until(lambda: _is_whole(cluster), "all nodes are one cluster")
+        wait_until(lambda: _is_converged(cluster), "all nodes are one cluster")
         yield cluster
     finally:
         cluster.down()
@@ -46,15 +46,15 @@ class Curl:
     """curl on this machine, with what the page reads out of the cluster."""
 
     def __init__(self, cluster: Cluster, authority: Path) -> None:
-        authority.write_text(_in(cluster, "n1", "cat /etc/kvgossip/ca.pem"))
+        authority.write_text(_exec(cluster, "n1", "cat /etc/kvgossip/ca.pem"))
         self._cluster = cluster
         self._authority = authority
-        self.token = _in(cluster, "n1", "cat /etc/kvgossip/token").strip()
+        self.token = _exec(cluster, "n1", "cat /etc/kvgossip/token").strip()
 
     def __call__(self, node: str, path: str, *options: str, token: str | None = None) -> tuple[int, str]:
         """The status and the body of an answer."""
-        shown = self.token if token is None else token
-        said = run(
+        bearer = self.token if token is None else token
+        output = run(
             *(
                 "curl",
                 "--silent",
@@ -64,36 +64,36 @@ class Curl:
                 "--write-out",
                 "\n%{http_code}",
             ),
-            *(("--oauth2-bearer", shown) if shown else ()),
+            *(("--oauth2-bearer", bearer) if bearer else ()),
             *(*options, f"https://{self._cluster.api(node).address}{path}"),
         )
-        body, _, status = said.rpartition("\n")
+        body, _, status = output.rpartition("\n")
         return int(status), body
 
 
-def test_what_the_nodes_had_before_they_were_secure_is_there(secure: Cluster, curl: Curl) -> None:
+def test_data_from_before_security_was_enabled_is_kept(secure: Cluster, curl: Curl) -> None:
     for node in NODES:
         assert curl(node, "/v1/kv/older") == (200, "kept")
 
 
 def test_curl_on_this_machine_and_commands_in_a_container_see_the_same(secure: Cluster, curl: Curl) -> None:
     assert curl("n1", "/v1/kv/greeting", "-X", "PUT", "-d", "hello") == (201, "")
-    wait_until(lambda: _in(secure, "n2", "kvgossip get greeting").strip() == "hello", "n2 has it")
-    _in(secure, "n2", "kvgossip set greeting goodbye")
+    wait_until(lambda: _exec(secure, "n2", "kvgossip get greeting").strip() == "hello", "n2 has it")
+    _exec(secure, "n2", "kvgossip set greeting goodbye")
     wait_until(lambda: curl("n3", "/v1/kv/greeting") == (200, "goodbye"), "n3 has it")
 
 
-def test_nobody_gets_in_without_a_token_or_without_tls(secure: Cluster, curl: Curl) -> None:
+def test_requests_without_a_token_or_tls_are_rejected(secure: Cluster, curl: Curl) -> None:
     for token in ("", "kvg_guessed"):
         assert curl("n1", "/v1/kv/older", token=token)[0] == 401
     assert curl("n1", "/readyz", token="")[0] == 200
-    answer = secure.api("n1").get("older")
-    assert answer.status == 400
-    assert b"https://" in answer.body
+    response = secure.api("n1").get("older")
+    assert response.status == 400
+    assert b"https://" in response.body
 
 
 def test_the_redis_port_uses_the_same_certificate_and_accounts(secure: Cluster, curl: Curl) -> None:
-    tls = ssl.create_default_context(cadata=_in(secure, "n1", "cat /etc/kvgossip/ca.pem"))
+    tls = ssl.create_default_context(cadata=_exec(secure, "n1", "cat /etc/kvgossip/ca.pem"))
     connection = socket.create_connection(("127.0.0.1", secure.redis_ports["n2"]), TIMEOUT_S)
     with closing(Client(tls.wrap_socket(connection, server_hostname="127.0.0.1"))) as client:
         assert client("GET older").startswith("NOAUTH")
@@ -101,9 +101,11 @@ def test_the_redis_port_uses_the_same_certificate_and_accounts(secure: Cluster, 
         assert client("GET older") == b"kept"
 
 
-def test_an_account_that_is_added_may_do_what_it_says_on_every_node(secure: Cluster, curl: Curl) -> None:
-    said = secure.compose("run", "--rm", "-T", "setup", "account", "add", "ci", "--write", "app/", "--token")
-    token = said.split()[-1]
+def test_new_account_has_its_permissions_on_every_node(secure: Cluster, curl: Curl) -> None:
+    output = secure.compose(
+        "run", "--rm", "-T", "setup", "account", "add", "ci", "--write", "app/", "--token"
+    )
+    token = output.split()[-1]
     for node in NODES:
         wait_until(lambda node=node: curl(node, "/v1/kv/app/x", token=token)[0] == 404, f"{node} knows it")
         assert curl(node, "/v1/kv/older", token=token)[0] == 403
@@ -111,32 +113,32 @@ def test_an_account_that_is_added_may_do_what_it_says_on_every_node(secure: Clus
 
 def test_a_further_node_joins_with_the_same_certificate(secure: Cluster, curl: Curl) -> None:
     secure.compose("--profile", "scale", "up", "-d", "--no-build", "--no-recreate", "node")
-    wait_until(lambda: _is_whole(secure, extra=1), "it is a member")
-    assert _in(secure, "node", "kvgossip get older").strip() == "kept"
+    wait_until(lambda: _is_converged(secure, extra=1), "it is a member")
+    assert _exec(secure, "node", "kvgossip get older").strip() == "kept"
 
 
 def test_containers_are_healthy_and_hold_no_key_of_the_authority(secure: Cluster) -> None:
     for node in NODES:
         secure.wait_healthy(node)
-    assert set(_in(secure, "n1", "ls -A /etc/kvgossip").split()) == {
+    assert set(_exec(secure, "n1", "ls -A /etc/kvgossip").split()) == {
         *("accounts", "ca.pem", "node.key", "node.pem", "secret", "token", "token-of-prometheus"),
     }
 
 
 def test_a_second_start_changes_nothing(secure: Cluster) -> None:
     files = "cd /etc/kvgossip && sha256sum secret ca.pem node.key node.pem token"
-    before = _in(secure, "n1", f"sh -c {shlex.quote(files)}")
+    before = _exec(secure, "n1", f"sh -c {shlex.quote(files)}")
     secure.compose("run", "--rm", "-T", "setup")
-    assert _in(secure, "n1", f"sh -c {shlex.quote(files)}") == before
+    assert _exec(secure, "n1", f"sh -c {shlex.quote(files)}") == before
 
 
-def _in(cluster: Cluster, node: str, command: str) -> str:
+def _exec(cluster: Cluster, node: str, command: str) -> str:
     return cluster.compose("exec", "-T", node, *shlex.split(command))
 
 
-def _is_whole(cluster: Cluster, *, extra: int = 0) -> bool:
-    asked = attempt("docker", "exec", cluster.container("n1"), "kvgossip", "check", "-o", "json")
-    if asked.returncode:
+def _is_converged(cluster: Cluster, *, extra: int = 0) -> bool:
+    result = attempt("docker", "exec", cluster.container("n1"), "kvgossip", "check", "-o", "json")
+    if result.returncode:
         return False
-    found = json.loads(asked.stdout)
+    found = json.loads(result.stdout)
     return bool(found["converged"]) and len(found["members"]) == len(NODES) + extra

@@ -19,19 +19,19 @@ from types import TracebackType
 from typing import Self
 
 TIMEOUT_S = 60.0
-COMMAND_S = 60.0
+COMMAND_TIMEOUT_S = 60.0
 """A command that is not over by then is ended, with its shell: a test says so, and does not hang."""
 
 _BLOCK = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ConsoleStep:
     command: str
     expected: tuple[str, ...]
 
 
-def steps(text: str) -> list[Step]:
+def parse_steps(text: str) -> list[ConsoleStep]:
     """The commands of every console block in ``text``."""
     found: list[tuple[str, list[str]]] = []
     for block in _BLOCK.findall(text):
@@ -40,10 +40,10 @@ def steps(text: str) -> list[Step]:
                 found.append((line.removeprefix("$ "), []))
             elif line:
                 found[-1][1].append(line)
-    return [Step(command, tuple(expected)) for command, expected in found]
+    return [ConsoleStep(command, tuple(expected)) for command, expected in found]
 
 
-def fits(expected: tuple[str, ...], output: str) -> bool:
+def output_matches(expected: tuple[str, ...], output: str) -> bool:
     """True if ``output`` has all the expected lines, in order."""
     lines = iter(output.splitlines())
     return all(any(_pattern(wanted).fullmatch(line.strip()) for line in lines) for wanted in expected)
@@ -56,15 +56,17 @@ def _pattern(line: str) -> re.Pattern[str]:
 class Shell:
     """One bash, whose variables and jobs last. Leaving it ends all that it started."""
 
-    def __init__(self, folder: Path, environment: dict[str, str], within: Sequence[str] = ()) -> None:
+    def __init__(
+        self, directory: Path, environment: dict[str, str], command_prefix: Sequence[str] = ()
+    ) -> None:
         """``within``: the beginning of a command that runs bash elsewhere."""
         self._process = subprocess.Popen(
-            [*within, "bash", "--norc"],
+            [*command_prefix, "bash", "--norc"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            cwd=folder,
+            cwd=directory,
             env=environment,
             start_new_session=True,
         )
@@ -84,15 +86,15 @@ class Shell:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._count += 1
-        mark = f"-- end of command {self._count} --"
-        self._process.stdin.write(f"{command}\nprintf '\\n{mark}\\n'\n")
+        sentinel = f"-- end of command {self._count} --"
+        self._process.stdin.write(f"{command}\nprintf '\\n{sentinel}\\n'\n")
         self._process.stdin.flush()
         lines: list[str] = []
-        watchdog = Timer(COMMAND_S, self._kill)
+        watchdog = Timer(COMMAND_TIMEOUT_S, self._kill)
         watchdog.start()
         try:
             for line in self._process.stdout:
-                before, is_end, _ = line.partition(mark)  # a background job may have begun the line
+                before, is_end, _ = line.partition(sentinel)  # a background job may have begun the line
                 if is_end:
                     return "".join((*lines, before))
                 lines.append(line)
@@ -104,12 +106,12 @@ class Shell:
         with suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
 
-    def perform(self, step: Step) -> None:
+    def perform(self, step: ConsoleStep) -> None:
         """Run a command until its output fits; one that shows none must succeed, so that nothing is lost."""
         command = step.command if step.expected else f"{step.command}\necho status $?"
         expected = step.expected or ("status 0",)
         deadline_s = time.monotonic() + TIMEOUT_S
         output = self.run(command)
-        while not fits(expected, output):
+        while not output_matches(expected, output):
             assert time.monotonic() < deadline_s, f"{command}\nwanted {expected}\ngot {output}"
             output = self.run(command)

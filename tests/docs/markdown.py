@@ -38,8 +38,8 @@ def rows(text: str) -> list[list[str]]:
     """The cells of every table row in ``text``, headers and rulers left out."""
     found: list[list[str]] = []
     lines = text.splitlines()
-    for at, line in enumerate(lines):
-        is_header = at + 1 < len(lines) and lines[at + 1].startswith("|--")
+    for index, line in enumerate(lines):
+        is_header = index + 1 < len(lines) and lines[index + 1].startswith("|--")
         if line.startswith("|") and not line.startswith("|--") and not is_header:
             found.append([cell.strip() for cell in _CELL_BORDER.split(line.strip().strip("|"))])
     return found

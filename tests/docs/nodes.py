@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
-from tests.docs.console import Shell, Step, steps
+from tests.docs.console import ConsoleStep, Shell, parse_steps
 from tests.docs.markdown import ROOT, section
 
 PORTS = (6379, *range(7700, 7707), 7710, 7711, 7712, 7720, 7721, 7722, 7730, 7731)
@@ -30,47 +30,54 @@ def on_free_ports(text: str) -> str:
     return text
 
 
-def shell(folder: Path, settings: dict[str, str]) -> Shell:
+def shell(directory: Path, settings: dict[str, str]) -> Shell:
     """A shell in which ``kvgossip`` is the one under test."""
-    command = folder / "bin" / "kvgossip"
+    command = directory / "bin" / "kvgossip"
     command.parent.mkdir()
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m kvgossip "$@"\n')
     command.chmod(0o755)
-    (folder / ".curlrc").write_text("silent\nshow-error\n")  # no progress meter between the lines
+    (directory / ".curlrc").write_text("silent\nshow-error\n")  # no progress meter between the lines
     environment = {
         **os.environ,
-        "CURL_HOME": str(folder),
+        "CURL_HOME": str(directory),
         "PATH": f"{command.parent}{os.pathsep}{os.environ['PATH']}",
         "PYTHONPATH": str(ROOT),
         **settings,
         "NO_PROXY": "127.0.0.1",
     }
-    return Shell(folder, environment)
+    return Shell(directory, environment)
 
 
 def run_section(
-    page: str, title: str, folder: Path, *, is_served: bool, moves_defaults: bool = False
+    page: str, title: str, directory: Path, *, start_node: bool, override_default_ports: bool = False
 ) -> None:
     """Run every console line below a heading; ``is_served``: with a node of its own at the first port.
 
     ``moves_defaults``: for a page that starts a node without flags, whose default ports may be taken.
     """
-    run_page(section(page, title), folder, is_served=is_served, moves_defaults=moves_defaults)
+    run_page(
+        section(page, title), directory, start_node=start_node, override_default_ports=override_default_ports
+    )
 
 
 def run_page(
-    text: str, folder: Path, *, is_served: bool = True, moves_defaults: bool = False, file: str = ""
+    text: str,
+    directory: Path,
+    *,
+    start_node: bool = True,
+    override_default_ports: bool = False,
+    file: str = "",
 ) -> None:
     """Run every console line of ``text``. ``file``: the name under which its first other block is saved."""
     *lines, api, peer = on_free_ports(text + "\n127.0.0.1:7700\n127.0.0.1:7701").splitlines()
     if file:
-        (folder / file).write_text(re.findall(r"^```nginx\n(.*?)^```", "\n".join(lines), re.M | re.S)[0])
+        (directory / file).write_text(re.findall(r"^```nginx\n(.*?)^```", "\n".join(lines), re.M | re.S)[0])
     settings = {"KVGOSSIP_URL": f"http://{api}"}
-    if moves_defaults:
+    if override_default_ports:
         settings |= {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer}
-    with shell(folder, settings) as terminal:
-        if is_served:
+    with shell(directory, settings) as terminal:
+        if start_node:
             terminal.run(f"kvgossip serve --listen {api} --peer-listen {peer} 2> log &")
-            terminal.perform(Step(f"curl -s http://{api}/readyz", ("ok",)))
-        for step in steps("\n".join(lines)):
+            terminal.perform(ConsoleStep(f"curl -s http://{api}/readyz", ("ok",)))
+        for step in parse_steps("\n".join(lines)):
             terminal.perform(step)

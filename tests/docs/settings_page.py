@@ -18,22 +18,24 @@ from tests.docs.markdown import ROOT, read
 
 NAME = "docs/SETTINGS.md"
 TUNING_NAME = "docs/TUNING.md"
-NO_SETTINGS = {"help", "config", "print_config"}
+NON_SETTING_FLAGS = {"help", "config", "print_config"}
 VERSIONS = {name for name in vars(config) if name.endswith(("_VERSION", "FEATURES", "_SINCE"))}
 """What nodes tell each other of themselves, and no limit."""
-OF_CLIENTS = {
+CLIENT_LIMITS = {
     *("KEY_BYTES_MAX", "VALUE_BYTES_MAX", "CONTENT_TYPE_BYTES_MAX", "SIBLINGS_MAX", "ENTRY_BYTES_MAX"),
 }
 """Limits that docs/HTTP.md lists."""
 
-OF_OPERATORS = (
+OPERATOR_SETTINGS = (
     *("block_cache_bytes", "read_cache_bytes", "stream_bytes_max", "staged_bytes_max", "transfer_bytes_max"),
     *("compaction_quiet_ms", "connection_idle_ms", "exchange_interval_ms", "clock_drift_ms_max"),
     *("forget_after_ms", "phi_threshold", "cross_zone_share", "repair_bytes_per_s"),
 )
 """The tuning settings that docs/SETTINGS.md lists, in its order. All others are in docs/TUNING.md."""
 
-MADE = "<!-- The rest of this page is generated from docstrings: python -m tests.docs.settings_page -->\n"
+GENERATED_MARKER = (
+    "<!-- The rest of this page is generated from docstrings: python -m tests.docs.settings_page -->\n"
+)
 """Each page is written by hand up to here."""
 
 FLAGS = """
@@ -95,7 +97,7 @@ def as_markdown(docstring: str) -> str:
     return "\n".join(" ".join(paragraph.split()) for paragraph in paragraphs)
 
 
-def shown(name: str, value: object) -> str:
+def format_value(name: str, value: object) -> str:
     """A value with the unit that the end of its name tells."""
     match value:
         case bool():
@@ -131,14 +133,14 @@ def flags() -> Iterator[str]:
     yield row("flag", "default", "description")
     yield "|---|---|---|\n"
     for action in serve._actions:
-        if action.dest in NO_SETTINGS:
+        if action.dest in NON_SETTING_FLAGS:
             continue
         [flag] = action.option_strings
-        said, _, default = str(action.help).rstrip(")").partition(" (default: ")
-        if action.dest in OF_OPERATORS:
+        help_text, _, default = str(action.help).rstrip(")").partition(" (default: ")
+        if action.dest in OPERATOR_SETTINGS:
             text = f"Sets the tuning setting [`{action.dest}`](#tuning)."
         else:  # an invitation is no setting of a node: it is used once
-            text = texts.get(action.dest) or f"{said[0].upper()}{said[1:]}."
+            text = texts.get(action.dest) or f"{help_text[0].upper()}{help_text[1:]}."
         value = "" if action.nargs == 0 else f" {'|'.join(action.choices or ()) or action.metavar}"
         default = default or ("off" if action.nargs == 0 else "none")
         yield row(f"`{flag}{value}`", default, text + " May be repeated." * (type(action) is Extend))
@@ -149,8 +151,10 @@ def tuning(listed: Iterable[Documented]) -> Iterator[str]:
     yield row("setting", "default", "description")
     yield "|---|---|---|\n"
     for found in listed:
-        default, far = (shown(found.name, getattr(tuned, found.name)) for tuned in (Tuning(), wan))
-        default += "" if default == far else f" (`wan`: {far})"
+        default, wan_value = (
+            format_value(found.name, getattr(tuned, found.name)) for tuned in (Tuning(), wan)
+        )
+        default += "" if default == wan_value else f" (`wan`: {wan_value})"
         yield row(f"`{found.name}`", default, found.text.replace("\n", " "))
 
 
@@ -158,24 +162,26 @@ def limits() -> Iterator[str]:
     yield row("limit", "value", "description")
     yield "|---|---|---|\n"
     for found in documented(config):
-        if found.name not in VERSIONS | OF_CLIENTS:
-            yield row(f"`{found.name}`", shown(found.name, getattr(config, found.name)), found.text)
+        if found.name not in VERSIONS | CLIENT_LIMITS:
+            yield row(f"`{found.name}`", format_value(found.name, getattr(config, found.name)), found.text)
 
 
-def by_hand(name: str) -> str:
-    return read(name).partition(MADE)[0] + MADE
+def preamble(name: str) -> str:
+    return read(name).partition(GENERATED_MARKER)[0] + GENERATED_MARKER
 
 
 def settings_page() -> str:
     by_name = {found.name: found for found in documented(config, "Tuning")}
-    table = tuning(by_name[name] for name in OF_OPERATORS)
-    return "".join((by_hand(NAME), FLAGS, *flags(), TUNING, *table, LIMITS, *limits()))
+    table = tuning(by_name[name] for name in OPERATOR_SETTINGS)
+    return "".join((preamble(NAME), FLAGS, *flags(), TUNING, *table, LIMITS, *limits()))
 
 
 def tuning_page() -> str:
-    internal = [found for found in documented(config, "Tuning") if found.name not in OF_OPERATORS]
+    internal = [found for found in documented(config, "Tuning") if found.name not in OPERATOR_SETTINGS]
     groups = groupby(internal, key=lambda found: found.group)
-    return by_hand(TUNING_NAME) + "".join(f"\n## {group}\n\n{''.join(tuning(of))}" for group, of in groups)
+    return preamble(TUNING_NAME) + "".join(
+        f"\n## {group}\n\n{''.join(tuning(members))}" for group, members in groups
+    )
 
 
 PAGES = {NAME: settings_page, TUNING_NAME: tuning_page}

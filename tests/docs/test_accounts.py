@@ -4,39 +4,43 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security.auth import accounts_file
-from kvgossip.security.auth import authenticator as guard
-from kvgossip.security.auth import login_throttle as brake
-from kvgossip.security.auth import password_verifier as guesses
+from kvgossip.security.auth import accounts_file, authenticator, login_throttle, password_verifier
 from kvgossip.security.auth.accounts_file import parse_accounts
 from tests.docs.markdown import blocks, read, rows, section
 from tests.docs.nodes import has_curl, run_section
 
 PAGE = read("docs/SECURITY.md")
-ABOUT_FILE = section(PAGE, "The accounts file")
+FILE_SECTION = section(PAGE, "The accounts file")
 
 
 @pytest.mark.long
 @has_curl
 def test_the_example_does_what_it_says(tmp_path: Path) -> None:
-    run_section(PAGE, "Accounts", tmp_path, is_served=False, moves_defaults=True)
+    run_section(PAGE, "Accounts", tmp_path, start_node=False, override_default_ports=True)
 
 
-def test_the_file_is_one_that_a_node_takes() -> None:
-    (text,) = blocks(ABOUT_FILE, "")
-    assert [(name, len(found.proofs)) for name, found in parse_accounts(text, Path("x")).items()] == [
+def test_example_accounts_file_is_valid() -> None:
+    (text,) = blocks(FILE_SECTION, "")
+    assert [
+        (name, len(found.credential_hashes)) for name, found in parse_accounts(text, Path("x")).items()
+    ] == [
         ("ada", 1),
         ("ci", 1),
     ]
 
 
 def test_every_line_that_the_file_may_have_is_explained() -> None:
-    explained = {row[0].strip("`").split()[0] for row in rows(ABOUT_FILE)}
-    assert explained == {accounts_file.ACCOUNT, *accounts_file._WORDS, "#"}
+    explained = {row[0].strip("`").split()[0] for row in rows(FILE_SECTION)}
+    assert explained == {accounts_file.ACCOUNT, *accounts_file._KEYWORDS, "#"}
 
 
-def test_the_limits_are_those_of_the_code() -> None:
+def test_documented_limits_match_the_code() -> None:
     assert (accounts_file.PASSWORDS_MAX, accounts_file.TOKENS_MAX) == (2, 100)
-    assert (brake.FREE_COUNT, brake.FIRST_PAUSE_S, brake.PAUSE_S_MAX, brake.FORGET_S) == (5, 0.5, 60, 600)
-    assert guesses.HELD_S_MAX == 2
-    assert guard.LOOK_S + guard.SETTLE_S < 2
+    assert (
+        login_throttle.FREE_ATTEMPTS,
+        login_throttle.INITIAL_DELAY_S,
+        login_throttle.DELAY_S_MAX,
+        login_throttle.RESET_AFTER_S,
+    ) == (5, 0.5, 60, 600)
+    assert password_verifier.THROTTLE_WAIT_S_MAX == 2
+    assert authenticator.POLL_INTERVAL_S + authenticator.DEBOUNCE_S < 2

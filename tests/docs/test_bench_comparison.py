@@ -43,8 +43,8 @@ def grpc_response(message: bytes) -> bytes:
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Deployment]:
-    with serving(memory_node()) as served:
-        addresses = [f"127.0.0.1:{served.port}"]
+    with serving(memory_node()) as server:
+        addresses = [f"127.0.0.1:{server.port}"]
         assert generate(addresses, KvgossipClient, initial_writes(KEYS), in_flight=4).count == KEYS
         yield Deployment("kvgossip", addresses, [os.getpid()], KvgossipClient)
 

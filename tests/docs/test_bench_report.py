@@ -6,11 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from bench import __main__ as command
+from bench import __main__
 from bench.harness import environment, interpreter
-from bench.reporting.report import PAGES, PLOTS, ROOT, label, read_results, render_page, show, shown_plots
+from bench.reporting.report import (
+    PAGES,
+    PLOTS,
+    ROOT,
+    format_value,
+    label,
+    read_results,
+    referenced_plots,
+    render_page,
+)
 
-WHERE = {
+ENVIRONMENT = {
     "load_average": [1.0],
     "date": "2026-11-21",
     "cores": 2,
@@ -20,27 +29,29 @@ WHERE = {
 }
 RESULT = {
     "command": "python -m bench x",
-    "environment": WHERE,
+    "environment": ENVIRONMENT,
     "runs": [{"lag_ms": 2.0, "sent_bytes": 5.0}, {"lag_ms": 4.0, "sent_bytes": 5.0}],
     "median": {"lag_ms": 3.0, "sent_bytes": 5.0},
     "target_max": {"lag_ms": 10.0},
 }
-ORIGIN = "`python -m bench x`, 2 runs, 2026-11-21, 2 cores of some, Linux 6.1, Python 3.11.7, load average 1."
+PROVENANCE = (
+    "`python -m bench x`, 2 runs, 2026-11-21, 2 cores of some, Linux 6.1, Python 3.11.7, load average 1."
+)
 
 
 @pytest.mark.sampled(9)
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_a_page_shows_what_the_results_say(page: Path) -> None:
+def test_page_matches_the_saved_results(page: Path) -> None:
     text = page.read_text()
     assert render_page(text, read_results()) == text, "run: python -m bench report"
 
 
-def test_a_table_has_the_figures_that_are_asked_for_and_where_they_come_from() -> None:
+def test_table_has_the_selected_figures_and_their_provenance() -> None:
     text = "a\n<!-- bench x: lag_ms -->\nold\n<!-- end -->\nb"
     assert render_page(text, {"x": RESULT}) == (
         "a\n<!-- bench x: lag_ms -->\n"
         "| figure | median | range | target |\n|---|---|---|---|\n"
-        f"| lag | 3 ms | 2 ms to 4 ms | at most 10 ms |\n\n{ORIGIN}\n<!-- end -->\nb"
+        f"| lag | 3 ms | 2 ms to 4 ms | at most 10 ms |\n\n{PROVENANCE}\n<!-- end -->\nb"
     )
 
 
@@ -62,11 +73,11 @@ def test_a_table_without_a_result_is_an_error() -> None:
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "shown"),
+    ("key", "value", "formatted"),
     [("p99_ms", 7.004, "7 ms"), ("peak_mib", 120.26, "120 MiB"), ("writes", 12_000.0, "12,000")],
 )
-def test_a_figure_is_shown_with_its_unit_and_three_digits(key: str, value: float, shown: str) -> None:
-    assert show(key, value) == shown
+def test_a_figure_is_shown_with_its_unit_and_three_digits(key: str, value: float, formatted: str) -> None:
+    assert format_value(key, value) == formatted
 
 
 def test_a_label_is_the_key_without_its_unit() -> None:
@@ -74,15 +85,15 @@ def test_a_label_is_the_key_without_its_unit() -> None:
 
 
 def test_a_median_that_misses_its_target_is_marked() -> None:
-    aims = {"target_max": {"lag_ms": 2.0}, "target_min": {"sent_bytes": 6.0}}
-    table = render_page("<!-- bench x -->\n<!-- end -->", {"x": RESULT | aims})
+    targets = {"target_max": {"lag_ms": 2.0}, "target_min": {"sent_bytes": 6.0}}
+    table = render_page("<!-- bench x -->\n<!-- end -->", {"x": RESULT | targets})
     assert "| at most 2 ms (missed) |" in table
     assert "| at least 6 bytes (missed) |" in table
 
 
 def test_every_plot_is_shown_by_a_page() -> None:
-    shown = {name for page in PAGES for name in shown_plots(page.read_text())}
-    assert {path.name for path in PLOTS.iterdir()} == shown
+    referenced = {name for page in PAGES for name in referenced_plots(page.read_text())}
+    assert {path.name for path in PLOTS.iterdir()} == referenced
 
 
 # -- the interpreter ---------------------------------------------------------------------------------------
@@ -102,9 +113,7 @@ USE = {"PGO_PROF_USE_FLAG": "-fprofile-use -fprofile-correction"}
         ({}, False),
     ],
 )
-def test_an_interpreter_built_with_optimisation_is_told_from_its_build(
-    build: dict[str, object], expected: bool
-) -> None:
+def test_optimized_build_is_detected_from_its_configuration(build: dict[str, object], expected: bool) -> None:
     assert interpreter.is_optimized(build) is expected
 
 
@@ -115,14 +124,14 @@ def test_a_result_names_its_interpreter_and_so_does_its_table(
     write(monkeypatch, tmp_path, is_optimized=True)
     for name in ("x", "y"):
         result = json.loads((tmp_path / f"{name}.json").read_text())
-        where = result["environment"]
-        assert where["is_optimized"] is True
-        python = f"{where['implementation']} {where['python']} (optimized build)"
+        recorded = result["environment"]
+        assert recorded["is_optimized"] is True
+        python = f"{recorded['implementation']} {recorded['python']} (optimized build)"
         assert python in render_page("<!-- bench x -->\n<!-- end -->", {"x": result})
 
 
 @pytest.mark.linux
-def test_what_a_slow_interpreter_measured_is_printed_and_not_kept(
+def test_results_of_an_unoptimized_interpreter_are_printed_but_not_saved(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit, match=r"not kept(.|\n)*--enable-optimizations"):
@@ -133,22 +142,22 @@ def test_what_a_slow_interpreter_measured_is_printed_and_not_kept(
     assert not list(tmp_path.iterdir())
 
 
-def write(monkeypatch: pytest.MonkeyPatch, folder: Path, *, is_optimized: bool) -> None:
+def write(monkeypatch: pytest.MonkeyPatch, directory: Path, *, is_optimized: bool) -> None:
     """A result and a sweep."""
-    monkeypatch.setattr(environment, "RESULTS", folder)
+    monkeypatch.setattr(environment, "RESULTS", directory)
     monkeypatch.setattr(environment, "is_optimized", lambda: is_optimized)
     environment.write_result("x", {}, [{"lag_ms": 1.5}], {})
     environment.write_points("y", [({"nodes": 3}, [{"lag_ms": 1.5}])])
 
 
 @pytest.mark.parametrize(("option", "is_run"), [("--runs=1", True), ("--report", False)])
-def test_a_slow_interpreter_is_named_before_the_runs_and_makes_no_report(
+def test_unoptimized_interpreter_warns_before_the_runs_and_cannot_update_the_report(
     option: str, is_run: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ran: list[list[str]] = []
-    monkeypatch.setattr(command, "is_optimized", lambda: False)
+    monkeypatch.setattr(__main__, "is_optimized", lambda: False)
     monkeypatch.setattr("bench.comparison.peers.main", ran.append)
     monkeypatch.setattr(sys, "argv", ["bench", "peers", option])
-    assert command.main() == (0 if is_run else 1)
+    assert __main__.main() == (0 if is_run else 1)
     assert ran == ([[option]] if is_run else [])
     assert "built without optimisation" in capsys.readouterr().err

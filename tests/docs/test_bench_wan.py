@@ -6,7 +6,7 @@ from statistics import mean
 import pytest
 
 from bench.harness.environment import environment
-from bench.wide_area import command as wan
+from bench.wide_area import command
 from bench.wide_area.cases import ROWS, result_name
 from bench.wide_area.cluster import MARKER, make_record
 from bench.wide_area.sites import QUEUE_S, Direction, Link, busiest_algorithm
@@ -65,7 +65,7 @@ def test_the_page_describes_the_method_of_every_row() -> None:
 )
 def test_bad_arguments_are_rejected(arguments: list[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
-        wan.main(arguments)
+        command.main(arguments)
 
 
 @pytest.mark.linux

@@ -8,7 +8,7 @@ from shlex import shlex
 
 import pytest
 
-from kvgossip.cli.flags.parser import arranged, check_known
+from kvgossip.cli.flags.parser import move_command_first, reject_unknown_arguments
 from kvgossip.cli.main import build_parser
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.docs.markdown import ROOT, blocks, read, rows, section
@@ -27,8 +27,8 @@ def commands(parser: argparse.ArgumentParser, path: str = "") -> Iterator[tuple[
         if isinstance(action, argparse._SubParsersAction):
             texts = {choice.dest: str(choice.help) for choice in action._choices_actions}
             for name, command in action.choices.items():
-                within = list(commands(command, f"{path}{name} "))
-                yield from within or [(f"{path}{name}{arguments_of(command)}", texts[name])]
+                subcommands = list(commands(command, f"{path}{name} "))
+                yield from subcommands or [(f"{path}{name}{arguments_of(command)}", texts[name])]
 
 
 def arguments_of(command: argparse.ArgumentParser) -> str:
@@ -40,7 +40,7 @@ def arguments_of(command: argparse.ArgumentParser) -> str:
     return words
 
 
-def shown(page: str) -> Iterator[list[str]]:
+def invocations(page: str) -> Iterator[list[str]]:
     """The arguments of every ``kvgossip`` in the scripts and examples of a page."""
     for block in blocks(page, "sh", "console"):
         for line in block.replace("\\\n", " ").splitlines():
@@ -65,15 +65,15 @@ def test_every_command_is_listed_as_it_is_called() -> None:
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_every_command_of_a_page_is_one_that_the_program_takes(name: str) -> None:
+def test_every_documented_command_parses(name: str) -> None:
     parser = build_parser()
-    for words in filter(None, shown(read(name))):
-        check_known(*parser.parse_known_args(arranged(parser, words)))
+    for words in filter(None, invocations(read(name))):
+        reject_unknown_arguments(*parser.parse_known_args(move_command_first(parser, words)))
 
 
-def test_a_command_that_is_none_is_noticed() -> None:
+def test_invocations_are_extracted_from_shell_blocks() -> None:
     page = "```sh\nsystemctl start kvgossip\ndocker exec n1 kvgossip set a b --tll 5s | cat  # no\n```\n"
-    assert list(shown(page)) == [[], ["set", "a", "b", "--tll", "5s"]]
+    assert list(invocations(page)) == [[], ["set", "a", "b", "--tll", "5s"]]
 
 
 def test_every_exit_code_is_listed() -> None:
@@ -83,4 +83,4 @@ def test_every_exit_code_is_listed() -> None:
 @pytest.mark.long
 @has_curl
 def test_the_command_line_examples_do_what_they_say(tmp_path: Path) -> None:
-    run_section(PAGE, "Examples", tmp_path, is_served=True)
+    run_section(PAGE, "Examples", tmp_path, start_node=True)

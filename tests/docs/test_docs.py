@@ -138,13 +138,13 @@ def test_the_index_links_to_every_decision() -> None:
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_every_link_within_the_project_leads_somewhere(name: str) -> None:
-    folder = (ROOT / name).parent
+def test_every_internal_link_resolves(name: str) -> None:
+    directory = (ROOT / name).parent
     for link in links(read(name)):
         if "://" in link:
             continue
         target, _, fragment = link.partition("#")
-        path = folder / target if target else ROOT / name
+        path = directory / target if target else ROOT / name
         assert path.exists(), f"{name}: {link}"
         if fragment:
             assert fragment in anchors(path.read_text()), f"{name}: {link}"
@@ -160,8 +160,8 @@ def test_every_page_that_the_source_names_exists() -> None:
     """Messages of the program name pages, and sections of them."""
     named = {
         found
-        for folder in ("kvgossip", "docker")
-        for path in (ROOT / folder).rglob("*")
+        for directory in ("kvgossip", "docker")
+        for path in (ROOT / directory).rglob("*")
         if path.suffix in (".py", ".yaml", ".service", ".env")
         for found in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", path.read_text())
     }

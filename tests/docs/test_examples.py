@@ -15,16 +15,16 @@ def test_flags_are_switched_and_followed_in_a_shell(tmp_path):
 
 @pytest.mark.long
 @has_curl
-def test_a_service_that_dies_is_found_no_more(tmp_path):
+def test_dead_service_disappears_from_discovery(tmp_path):
     run_page(read("docs/examples/discovery.md"), tmp_path)
 
 
 def test_flags_are_followed_in_python(tmp_path, monkeypatch, capsys):
     (program,) = blocks(read("docs/examples/flags.md"), "python")
     monkeypatch.chdir(tmp_path)
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/flags/new-ui", b"true")
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/flags/new-ui", b"true")
+        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
         names = {}
         exec(program, names)
         names["flags"].close()

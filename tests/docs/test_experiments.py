@@ -6,20 +6,20 @@ from kvgossip.sim.experiments import report
 from kvgossip.sim.swim import report as plan
 from tests.docs.markdown import ROOT, read
 
-FOLDER = ROOT / "docs" / "experiments"
+DIRECTORY = ROOT / "docs" / "experiments"
 
 
-def test_the_page_is_made_of_the_results_beside_it() -> None:
-    results = report.read_all(FOLDER)
+def test_experiments_page_matches_its_results() -> None:
+    results = report.read_all(DIRECTORY)
     assert read("docs/experiments/README.md") == report.page(results, ".")
-    assert {path.stem for path in FOLDER.glob("*.png")} == set(results)
+    assert {path.stem for path in DIRECTORY.glob("*.png")} == set(results)
 
 
-def test_whole_replicas_at_1_000_nodes_agree_with_rumor_machines_alone() -> None:
-    results = report.read_all(FOLDER)
+def test_full_replicas_match_the_gossip_only_model_at_1_000_nodes() -> None:
+    results = report.read_all(DIRECTORY)
     assert "no metric differs" in report.page(results, ".")
     assert results["whole-fanout-2"].rows[0].setting["nodes"] == 1_000
 
 
-def test_the_page_of_membership_is_made_of_the_results_beside_it() -> None:
-    assert read(plan.REPORT) == plan.text(json.loads(read(plan.RESULTS)))
+def test_membership_page_matches_its_results() -> None:
+    assert read(plan.REPORT) == plan.format_report(json.loads(read(plan.RESULTS)))

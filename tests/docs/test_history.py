@@ -3,8 +3,8 @@
 import pytest
 
 from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_MAX
-from kvgossip.node.history.reader import State
-from kvgossip.service.history.revert_plan import Action
+from kvgossip.node.history.reader import VersionState
+from kvgossip.service.history.revert_plan import RevertAction
 from tests.docs.markdown import read, rows, section
 from tests.docs.nodes import has_curl, run_section
 
@@ -13,16 +13,21 @@ PAGE = read("docs/HISTORY.md")
 
 @pytest.mark.long
 def test_the_guide_undoes_the_mistake(tmp_path):
-    run_section(PAGE, "Undoing a mistake", tmp_path, is_served=True)
+    run_section(PAGE, "Undoing a mistake", tmp_path, start_node=True)
 
 
 @has_curl
 def test_the_http_examples_do_what_they_say(tmp_path):
-    run_section(PAGE, "HTTP API", tmp_path, is_served=True)
+    run_section(PAGE, "HTTP API", tmp_path, start_node=True)
 
 
 def test_the_tables_list_every_state_action_and_limit():
-    for title, values in (("What a partition overwrote", State), ("How a revert decides", Action)):
-        assert {row[0].strip("`") for row in rows(section(PAGE, title))} == {one.value for one in values}
+    for title, values in (
+        ("What a partition overwrote", VersionState),
+        ("How a revert decides", RevertAction),
+    ):
+        assert {row[0].strip("`") for row in rows(section(PAGE, title))} == {
+            member.value for member in values
+        }
     limits = dict(map(tuple, rows(section(PAGE, "Cost and limits"))))
     assert (limits["versions per key"], limits["policies"]) == (f"1 to {VERSIONS_MAX:,}", f"{POLICIES_MAX:,}")

@@ -12,7 +12,7 @@ from kvgossip.api.http_server import connection, head_parser
 from kvgossip.runtime.listeners import listener
 from kvgossip.service import idempotency
 from tests.api.server import memory_node, serving
-from tests.docs.console import fits
+from tests.docs.console import output_matches
 from tests.docs.markdown import read, rows, scripts, section
 from tests.docs.nodes import has_curl, run_section
 
@@ -34,7 +34,7 @@ LIMITS = {
     "average upload rate": f"at least {body.BODY_BYTES_PER_S_MIN >> 10} KiB/s",
     "open connections": f"{connection.CONNECTIONS_MAX:,}",
     "open watches": (
-        f"the process's open file limit minus {listener.FILES_KEPT:,}, but at least {listener.WATCHES_MIN}"
+        f"the process's open file limit minus {listener.RESERVED_FILES:,}, but at least {listener.WATCHES_MIN}"
     ),
     "idle time of a connection": f"{config.Tuning().connection_idle_ms // 1_000} s",
     "writes queued for the disk": f"{config.Tuning().staged_bytes_max >> 20} MiB",
@@ -43,32 +43,32 @@ LIMITS = {
 
 @has_curl
 def test_the_http_examples_do_what_they_say(tmp_path: Path) -> None:
-    run_section(PAGE, "Examples", tmp_path, is_served=True)
+    run_section(PAGE, "Examples", tmp_path, start_node=True)
 
 
 @pytest.mark.long
 @has_curl
 def test_the_examples_for_operators_do_what_they_say(tmp_path: Path) -> None:
-    run_section(read("docs/OPERATORS-API.md"), "HTTP API for operators", tmp_path, is_served=True)
+    run_section(read("docs/OPERATORS-API.md"), "HTTP API for operators", tmp_path, start_node=True)
 
 
 @pytest.mark.long
 @has_curl
-def test_the_lines_to_paste_do_what_they_say() -> None:
+def test_shell_snippets_print_the_documented_output() -> None:
     printed = {
         "Sessions": ("true",),
         "Searching all data types": ('{"items": [{"key": "flags/dark-mode", "kind": "kv", "size": 2}], …',),
         "Waiting for replicas": ("HTTP/1.1 202 Accepted", "Kv-Copies: 1/1"),
         "Batches": ('…"status":201…', '…"value_base64":"dGV4dA=="…', '…"status":201…', '…"status":204…'),
     }
-    with serving(memory_node()) as served:
+    with serving(memory_node()) as server:
         for title, expected in printed.items():
             (lines,) = scripts(section(PAGE, title))
-            lines = lines.replace("127.0.0.1:7700", f"127.0.0.1:{served.port}")
+            lines = lines.replace("127.0.0.1:7700", f"127.0.0.1:{server.port}")
             environment = {**os.environ, "NO_PROXY": "127.0.0.1"}
-            ended = subprocess.run(["bash", "-c", lines], env=environment, capture_output=True, timeout=60)
-            assert fits(expected, ended.stdout.decode()), (title, ended)
+            process = subprocess.run(["bash", "-c", lines], env=environment, capture_output=True, timeout=60)
+            assert output_matches(expected, process.stdout.decode()), (title, process)
 
 
-def test_every_limit_is_listed_as_it_is() -> None:
+def test_documented_limits_match_the_code() -> None:
     assert {row[0]: row[1] for row in rows(section(PAGE, "Limits"))} == LIMITS

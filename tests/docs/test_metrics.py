@@ -11,7 +11,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvgossip.api.http import health
-from tests.api.server import Served, disk_node, memory_node, serving
+from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.docs.markdown import read, rows, section
 from tests.security.accounts import token, write_accounts
 
@@ -19,25 +19,25 @@ LABELS_ALLOWED = {"state", "kind", "direction", "peer", "le", "version", "python
 LABELS_ALLOWED |= {"path", "method", "status", "result", "port"}
 
 
-def scrape_all(served: Served) -> str:
+def scrape_all(server: RunningServer) -> str:
     """Once the first walk through the entries has ended, and its numbers are there."""
     deadline_s = time.monotonic() + 20
-    while "kvgossip_keys" not in (text := scrape(served)):
+    while "kvgossip_keys" not in (text := scrape(server)):
         assert time.monotonic() < deadline_s
     return text
 
 
-def scrape(served: Served) -> str:
-    answer = served.get("/metrics")
-    assert answer.status == 200
-    assert answer.headers["content-type"].startswith("text/plain")
-    return answer.body.decode()
+def scrape(server: RunningServer) -> str:
+    response = server.get("/metrics")
+    assert response.status == 200
+    assert response.headers["content-type"].startswith("text/plain")
+    return response.body.decode()
 
 
 @pytest.mark.linux
 def test_docs_and_node_agree_on_every_metric_its_type_its_labels_and_its_help(tmp_path: Path) -> None:
-    with serving(disk_node(tmp_path)) as served:
-        families = list(text_string_to_metric_families(scrape_all(served)))
+    with serving(disk_node(tmp_path)) as server:
+        families = list(text_string_to_metric_families(scrape_all(server)))
     names = {family.name + "_total" * (family.type == "counter"): family for family in families}
     single, _, histograms = section(read("docs/OBSERVABILITY.md"), "Metrics").partition("| histogram |")
     listed = {
@@ -54,9 +54,9 @@ def test_docs_and_node_agree_on_every_metric_its_type_its_labels_and_its_help(tm
 
 
 def test_names_have_the_prefix_and_base_units_and_no_label_can_hold_a_key() -> None:
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/some-key", b"1")
-        text = scrape(served)
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/some-key", b"1")
+        text = scrape(server)
     assert "some-key" not in text
     for family in text_string_to_metric_families(text):
         assert family.name.startswith("kvgossip_")
@@ -67,7 +67,7 @@ def test_names_have_the_prefix_and_base_units_and_no_label_can_hold_a_key() -> N
 
 
 @pytest.mark.parametrize(
-    ("accept", "shown"),
+    ("accept", "content_type"),
     [
         (None, "text/plain; version=0.0.4"),
         ("*/*", "text/plain; version=0.0.4"),
@@ -78,20 +78,20 @@ def test_names_have_the_prefix_and_base_units_and_no_label_can_hold_a_key() -> N
         ),
     ],
 )
-def test_a_client_gets_the_format_that_it_reads(accept: str | None, shown: str) -> None:
+def test_exposition_format_follows_the_accept_header(accept: str | None, content_type: str) -> None:
     """Metricbeat refuses a later one than it has asked for."""
-    with serving(memory_node()) as served:
-        answer = served.call("GET", "/metrics", headers={"Accept": accept} if accept else {})
-    assert answer.headers["content-type"].startswith(shown)
-    assert b"kvgossip_ready 1.0" in answer.body
-    assert answer.body.endswith(b"# EOF\n") == shown.startswith("application")
+    with serving(memory_node()) as server:
+        response = server.call("GET", "/metrics", headers={"Accept": accept} if accept else {})
+    assert response.headers["content-type"].startswith(content_type)
+    assert b"kvgossip_ready 1.0" in response.body
+    assert response.body.endswith(b"# EOF\n") == content_type.startswith("application")
 
 
 def test_both_formats_have_the_same_series() -> None:
     """So dashboards and alerts need not know which one Prometheus has asked for."""
-    with serving(memory_node()) as served:
-        open_metrics = served.call("GET", "/metrics", headers={"Accept": "application/openmetrics-text"})
-        text = scrape(served)
+    with serving(memory_node()) as server:
+        open_metrics = server.call("GET", "/metrics", headers={"Accept": "application/openmetrics-text"})
+        text = scrape(server)
     families = [*openmetrics.text_string_to_metric_families(open_metrics.body.decode())]
     names = {sample.name for family in families for sample in family.samples}
     assert names | {"kvgossip_requests_total"} == {
@@ -100,10 +100,10 @@ def test_both_formats_have_the_same_series() -> None:
 
 
 def test_values_follow_the_node() -> None:
-    with serving(memory_node()) as served:
-        before = scrape(served)
-        served.put("/v1/kv/a", b"1")
-        after = scrape(served)
+    with serving(memory_node()) as server:
+        before = scrape(server)
+        server.put("/v1/kv/a", b"1")
+        after = scrape(server)
     assert "kvgossip_entries 0.0" in before
     assert "kvgossip_entries 1.0" in after
     assert 'kvgossip_members{state="alive"} 1.0' in after
@@ -111,16 +111,16 @@ def test_values_follow_the_node() -> None:
 
 
 def test_writes_are_counted_by_result_and_requests_without_their_key() -> None:
-    with serving(memory_node()) as served:
-        before = scrape(served)
-        served.put("/v1/kv/a", b"1")
-        served.put("/v1/kv/a", b"2", If_None_Match="*")
-        served.call("POST", "/v1/batch", b'{"op":"put","kind":"mv","key":"b","value":"1"}\n' * 2)
-        served.get("/v1/kv/a?unknown=1")
-        served.get("/v1/kv?prefix=a")
-        served.call("TRACE", "/v1/kv/a")
-        served.get("/nothing/here")
-        after = scrape(served)
+    with serving(memory_node()) as server:
+        before = scrape(server)
+        server.put("/v1/kv/a", b"1")
+        server.put("/v1/kv/a", b"2", If_None_Match="*")
+        server.call("POST", "/v1/batch", b'{"op":"put","kind":"mv","key":"b","value":"1"}\n' * 2)
+        server.get("/v1/kv/a?unknown=1")
+        server.get("/v1/kv?prefix=a")
+        server.call("TRACE", "/v1/kv/a")
+        server.get("/nothing/here")
+        after = scrape(server)
     assert 'kvgossip_writes_total{result="outcome-unknown"} 0.0' in before, "the first one is an increase"
     assert 'kvgossip_writes_total{result="written"} 3.0' in after
     assert 'kvgossip_writes_total{result="precondition-failed"} 1.0' in after
@@ -138,12 +138,12 @@ def test_writes_are_counted_by_result_and_requests_without_their_key() -> None:
 
 
 @pytest.mark.linux
-def test_the_root_is_equal_on_nodes_that_agree_and_memory_is_told() -> None:
-    with serving(memory_node()) as served:
-        empty = sample(scrape(served), "kvgossip_root")
-        served.put("/v1/kv/a", b"1")
-        text = scrape(served)
-        root = json.loads(served.get("/v1/status").body)["root"]
+def test_merkle_root_and_resident_memory_are_exported() -> None:
+    with serving(memory_node()) as server:
+        empty = sample(scrape(server), "kvgossip_root")
+        server.put("/v1/kv/a", b"1")
+        text = scrape(server)
+        root = json.loads(server.get("/v1/status").body)["root"]
     assert empty == 0
     assert sample(text, "kvgossip_root") == int(root[:12], 16)
     assert 10 << 20 < sample(text, "kvgossip_resident_memory_bytes") < 4 << 30
@@ -154,33 +154,33 @@ def sample(text: str, name: str) -> float:
 
 
 def test_livez_fails_when_timers_have_not_run_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    with serving(memory_node()) as served:
-        assert served.get("/livez").status == 200
-        monkeypatch.setattr(health, "SILENT_S_MAX", -1.0)
-        assert served.get("/livez").status == 503
+    with serving(memory_node()) as server:
+        assert server.get("/livez").status == 200
+        monkeypatch.setattr(health, "STALL_S_MAX", -1.0)
+        assert server.get("/livez").status == 503
 
 
 @pytest.mark.long
-def test_a_changed_file_that_cannot_be_used_is_told_until_it_can(tmp_path: Path) -> None:
+def test_invalid_reloaded_file_is_reported_until_it_is_fixed(tmp_path: Path) -> None:
     accounts = write_accounts(tmp_path / "accounts", ada=[token("sesame"), "write app/"])
     good, log = accounts.read_text(), StringIO()
     name = 'kvgossip_files_refused{kind="accounts"}'
-    with serving(memory_node(accounts=accounts, open_metrics=True, log_to=log)) as served:
-        assert sample(scrape(served), name) == 0
-        for text, told in (("nonsense", 1), (good, 0)):
+    with serving(memory_node(accounts=accounts, open_metrics=True, log_to=log)) as server:
+        assert sample(scrape(server), name) == 0
+        for text, expected in (("nonsense", 1), (good, 0)):
             accounts.write_text(text)
             deadline_s = time.monotonic() + 20
-            while sample(scrape(served), name) != told:
+            while sample(scrape(server), name) != expected:
                 assert time.monotonic() < deadline_s
     assert '"accounts-refused"' in log.getvalue()
 
 
-def test_what_is_left_of_each_certificate_is_told_by_port() -> None:
+def test_remaining_certificate_lifetime_is_exported_by_port() -> None:
     node = memory_node()
     now_s = time.time()
     node.certificate_terms = lambda: [("clients", now_s, now_s + 100), ("nodes", 0.0, now_s - 100)]  # type: ignore[method-assign]
-    with serving(node) as served:
-        text = scrape(served)
+    with serving(node) as server:
+        text = scrape(server)
     assert 0 < sample(text, 'kvgossip_certificate_remaining_seconds{port="clients"}') <= 100
     assert sample(text, 'kvgossip_certificate_remaining_seconds{port="nodes"}') <= -100
     assert 99 < sample(text, 'kvgossip_certificate_lifetime_seconds{port="clients"}') < 101

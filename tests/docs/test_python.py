@@ -39,8 +39,8 @@ def program(title):
 
 def test_the_examples_run_one_after_the_other(monkeypatch, tmp_path, capsys):
     monkeypatch.chdir(tmp_path)
-    with serving(memory_node("a")) as served:
-        url = f"http://127.0.0.1:{served.port}"
+    with serving(memory_node("a")) as server:
+        url = f"http://127.0.0.1:{server.port}"
         monkeypatch.setenv("KVGOSSIP_URL", url)
         names = {}
         for title, printed in PRINTED.items():

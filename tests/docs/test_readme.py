@@ -15,7 +15,7 @@ import pytest
 
 from bench.reporting.report import read_results
 from tests.api.server import memory_node, serving
-from tests.docs.console import Shell, fits
+from tests.docs.console import Shell, output_matches
 from tests.docs.markdown import ROOT, read, rows, scripts, section
 from tests.docs.nodes import has_curl, has_redis_cli, on_free_ports, run_section, shell
 
@@ -28,13 +28,13 @@ MAIN_USES = HTTP, _, BENCHMARK = (
 
 
 @contextmanager
-def two_nodes(folder: Path) -> Iterator[tuple[Shell, str]]:
+def two_nodes(directory: Path) -> Iterator[tuple[Shell, str]]:
     """Paste the first example. Yields its shell, and the page with the free ports that the nodes use."""
     api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
     settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
-    (folder / ".venv/bin").mkdir(parents=True)
-    (folder / ".venv/bin/activate").touch()  # the shell already has the program under test
-    with shell(folder, settings) as terminal:
+    (directory / ".venv/bin").mkdir(parents=True)
+    (directory / ".venv/bin/activate").touch()  # the shell already has the program under test
+    with shell(directory, settings) as terminal:
         assert paste(terminal, page, HTTP)[-1] == "hello"
         yield terminal, page
 
@@ -87,23 +87,23 @@ def test_the_revert_works_right_after_history_is_switched_on(tmp_path: Path) -> 
 
 
 def test_the_example_request_of_each_type_succeeds() -> None:
-    with serving(memory_node()) as served:
+    with serving(memory_node()) as server:
         for _, request, *_ in rows(section(PAGE, "Data types")):
-            assert served.call(*request.strip("`").split()).status in (200, 201), request
+            assert server.call(*request.strip("`").split()).status in (200, 201), request
 
 
 @pytest.mark.long
 @has_curl
 def test_three_nodes_on_one_machine_work_line_by_line(tmp_path: Path) -> None:
-    run_section(read("docs/RUNNING.md"), "Three nodes on one host", tmp_path, is_served=False)
+    run_section(read("docs/RUNNING.md"), "Three nodes on one host", tmp_path, start_node=False)
 
 
-def test_output_that_differs_does_not_fit() -> None:
-    assert fits(("HTTP/1.1 200 OK", "a…c"), "HTTP/1.1 200 OK\nX: y\nabc\n")
-    assert not fits(("a", "b"), "b\na\n")
-    assert not fits(("a…c",), "ab\n")
-    assert not fits(("on",), "Content-Length: 2\n")
-    assert fits((), "")
+def test_differing_output_does_not_match() -> None:
+    assert output_matches(("HTTP/1.1 200 OK", "a…c"), "HTTP/1.1 200 OK\nX: y\nabc\n")
+    assert not output_matches(("a", "b"), "b\na\n")
+    assert not output_matches(("a…c",), "ab\n")
+    assert not output_matches(("on",), "Content-Length: 2\n")
+    assert output_matches((), "")
 
 
 def test_every_file_that_the_readme_names_is_there() -> None:
@@ -113,16 +113,16 @@ def test_every_file_that_the_readme_names_is_there() -> None:
 
 def test_the_python_lines_write_and_read(capsys: pytest.CaptureFixture[str]) -> None:
     (lines,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-    with serving(memory_node()) as served:
-        exec(lines.replace("127.0.0.1:7700", f"127.0.0.1:{served.port}"), {})
-        assert served.get("/v1/kv/flags/dark-mode").body == b"false"
+    with serving(memory_node()) as server:
+        exec(lines.replace("127.0.0.1:7700", f"127.0.0.1:{server.port}"), {})
+        assert server.get("/v1/kv/flags/dark-mode").body == b"false"
     assert capsys.readouterr().out == "False\n1\n"
 
 
-def test_the_figures_of_speed_are_those_that_were_measured() -> None:
+def test_performance_figures_match_the_saved_results() -> None:
     """The table is generated, and checked with those of the other pages."""
     assert "<!-- bench peers-summary -->" in section(PAGE, "Performance")
-    said = " ".join(section(PAGE, "Performance").split())
+    prose = " ".join(section(PAGE, "Performance").split())
     results = read_results()
     redis = results["redis"]["median"]
     sites = [results[f"wan-heal-10000-{tcp}"]["median"] for tcp in ("cubic", "bbr")]
@@ -130,4 +130,4 @@ def test_the_figures_of_speed_are_those_that_were_measured() -> None:
         *(f"{redis[f'{load}_to_redis']:.2f}" for load in ("get", "set", "set_pipelined")),
         *(f"{median[key]:.1f}" for key in ("converged_s", "load_average") for median in sites),
     ]
-    assert re.search(".*".join(f" {re.escape(figure)}[ .]" for figure in figures), said), figures
+    assert re.search(".*".join(f" {re.escape(figure)}[ .]" for figure in figures), prose), figures

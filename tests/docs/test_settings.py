@@ -14,7 +14,7 @@ from kvgossip.config import Tuning
 from kvgossip.runtime.settings import Settings
 from tests.docs.markdown import blocks, read, rows, section
 from tests.docs.nodes import has_curl, run_section
-from tests.docs.settings_page import NAME, OF_CLIENTS, PAGES, TUNING_NAME, VERSIONS, documented
+from tests.docs.settings_page import CLIENT_LIMITS, NAME, PAGES, TUNING_NAME, VERSIONS, documented
 
 PAGE = read(NAME)
 PARSER = build_parser()
@@ -35,7 +35,7 @@ def listed(text: str) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_the_page_is_made_of_the_docstrings(name: str) -> None:
+def test_page_matches_the_docstrings(name: str) -> None:
     assert PAGES[name]() == read(name), "run: python -m tests.docs.settings_page"
 
 
@@ -49,7 +49,7 @@ def test_every_flag_of_serve_is_listed() -> None:
 def test_every_flag_is_also_a_variable_and_a_key_of_its_name() -> None:
     names = {flag.split()[0].strip("`-") for flag, *_ in rows(section(PAGE, "Flags"))}
     settings = _all_settings(PARSER.parse_args(["status"]))
-    found = {spelling.path: spelling.variable for one in settings for spelling in one.spellings()}
+    found = {spelling.path: spelling.variable for setting in settings for spelling in setting.spellings()}
     for name in names:
         key = name.replace("-", "_")
         assert found[key,] == f"KVGOSSIP_{key.upper()}"
@@ -61,16 +61,16 @@ def test_every_setting_is_listed_with_its_default_on_exactly_one_page() -> None:
 
 
 def test_every_limit_is_listed_with_its_value() -> None:
-    told = LIMITS.keys() - VERSIONS - OF_CLIENTS
-    assert dict(listed(section(PAGE, "Limits"))) == {name: as_listed(LIMITS[name]) for name in told}
+    expected_names = LIMITS.keys() - VERSIONS - CLIENT_LIMITS
+    assert dict(listed(section(PAGE, "Limits"))) == {name: as_listed(LIMITS[name]) for name in expected_names}
 
 
 @has_curl
 def test_the_examples_of_settings_do_what_they_say(tmp_path: Path) -> None:
-    run_section(PAGE, "Checking the configuration", tmp_path, is_served=False)
+    run_section(PAGE, "Checking the configuration", tmp_path, start_node=False)
 
 
-def test_the_file_of_the_example_is_one_that_a_node_takes(tmp_path: Path) -> None:
+def test_example_configuration_file_is_valid(tmp_path: Path) -> None:
     file = tmp_path / "settings.toml"
     (text,) = blocks(PAGE, "toml")
     file.write_text(text)

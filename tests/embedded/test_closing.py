@@ -8,35 +8,35 @@ import pytest
 
 from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.runtime import node as runtime
+from kvgossip.runtime import node
 from tests.runtime.peers import until
 
 
-async def count_visits(node_count: int, *, at_once: int) -> int:
+async def count_visits(node_count: int, *, concurrency: int) -> int:
     """What a node that stays has counted when ``node_count`` others have each added 1 and closed."""
     [seed] = free_addresses(1)
-    turns = asyncio.Semaphore(at_once)
+    slots = asyncio.Semaphore(concurrency)
 
     async def visit(number: int) -> None:
-        async with turns, Node(node=f"n{number}", peer_listen="127.0.0.1:0", seeds=seed) as node:
+        async with slots, Node(node=f"n{number}", peer_listen="127.0.0.1:0", seeds=seed) as node:
             await node.counter("visits").add()
         assert node.unreplicated_writes == 0
 
-    async with Node(node="stays", peer_listen=seed) as stays:
-        await stays.set("first", 1)
+    async with Node(node="stays", peer_listen=seed) as survivor:
+        await survivor.set("first", 1)
         await asyncio.gather(*map(visit, range(node_count)))
-        return int(await stays.get("visits"))
+        return int(await survivor.get("visits"))
 
 
 @pytest.mark.long
 def test_short_lived_nodes_that_each_add_one_and_close_lose_nothing() -> None:
-    assert asyncio.run(count_visits(60, at_once=6)) == 60
+    assert asyncio.run(count_visits(60, concurrency=6)) == 60
 
 
 def test_closing_without_a_confirmation_warns_and_counts_but_does_not_raise(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(runtime, "LEAVE_TIMEOUT_MS", 0)
+    monkeypatch.setattr(node, "LEAVE_TIMEOUT_MS", 0)
     [seed] = free_addresses(1)
 
     async def main() -> Node:

@@ -8,12 +8,12 @@ import pytest
 import kvgossip
 from kvgossip import Client, Conflict, Node
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.embedded import node as embedded
-from kvgossip.service import version_check as release
+from kvgossip.embedded import node
+from kvgossip.service import version_check
 from tests.runtime.peers import until
 
 
-def test_it_has_the_calls_of_the_client():
+def test_an_embedded_node_supports_the_client_api():
     async def main():
         async with Node(node="a", peer_listen="127.0.0.1:0") as node:
             written = await node.set("a", {"b": 1}, ttl=60)
@@ -29,35 +29,35 @@ def test_it_has_the_calls_of_the_client():
             assert (await node.mv.get("m")).values == (1,)
             assert await node.delete_prefix("b") == 1
             assert await node.count() == 0
-        for ask in (lambda: node.get("a"), lambda: Node().get("a")):
+        for read in (lambda: node.get("a"), lambda: Node().get("a")):
             with pytest.raises(RuntimeError, match="not running"):
-                await ask()
+                await read()
 
     asyncio.run(main())
 
 
 @pytest.mark.long
-def test_the_processes_of_a_service_find_each_other_by_the_usual_port():
+def test_embedded_nodes_discover_each_other_through_the_default_ports():
     """Whoever comes first has it, and the others find that one. It may go, and another one take its place."""
 
     async def main():
-        async with Node(node="a", seeds="127.0.0.1") as one, Node(node="b", seeds="127.0.0.1") as other:
-            await one.set("flags/a", 1)
-            async with other.follow("flags/") as flags:
+        async with Node(node="a", seeds="127.0.0.1") as first, Node(node="b", seeds="127.0.0.1") as second:
+            await first.set("flags/a", 1)
+            async with second.follow("flags/") as flags:
                 await until(lambda: flags.get("a") == 1)
-            await one.close()
+            await first.close()
             async with Node(node="c", seeds="127.0.0.1") as third:
-                await until(lambda: other.members.get("c") == third.members.get("b") == "alive")
+                await until(lambda: second.members.get("c") == third.members.get("b") == "alive")
                 assert await third.get("flags/a") == 1
 
     asyncio.run(main())
 
 
-def test_nothing_of_it_is_left_also_if_its_start_was_broken_off(monkeypatch):
+def test_no_task_or_thread_leaks_even_if_startup_is_canceled(monkeypatch):
     async def main():
         async with Node(node="a", peer_listen="127.0.0.1:0", listen="127.0.0.1:0"):
             pass
-        monkeypatch.setattr(embedded, "wait_until_ready", lambda _: asyncio.Event().wait())
+        monkeypatch.setattr(node, "wait_until_ready", lambda _: asyncio.Event().wait())
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.5), Node(node="b", peer_listen="127.0.0.1:0", listen="127.0.0.1:0"):
                 pass
@@ -68,19 +68,19 @@ def test_nothing_of_it_is_left_also_if_its_start_was_broken_off(monkeypatch):
     assert set(threading.enumerate()) <= before
 
 
-def test_clients_reach_it_if_it_listens_for_them():
+def test_an_embedded_node_serves_http_clients_if_listen_is_set():
     async def main():
-        (place,) = free_addresses(1)
-        async with Node(listen=place, peer_listen="127.0.0.1:0") as node:
-            client = Client(f"http://{place}")
+        (address,) = free_addresses(1)
+        async with Node(listen=address, peer_listen="127.0.0.1:0") as node:
+            client = Client(f"http://{address}")
             await asyncio.to_thread(client.set, "a", 1)
             assert await node.get("a") == 1
 
     asyncio.run(main())
 
 
-def test_a_client_of_another_release_beside_it_is_named(monkeypatch):
-    assert kvgossip.__version__ == release.RELEASE
+def test_a_client_package_from_another_release_is_reported(monkeypatch):
+    assert kvgossip.__version__ == version_check.RELEASE
     monkeypatch.setattr(kvgossip, "__version__", "9.0")
     with pytest.raises(ImportError, match=r"kvgossip-client 9.0 was installed over kvgossip 0.*uninstall"):
         Node()

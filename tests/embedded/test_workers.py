@@ -11,7 +11,7 @@ import pytest
 
 from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.embedded import local_discovery as places
+from kvgossip.embedded import local_discovery
 from kvgossip.embedded import node as embedded
 from kvgossip.embedded.log import EmbeddedLog
 from kvgossip.errors import KvGossipError
@@ -26,7 +26,7 @@ from tests.suites import long
 def ports(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Four free ports in place of 7701 to 7716."""
     free = [Endpoint.parse(address).port for address in free_addresses(4)]
-    monkeypatch.setattr(places, "PORTS", free)
+    monkeypatch.setattr(local_discovery, "DISCOVERY_PORTS", free)
     return free
 
 

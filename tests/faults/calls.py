@@ -17,7 +17,7 @@ ACKNOWLEDGED = (201, 204)
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     status: int
     headers: dict[str, str]
     body: bytes
@@ -39,27 +39,27 @@ class Client:
 
     def call(
         self, method: str, target: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
-    ) -> Answer:
+    ) -> Response:
         try:
             self._connection.request(method, target, body, headers or {})
             response = self._connection.getresponse()
-            answered = {name.lower(): value for name, value in response.getheaders()}
-            return Answer(response.status, answered, response.read())
+            response_headers = {name.lower(): value for name, value in response.getheaders()}
+            return Response(response.status, response_headers, response.read())
         except (OSError, HTTPException):
             self._connection.close()
             raise
 
-    def put(self, key: str, value: str) -> Answer:
+    def put(self, key: str, value: str) -> Response:
         return self.call("PUT", f"/v1/kv/{quote(key)}", value.encode())
 
-    def get(self, key: str) -> Answer:
+    def get(self, key: str) -> Response:
         return self.call("GET", f"/v1/kv/{quote(key)}")
 
     def close(self) -> None:
         self._connection.close()
 
 
-def call(node: NodeProcess, method: str, target: str, body: bytes | None = None) -> Answer:
+def call(node: NodeProcess, method: str, target: str, body: bytes | None = None) -> Response:
     """One call on a connection of its own."""
     client = Client(node)
     try:
@@ -68,28 +68,28 @@ def call(node: NodeProcess, method: str, target: str, body: bytes | None = None)
         client.close()
 
 
-def put(node: NodeProcess, key: str, value: str) -> Answer:
+def put(node: NodeProcess, key: str, value: str) -> Response:
     return call(node, "PUT", f"/v1/kv/{quote(key)}", value.encode())
 
 
-def get(node: NodeProcess, key: str) -> Answer:
+def get(node: NodeProcess, key: str) -> Response:
     return call(node, "GET", f"/v1/kv/{quote(key)}")
 
 
-def put_mv(node: NodeProcess, key: str, value: str) -> Answer:
+def put_mv(node: NodeProcess, key: str, value: str) -> Response:
     """Write an ``mv`` value without a context, so that it stands beside whatever is there."""
     return call(node, "PUT", f"/v1/mv/{quote(key)}", value.encode())
 
 
 def siblings(node: NodeProcess, key: str) -> set[str]:
     """The values of an ``mv`` key."""
-    answer = call(node, "GET", f"/v1/mv/{quote(key)}")
-    if answer.status == 300:
-        return {b64decode(sibling["value"]).decode() for sibling in answer.json()}
-    return {answer.body.decode()} if answer.status == 200 else set()
+    response = call(node, "GET", f"/v1/mv/{quote(key)}")
+    if response.status == 300:
+        return {b64decode(sibling["value"]).decode() for sibling in response.json()}
+    return {response.body.decode()} if response.status == 200 else set()
 
 
-def holds(node: NodeProcess, key: str) -> bool:
+def has_key(node: NodeProcess, key: str) -> bool:
     return get(node, key).status == 200
 
 
@@ -105,29 +105,33 @@ def members(node: NodeProcess) -> dict[str, dict[str, Any]]:
 def _json(node: NodeProcess, target: str) -> Any:
     client = Client(node)
     try:
-        answer = client.call("GET", target)
-        assert answer.status == 200, answer
-        return answer.json()
+        response = client.call("GET", target)
+        assert response.status == 200, response
+        return response.json()
     finally:
         client.close()
 
 
-def until(claim: Callable[[], object], what: str, timeout_s: float = 20.0, *, pause_s: float = 0.05) -> float:
+def until(
+    condition: Callable[[], object], description: str, timeout_s: float = 20.0, *, pause_s: float = 0.05
+) -> float:
     """Wait until ``claim`` is true. Returns the seconds that it took."""
-    began_s = time.monotonic()
-    while not claim():
-        assert time.monotonic() < began_s + timeout_s, f"after {timeout_s:.0f} s still not: {what}"
+    started_s = time.monotonic()
+    while not condition():
+        assert time.monotonic() < started_s + timeout_s, f"after {timeout_s:.0f} s still not: {description}"
         time.sleep(pause_s)
-    return time.monotonic() - began_s
+    return time.monotonic() - started_s
 
 
 def converged(nodes: Iterable[NodeProcess]) -> bool:
     """True if all nodes report the same root, and clocks without holes."""
     reports = [status(node) for node in nodes]
-    return len({str(one["root"]) for one in reports}) == 1 and not any(one["clock_holes"] for one in reports)
+    return len({str(report["root"]) for report in reports}) == 1 and not any(
+        report["clock_holes"] for report in reports
+    )
 
 
-def check_kept(node: NodeProcess, acknowledged: dict[str, str]) -> None:
+def check_writes_survive(node: NodeProcess, acknowledged: dict[str, str]) -> None:
     """Assert that ``node`` serves every acknowledged write, with its value."""
     client = Client(node)
     lost = [key for key, value in acknowledged.items() if client.get(key).body != value.encode()]
@@ -136,7 +140,7 @@ def check_kept(node: NodeProcess, acknowledged: dict[str, str]) -> None:
 
 
 @dataclass
-class Load:
+class WriteLoad:
     """Writes new keys to one node from a few threads, and remembers what was acknowledged."""
 
     node: NodeProcess
@@ -146,14 +150,14 @@ class Load:
     pause_s: float = 0.0
     acknowledged: dict[str, str] = field(default_factory=dict)
     dots: dict[str, str] = field(default_factory=dict)
-    refused: list[Answer] = field(default_factory=list)
+    rejected: list[Response] = field(default_factory=list)
     unanswered: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self._stopped = Event()
         self._workers = [Thread(target=self._work, args=(i,), daemon=True) for i in range(self.threads)]
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> "WriteLoad":
         for worker in self._workers:
             worker.start()
         return self
@@ -175,13 +179,13 @@ class Load:
             key, number = f"{self.prefix}-{worker}-{number}", number + 1
             value = f"{key} {self.value}"
             try:
-                answer = client.put(key, value)
+                response = client.put(key, value)
             except (OSError, HTTPException):
                 self.unanswered.append(key)
                 break
-            if answer.status in ACKNOWLEDGED:
-                self.dots[key] = answer.headers["kv-dot"]
+            if response.status in ACKNOWLEDGED:
+                self.dots[key] = response.headers["kv-dot"]
                 self.acknowledged[key] = value
             else:
-                self.refused.append(answer)
+                self.rejected.append(response)
         client.close()

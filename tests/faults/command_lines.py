@@ -14,27 +14,27 @@ COMMAND_TIMEOUT_S = 90.0
 
 
 @dataclass(slots=True)
-class Running:
+class BackgroundCommand:
     """A command that goes on. What it prints is in ``log``."""
 
     process: subprocess.Popen[bytes]
     log: Path
 
     @property
-    def said(self) -> str:
+    def output(self) -> str:
         return self.log.read_text(errors="replace")
 
     def wait_for(self, text: str, timeout_s: float = 60.0) -> None:
         """Wait until it has printed ``text``. Fails if it ends without that."""
 
-        def has_said() -> bool:
+        def has_printed() -> bool:
             has_ended = self.process.poll() is not None
-            assert text in self.said or not has_ended, f"it ended without {text!r}:\n{self.said}"
-            return text in self.said
+            assert text in self.output or not has_ended, f"it ended without {text!r}:\n{self.output}"
+            return text in self.output
 
-        until(has_said, f"{text!r} is printed in {self.log}", timeout_s)
+        until(has_printed, f"{text!r} is printed in {self.log}", timeout_s)
 
-    def end(self) -> int:
+    def terminate(self) -> int:
         """SIGTERM, and wait. Returns the exit code."""
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(COMMAND_TIMEOUT_S)
@@ -43,7 +43,7 @@ class Running:
 def run(machine: Machine, line: str) -> subprocess.CompletedProcess[str]:
     """Run a line to its end."""
     return subprocess.run(
-        _words(machine, line),
+        _argv(machine, line),
         cwd=machine.directory,
         env=machine.environment,
         capture_output=True,
@@ -52,23 +52,23 @@ def run(machine: Machine, line: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def start(machine: Machine, line: str, *, under: Sequence[str] = ()) -> Running:
+def start(machine: Machine, line: str, *, under: Sequence[str] = ()) -> BackgroundCommand:
     """Start a line that goes on, perhaps under another program. It is killed at the end of the test."""
-    machine.end()
+    machine.kill()
     log = machine.directory / f"{len(list(machine.directory.glob('*.log')))}.log"
     with log.open("wb") as output:
         machine.process = subprocess.Popen(
-            _words(replace(machine, program=[*under, *machine.program]), line),
+            _argv(replace(machine, program=[*under, *machine.program]), line),
             cwd=machine.directory,
             env={**machine.environment, "PYTHONDONTWRITEBYTECODE": "1"},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
         )
-    return Running(machine.process, log)
+    return BackgroundCommand(machine.process, log)
 
 
-def _words(machine: Machine, line: str) -> list[str]:
+def _argv(machine: Machine, line: str) -> list[str]:
     program, *words = shlex.split(line)
     assert program == "kvgossip"
     return machine.command(*words)

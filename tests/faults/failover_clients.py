@@ -6,7 +6,7 @@ from random import Random
 from threading import Event, Thread
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import ACKNOWLEDGED, Answer, Client, until
+from tests.faults.calls import ACKNOWLEDGED, Client, Response, until
 from tests.releases.visible_state import siblings
 
 TRIES_MAX = 200
@@ -14,7 +14,7 @@ TRIES_MAX = 200
 TRY_PAUSE_S = 0.02
 
 
-class RoamingLoad:
+class FailoverLoad:
     """Writes ``kv`` keys, and changes ``mv`` keys with the context of their last read.
 
     A client goes on with another node on a refused connection and on 503. Anything else but success has
@@ -25,14 +25,14 @@ class RoamingLoad:
         self.acknowledged: dict[str, str] = {}
         """By path: the last value."""
         self.failed: list[str] = []
-        self.turned_away = 0
+        self.failover_count = 0
         """Tries that ended with a refused connection or a 503."""
         self._nodes = nodes
         self._pause_s = pause_s
         self._stopped = Event()
         self._workers = [Thread(target=self._work, args=(i,), daemon=True) for i in range(threads)]
 
-    def __enter__(self) -> "RoamingLoad":
+    def __enter__(self) -> "FailoverLoad":
         for worker in self._workers:
             worker.start()
         return self
@@ -43,10 +43,10 @@ class RoamingLoad:
             worker.join(30.0)
             assert not worker.is_alive(), "a client of the load hangs"
 
-    def wait_served(self, count: int) -> None:
+    def wait_for_writes(self, count: int) -> None:
         """Wait until ``count`` more keys are written."""
-        wanted = len(self.acknowledged) + count
-        until(lambda: len(self.acknowledged) >= wanted, f"{count} more writes")
+        expected = len(self.acknowledged) + count
+        until(lambda: len(self.acknowledged) >= expected, f"{count} more writes")
 
     def lost_at(self, node: NodeProcess) -> list[str]:
         """The paths whose last value ``node`` does not show.
@@ -56,65 +56,65 @@ class RoamingLoad:
         client, lost = Client(node), []
         for path, value in self.acknowledged.items():
             is_mv = path.startswith("/v1/mv/")
-            answer = client.call("GET", path, None, {"Accept": "application/json"} if is_mv else {})
-            if value.encode() not in ([body for _, body in siblings(answer)] if is_mv else [answer.body]):
+            response = client.call("GET", path, None, {"Accept": "application/json"} if is_mv else {})
+            if value.encode() not in ([body for _, body in siblings(response)] if is_mv else [response.body]):
                 lost.append(path)
         client.close()
         return lost
 
     def _work(self, worker: int) -> None:
-        random, kept, number = Random(worker), dict[str, Client](), 0
-        changed = f"/v1/mv/roaming-{worker}"
+        random, connections, number = Random(worker), dict[str, Client](), 0
+        mv_path = f"/v1/mv/roaming-{worker}"
         while not self._stopped.wait(self._pause_s):
             number += 1
-            self._write(random, kept, f"/v1/kv/roaming-{worker}-{number}", f"value {number}", None)
-            read = self._ask(random, kept, "GET", changed)
+            self._write(random, connections, f"/v1/kv/roaming-{worker}-{number}", f"value {number}", None)
+            read = self._request(random, connections, "GET", mv_path)
             if read is not None:
                 # Sent twice, it would leave two values. So it gets a connection of its own.
                 fresh: dict[str, Client] = {}
-                self._write(random, fresh, changed, f"value {number}", read.headers.get("kv-context"))
+                self._write(random, fresh, mv_path, f"value {number}", read.headers.get("kv-context"))
                 _close(fresh)
-        _close(kept)
+        _close(connections)
 
     def _write(
-        self, random: Random, kept: dict[str, Client], path: str, value: str, context: str | None
+        self, random: Random, connections: dict[str, Client], path: str, value: str, context: str | None
     ) -> None:
         headers = {} if context is None else {"Kv-Context": context}
-        answer = self._ask(random, kept, "PUT", path, value.encode(), headers)
-        if answer is not None and answer.status in ACKNOWLEDGED:
+        response = self._request(random, connections, "PUT", path, value.encode(), headers)
+        if response is not None and response.status in ACKNOWLEDGED:
             self.acknowledged[path] = value
-        elif answer is not None:
-            self.failed.append(f"PUT {path}: {answer.status} {answer.body!r}")
+        elif response is not None:
+            self.failed.append(f"PUT {path}: {response.status} {response.body!r}")
 
-    def _ask(
+    def _request(
         self,
         random: Random,
-        kept: dict[str, Client],
+        connections: dict[str, Client],
         method: str,
         path: str,
         body: bytes | None = None,
         headers: dict[str, str] | None = None,
-    ) -> Answer | None:
+    ) -> Response | None:
         """The first answer of any node. ``kept``: connections by node, which stay open."""
         for _ in range(TRIES_MAX):
             node = random.choice(self._nodes)
-            client = kept.pop(node.name, None)
+            client = connections.pop(node.name, None)
             is_reused = client is not None
             client = client or Client(node)
             try:
-                answer = client.call(method, path, body, headers)
+                response = client.call(method, path, body, headers)
             except ConnectionRefusedError:
-                answer = None
+                response = None
             except (OSError, HTTPException) as error:
                 if is_reused:
                     continue
                 self.failed.append(f"{method} {path} at {node.name}: {error!r}")
                 return None
-            if answer is not None and answer.status != 503:
-                kept[node.name] = client
-                return answer
+            if response is not None and response.status != 503:
+                connections[node.name] = client
+                return response
             client.close()
-            self.turned_away += 1
+            self.failover_count += 1
             self._stopped.wait(TRY_PAUSE_S)
         self.failed.append(f"{method} {path}: no node answers")
         return None

@@ -25,17 +25,25 @@ from hypothesis import strategies as st
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S
 from tests.faults.calls import Client, get, put, status
-from tests.faults.hostile_frames import BROKEN, FRAMES, ask_root, decoded, is_hello, may_write, proven
+from tests.faults.hostile_frames import (
+    BROKEN,
+    FRAMES,
+    authenticated_peer,
+    decoded,
+    is_hello,
+    may_write,
+    request_root,
+)
 from tests.faults.memory import MemoryWatch
 from tests.faults.raw_peer import RawPeer, cluster_secret
-from tests.hypothesis_inputs import drawn
+from tests.hypothesis_inputs import seeded_examples
 
 READ_S_MAX = 5.0
 GROWN_BYTES_MAX = 64 << 20
 SILENT_S = OPENING_TIMEOUT_S + 4.0
 FRAMES_KEPT = 200
-EXAMPLES_A_ROUND = 50
-HONEST = {f"honest{number}": "v" * number for number in range(50)}
+EXAMPLES_PER_ROUND = 50
+BASELINE = {f"honest{number}": "v" * number for number in range(50)}
 
 _examples = st.lists(
     st.sampled_from(sorted(FRAMES)).flatmap(lambda kind: st.tuples(st.just(kind), FRAMES[kind])),
@@ -65,49 +73,49 @@ class Reader:
 
     def _work(self) -> None:
         client = Client(self._node, timeout_s=READ_S_MAX)
-        keys = sorted(HONEST)
+        keys = sorted(BASELINE)
         while not self._stopped.wait(0.02):
             key = keys[self.count % len(keys)]
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             try:
                 body = client.get(key).body
             except Exception as error:
-                self.failure = f"GET {key}: {error!r} after {time.monotonic() - began_s:.2f} s"
+                self.failure = f"GET {key}: {error!r} after {time.monotonic() - started_s:.2f} s"
                 return
-            self.slowest_s = max(self.slowest_s, time.monotonic() - began_s)
-            if body != HONEST[key].encode():
+            self.slowest_s = max(self.slowest_s, time.monotonic() - started_s)
+            if body != BASELINE[key].encode():
                 self.failure = f"GET {key} answers {body!r}"
                 return
             self.count += 1
 
 
-class Liar:
+class FrameFuzzer:
     """Sends lies to one node, and checks how it reacts."""
 
     def __init__(self, node: NodeProcess, rng: Random) -> None:
         self.sent: Counter[str] = Counter()
-        self.refused_count = 0
+        self.invalid_count = 0
         """Frames that are not messages: the node must count at least this many."""
         self._node = node
         self._rng = rng
-        self._kept: list[bytes] = []
+        self._past_frames: list[bytes] = []
         self._handshake: list[bytes] = []
         self._root = self._settled_root()
 
-    def lie(self, frames: list[tuple[str, bytes]]) -> None:
+    def run_example(self, frames: list[tuple[str, bytes]]) -> None:
         """Run one example."""
         rng = self._rng
-        frames += [("replay", rng.choice(self._kept)) for _ in range(5) if self._kept]
+        frames += [("replay", rng.choice(self._past_frames)) for _ in range(5) if self._past_frames]
         wrote = False
-        with closing(proven(self._node)) as peer:
+        with closing(authenticated_peer(self._node)) as peer:
             for kind, frame in frames:
                 if not is_hello(frame):
                     peer.send(frame)
-                    self._note(kind, frame)
+                    self._record(kind, frame)
                     wrote |= may_write(frame)
-            root = ask_root(peer)
+            root = request_root(peer)
             if rng.random() < 0.05:
-                self._break(peer)
+                self._send_broken_frame(peer)
         if wrote:
             self._root = self._settled_root()
         else:
@@ -121,20 +129,20 @@ class Liar:
         assert report["is_ready"]
         assert report["read_only_because"] is None
         assert report["counters"]["internal_errors"] == 0
-        assert report["counters"]["frames_refused"] >= self.refused_count
+        assert report["counters"]["frames_refused"] >= self.invalid_count
         assert "Traceback" not in self._node.log.read_text()
-        for key, value in HONEST.items():
+        for key, value in BASELINE.items():
             assert get(self._node, key).body == value.encode()
 
-    def _note(self, kind: str, frame: bytes) -> None:
+    def _record(self, kind: str, frame: bytes) -> None:
         self.sent[kind] += 1
-        self.refused_count += decoded(frame) is None
+        self.invalid_count += decoded(frame) is None
         if len(frame) < 10_000:
-            self._kept.append(frame)
-        if len(self._kept) > FRAMES_KEPT:
-            del self._kept[self._rng.randrange(FRAMES_KEPT)]
+            self._past_frames.append(frame)
+        if len(self._past_frames) > FRAMES_KEPT:
+            del self._past_frames[self._rng.randrange(FRAMES_KEPT)]
 
-    def _break(self, peer: RawPeer) -> None:
+    def _send_broken_frame(self, peer: RawPeer) -> None:
         kind = self._rng.choice(sorted(BROKEN))
         BROKEN[kind](peer)
         assert peer.is_closed(SILENT_S), f"the node keeps the connection after this: {kind}"
@@ -153,38 +161,38 @@ class Liar:
     def _settled_root(self) -> int:
         """The root once everything sent so far is committed, which an honest write waits for."""
         assert put(self._node, "settled", f"{self.sent.total()}").status in (201, 204)
-        with closing(proven(self._node)) as peer:
-            return ask_root(peer)
+        with closing(authenticated_peer(self._node)) as peer:
+            return request_root(peer)
 
 
-def fuzz(node: NodeProcess, *, seconds: float, examples: int, rng_seed: int) -> Liar:
+def fuzz(node: NodeProcess, *, seconds: float, examples: int, rng_seed: int) -> FrameFuzzer:
     """Send lies for ``seconds``, or ``examples`` of them if that is less. Raises on the first violation."""
-    for key, value in HONEST.items():
+    for key, value in BASELINE.items():
         assert put(node, key, value).status == 201
     rng = Random(rng_seed)
-    liar, memory, began_s = Liar(node, rng), MemoryWatch(node), time.monotonic()
+    fuzzer, memory, started_s = FrameFuzzer(node, rng), MemoryWatch(node), time.monotonic()
     with Reader(node) as reader:
-        while examples > 0 and time.monotonic() - began_s < seconds and reader.failure is None:
-            _lie_some(liar, min(examples, EXAMPLES_A_ROUND), rng.getrandbits(32))
-            examples -= EXAMPLES_A_ROUND
+        while examples > 0 and time.monotonic() - started_s < seconds and reader.failure is None:
+            _run_round(fuzzer, min(examples, EXAMPLES_PER_ROUND), rng.getrandbits(32))
+            examples -= EXAMPLES_PER_ROUND
             node.check_alive()
-            memory.look(f"{liar.sent.total():,} frames")
+            memory.sample(f"{fuzzer.sent.total():,} frames")
     assert reader.failure is None, reader.failure
-    liar.check()
+    fuzzer.check()
     assert reader.slowest_s < READ_S_MAX, f"a read took {reader.slowest_s:.1f} s"
     print(f"{reader.count:,} honest reads, the slowest {reader.slowest_s:.2f} s")
     print(memory)
     assert memory.grown_bytes < GROWN_BYTES_MAX, "the memory has grown"
-    return liar
+    return fuzzer
 
 
-def _lie_some(liar: Liar, examples: int, rng_seed: int) -> None:
-    @drawn(rng_seed, examples)
+def _run_round(fuzzer: FrameFuzzer, examples: int, rng_seed: int) -> None:
+    @seeded_examples(rng_seed, examples)
     @given(frames=_examples)
-    def lie(frames: list[tuple[str, bytes]]) -> None:
-        liar.lie(frames)
+    def run_example(frames: list[tuple[str, bytes]]) -> None:
+        fuzzer.run_example(frames)
 
-    lie()
+    run_example()
 
 
 def main() -> None:
@@ -196,19 +204,21 @@ def main() -> None:
     parser.add_argument("--rng-seed", type=int, default=int(time.time()))
     arguments = parser.parse_args()
     print(f"--rng-seed {arguments.rng_seed}", flush=True)
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     with LocalCluster(1) as cluster:
         node = cluster.nodes[0]
         cluster.start()
         cluster.wait_ready()
-        liar = fuzz(node, seconds=arguments.seconds, examples=arguments.examples, rng_seed=arguments.rng_seed)
+        fuzzer = fuzz(
+            node, seconds=arguments.seconds, examples=arguments.examples, rng_seed=arguments.rng_seed
+        )
         counters = status(node)["counters"]
-    for kind, count in sorted(liar.sent.items()):
+    for kind, count in sorted(fuzzer.sent.items()):
         print(f"sent     {kind:36} {count:10,}")
     for name, count in sorted(counters.items()):
         if count and not name.startswith(("bytes", "rumors", "exchanges", "recount")):
             print(f"counted  {name:36} {count:10,}")
-    print(f"{liar.sent.total():,} frames in {time.monotonic() - began_s:.0f} s, no violation")
+    print(f"{fuzzer.sent.total():,} frames in {time.monotonic() - started_s:.0f} s, no violation")
 
 
 if __name__ == "__main__":

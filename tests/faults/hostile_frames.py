@@ -19,9 +19,9 @@ from kvgossip.model.history.record import Source, VersionId, record_key
 from kvgossip.model.ids import Generation, Key, Kind, ReplicaId, StartNumber, check_key, is_history, make_key
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
-from tests.faults.raw_peer import NOBODY, RawPeer, cluster_secret
+from tests.faults.raw_peer import UNUSED_ADDRESS, RawPeer, cluster_secret
 from tests.model.strategies import ENTRIES, mutated
-from tests.wire import strategies as wire
+from tests.wire import strategies
 from tests.wire.test_golden import GOLDEN
 
 VERSION = bytes([WIRE_VERSION])
@@ -49,16 +49,16 @@ BROKEN: dict[str, Callable[[RawPeer], None]] = {
 
 CARRIES_ENTRIES = (m.RumorPush, m.Compared, m.Fetched, m.Give, m.Chunk)
 
-_members = wire.members_of(
+_members = strategies.members_of(
     replicas=st.integers(1, 9),
     generations=st.integers(1, 3),
-    peers=st.sampled_from([NOBODY, "127.0.0.1:0", "é", "127.0.0.1:70000"]),
+    peers=st.sampled_from([UNUSED_ADDRESS, "127.0.0.1:0", "é", "127.0.0.1:70000"]),
 )
-_of_members = wire.member_messages_of(wire.records_of(_members))
+_of_members = strategies.member_messages_of(strategies.records_of(_members))
 _harmless = st.one_of(
     [
         _of_members.get(kind, messages)
-        for kind, messages in wire.MESSAGES.items()
+        for kind, messages in strategies.MESSAGES.items()
         if kind not in (m.Hello, *CARRIES_ENTRIES)
     ]
 )
@@ -85,16 +85,16 @@ _poison = st.tuples(_own_keys, mutated(_entries.map(lambda entry: entry[1])) | s
 
 
 def _carriers(entries: st.SearchStrategy[tuple[Key, bytes]]) -> st.SearchStrategy[m.Message]:
-    carried = wire.tuples_of(entries.map(lambda entry: m.Carried(*entry)))
-    return st.builds(m.RumorPush, wire.u64, carried, st.just(())) | st.builds(
-        m.Give, wire.u64, wire.u64, carried, st.just(())
+    carried = strategies.tuples_of(entries.map(lambda entry: m.InlineEntry(*entry)))
+    return st.builds(m.RumorPush, strategies.u64, carried, st.just(())) | st.builds(
+        m.Give, strategies.u64, strategies.u64, carried, st.just(())
     )
 
 
 _scalars = (
     st.none()
     | st.booleans()
-    | wire.uints((1 << 64) - 1)
+    | strategies.uints((1 << 64) - 1)
     | st.integers(-(1 << 63), -1)
     | st.sampled_from([float("nan"), float("inf"), -0.0, 1.0])
     | st.binary(max_size=20)
@@ -165,7 +165,7 @@ def is_hello(frame: bytes) -> bool:
     return isinstance(decoded(frame), m.Hello)
 
 
-def _is_well_formed(carried: m.Carried) -> bool:
+def _is_well_formed(carried: m.InlineEntry) -> bool:
     try:
         decode_entry(check_key(carried.key), carried.data)
     except EncodingError:
@@ -173,24 +173,33 @@ def _is_well_formed(carried: m.Carried) -> bool:
     return True
 
 
-def proven(node: NodeProcess) -> RawPeer:
+def authenticated_peer(node: NodeProcess) -> RawPeer:
     """A peer with the secret, known to the node as a replica that holds nothing."""
     peer = RawPeer(node)
     peer.shake_hands(cluster_secret(node))
-    mine = m.Known(ReplicaId(7), Generation(1), StartNumber(7), 0)
-    heard = codec.decode(peer.receive())
-    while not isinstance(heard, m.Hello):  # the node sends other messages before it
-        heard = codec.decode(peer.receive())
-    about, start = replace(heard.me, counter=0), heard.me.start_number
-    kin = m.Hello(mine, about, True, start, heard.cluster, heard.digest_seed, is_kin=True, features=FEATURES)
-    peer.send(codec.encode(kin))
+    local = m.ReplicaInfo(ReplicaId(7), Generation(1), StartNumber(7), 0)
+    received = codec.decode(peer.receive())
+    while not isinstance(received, m.Hello):  # the node sends other messages before it
+        received = codec.decode(peer.receive())
+    remote, start = replace(received.sender, counter=0), received.sender.start_number
+    hello = m.Hello(
+        local,
+        remote,
+        True,
+        start,
+        received.cluster,
+        received.digest_seed,
+        is_same_cluster=True,
+        features=FEATURES,
+    )
+    peer.send(codec.encode(hello))
     return peer
 
 
-def ask_root(peer: RawPeer) -> int:
+def request_root(peer: RawPeer) -> int:
     """Ask the node for its root. It answers after it has read everything that was sent before."""
     peer.send(codec.encode(m.RootAsk(99)))
     while True:
-        heard = codec.decode(peer.receive())
-        if isinstance(heard, m.RootAnswer) and heard.sequence == 99:
-            return heard.root
+        received = codec.decode(peer.receive())
+        if isinstance(received, m.RootAnswer) and received.sequence == 99:
+            return received.root

@@ -13,15 +13,15 @@ class MemoryWatch:
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
-        self._began_s = self._printed_s = time.monotonic()
+        self._started_s = self._printed_s = time.monotonic()
         self.start_bytes = node.resident_bytes
 
-    def look(self, done: str) -> None:
+    def sample(self, progress: str) -> None:
         now_s = time.monotonic()
         if now_s - self._printed_s >= PRINTED_EVERY_S:
             self._printed_s = now_s
             print(
-                f"{now_s - self._began_s:5.0f} s  {done}  {self._node.resident_bytes / _MB:.0f} MB",
+                f"{now_s - self._started_s:5.0f} s  {progress}  {self._node.resident_bytes / _MB:.0f} MB",
                 flush=True,
             )
 

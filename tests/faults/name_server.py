@@ -10,7 +10,7 @@ from bench.harness.namespaces import Network
 _PORT = 53
 _HEADER_BYTES = 12
 _TYPE_A = b"\x00\x01"
-_ANSWERED = b"\x81\x80"  # a response, and recursion is available
+_NO_ERROR = b"\x81\x80"  # a response, and recursion is available
 _NO_SUCH_NAME = b"\x81\x83"
 UNKNOWN = ""
 """The address of a host of which it says that there is none."""
@@ -20,34 +20,34 @@ _POLL_S = 0.1
 @contextmanager
 def name_server(net: Network, hosts: Mapping[str, str]) -> Iterator[None]:
     """Answer the nodes that start within the block. ``hosts`` may change meanwhile."""
-    is_over = Event()
-    with ExitStack() as cleanup, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
-        asked.bind((net.host, _PORT))
-        asked.settimeout(_POLL_S)
+    stopped = Event()
+    with ExitStack() as cleanup, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
+        listener.bind((net.host, _PORT))
+        listener.settimeout(_POLL_S)
         net.write_etc(cleanup, "resolv.conf", f"nameserver {net.host}\n")
         net.write_etc(cleanup, "nsswitch.conf", "hosts: files dns\n")
         net.write_etc(cleanup, "hosts", "127.0.0.1 localhost\n")
-        server = Thread(target=_serve, args=(asked, hosts, is_over), daemon=True)
+        server = Thread(target=_serve, args=(listener, hosts, stopped), daemon=True)
         server.start()
         try:
             yield
         finally:
-            is_over.set()
+            stopped.set()
             server.join()
 
 
-def _serve(asked: socket.socket, hosts: Mapping[str, str], is_over: Event) -> None:
-    while not is_over.is_set():
+def _serve(listener: socket.socket, hosts: Mapping[str, str], stopped: Event) -> None:
+    while not stopped.is_set():
         try:
-            question, client = asked.recvfrom(512)
+            question, client = listener.recvfrom(512)
         except TimeoutError:
             continue
-        answer = _answer(question, hosts)
-        if answer is not None:
-            asked.sendto(answer, client)
+        response = _build_response(question, hosts)
+        if response is not None:
+            listener.sendto(response, client)
 
 
-def _answer(question: bytes, hosts: Mapping[str, str]) -> bytes | None:
+def _build_response(question: bytes, hosts: Mapping[str, str]) -> bytes | None:
     """The answer of RFC 1035 to one question for an address; None for a host that is not known."""
     labels, at = [], _HEADER_BYTES
     while length := question[at]:
@@ -56,10 +56,10 @@ def _answer(question: bytes, hosts: Mapping[str, str]) -> bytes | None:
     address = hosts.get(".".join(labels).lower())
     if address is None:
         return None
-    asked = question[_HEADER_BYTES : at + 5]
-    has_address = address != UNKNOWN and asked[-4:-2] == _TYPE_A  # none has an IPv6 address
-    flags = _NO_SUCH_NAME if address == UNKNOWN else _ANSWERED
-    head = question[:2] + flags + b"\x00\x01" + bytes([0, has_address]) + bytes(4) + asked
+    query = question[_HEADER_BYTES : at + 5]
+    has_address = address != UNKNOWN and query[-4:-2] == _TYPE_A  # none has an IPv6 address
+    flags = _NO_SUCH_NAME if address == UNKNOWN else _NO_ERROR
+    head = question[:2] + flags + b"\x00\x01" + bytes([0, has_address]) + bytes(4) + query
     if not has_address:
         return head
-    return head + b"\xc0\x0c" + asked[-4:] + bytes(4) + b"\x00\x04" + socket.inet_aton(address)
+    return head + b"\xc0\x0c" + query[-4:] + bytes(4) + b"\x00\x04" + socket.inet_aton(address)

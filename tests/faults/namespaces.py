@@ -14,7 +14,7 @@ def network(nodes: list[NodeProcess]) -> Iterator[namespaces.Network]:
     """Move nodes that are not started yet into namespaces. They are killed when the block ends."""
     need("ip", "iptables", root=True)
     try:
-        with namespaces.network(nodes) as made:
-            yield made
+        with namespaces.network(nodes) as net:
+            yield net
     except subprocess.CalledProcessError as error:
         cannot_run(f"no network namespace can be made: {error.stderr.strip()}")

@@ -10,12 +10,12 @@ from struct import pack, unpack
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, Introduction
-from kvgossip.runtime.transport.tls_negotiation import TlsSign
+from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, PeerHello
+from kvgossip.runtime.transport.tls_negotiation import TlsMode
 
 TIMEOUT_S = 5.0
 BINARY, TEXT, CONTINUATION, PING = 2, 1, 0, 9
-NOBODY = Address("127.0.0.1:9")
+UNUSED_ADDRESS = Address("127.0.0.1:9")
 """An address where nobody listens, because the node may try to dial this peer."""
 
 
@@ -45,17 +45,17 @@ class RawPeer:
             head += byte
         assert head.startswith(b"HTTP/1.1 101 "), head
 
-    def shake_hands(self, secret: ClusterSecret, said: list[bytes] | None = None) -> None:
+    def shake_hands(self, secret: ClusterSecret, sent: list[bytes] | None = None) -> None:
         """Raises ``HandshakeError`` if the node refuses. ``said`` collects the frames that were sent."""
-        nonce = (TlsSign.PLAIN.value + urandom(NONCE_BYTES))[:NONCE_BYTES]
-        introduction = Introduction(secret.cluster, NOBODY, urandom(INSTANCE_BYTES), nonce)
-        handshake = Handshake(introduction, secret.plain_key, is_dialler=True)
+        nonce = (TlsMode.PLAIN.value + urandom(NONCE_BYTES))[:NONCE_BYTES]
+        introduction = PeerHello(secret.cluster, UNUSED_ADDRESS, urandom(INSTANCE_BYTES), nonce)
+        handshake = Handshake(introduction, secret.handshake_key, is_dialer=True)
         frame = handshake.start()
         while not handshake.is_done:
             if frame is not None:
                 self.send(frame)
-                if said is not None:
-                    said.append(frame)
+                if sent is not None:
+                    sent.append(frame)
             frame = handshake.receive(self.receive())
 
     def send(

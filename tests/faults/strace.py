@@ -23,9 +23,9 @@ _CALL = re.compile(r"(\w+)\((\d+)<(.*?)>[,)]?(.*)", re.DOTALL)
 def need_strace() -> None:
     """Go on only if strace is there and may trace what it starts."""
     need("strace")
-    tried = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, text=True)
-    if tried.returncode != 0:
-        cannot_run(f"strace may not trace here: {tried.stderr.strip()}")
+    probe = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, text=True)
+    if probe.returncode != 0:
+        cannot_run(f"strace may not trace here: {probe.stderr.strip()}")
 
 
 def traced(output: Path) -> list[str]:
@@ -70,7 +70,7 @@ class Call:
     fd: int
     file: str
     text: str
-    began: int
+    started: int
     ended: int
 
 
@@ -83,15 +83,15 @@ def read_calls(output: Path) -> list[Call]:
         if split is None:
             continue
         pid, _, text = split.groups()
-        began = number
+        started = number
         if text.endswith("<unfinished ...>"):
             unfinished[pid] = number, text
             continue
         if text.startswith("<... ") and pid in unfinished:
-            began, start = unfinished.pop(pid)
+            started, start = unfinished.pop(pid)
             text = start.removesuffix("<unfinished ...>") + text.partition("resumed>")[2]
         found = _CALL.match(text)
         if found is not None and not re.search(r"= -1 \w+", text[-80:]):
             name, fd, file, rest = found.groups()
-            calls.append(Call(name, int(fd), file, rest, began, number))
+            calls.append(Call(name, int(fd), file, rest, started, number))
     return calls

@@ -74,36 +74,36 @@ exec env -i container=kvgossip PATH="$PATH" sh -c '
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class SystemdHost:
     """A machine that has booted. ``first`` is the id of its first process, as this machine sees it."""
 
     name: str
-    first: int
+    init_pid: int
 
-    def command(self, command: str, *, folder: str = "/root", is_online: bool = False) -> list[str]:
+    def command(self, command: str, *, directory: str = "/root", is_online: bool = False) -> list[str]:
         """What runs a command of bash there, as root. ``is_online``: with the network of this machine."""
-        spaces = ["--mount", "--pid", "--uts", "--ipc", "--cgroup", *(() if is_online else ("--net",))]
+        namespaces = ["--mount", "--pid", "--uts", "--ipc", "--cgroup", *(() if is_online else ("--net",))]
         names = [name for name in os.environ if is_online and name.startswith("PIP_")]
-        kept = [f"{name}={os.environ[name]}" for name in names]
+        pip_variables = [f"{name}={os.environ[name]}" for name in names]
         return [
             *(
                 "env",
                 "--ignore-environment",
                 *ENVIRONMENT,
-                *kept,
+                *pip_variables,
                 "nsenter",
-                f"--target={self.first}",
-                *spaces,
+                f"--target={self.init_pid}",
+                *namespaces,
             ),
-            *("bash", "-e", "-c", f"cd {folder}\n{command}"),
+            *("bash", "-e", "-c", f"cd {directory}\n{command}"),
         ]
 
     def run(
-        self, command: str, *, folder: str = "/root", is_online: bool = False
+        self, command: str, *, directory: str = "/root", is_online: bool = False
     ) -> subprocess.CompletedProcess[str]:
         """Run such a command to its end."""
         return subprocess.run(
-            self.command(command, folder=folder, is_online=is_online),
+            self.command(command, directory=directory, is_online=is_online),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -112,32 +112,43 @@ class Machine:
             check=False,
         )
 
-    def do(self, command: str, *, folder: str = "/root", is_online: bool = False) -> str:
+    def check_output(self, command: str, *, directory: str = "/root", is_online: bool = False) -> str:
         """Run a command that must succeed. Returns what it prints."""
-        done = self.run(command, folder=folder, is_online=is_online)
-        assert done.returncode == 0, f"{command}\nended with {done.returncode}:\n{done.stdout}"
-        return done.stdout
+        result = self.run(command, directory=directory, is_online=is_online)
+        assert result.returncode == 0, f"{command}\nended with {result.returncode}:\n{result.stdout}"
+        return result.stdout
 
 
 @contextmanager
-def booted(name: str) -> Iterator[Machine]:
+def booted(name: str) -> Iterator[SystemdHost]:
     """Boot a machine with this host name."""
     need("unshare", "nsenter", "ip", "systemctl", root=True)
     parent = _control_groups()
-    folder = Path(tempfile.mkdtemp(prefix="kvgossip-machine-"))
-    group = parent / folder.name
+    directory = Path(tempfile.mkdtemp(prefix="kvgossip-machine-"))
+    group = parent / directory.name
     group.mkdir()
-    spaces = ["--mount", "--pid", "--uts", "--ipc", "--net", "--cgroup", "--kill-child"]
+    namespaces = ["--mount", "--pid", "--uts", "--ipc", "--net", "--cgroup", "--kill-child"]
     enter = ["sh", "-c", f'echo $$ > {group}/cgroup.procs && exec "$@"', "sh"]
-    with (folder / "console").open("wb") as console:
+    with (directory / "console").open("wb") as console:
         outer = subprocess.Popen(
-            [*enter, "unshare", *spaces, "bash", "-c", BOOT, "bash", str(folder), name, *PROGRAM_PATHS],
+            [
+                *enter,
+                "unshare",
+                *namespaces,
+                "bash",
+                "-c",
+                BOOT,
+                "bash",
+                str(directory),
+                name,
+                *PROGRAM_PATHS,
+            ],
             stdin=subprocess.DEVNULL,
             stdout=console,
             stderr=subprocess.STDOUT,
         )
     try:
-        yield _wait_booted(name, outer, folder / "console")
+        yield _wait_booted(name, outer, directory / "console")
     finally:
         outer.kill()  # its child is the first process: the kernel ends that one, and so all others
         outer.wait()
@@ -145,47 +156,50 @@ def booted(name: str) -> Iterator[Machine]:
         for path in sorted(group.rglob("*/"), reverse=True):
             path.rmdir()
         group.rmdir()
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
-def connect(machines: Sequence[Machine]) -> None:
+def connect(machines: Sequence[SystemdHost]) -> None:
     """Put machines into one network, in which they know each other's names."""
     hub, *others = machines
-    hub.do("ip link add lan type bridge && ip link set lan up && ip address add 10.77.0.1/24 dev lan")
+    hub.check_output(
+        "ip link add lan type bridge && ip link set lan up && ip address add 10.77.0.1/24 dev lan"
+    )
     for number, machine in enumerate(others, start=2):
-        cable = f"type veth peer name lan netns {machine.first}"
+        cable = f"type veth peer name lan netns {machine.init_pid}"
         subprocess.run(
-            ["ip", "link", "add", f"to-{machine.name}", "netns", str(hub.first), *cable.split()], check=True
+            ["ip", "link", "add", f"to-{machine.name}", "netns", str(hub.init_pid), *cable.split()],
+            check=True,
         )
-        hub.do(f"ip link set to-{machine.name} master lan up")
-        machine.do(f"ip link set lan up && ip address add 10.77.0.{number}/24 dev lan")
+        hub.check_output(f"ip link set to-{machine.name} master lan up")
+        machine.check_output(f"ip link set lan up && ip address add 10.77.0.{number}/24 dev lan")
     for machine in machines:
         for number, other in enumerate(machines, start=1):
             if other is not machine:  # its own name is at 127.0.1.1, as Debian has it
-                machine.do(f"echo 10.77.0.{number} {other.name} >> /etc/hosts")
+                machine.check_output(f"echo 10.77.0.{number} {other.name} >> /etc/hosts")
 
 
 def _control_groups() -> Path:
     """Where this machine has version 2 of control groups."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
-    places = [place for _, place, kind, *_ in mounts if kind == "cgroup2"]
-    if not places:
+    mount_points = [mount_point for _, mount_point, kind, *_ in mounts if kind == "cgroup2"]
+    if not mount_points:
         cannot_run("systemd needs version 2 of control groups")
-    return Path(places[0])
+    return Path(mount_points[0])
 
 
-def _wait_booted(name: str, outer: subprocess.Popen[bytes], console: Path) -> Machine:
+def _wait_booted(name: str, outer: subprocess.Popen[bytes], console: Path) -> SystemdHost:
     def has_booted() -> bool:
         assert outer.poll() is None, f"the machine did not start:\n{console.read_text()}"
         if not machines:
             children = Path(f"/proc/{outer.pid}/task/{outer.pid}/children").read_text().split()
-            machines.extend(Machine(name, int(child)) for child in children)
+            machines.extend(SystemdHost(name, int(child)) for child in children)
         return bool(machines) and machines[0].run("systemctl is-system-running").stdout.strip() in (
             "running",
             "degraded",  # some unit of the machine below cannot run there
         )
 
-    machines: list[Machine] = []
+    machines: list[SystemdHost] = []
     with suppress(AssertionError):
         until(has_booted, "systemd has started", BOOT_S)
         return machines[0]

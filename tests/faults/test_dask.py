@@ -22,8 +22,8 @@ CASES = [Case(seed, windows=(), clients=(0,), writes_each=20, nodes=2) for seed 
 class DaskCluster:
     """Processes on loopback, without a dashboard; workers have no nanny that would start them again."""
 
-    def __init__(self, folder: Path, cleanup: ExitStack, workers: int) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, cleanup: ExitStack, workers: int) -> None:
+        self._directory = directory
         self._cleanup = cleanup
         scheduler = ["--host", "127.0.0.1", "--port", "0", "--no-dashboard"]
         self.address = self._start("scheduler", scheduler, r"Scheduler at:\s+(tcp://\S+)")[1]
@@ -33,20 +33,22 @@ class DaskCluster:
             for i in range(workers)
         ]
 
-    def _start(self, what: str, arguments: list[str], sign: str) -> tuple[subprocess.Popen[str], str]:
+    def _start(
+        self, role: str, arguments: list[str], ready_pattern: str
+    ) -> tuple[subprocess.Popen[str], str]:
         """Start a process and read on to the line that says that it is ready."""
-        command = [sys.executable, "-m", f"distributed.cli.dask_{what}", *arguments]
+        command = [sys.executable, "-m", f"distributed.cli.dask_{role}", *arguments]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
         process = subprocess.Popen(
-            command, stderr=subprocess.PIPE, text=True, env=environment, cwd=self._folder
+            command, stderr=subprocess.PIPE, text=True, env=environment, cwd=self._directory
         )
         self._cleanup.callback(process.wait)
         self._cleanup.callback(process.kill)
         assert process.stderr is not None
         for line in process.stderr:
-            if found := re.search(sign, line):
+            if found := re.search(ready_pattern, line):
                 return process, found[1]
-        raise AssertionError(f"the {what} ended with {process.wait()}")
+        raise AssertionError(f"the {role} ended with {process.wait()}")
 
 
 @pytest.fixture
@@ -59,28 +61,28 @@ def cluster(tmp_path: Path) -> Iterator[DaskCluster]:
         yield DaskCluster(tmp_path, cleanup, workers=2)
 
 
-def test_a_worker_that_is_killed_costs_time_and_no_result(cluster: DaskCluster) -> None:
-    here = [run_case(case).trace for case in CASES]
+def test_killed_worker_does_not_change_the_results(cluster: DaskCluster) -> None:
+    local = [run_case(case).trace for case in CASES]
     with open_executor(1, cluster.address) as executor:
         reports = iter(executor.map(run_case, CASES))
-        there = [next(reports).trace]
+        remote = [next(reports).trace]
         cluster.workers[0].kill()
-        there += [report.trace for report in reports]
-    assert there == here
+        remote += [report.trace for report in reports]
+    assert remote == local
 
 
 def test_the_command_runs_its_seeds_on_the_cluster(
     cluster: DaskCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    part = ["--seeds", "2", "--windows", "none", "--clients", "0", "--writes", "5"]
-    assert main(["sim", "check", *part, "--scheduler", cluster.address]) == 0
-    there = capsys.readouterr().out.splitlines()[:2]
-    assert main(["sim", "check", *part]) == 0
-    assert capsys.readouterr().out.splitlines()[:2] == there
+    options = ["--seeds", "2", "--windows", "none", "--clients", "0", "--writes", "5"]
+    assert main(["sim", "check", *options, "--scheduler", cluster.address]) == 0
+    remote = capsys.readouterr().out.splitlines()[:2]
+    assert main(["sim", "check", *options]) == 0
+    assert capsys.readouterr().out.splitlines()[:2] == remote
 
 
-def test_a_scheduler_without_workers_is_named(tmp_path: Path) -> None:
+def test_scheduler_without_workers_is_an_error(tmp_path: Path) -> None:
     with ExitStack() as cleanup:
-        alone = DaskCluster(tmp_path, cleanup, workers=0)
-        with pytest.raises(SchedulerError, match="has no workers"), open_executor(1, alone.address):
+        empty = DaskCluster(tmp_path, cleanup, workers=0)
+        with pytest.raises(SchedulerError, match="has no workers"), open_executor(1, empty.address):
             pass

@@ -59,7 +59,7 @@ def many_files() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
-def ask(node: NodeProcess, method: str, target: str, body: bytes | None = None) -> bytes:
+def send_request(node: NodeProcess, method: str, target: str, body: bytes | None = None) -> bytes:
     with closing(HTTPConnection(node.api, timeout=TIMEOUT_S)) as connection:
         connection.request(method, target, body)
         response = connection.getresponse()
@@ -107,16 +107,16 @@ def test_a_node_of_256_mb_survives_a_thousand_watchers_and_broken_uploads(
     node.wait_ready(TIMEOUT_S)
     assert read_memory_limit(Path(f"/proc/{node.process.pid}")) == pytest.approx(LIMIT_BYTES, abs=1 << 16)
     for number in range(WARM_VALUES):
-        ask(node, "PUT", f"/v1/kv/warm/{number}", os.urandom(WARM_VALUE_BYTES))
+        send_request(node, "PUT", f"/v1/kv/warm/{number}", os.urandom(WARM_VALUE_BYTES))
     for number in range(WARM_VALUES):
-        ask(node, "HEAD", f"/v1/kv/warm/{number}")
+        send_request(node, "HEAD", f"/v1/kv/warm/{number}")
     with ExitStack() as stack:
         watchers = [stack.enter_context(send(node, "GET /v1/kv/conf?watch")) for _ in range(WATCHERS)]
         for watcher in watchers:
             assert watcher.recv(12) == b"HTTP/1.1 200"
-        ask(node, "PUT", "/v1/kv/conf", b"#" * MB)
+        send_request(node, "PUT", "/v1/kv/conf", b"#" * MB)
         break_uploads(node)  # while no watcher reads
         read_values(watchers)
     node.check_alive()
-    assert json.loads(ask(node, "GET", "/v1/kv?prefix=warm/&count")) == {"count": WARM_VALUES}
+    assert json.loads(send_request(node, "GET", "/v1/kv?prefix=warm/&count")) == {"count": WARM_VALUES}
     print(f"the node's peak: {node.resident_bytes_peak / MB:.0f} MB")

@@ -25,11 +25,11 @@ ROUNDS = 12
 class Watcher:
     def __init__(self, nodes: list[NodeProcess], seed: int) -> None:
         self.nodes, self.rng = nodes, Random(seed)
-        self.held: dict[str, str] = {}
+        self.view: dict[str, str] = {}
         self.stamps: dict[str, tuple[int, int]] = {}
         self.token, self.moves, self.resets = "", 0, 0
-        self.went_back: list[dict[str, object]] = []
-        self.stays, self.ended = Event(), Event()
+        self.regressions: list[dict[str, object]] = []
+        self.is_sticky, self.ended = Event(), Event()
         self.thread = Thread(target=self.run, daemon=True)
         self.thread.start()
 
@@ -38,10 +38,10 @@ class Watcher:
             connection = HTTPConnection(self.rng.choice(self.nodes).api, timeout=20)
             try:
                 connection.request("GET", f"/v1/kv?watch&prefix=w/&token={quote(self.token)}")
-                answer = connection.getresponse()
-                if answer.status == 200:
+                response = connection.getresponse()
+                if response.status == 200:
                     self.moves += 1
-                    self.read(answer.readline)
+                    self.read(response.readline)
             except (OSError, HTTPException):
                 self.ended.wait(0.1)
             finally:
@@ -51,28 +51,28 @@ class Watcher:
         while (line := readline()) and not self.ended.is_set():
             event = json.loads(line)
             self.token = event.get("token", self.token)
-            self.take(event)
-            if event["event"] == "end" or (not self.stays.is_set() and self.rng.random() < 0.1):
+            self.apply(event)
+            if event["event"] == "end" or (not self.is_sticky.is_set() and self.rng.random() < 0.1):
                 return
 
-    def take(self, event: dict[str, str]) -> None:
+    def apply(self, event: dict[str, str]) -> None:
         if event["event"] == "reset":
             self.resets, self.token = self.resets + 1, ""
-            self.held.clear()
+            self.view.clear()
             self.stamps.clear()
         if "key" not in event:
             return
         key, stamp = event["key"], event.get("stamp", "0.0").split(".")
         stamped = int(stamp[0]), int(stamp[1])
         if "stamp" in event and stamped < self.stamps.get(key, (0, 0)):
-            self.went_back.append({**event, "before": self.stamps[key]})
+            self.regressions.append({**event, "before": self.stamps[key]})
         self.stamps[key] = stamped
-        self.held.pop(key, None)
+        self.view.pop(key, None)
         if event["event"] == "put":
-            self.held[key] = event["value"]
+            self.view[key] = event["value"]
 
 
-def test_watchers_that_move_between_nodes_hold_what_the_store_holds(make_cluster: MakeCluster) -> None:
+def test_watchers_that_switch_nodes_end_with_the_stores_contents(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3, flags=["--allow-faults"])
     cluster.start()
     cluster.wait_ready()
@@ -80,8 +80,8 @@ def test_watchers_that_move_between_nodes_hold_what_the_store_holds(make_cluster
     watchers = [Watcher(nodes, seed) for seed in range(4)]
     for number in range(ROUNDS):
         victim, other, third = rng.sample(nodes, 3)
-        cut = json.dumps({"drop_to": [other.name, third.name], "drop_from": [other.name, third.name]})
-        call(victim, "POST", "/v1/faults", cut.encode())
+        partition = json.dumps({"drop_to": [other.name, third.name], "drop_from": [other.name, third.name]})
+        call(victim, "POST", "/v1/faults", partition.encode())
         for writer in (victim, other):
             for _ in range(KEYS // 2):
                 key = f"w/{rng.randrange(KEYS)}"
@@ -99,12 +99,12 @@ def test_watchers_that_move_between_nodes_hold_what_the_store_holds(make_cluster
     listed = call(nodes[0], "GET", "/v1/kv?prefix=w/&values&limit=1000").json()["items"]
     store = {item["key"]: item["value"] for item in listed}
     for watcher in watchers:
-        watcher.stays.set()
+        watcher.is_sticky.set()
     until(
-        lambda: all(watcher.held == store for watcher in watchers), "all watchers hold what the store holds"
+        lambda: all(watcher.view == store for watcher in watchers), "all watchers hold what the store holds"
     )
     for watcher in watchers:
         watcher.ended.set()
-        assert not watcher.went_back
+        assert not watcher.regressions
         assert watcher.moves > 3
     assert store

@@ -6,7 +6,16 @@ from functools import partial
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
-from tests.faults.calls import ACKNOWLEDGED, check_kept, converged, put, put_mv, siblings, status, until
+from tests.faults.calls import (
+    ACKNOWLEDGED,
+    check_writes_survive,
+    converged,
+    put,
+    put_mv,
+    siblings,
+    status,
+    until,
+)
 from tests.faults.conftest import MakeCluster
 
 pytestmark = pytest.mark.faults
@@ -23,7 +32,7 @@ def settle(cluster: LocalCluster, written: dict[str, str]) -> None:
     """Wait until all nodes agree, then check that they hold every write and have different ids."""
     until(partial(converged, cluster.nodes), "all nodes agree", 30.0)
     for node in cluster.nodes:
-        check_kept(node, written)
+        check_writes_survive(node, written)
     assert len({status(node)["replica"] for node in cluster.nodes}) == len(cluster.nodes)
 
 
@@ -32,8 +41,8 @@ def restart(node: NodeProcess) -> None:
     node.wait_ready()
 
 
-@pytest.mark.parametrize("is_cut_off", [False, True], ids=["among-others", "cut-off"])
-def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_cut_off: bool) -> None:
+@pytest.mark.parametrize("is_isolated", [False, True], ids=["among-others", "cut-off"])
+def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_isolated: bool) -> None:
     """What the node writes before it meets another one covers nothing that it has not seen."""
     cluster = make_cluster(2)
     first, second = cluster.nodes
@@ -48,21 +57,21 @@ def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_cut_off: 
     assert put_mv(first, "cart", "since").status in ACKNOWLEDGED
     settle(cluster, written)
     first.kill()
-    if is_cut_off:
+    if is_isolated:
         second.kill()  # nobody is there to notify it that it is a copy
     shutil.rmtree(first.data_dir)
     shutil.copytree(backup, first.data_dir)
     restart(first)
     written |= write(first, "restored", 30)
     assert put_mv(first, "cart", "restored").status in ACKNOWLEDGED
-    if is_cut_off:
+    if is_isolated:
         restart(second)
     settle(cluster, written)
     for node in cluster.nodes:
         assert siblings(node, "cart") == {"since", "restored"}
 
 
-def test_one_directory_live_twice_ends_as_two_members_and_nothing_is_lost(make_cluster: MakeCluster) -> None:
+def test_cloned_directory_becomes_a_second_member_and_nothing_is_lost(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     first, second, copy = cluster.nodes
     for node in (first, second):
@@ -96,7 +105,7 @@ def test_a_wiped_directory_is_a_new_replica_and_gets_everything_back(make_cluste
     settle(cluster, written)
 
 
-def test_empty_directories_at_one_moment_are_as_many_replicas(make_cluster: MakeCluster) -> None:
+def test_nodes_that_start_simultaneously_get_distinct_replica_ids(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(4)
     cluster.start()
     cluster.wait_ready()

@@ -19,9 +19,9 @@ from tests.faults.calls import until
 from tests.faults.conftest import cannot_run, need
 
 _HOST_NAME = "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execvp(sys.argv[2], sys.argv[2:])"
-AT_HOME = ("192.168.1.10",) * 3
+HOME_NAT = ("192.168.1.10",) * 3
 """Behind routers as people buy them, machines have equal addresses."""
-IN_CLOUDS = ("10.1.0.10", "10.2.0.10", "10.3.0.10")
+CLOUD_NAT = ("10.1.0.10", "10.2.0.10", "10.3.0.10")
 
 
 @dataclass
@@ -58,7 +58,7 @@ class Machine:
                 env=self.environment,
             )
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """SIGKILL, as a crash would. Safe to call twice."""
         if self.process is not None:
             self.process.kill()
@@ -86,49 +86,49 @@ def machines(
     killed when the block ends.
     """
     need("ip", "unshare", *(("iptables",) if inside else ()), root=True)
-    mark = os.getpid() % 10_000
+    suffix = os.getpid() % 10_000
     with ExitStack() as cleanup:
         try:
-            made = _connect(cleanup, mark, host_names, directory, inside)
+            virtual_hosts = _connect(cleanup, suffix, host_names, directory, inside)
         except subprocess.CalledProcessError as error:
             cannot_run(f"no network namespace can be made: {error.stderr.strip()}")
-        for machine in made:
+        for machine in virtual_hosts:
             etc = Path("/etc/netns", machine.namespace)
             etc.mkdir(parents=True)
             cleanup.callback(shutil.rmtree, etc)
-            addresses = [one.address for one in made]
+            addresses = [other.address for other in virtual_hosts]
             lines = hosts.format(*addresses, me=machine.host_name)
             (etc / "hosts").write_text(f"127.0.0.1 localhost\n{lines}\n")
             (etc / "nsswitch.conf").write_text("hosts: files\n")
-            cleanup.callback(machine.end)
-        yield made
+            cleanup.callback(machine.kill)
+        yield virtual_hosts
 
 
-def converged(made: Sequence[Machine]) -> None:
+def converged(virtual_hosts: Sequence[Machine]) -> None:
     """Wait until each node says that all hold the same."""
-    said = f"converged: all {len(made)} nodes hold the same data"
-    said_by_release = f"converged: all {len(made)} members hold the same"
-    for machine in made:
+    expected = f"converged: all {len(virtual_hosts)} nodes hold the same data"
+    expected_of_release = f"converged: all {len(virtual_hosts)} members hold the same"
+    for machine in virtual_hosts:
 
         def agrees(machine: Machine = machine) -> bool:
             assert machine.process is not None
             assert machine.process.poll() is None, (machine.directory / "log").read_text()[-1_000:]
-            return not {said, said_by_release}.isdisjoint(machine.run("check").stdout.splitlines())
+            return not {expected, expected_of_release}.isdisjoint(machine.run("check").stdout.splitlines())
 
-        until(agrees, said, 60, pause_s=0.3)  # each look is a process of its own
+        until(agrees, expected, 60, pause_s=0.3)  # each look is a process of its own
 
 
 def _connect(
-    cleanup: ExitStack, mark: int, host_names: Sequence[str], directory: Path, inside: Sequence[str]
+    cleanup: ExitStack, suffix: int, host_names: Sequence[str], directory: Path, inside: Sequence[str]
 ) -> list[Machine]:
-    bridge = f"kvm{mark}br"
+    bridge = f"kvm{suffix}br"
     _namespace(cleanup, bridge)  # in a namespace of its own, no firewall of this machine is in the way
     _run(f"ip -n {bridge} link add br0 type bridge")
     _run(f"ip -n {bridge} link set br0 up")
-    made = []
+    virtual_hosts = []
     for number, host_name in enumerate(host_names, start=1):
-        name, address, address_v6 = f"kvm{mark}n{number}", f"198.18.0.{number}", f"fd78::{number}"
-        outermost = f"kvm{mark}r{number}" if inside else name
+        name, address, address_v6 = f"kvm{suffix}n{number}", f"198.18.0.{number}", f"fd78::{number}"
+        outermost = f"kvm{suffix}r{number}" if inside else name
         _namespace(cleanup, name)
         if inside:
             _namespace(cleanup, outermost)
@@ -138,19 +138,19 @@ def _connect(
         _run(f"ip -n {outermost} addr add {address_v6}/64 dev eth0 nodad")
         _run(f"ip -n {outermost} link set eth0 up")
         if inside:
-            _translate(outermost, name, address, inside[number - 1])
+            _set_up_nat(outermost, name, address, inside[number - 1])
         home = directory / f"machine{number}"
         home.mkdir()
-        made.append(Machine(name, host_name, home, address, address_v6))
-    return made
+        virtual_hosts.append(Machine(name, host_name, home, address, address_v6))
+    return virtual_hosts
 
 
-def _translate(router: str, inner: str, address: str, private: str) -> None:
+def _set_up_nat(router: str, inner: str, address: str, private: str) -> None:
     """Let ``router`` pass on what comes to port 7701 of ``address``, from outside only."""
     _run(f"ip link add eth1 netns {router} type veth peer name eth0 netns {inner}")
     gateway = private.rpartition(".")[0] + ".1"
-    for name, device, place in ((router, "eth1", gateway), (inner, "eth0", private)):
-        _run(f"ip -n {name} addr add {place}/24 dev {device}")
+    for name, device, ip in ((router, "eth1", gateway), (inner, "eth0", private)):
+        _run(f"ip -n {name} addr add {ip}/24 dev {device}")
         _run(f"ip -n {name} link set {device} up")
     _run(f"ip -n {inner} route add default via {gateway}")
     _run(f"ip netns exec {router} sysctl -qw net.ipv4.ip_forward=1")

@@ -28,7 +28,7 @@ def programs() -> Path:
     return Path(os.environ.get("KUBERNETES_BIN") or "/var/cache/kvgossip/kubernetes/bin")
 
 
-def why_unavailable() -> str | None:
+def unavailable_reason() -> str | None:
     """Why no cluster can start on this machine; None if one can."""
     supported = attempt(SCRIPT, "supported")
     if supported.returncode:

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import pytest
 
 from tests.docker.engine import build_image, need_engine
-from tests.kubernetes.cluster import Cluster, running, why_unavailable
+from tests.kubernetes.cluster import Cluster, running, unavailable_reason
 from tests.kubernetes.page import commands
 
 
 @pytest.fixture(scope="session")
 def kubernetes() -> Iterator[Cluster]:
-    if reason := why_unavailable():
+    if reason := unavailable_reason():
         if os.environ.get("CI") == "true":  # .ci/run has found that this machine can host it
             pytest.fail(f"the tests on Kubernetes cannot run here: {reason}")
         warnings.warn(f"THE TESTS ON KUBERNETES DID NOT RUN: {reason}", stacklevel=1)

@@ -49,7 +49,7 @@ def test_a_rolling_restart_loses_no_acknowledged_write(cluster: Cluster) -> None
         assert CONVERGED in cluster.shell(commands("Restarting and upgrading"))
     assert old_pods.isdisjoint(pod_ids(cluster)), "every pod was replaced"
     assert replica_ids(cluster) == old_replicas, "every pod came back to its volume"
-    check_kept(cluster, "restart", responses)
+    check_no_loss(cluster, "restart", responses)
 
 
 def test_scaling_up_and_down_loses_no_acknowledged_write(cluster: Cluster) -> None:
@@ -58,7 +58,7 @@ def test_scaling_up_and_down_loses_no_acknowledged_write(cluster: Cluster) -> No
         cluster.kvgossip("kvgossip-5", "set written-at-the-sixth kept")
         assert CONVERGED in cluster.shell(commands("Removing pods"))
     assert sorted(cluster.pods()) == PODS
-    check_kept(cluster, "scale", responses)
+    check_no_loss(cluster, "scale", responses)
     assert cluster.kvgossip("kvgossip-0", "get written-at-the-sixth").strip() == "kept"
 
 
@@ -76,9 +76,11 @@ def test_a_pod_that_lost_its_volume_hides_no_key_and_accepts_no_default(
             assert CONVERGED in cluster.shell(commands("Replacing a volume"))
     changed = {name for name, replica in replica_ids(cluster).items() if replica != old_replicas[name]}
     assert changed == {"kvgossip-2"}, "one pod started on an empty volume"
-    served = {(one.method, one.status) for one in responses if one.status not in (None, 503)}
-    assert served == {("GET", 200), ("PUT", 412)}
-    assert {one.body for one in responses if one.status == 200} == {"real"}
+    outcomes = {
+        (response.method, response.status) for response in responses if response.status not in (None, 503)
+    }
+    assert outcomes == {("GET", 200), ("PUT", 412)}
+    assert {response.body for response in responses if response.status == 200} == {"real"}
     assert cluster.kvgossip("kvgossip-2", "get setting").strip() == "real"
 
 
@@ -116,7 +118,7 @@ def replica_ids(cluster: Cluster) -> dict[str, str]:
     return {member["name"]: member["replica"] for member in checked["members"]}
 
 
-def check_kept(cluster: Cluster, prefix: str, responses: list[Response]) -> None:
+def check_no_loss(cluster: Cluster, prefix: str, responses: list[Response]) -> None:
     """Every pod has every key whose write was acknowledged, and no write was refused except with 503."""
     assert {response.status for response in responses} - {None, 503} == {201}
     acknowledged = {response.key for response in responses if response.status == 201}

@@ -9,10 +9,10 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.model.crdt.counter import CounterEntry, Plain
-from kvgossip.model.crdt.counter_shards import Part, Tally
+from kvgossip.model.crdt.counter import CounterEntry, Register
+from kvgossip.model.crdt.counter_shards import CounterShard, CounterShards
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import CollectionExpiry, End
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
@@ -24,7 +24,7 @@ from kvgossip.model.ids import (
     Kind,
     ReplicaId,
     make_collection_key,
-    make_element,
+    make_element_key,
     make_key,
 )
 from kvgossip.model.member import Load, Member, MemberClaim, MemberRow, MemberState
@@ -33,12 +33,12 @@ from tests.hypothesis_inputs import examples
 LAWS = settings(max_examples=examples(300), deadline=None, print_blob=True)
 """A failure prints the smallest example and the decorator that replays it."""
 
-END_ROW = "END_ROW"
+COLLECTION_EXPIRY = "END_ROW"
 """Stands beside the kinds: the row of a set or map as a whole."""
 KEYS: dict[Kind | str, Key] = {
     **{kind: make_key(kind, b"k") for kind in Kind},
-    **{kind: make_element(make_collection_key(kind, b"k"), b"e") for kind in COLLECTIONS},
-    END_ROW: make_collection_key(Kind.SET, b"k"),
+    **{kind: make_element_key(make_collection_key(kind, b"k"), b"e") for kind in COLLECTIONS},
+    COLLECTION_EXPIRY: make_collection_key(Kind.SET, b"k"),
 }
 
 replicas = st.integers(1, 3).map(ReplicaId)
@@ -47,62 +47,64 @@ stamps = st.sampled_from([0, 1, 1 << 16, (1 << 16) + 1]).map(Stamp)
 bodies = st.sampled_from([b"", b"a", b"b", b"\x00\xff"])
 values = st.builds(Value, bodies, st.sampled_from(["", "text/plain"]), st.sampled_from([0, 1, 7]))
 maybe_values = st.none() | values
-written_entries = st.builds(LwwRegister, dots, stamps, maybe_values, st.none())
+untouched_entries = st.builds(LwwRegister, dots, stamps, maybe_values, st.none())
 
 
 @st.composite
 def kv_entries(draw: st.DrawFn) -> LwwRegister:
     """As it was written, or with a touch."""
-    entry = draw(written_entries)
+    entry = draw(untouched_entries)
     if entry.value is None or not draw(st.booleans()):
         return entry
-    entry = entry.touched(draw(dots), draw(stamps), draw(st.sampled_from([0, 1, 7])))
+    entry = entry.with_touch(draw(dots), draw(stamps), draw(st.sampled_from([0, 1, 7])))
     return entry.without_value() if draw(st.booleans()) else entry
 
 
 vectors = st.lists(dots, max_size=4).map(VersionVector.up_to)
-covers = st.builds(lambda vector, cloud: vector.with_dots(cloud), vectors, st.lists(dots, max_size=3))
+version_vectors = st.builds(
+    lambda vector, cloud: vector.with_dots(cloud), vectors, st.lists(dots, max_size=3)
+)
 """A vector, and often a cloud above it."""
 
 
 @st.composite
 def mv_entries(draw: st.DrawFn) -> MvRegister:
     """Any cover, and siblings at any of the dots of its vector."""
-    cover = draw(covers)
-    covered = [Dot(replica, i) for replica, last in cover.vector for i in range(1, last + 1)]
-    held = draw(st.lists(st.sampled_from(covered), unique=True, max_size=4)) if covered else []
-    siblings = tuple(Sibling(dot, draw(stamps), draw(maybe_values)) for dot in sorted(held))
-    return MvRegister(cover, siblings)
+    version_vector = draw(version_vectors)
+    covered = [Dot(replica, i) for replica, last in version_vector.vector for i in range(1, last + 1)]
+    sibling_dots = draw(st.lists(st.sampled_from(covered), unique=True, max_size=4)) if covered else []
+    siblings = tuple(Sibling(dot, draw(stamps), draw(maybe_values)) for dot in sorted(sibling_dots))
+    return MvRegister(version_vector, siblings)
 
 
-ends = st.builds(End, dots, stamps, st.sampled_from([0, 1, 7]), stamps)
+expiries = st.builds(Expiry, dots, stamps, st.sampled_from([0, 1, 7]), stamps)
 
 
 @st.composite
-def tallies(draw: st.DrawFn, writers: st.SearchStrategy[ReplicaId]) -> Tally:
-    parts = []
+def counter_shards(draw: st.DrawFn, writers: st.SearchStrategy[ReplicaId]) -> CounterShards:
+    shards = []
     for writer in sorted(draw(st.sets(writers, max_size=3))):
         count = draw(st.integers(1, 3))
         reset = draw(st.integers(0, count))
-        parts.append(Part(writer, count, count * 10, Stamp(count), reset, reset * 10))
-    return tuple(parts)
+        shards.append(CounterShard(writer, count, count * 10, Stamp(count), reset, reset * 10))
+    return tuple(shards)
 
 
-def counted_entries(plain: st.SearchStrategy[Plain]) -> st.SearchStrategy[CounterEntry]:
-    drawn = st.builds(CounterEntry, st.none() | plain, tallies(replicas), st.none() | ends)
-    return drawn.filter(lambda entry: entry.parts or entry.end is not None)
+def counter_entries(registers: st.SearchStrategy[Register]) -> st.SearchStrategy[CounterEntry]:
+    drawn = st.builds(CounterEntry, st.none() | registers, counter_shards(replicas), st.none() | expiries)
+    return drawn.filter(lambda entry: entry.shards or entry.expiry is not None)
 
 
 ENTRIES: dict[Kind | str, st.SearchStrategy[Entry]] = {
-    Kind.KV: kv_entries() | counted_entries(kv_entries()),
+    Kind.KV: kv_entries() | counter_entries(kv_entries()),
     Kind.MV: mv_entries(),
     Kind.SET: mv_entries(),
-    Kind.MAP: mv_entries() | counted_entries(mv_entries()),
-    Kind.RECEIPT: written_entries,
+    Kind.MAP: mv_entries() | counter_entries(mv_entries()),
+    Kind.RECEIPT: untouched_entries,
     Kind.RECORD: kv_entries(),
     Kind.POLICY: kv_entries(),
     Kind.PURGE: kv_entries(),
-    END_ROW: st.builds(CollectionExpiry, ends),
+    COLLECTION_EXPIRY: st.builds(CollectionExpiry, expiries),
 }
 """A kind without a strategy fails the law suite."""
 
@@ -110,7 +112,7 @@ clocks = st.lists(dots, max_size=10).map(lambda drawn: NodeClock().with_dots(dra
 
 texts = st.sampled_from(["n1", "é", "127.0.0.1:7701", "x" * 60])
 generations = st.integers(1, 3).map(Generation)
-standings = st.builds(MemberClaim, generations, st.integers(0, 2), st.sampled_from(MemberState))
+member_claims = st.builds(MemberClaim, generations, st.integers(0, 2), st.sampled_from(MemberState))
 members = st.builds(
     Member,
     st.just(ReplicaId(7)),
@@ -127,11 +129,11 @@ members = st.builds(
     load=st.builds(Load, st.integers(0, 1), st.integers(0, 1)),
     root=st.integers(0, 1),
 )
-kept_members = members.map(lambda member: replace(member, troubles=(), load=Load(), root=0))
+persisted_members = members.map(lambda member: replace(member, troubles=(), load=Load(), root=0))
 member_rows = st.builds(
-    lambda member, standing, since: MemberRow(member, replace(standing, generation=member.generation), since),
-    kept_members,
-    standings,
+    lambda member, claim, since: MemberRow(member, replace(claim, generation=member.generation), since),
+    persisted_members,
+    member_claims,
     st.sampled_from([0, 1, (1 << 48) - 1]),
 )
 """As a disk has them: of what comes and goes nothing is kept."""
@@ -142,15 +144,15 @@ def mutated(draw: st.DrawFn, canonical: st.SearchStrategy[bytes]) -> bytes:
     """Canonical bytes with a few bytes changed, inserted or cut."""
     data = bytearray(draw(canonical))
     for _ in range(draw(st.integers(1, 3))):
-        at = draw(st.integers(0, len(data)))
+        offset = draw(st.integers(0, len(data)))
         byte = draw(st.sampled_from([0, 1, 2, 3, 0x7F, 0x80, 0xFF]) | st.integers(0, 255))
         match draw(st.sampled_from(["change", "insert", "cut", "truncate"])):
-            case "change" if at < len(data):
-                data[at] = byte
+            case "change" if offset < len(data):
+                data[offset] = byte
             case "insert":
-                data.insert(at, byte)
+                data.insert(offset, byte)
             case "cut":
-                del data[at : at + 1]
+                del data[offset : offset + 1]
             case "truncate":
-                del data[at:]
+                del data[offset:]
     return bytes(data)

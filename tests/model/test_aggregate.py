@@ -8,46 +8,50 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.errors import EncodingError
-from kvgossip.model.aggregate import COUNT_MAX, MASS_MIN, METRICS, NO_MASS, Estimate, Mass, mass_of
-from kvgossip.model.member import NUMBER_MAX, Load
+from kvgossip.model.aggregate import COUNT_MAX, MASS_MIN, METRICS, NO_MASS, Estimate, Mass, initial_mass
+from kvgossip.model.member import METRIC_VALUE_MAX, Load
 from tests.model.strategies import LAWS
 
-numbers = st.sampled_from([0, 1, 2, 1_000, 1 << 53, NUMBER_MAX])
+numbers = st.sampled_from([0, 1, 2, 1_000, 1 << 53, METRIC_VALUE_MAX])
 loads = st.builds(Load, *(numbers for _ in METRICS))
-own_masses = st.builds(lambda load, is_starter: mass_of(load, is_starter=is_starter), loads, st.booleans())
+initial_masses = st.builds(
+    lambda load, is_starter: initial_mass(load, is_starter=is_starter), loads, st.booleans()
+)
 
 
 def blend(masses: list[Mass], halvings: list[int]) -> Mass:
     """As a node would hold it after some rounds."""
-    held = NO_MASS
+    total = NO_MASS
     for mass, count in zip(masses, halvings, strict=False):
         for _ in range(count):
             mass = mass.halved()
-        held = held.plus(mass)
-    return held
+        total = total.plus(mass)
+    return total
 
 
 blends = st.builds(
-    blend, st.lists(own_masses, min_size=1, max_size=5), st.lists(st.integers(0, 99), min_size=5, max_size=5)
+    blend,
+    st.lists(initial_masses, min_size=1, max_size=5),
+    st.lists(st.integers(0, 99), min_size=5, max_size=5),
 )
 
 
 @LAWS
 @given(blends)
-def test_two_halves_are_the_whole(mass: Mass) -> None:
+def test_halving_conserves_mass(mass: Mass) -> None:
     assert mass.halved().plus(mass.halved()) == mass
 
 
 @LAWS
 @given(blends, blends)
-def test_the_order_of_adding_does_not_matter_and_no_mass_adds_nothing(one: Mass, two: Mass) -> None:
+def test_addition_is_commutative_with_an_identity(one: Mass, two: Mass) -> None:
     assert one.plus(two) == two.plus(one)
     assert one.plus(NO_MASS) == one
 
 
 @LAWS
 @given(blends)
-def test_whatever_honest_nodes_hold_is_taken(mass: Mass) -> None:
+def test_mass_of_correct_nodes_is_always_valid(mass: Mass) -> None:
     mass.check()
 
 
@@ -79,7 +83,7 @@ BLEND = Mass(0.5, 2.0, (8.0,) * 5, (3,) * 5, (5,) * 5)
     ],
     ids=str,
 )
-def test_what_no_values_can_blend_to_is_refused(changed: dict[str, object]) -> None:
+def test_impossible_mass_is_rejected(changed: dict[str, object]) -> None:
     BLEND.check()
     with pytest.raises(EncodingError):
         replace(BLEND, **changed).check()  # type: ignore[arg-type]
@@ -91,18 +95,18 @@ def estimate(mass: Mass, *seen: Mass, member_count: int = 4, changed_count: int 
 
 def test_an_estimate_is_read_from_the_ratios() -> None:
     """A half of the weight and two nodes' mass: four nodes."""
-    found = estimate(BLEND).aggregate("keys", 1_500)
-    assert (found.count, found.sum, found.average, found.minimum, found.maximum) == (4, 16, 4, 3, 5)
-    assert (found.metric, found.error, found.epoch, found.age_ms) == ("keys", 0, 7, 500)
+    result = estimate(BLEND).aggregate("keys", 1_500)
+    assert (result.count, result.sum, result.average, result.minimum, result.maximum) == (4, 16, 4, 3, 5)
+    assert (result.metric, result.error, result.epoch, result.age_ms) == ("keys", 0, 7, 500)
 
 
-def test_the_error_is_twice_the_spread_of_what_was_seen() -> None:
+def test_error_is_twice_the_spread_of_recent_estimates() -> None:
     seen = replace(BLEND, weight=0.4)
     assert estimate(BLEND, seen).aggregate("keys", 0).error == pytest.approx(0.5)
     assert estimate(BLEND, replace(BLEND, weight=0.0)).aggregate("keys", 0).error == 0
 
 
-def test_each_node_in_doubt_may_have_had_the_greatest_value() -> None:
+def test_error_assumes_the_maximum_for_each_uncertain_node() -> None:
     """One of four, whose value may be 5 where the average is 4."""
     assert estimate(BLEND, member_count=5).aggregate("keys", 0).error == pytest.approx(5 / 16)
     assert estimate(BLEND, member_count=3).aggregate("keys", 0).error == pytest.approx(5 / 16)
@@ -111,7 +115,7 @@ def test_each_node_in_doubt_may_have_had_the_greatest_value() -> None:
     assert estimate(nothing, member_count=5).aggregate("keys", 0).error == pytest.approx(1 / 4)
 
 
-def test_an_estimate_that_counts_fewer_than_half_or_all_too_many_is_not_plausible() -> None:
+def test_estimate_far_from_the_member_count_is_implausible() -> None:
     assert estimate(BLEND, member_count=7).is_plausible
     assert not estimate(BLEND, member_count=8).is_plausible
     assert not estimate(BLEND, member_count=2).is_plausible

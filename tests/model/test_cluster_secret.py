@@ -19,20 +19,23 @@ SAVED = {
 
 
 @pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED)
-def test_nodes_prove_what_was_typed(saved: bytes) -> None:
+def test_handshake_key_derives_from_the_normalized_secret(saved: bytes) -> None:
     secret = ClusterSecret.derive("c", saved)
-    assert secret.plain_key == CLEAN.plain_key
+    assert secret.handshake_key == CLEAN.handshake_key
     assert secret.digest_seed != CLEAN.digest_seed, "the digests in directories of 0.1.0 take all bytes"
 
 
 @pytest.mark.parametrize("secret", [b"\xff\xfe" + bytes(range(30)), b"\xff\xfe" + b"\x00\xd8" * 10])
-def test_a_secret_of_random_bytes_is_no_text(secret: bytes) -> None:
+def test_binary_secret_is_not_decoded_as_text(secret: bytes) -> None:
     text = secret.decode("utf-16", "ignore").strip()
-    assert ClusterSecret.derive("c", secret).plain_key != ClusterSecret.derive("c", text.encode()).plain_key
+    assert (
+        ClusterSecret.derive("c", secret).handshake_key
+        != ClusterSecret.derive("c", text.encode()).handshake_key
+    )
 
 
-def test_a_context_is_valid_on_nodes_whose_file_has_a_mark_or_none() -> None:
+def test_context_is_valid_with_or_without_a_byte_order_mark() -> None:
     key, seen = make_key(Kind.MV, b"k"), VersionVector.up_to([Dot(ReplicaId(1), 2)])
     marked = ClusterSecret.derive("c", SAVED["a mark"])
-    for giver, taker in ((marked, CLEAN), (CLEAN, marked)):
-        assert decode_context(taker, key, encode_context(giver, key, seen)) == seen
+    for issuer, verifier in ((marked, CLEAN), (CLEAN, marked)):
+        assert decode_context(verifier, key, encode_context(issuer, key, seen)) == seen

@@ -9,7 +9,7 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.conflicts import find_losers
-from kvgossip.model.history.point_in_time import Doubt, versions_at
+from kvgossip.model.history.point_in_time import UnknownReason, versions_at
 from kvgossip.model.history.policy import encode_policy, policy_key, purge_key
 from kvgossip.model.history.record import (
     Parent,
@@ -46,7 +46,7 @@ def test_the_bytes_are_pinned():
 
 
 @pytest.mark.parametrize("record", [RECORD, RECORD.purged(), RECORD._replace(value=None, parents=())])
-def test_a_record_comes_back_as_it_was(record):
+def test_record_round_trips(record):
     assert decode_record(ROW_KEY, encode_record(record)) == record
 
 
@@ -65,7 +65,7 @@ def test_any_bytes_decode_or_raise_an_encoding_error():
     "raw",
     [b"\6\1k", ROW_KEY[:-1] + b"\3", b"\6\3" + ROW_KEY[2:], b"\6\1\xfe" + ROW_KEY[3:], b"\7", b"\x08\1"],
 )
-def test_a_malformed_row_key_is_refused(raw):
+def test_malformed_row_key_is_rejected(raw):
     assert check_key(ROW_KEY) and check_key(b"\7\1") and check_key(b"\x08\2k")  # noqa: PT018
     with pytest.raises(EncodingError):
         check_key(raw)
@@ -73,14 +73,14 @@ def test_a_malformed_row_key_is_refused(raw):
 
 def random_history(rng):
     """Three nodes write one register, and now and then merge it. Their clocks differ."""
-    held, records = [None] * 3, {}
+    current, records = [None] * 3, {}
     for step in range(1, rng.randrange(3, 14)):
         node, other = rng.sample(range(3), 2)
         if rng.random() < 0.5:
-            held[node] = max(filter(None, (held[node], held[other])), default=None)
-        old = held[node]
+            current[node] = max(filter(None, (current[node], current[other])), default=None)
+        old = current[node]
         stamp = max(10 * step + rng.randrange(-9, 30), old.stamp + 1 if old else 1)
-        held[node] = version = VersionId(stamp, Dot(node + 1, step))
+        current[node] = version = VersionId(stamp, Dot(node + 1, step))
         parents = () if old is None else (Parent(old, records[old].value is not None),)
         value = None if rng.random() < 0.3 else Value(b"%d" % step)
         records[version] = Record(version, Source.WRITE, value, RETENTION, parents=parents)
@@ -97,7 +97,9 @@ def test_with_all_records_exactly_the_overwritten_leaves_have_lost():
     rng, lost_count = Random(2), 0
     for _ in range(2_000):
         records = random_history(rng)
-        leaves = records.keys() - {one for version in records for one in ancestors(records, version)}
+        leaves = records.keys() - {
+            ancestor for version in records for ancestor in ancestors(records, version)
+        }
         assert find_losers(records).keys() == leaves - {max(records)}
         lost_count += len(leaves) - 1
     assert lost_count > 1_000
@@ -108,19 +110,19 @@ def test_with_records_missing_or_late_no_ancestor_of_any_record_is_reported_as_l
     rng = Random(3)
     for _ in range(5_000):
         records = random_history(rng)
-        some = {
+        subset = {
             version: record if rng.random() < 0.8 else record._replace(source=Source.LATE, parents=())
             for version, record in records.items()
             if rng.random() < 0.8
         }
-        for loser, winner in find_losers(some).items():
+        for loser, winner in find_losers(subset).items():
             assert loser < winner
-            assert not any(loser in ancestors(records, version) for version in some)
+            assert not any(loser in ancestors(records, version) for version in subset)
 
 
 @pytest.mark.long
-def test_the_state_at_a_time_is_the_merge_of_the_writes_until_then_or_else_in_doubt():
-    rng, doubt_count = Random(4), 0
+def test_point_in_time_read_is_correct_or_reported_as_unknown():
+    rng, unknown_count = Random(4), 0
     for _ in range(5_000):
         records, until = random_history(rng), rng.randrange(150)
         earlier = [version for version in records if version.stamp <= until]
@@ -128,9 +130,9 @@ def test_the_state_at_a_time_is_the_merge_of_the_writes_until_then_or_else_in_do
         trimmed = rng.choice((0, rng.randrange(len(records))))
         kept = {version: records[version] for version in sorted(records)[trimmed:]}
         found = versions_at(kept, until, is_multi_value=False, is_complete=True, is_trimmed=trimmed > 0)
-        if isinstance(found, Doubt):
+        if isinstance(found, UnknownReason):
             assert trimmed >= len(earlier) and trimmed  # noqa: PT018
-            doubt_count += 1
+            unknown_count += 1
         else:
             assert (found[0].value if found else None) == expected
-    assert doubt_count > 100
+    assert unknown_count > 100

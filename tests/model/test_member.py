@@ -11,13 +11,13 @@ from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import (
     ADDRESS_CHARS_MAX,
+    HEALTH_PROBLEM_CHARS_MAX,
+    HEALTH_PROBLEMS_MAX,
     INCARNATION_MAX,
     NODE_NAME_CHARS_MAX,
     TAG_KEY_CHARS_MAX,
     TAG_VALUE_CHARS_MAX,
     TAGS_MAX,
-    TROUBLE_CHARS_MAX,
-    TROUBLES_MAX,
     ZONE_CHARS_MAX,
     Load,
     Member,
@@ -25,7 +25,7 @@ from kvgossip.model.member import (
     MemberRow,
     MemberState,
 )
-from tests.model.strategies import LAWS, member_rows, members, mutated, standings
+from tests.model.strategies import LAWS, member_claims, member_rows, members, mutated
 
 MEMBER = Member(
     replica=ReplicaId(7),
@@ -44,14 +44,14 @@ G2 = Generation(2)
 
 @LAWS
 @given(members, members, members)
-def test_merge_of_records_is_a_join_and_says_what_was_news(a: Member, b: Member, c: Member) -> None:
+def test_record_merge_is_a_join_that_returns_self_if_unchanged(a: Member, b: Member, c: Member) -> None:
     assert a.merge(b) == b.merge(a)
     assert a.merge(b).merge(c) == a.merge(b.merge(c))
     assert a.merge(replace(a)) is a
     assert (a.merge(b) is a) == (a.merge(b) == a)
 
 
-def test_a_later_start_wins_over_any_version_of_an_earlier_one() -> None:
+def test_later_generation_wins_over_any_version() -> None:
     restarted = replace(MEMBER, generation=Generation(3), version=0, peer=Address("10.0.0.9:7701"))
     assert MEMBER.merge(restarted) is restarted
     assert restarted.merge(MEMBER) is restarted
@@ -62,7 +62,7 @@ def test_a_later_start_wins_over_any_version_of_an_earlier_one() -> None:
 @pytest.mark.parametrize(
     "change", [{"version": 9}, {"troubles": ("disk-full",)}, {"load": Load(keys=5)}, {"root": 8}], ids=str
 )
-def test_what_comes_and_goes_is_not_worth_the_disk(change: dict[str, object]) -> None:
+def test_volatile_fields_do_not_require_a_disk_write(change: dict[str, object]) -> None:
     assert not replace(MEMBER, **change).differs_durably(MEMBER)  # type: ignore[arg-type]
 
 
@@ -71,11 +71,11 @@ def test_what_comes_and_goes_is_not_worth_the_disk(change: dict[str, object]) ->
     [{"generation": 3}, {"peer": "elsewhere:1"}, {"zone": "paris"}, {"tags": (("rack", "7"),)}],
     ids=str,
 )
-def test_who_a_member_is_and_where_is_worth_the_disk(change: dict[str, object]) -> None:
+def test_identity_and_address_changes_require_a_disk_write(change: dict[str, object]) -> None:
     assert replace(MEMBER, **change).differs_durably(MEMBER)  # type: ignore[arg-type]
 
 
-def test_a_member_with_any_trouble_is_unfit() -> None:
+def test_member_with_a_health_problem_is_unfit() -> None:
     assert MEMBER.is_fit
     assert not replace(MEMBER, troubles=("clock-wrong",)).is_fit
 
@@ -84,8 +84,8 @@ def test_a_member_with_any_trouble_is_unfit() -> None:
 
 
 @LAWS
-@given(standings, standings, standings)
-def test_merge_of_standings_is_a_join_and_says_what_was_news(
+@given(member_claims, member_claims, member_claims)
+def test_claim_merge_is_a_join_that_returns_self_if_unchanged(
     a: MemberClaim, b: MemberClaim, c: MemberClaim
 ) -> None:
     assert a.merge(b) == b.merge(a)
@@ -95,8 +95,8 @@ def test_merge_of_standings_is_a_join_and_says_what_was_news(
 
 
 @LAWS
-@given(standings)
-def test_a_refutation_outranks_what_it_refutes_and_is_of_the_same_start(claimed: MemberClaim) -> None:
+@given(member_claims)
+def test_refutation_outranks_the_claim_within_the_same_generation(claimed: MemberClaim) -> None:
     """Also *down*, *left* and *forgotten*: it is the member itself that speaks."""
     refuted = claimed.refuted()
     assert refuted.outranks(claimed)
@@ -134,14 +134,14 @@ def test_the_last_incarnation_cannot_be_refuted_and_none_beyond_it_is_accepted()
     MemberClaim(G2, INCARNATION_MAX).check()
     with pytest.raises(EncodingError, match="refuted"):
         MemberClaim(G2, INCARNATION_MAX, MemberState.SUSPECT).refuted()
-    for standing in (
+    for claim in (
         MemberClaim(G2, INCARNATION_MAX + 1),
         MemberClaim(G2, -1),
         MemberClaim(Generation(0)),
         MemberClaim(Generation(1 << 32)),
     ):
         with pytest.raises(EncodingError):
-            standing.check()
+            claim.check()
 
 
 # -- bytes ---------------------------------------------------------------------------------------------------
@@ -149,14 +149,14 @@ def test_the_last_incarnation_cannot_be_refuted_and_none_beyond_it_is_accepted()
 
 @LAWS
 @given(member_rows)
-def test_a_row_survives_its_bytes(row: MemberRow) -> None:
+def test_member_row_round_trips(row: MemberRow) -> None:
     assert decode_member(encode_member(row)) == row
 
 
-def test_of_what_comes_and_goes_nothing_is_kept() -> None:
+def test_volatile_fields_are_not_persisted() -> None:
     busy = replace(MEMBER, troubles=("disk-full",), load=Load(keys=5), root=8)
-    standing = MemberClaim(G2, 1, MemberState.DOWN)
-    assert decode_member(encode_member(MemberRow(busy, standing, 9))).member == MEMBER
+    claim = MemberClaim(G2, 1, MemberState.DOWN)
+    assert decode_member(encode_member(MemberRow(busy, claim, 9))).member == MEMBER
 
 
 @LAWS
@@ -167,7 +167,7 @@ def test_decoding_a_member_is_total(raw: bytes) -> None:
     except EncodingError:
         return
     row.member.check()
-    row.standing.check()
+    row.claim.check()
     assert encode_member(row) == raw
 
 
@@ -193,8 +193,8 @@ def test_decoding_a_member_is_total(raw: bytes) -> None:
         {"tags": (("k", "v"),) * (TAGS_MAX + 1)},
         {"tags": (("🜚" * TAG_KEY_CHARS_MAX, "🜚" * TAG_VALUE_CHARS_MAX),) * TAGS_MAX},
         {"troubles": ("",)},
-        {"troubles": ("t" * (TROUBLE_CHARS_MAX + 1),)},
-        {"troubles": ("t",) * (TROUBLES_MAX + 1)},
+        {"troubles": ("t" * (HEALTH_PROBLEM_CHARS_MAX + 1),)},
+        {"troubles": ("t",) * (HEALTH_PROBLEMS_MAX + 1)},
         {"replica": 0},
         {"replica": 1 << 64},
         {"generation": 0},
@@ -205,17 +205,17 @@ def test_decoding_a_member_is_total(raw: bytes) -> None:
     ],
     ids=lambda change: str(change)[:40],
 )
-def test_a_record_out_of_bounds_is_refused(change: dict[str, object]) -> None:
+def test_record_out_of_bounds_is_rejected(change: dict[str, object]) -> None:
     with pytest.raises(EncodingError):
         replace(MEMBER, **change).check()  # type: ignore[arg-type]
 
 
-def test_the_longest_troubles_find_room_beside_the_longest_tags_that_are_taken() -> None:
+def test_longest_health_problems_fit_alongside_the_longest_valid_tags() -> None:
     """A node in trouble must be able to say so, or all others would refuse what it says of itself."""
-    count = max(n for n in range(64) if _is_taken(replace(MEMBER, tags=_tags_of(n))))
+    count = max(n for n in range(64) if _is_valid(replace(MEMBER, tags=_tags_of(n))))
     assert 0 < count < 63
-    troubles = ("t" * TROUBLE_CHARS_MAX,) * TROUBLES_MAX
-    assert _is_taken(replace(MEMBER, tags=_tags_of(count), troubles=troubles))
+    health_problems = ("t" * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX
+    assert _is_valid(replace(MEMBER, tags=_tags_of(count), troubles=health_problems))
 
 
 def _tags_of(letters: int) -> tuple[tuple[str, str], ...]:
@@ -223,15 +223,15 @@ def _tags_of(letters: int) -> tuple[tuple[str, str], ...]:
     return tuple((f"k{i:02}", "🜚" * letters) for i in range(TAGS_MAX))
 
 
-def _is_taken(told: Member) -> bool:
+def _is_valid(member: Member) -> bool:
     try:
-        told.check()
+        member.check()
     except EncodingError:
         return False
     return True
 
 
-def test_a_record_at_its_bounds_is_taken() -> None:
+def test_record_at_its_limits_is_accepted() -> None:
     replace(
         MEMBER,
         name="x" * NODE_NAME_CHARS_MAX,
@@ -240,5 +240,5 @@ def test_a_record_at_its_bounds_is_taken() -> None:
         version=(1 << 48) - 1,
         zone="z" * ZONE_CHARS_MAX,
         tags=(("k" * TAG_KEY_CHARS_MAX, "v" * TAG_VALUE_CHARS_MAX),) * TAGS_MAX,
-        troubles=("t" * TROUBLE_CHARS_MAX,) * TROUBLES_MAX,
+        troubles=("t" * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX,
     ).check()

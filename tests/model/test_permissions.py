@@ -4,56 +4,66 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.model.permissions import EVERYTHING, Act, Permission, Permissions, RightError
+from kvgossip.model.permissions import (
+    ALL_PERMISSIONS,
+    Action,
+    InvalidPermissionError,
+    Permission,
+    Permissions,
+)
 
 texts = st.text('a/ "\n\t%é', max_size=4)
-keyed = st.builds(Permission, st.sampled_from([Act.READ, Act.WRITE]), texts)
-rights = st.one_of(keyed, st.sampled_from([Permission(Act.OBSERVE), Permission(Act.OPERATE)]))
+key_permissions = st.builds(Permission, st.sampled_from([Action.READ, Action.WRITE]), texts)
+permissions = st.one_of(
+    key_permissions, st.sampled_from([Permission(Action.OBSERVE), Permission(Action.OPERATE)])
+)
 
 
-@given(rights)
-def test_a_line_gives_its_right_back(right):
-    line = str(right)
+@given(permissions)
+def test_permission_round_trips_through_its_text(permission):
+    line = str(permission)
     assert "\n" not in line
-    assert Permission.parse(line) == right
+    assert Permission.parse(line) == permission
 
 
-@given(st.lists(rights, max_size=4), keyed, texts)
-def test_a_right_to_a_prefix_is_the_right_to_every_key_below_it(held, needed, rest):
-    held = Permissions(held)
-    if held.allows(needed):
-        assert held.allows(Permission(needed.act, needed.prefix + rest))
-        assert held.may_read((needed.prefix + rest).encode())
+@given(st.lists(permissions, max_size=4), key_permissions, texts)
+def test_prefix_permission_covers_every_key_under_it(granted, required, rest):
+    granted = Permissions(granted)
+    if granted.allows(required):
+        assert granted.allows(Permission(required.action, required.prefix + rest))
+        assert granted.may_read((required.prefix + rest).encode())
 
 
-@given(st.lists(rights, max_size=4), texts)
-def test_whoever_may_write_a_key_may_read_it(held, name):
-    held = Permissions(held)
-    assert held.may_read(name.encode()) or not held.may_write(name.encode())
+@given(st.lists(permissions, max_size=4), texts)
+def test_write_implies_read(granted, name):
+    granted = Permissions(granted)
+    assert granted.may_read(name.encode()) or not granted.may_write(name.encode())
 
 
-@given(st.lists(rights, max_size=4), rights)
-def test_a_further_right_takes_none_away(held, further):
-    before, after = Permissions(held), Permissions([*held, further])
-    assert after.allows(further)
-    assert all(after.allows(right) for right in before)
+@given(st.lists(permissions, max_size=4), permissions)
+def test_adding_a_permission_never_revokes_another(granted, extra):
+    before, after = Permissions(granted), Permissions([*granted, extra])
+    assert after.allows(extra)
+    assert all(after.allows(permission) for permission in before)
 
 
-def test_an_account_without_rights_may_do_nothing():
-    nobody = Permissions([])
-    assert not any(nobody.allows(Permission(act)) for act in Act)
-    assert not nobody.may_read(b"flags/a")
+def test_account_without_permissions_may_do_nothing():
+    empty = Permissions([])
+    assert not any(empty.allows(Permission(action)) for action in Action)
+    assert not empty.may_read(b"flags/a")
 
 
 def test_without_accounts_everything_is_allowed():
-    assert all(EVERYTHING.allows(Permission(act)) for act in Act)
-    assert EVERYTHING.readable == (b"",)
+    assert all(ALL_PERMISSIONS.allows(Permission(action)) for action in Action)
+    assert ALL_PERMISSIONS.readable == (b"",)
 
 
-def test_prefixes_within_others_are_left_out():
-    held = Permissions([Permission(Act.READ, "b/"), Permission(Act.READ, "a/x"), Permission(Act.WRITE, "a/")])
-    assert held.readable == (b"a/", b"b/")
-    assert held.writable == (b"a/",)
+def test_redundant_prefixes_are_dropped():
+    granted = Permissions(
+        [Permission(Action.READ, "b/"), Permission(Action.READ, "a/x"), Permission(Action.WRITE, "a/")]
+    )
+    assert granted.readable == (b"a/", b"b/")
+    assert granted.writable == (b"a/",)
 
 
 @pytest.mark.parametrize(
@@ -65,6 +75,6 @@ def test_prefixes_within_others_are_left_out():
         ("", "not a permission"),
     ],
 )
-def test_what_is_no_right_is_named(line, reason):
-    with pytest.raises(RightError, match=reason):
+def test_invalid_permission_is_rejected_with_a_reason(line, reason):
+    with pytest.raises(InvalidPermissionError, match=reason):
         Permission.parse(line)

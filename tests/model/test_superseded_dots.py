@@ -7,7 +7,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.superseded_dots import OVERTAKEN_MAX, trail_of
+from kvgossip.model.superseded_dots import SUPERSEDED_DOTS_MAX, superseded_dots_of
 
 R1, R2 = ReplicaId(1), ReplicaId(2)
 
@@ -23,26 +23,26 @@ def mv(*counters, seen):
     return MvRegister(VersionVector.up_to([Dot(R1, seen)]), siblings)
 
 
-def test_a_chain_of_versions_names_all_that_went_before():
-    trail = trail_of(kv(1))
+def test_chain_of_versions_lists_all_predecessors():
+    version = superseded_dots_of(kv(1))
     for counter in (2, 5, 6):
-        trail = trail_of(kv(counter)).after(trail)
-    assert trail.overtaken == tuple(Dot(R1, counter) for counter in (1, 2, 5))
+        version = superseded_dots_of(kv(counter)).superseding(version)
+    assert version.superseded == tuple(Dot(R1, counter) for counter in (1, 2, 5))
 
 
-def test_a_version_with_an_earlier_stamp_has_overtaken_nothing():
+def test_version_with_an_earlier_timestamp_supersedes_nothing():
     """A node that has lost the row writes without knowing of it."""
-    assert trail_of(kv(2, stamp=1)).after(trail_of(kv(1, stamp=9))).overtaken == ()
+    assert superseded_dots_of(kv(2, stamp=1)).superseding(superseded_dots_of(kv(1, stamp=9))).superseded == ()
 
 
-def test_siblings_are_overtaken_by_who_has_seen_them():
-    both = trail_of(mv(1, 2, seen=2))
-    assert trail_of(mv(3, seen=3)).after(both).overtaken == (Dot(R1, 1), Dot(R1, 2))
-    assert trail_of(mv(3, seen=1)).after(both).overtaken == ()
+def test_siblings_are_superseded_only_by_a_write_that_saw_them():
+    both = superseded_dots_of(mv(1, 2, seen=2))
+    assert superseded_dots_of(mv(3, seen=3)).superseding(both).superseded == (Dot(R1, 1), Dot(R1, 2))
+    assert superseded_dots_of(mv(3, seen=1)).superseding(both).superseded == ()
 
 
-def test_a_key_that_is_written_without_a_break_names_the_latest_ones():
-    trail = trail_of(kv(1))
+def test_continuously_written_key_lists_only_the_latest_dots():
+    version = superseded_dots_of(kv(1))
     for counter in range(2, 1_000):
-        trail = trail_of(kv(counter)).after(trail)
-    assert trail.overtaken == tuple(Dot(R1, counter) for counter in range(999 - OVERTAKEN_MAX, 999))
+        version = superseded_dots_of(kv(counter)).superseding(version)
+    assert version.superseded == tuple(Dot(R1, counter) for counter in range(999 - SUPERSEDED_DOTS_MAX, 999))

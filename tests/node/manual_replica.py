@@ -10,15 +10,14 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, Key, Kind, StartNumber, make_key
 from kvgossip.node.interface.effects import Arrived, Commit, Done, Event, Notify, Now, Send
-from kvgossip.node.interface.results import Outcomes, Result, Ticket, Written
+from kvgossip.node.interface.results import Result, Ticket, WriteOutcomes, Written
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.write_path.clock_record import META_CLOCK, read_clock
 from kvgossip.node.write_path.committed_rows import RowError
 from kvgossip.node.write_path.operations import Write
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
 SECRET = ClusterSecret.derive("test", None)
 WALL_MS = 1_700_000_000_000
@@ -32,7 +31,7 @@ def mv(name: str) -> Key:
     return make_key(Kind.MV, name.encode())
 
 
-class Hand:
+class ManualReplica:
     """One replica, and what it asked for and was not given yet."""
 
     def __init__(
@@ -44,9 +43,9 @@ class Hand:
         tuning: Tuning | None = None,
         start: int = 1,
         wall_ms: int = WALL_MS,
-        begins: bool = True,
+        commit_startup: bool = True,
         lost_rows: bool = False,
-        node: str = "",
+        display_name: str = "",
         announces_arrivals: bool = False,
         wait_for_seeds_ms: int = 0,
         zone: str = "",
@@ -62,12 +61,12 @@ class Hand:
         self.sends: list[Send] = []
         self.results: dict[Ticket, Result | RowError] = {}
         """Of a write that was begun alone, what became of it."""
-        self._alone: set[Ticket] = set()
+        self._single_write_tickets: set[Ticket] = set()
         self.events: list[Event] = []
         self.arrivals: list[Arrived] = []
         self.replica = Replica(
             NodeProfile(
-                node or name,
+                display_name or name,
                 self.address,
                 f"{name}:2",
                 tuple(Address(f"{s}:1") for s in seeds),
@@ -84,7 +83,7 @@ class Hand:
             lost_rows=lost_rows,
         )
         self.pump()
-        if begins:
+        if commit_startup:
             self.commit()
 
     @property
@@ -96,7 +95,7 @@ class Hand:
             match effect:
                 case Commit(batch):
                     self.commits.append(batch)
-                case Done(ticket, Outcomes((result,))) if ticket in self._alone:
+                case Done(ticket, WriteOutcomes((result,))) if ticket in self._single_write_tickets:
                     self.results[ticket] = result
                 case Done(ticket, result):
                     self.results[ticket] = result
@@ -123,7 +122,7 @@ class Hand:
 
     def begin(self, write: Write) -> Ticket:
         ticket = self.replica.write([write], self.now)
-        self._alone.add(ticket)
+        self._single_write_tickets.add(ticket)
         self.pump()
         return ticket
 
@@ -135,23 +134,34 @@ class Hand:
         assert isinstance(result, Written), result
         return result
 
-    def receive(self, sender: "Hand", message: m.Message) -> None:
+    def receive(self, sender: "ManualReplica", message: messages.Message) -> None:
         self.receive_bytes(sender, codec.encode(message))
 
-    def receive_bytes(self, sender: "Hand", data: bytes) -> None:
+    def receive_bytes(self, sender: "ManualReplica", data: bytes) -> None:
         self.replica.receive(sender.address, data, self.now)
         self.pump()
 
-    def meet(self, other: "Hand") -> None:
+    def meet(self, other: "ManualReplica") -> None:
         """Both have said Hello."""
-        for one, two in ((self, other), (other, self)):
-            me, cluster = one.replica._me.known(), one.replica._peers.kinship.identity
-            known = two.replica._me.known()
-            one.receive(
-                two,
-                m.Hello(known, me, True, me.start_number, cluster.id, cluster.digest_seed, features=FEATURES),
+        for receiver, sender in ((self, other), (other, self)):
+            receiver_id, cluster = (
+                receiver.replica._local_member.replica_info(),
+                receiver.replica._peers.cluster_check.identity,
             )
-            one.take_messages()
+            sender_id = sender.replica._local_member.replica_info()
+            receiver.receive(
+                sender,
+                messages.Hello(
+                    sender_id,
+                    receiver_id,
+                    True,
+                    receiver_id.start_number,
+                    cluster.id,
+                    cluster.digest_seed,
+                    features=FEATURES,
+                ),
+            )
+            receiver.take_messages()
 
     def advance(self, ms: int) -> None:
         """Let time pass, timer by timer."""
@@ -162,14 +172,14 @@ class Hand:
             self.pump()
         self.ms = end
 
-    def calm_ms(self) -> int:
+    def idle_ms(self) -> int:
         """For how long it has nothing to do; at least a millisecond."""
         due_ms = self.replica.next_deadline_ms()
         if self.commits or self.sends or due_ms is None:
             return 1
         return max(1, due_ms - self.ms)
 
-    def take_messages(self) -> list[m.Message]:
+    def take_messages(self) -> list[messages.Message]:
         taken, self.sends = self.sends, []
         return [codec.decode(send.data) for send in taken]
 
@@ -184,59 +194,61 @@ class Hand:
         values = [live] if isinstance(live, Value) else [s.value for s in live]
         return [value.body for value in values if value is not None]
 
-    def crashed(self, *, start: int, wall_ms: int | None = None, seeds: Iterable[str] = ()) -> "Hand":
+    def crash_and_restart(
+        self, *, start: int, wall_ms: int | None = None, seeds: Iterable[str] = ()
+    ) -> "ManualReplica":
         """The same directory, started anew; what was not written is gone."""
         name = self.address.split(":")[0]
         wall_ms = self.wall_ms + self.ms if wall_ms is None else wall_ms
         store = self.store.reopen()
-        return Hand(name, store=store, seeds=seeds, tuning=self.tuning, start=start, wall_ms=wall_ms)
+        return ManualReplica(name, store=store, seeds=seeds, tuning=self.tuning, start=start, wall_ms=wall_ms)
 
 
 def run(
-    hands: list[Hand],
+    nodes: list[ManualReplica],
     ms: int,
     *,
     drops: Callable[[Send], bool] = lambda send: False,
-    cut: Collection[Hand] = (),
+    partitioned: Collection[ManualReplica] = (),
 ) -> int:
     """Let all run for ``ms``: a millisecond for a frame, none for a commit. Returns the bytes sent.
 
     Between those in ``cut`` there are no links.
     """
-    by_address = {hand.address: hand for hand in hands}
+    by_address = {node.address: node for node in nodes}
     sent_bytes = 0
     while ms > 0:
-        step_ms = min(ms, *(hand.calm_ms() for hand in hands))
+        step_ms = min(ms, *(node.idle_ms() for node in nodes))
         ms -= step_ms
-        for hand in hands:
-            hand.advance(step_ms)
-            hand.commit()
-        in_transit = [(hand, send) for hand in hands for send in hand.sends]
-        for hand in hands:
-            hand.sends = []
-        for hand, send in in_transit:
+        for node in nodes:
+            node.advance(step_ms)
+            node.commit()
+        in_transit = [(node, send) for node in nodes for send in node.sends]
+        for node in nodes:
+            node.sends = []
+        for node, send in in_transit:
             sent_bytes += len(send.data)
-            is_cut = hand in cut and by_address.get(send.to) in cut
-            if send.to in by_address and not is_cut and not drops(send):
-                by_address[send.to].receive_bytes(hand, send.data)
+            is_partitioned = node in partitioned and by_address.get(send.to) in partitioned
+            if send.to in by_address and not is_partitioned and not drops(send):
+                by_address[send.to].receive_bytes(node, send.data)
     return sent_bytes
 
 
-def of_0_1_0(store: MemoryStore) -> MemoryStore:
+def as_release_0_1_0(store: MemoryStore) -> MemoryStore:
     """What ``store`` would be if release 0.1.0 had written it: without dues, and with its records alone."""
     old = store.reopen()
-    old._due_of.clear()
-    old._dues.clear()
+    old._gc_deadlines.clear()
+    old._gc_index.clear()
     old.tombstone_count = 0
     clock = read_clock(old.get_meta)
-    kept = ("replica", "generation", "stamp", "member/")
-    old._meta = {name: data for name, data in old._meta.items() if name.startswith(kept)}
+    legacy_records = ("replica", "generation", "stamp", "member/")
+    old._meta = {name: data for name, data in old._meta.items() if name.startswith(legacy_records)}
     old._meta[META_CLOCK] = encode_clock(clock)
     return old
 
 
-def roots(hands: list[Hand]) -> set[str]:
-    return {hand.replica.status().root for hand in hands}
+def roots(nodes: list[ManualReplica]) -> set[str]:
+    return {node.replica.status().root for node in nodes}
 
 
 def with_tuning(**changes: int) -> Tuning:

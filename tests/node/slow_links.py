@@ -5,9 +5,8 @@ from collections.abc import Callable
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
-from tests.node.manual_replica import Hand
+from kvgossip.wire import codec, messages
+from tests.node.manual_replica import ManualReplica
 
 
 class _Direction:
@@ -15,22 +14,25 @@ class _Direction:
         self.queue = SendQueue(ByteBudget())
         self.free_ms = 0.0
         self.drained_ms = 0.0
-        self.under_way: deque[tuple[float, bytes]] = deque()
+        self.in_flight: deque[tuple[float, bytes]] = deque()
 
 
 class SlowLinks:
     """A link between every two of ``hands``. Entries and chunk bytes are counted by their receiver."""
 
     def __init__(
-        self, hands: list[Hand], *, mbit: float, round_trip_ms: int = 150, step_ms: int = 10
+        self, nodes: list[ManualReplica], *, mbit: float, round_trip_ms: int = 150, step_ms: int = 10
     ) -> None:
         """A round trip takes up to four times ``step_ms`` longer than ``round_trip_ms``."""
         self._step_ms = step_ms
-        self._hands = {hand.address: hand for hand in hands}
+        self._nodes = {node.address: node for node in nodes}
         self._bytes_per_ms = mbit * 125
         self._delay_ms = round_trip_ms / 2
         self._directions = {
-            (one, other.address): _Direction() for one in hands for other in hands if one is not other
+            (sender, other.address): _Direction()
+            for sender in nodes
+            for other in nodes
+            if sender is not other
         }
         self.entries: Counter[Address] = Counter()
         self.chunk_bytes: Counter[Address] = Counter()
@@ -38,10 +40,10 @@ class SlowLinks:
         self.queued_ms_max = 0.0
         """The longest that the frames handed to one direction have needed to leave."""
 
-    def run_until(self, holds: Callable[[], bool], ms_max: int) -> int:
+    def run_until(self, condition: Callable[[], bool], ms_max: int) -> int:
         """Returns how long it took."""
         for ms in range(0, ms_max, self._step_ms):
-            if holds():
+            if condition():
                 return ms
             self._step()
         raise AssertionError(f"not within {ms_max} ms")
@@ -51,26 +53,26 @@ class SlowLinks:
             self._step()
 
     def _step(self) -> None:
-        for hand in self._hands.values():
-            hand.advance(self._step_ms)
-            hand.commit()
-            sends, hand.sends = hand.sends, []
+        for node in self._nodes.values():
+            node.advance(self._step_ms)
+            node.commit()
+            sends, node.sends = node.sends, []
             for send in sends:
-                direction = self._directions[hand, send.to]
+                direction = self._directions[node, send.to]
                 assert direction.queue.push(send.data, send.lane)
                 direction.drained_ms = (
-                    max(direction.drained_ms, hand.ms) + len(send.data) / self._bytes_per_ms
+                    max(direction.drained_ms, node.ms) + len(send.data) / self._bytes_per_ms
                 )
-                self.queued_ms_max = max(self.queued_ms_max, direction.drained_ms - hand.ms)
+                self.queued_ms_max = max(self.queued_ms_max, direction.drained_ms - node.ms)
                 self.frame_bytes[send.to] += len(send.data)
         for (sender, to), direction in self._directions.items():
             while (
                 direction.free_ms < sender.ms + self._step_ms and (frame := direction.queue.pop()) is not None
             ):
                 direction.free_ms = max(direction.free_ms, sender.ms) + len(frame) / self._bytes_per_ms
-                direction.under_way.append((direction.free_ms + self._delay_ms, frame))
+                direction.in_flight.append((direction.free_ms + self._delay_ms, frame))
                 message = codec.decode(frame)
                 self.entries[to] += len(getattr(message, "entries", ()))
-                self.chunk_bytes[to] += len(message.data) if isinstance(message, m.Chunk) else 0
-            while direction.under_way and direction.under_way[0][0] <= sender.ms:
-                self._hands[to].receive_bytes(sender, direction.under_way.popleft()[1])
+                self.chunk_bytes[to] += len(message.data) if isinstance(message, messages.Chunk) else 0
+            while direction.in_flight and direction.in_flight[0][0] <= sender.ms:
+                self._nodes[to].receive_bytes(sender, direction.in_flight.popleft()[1])

@@ -4,80 +4,80 @@ from collections.abc import Callable
 
 import pytest
 
-from kvgossip.node.component_registry import ComponentRegistry, Role
+from kvgossip.node.component_registry import ComponentHooks, ComponentRegistry
 from kvgossip.node.interface.effects import Now
-from tests.node.manual_replica import Hand, kv
+from tests.node.manual_replica import ManualReplica, kv
 
 
-def machines_of(hand: Hand, method: str) -> list[object]:
+def components_with(node: ManualReplica, method: str) -> list[object]:
     """All objects below ``Components`` that have a certain method, also those that only their owner knows."""
     found: dict[int, object] = {}
 
-    def look(part: object) -> None:
-        is_ours = type(part).__module__.startswith(("kvgossip.node", "kvgossip.protocol"))
-        if is_ours and id(part) not in found and not isinstance(part, ComponentRegistry):
-            found[id(part)] = part
-            for kept in getattr(part, "__dict__", {}).values():
-                look(kept)
+    def visit(component: object) -> None:
+        is_core = type(component).__module__.startswith(("kvgossip.node", "kvgossip.protocol"))
+        if is_core and id(component) not in found and not isinstance(component, ComponentRegistry):
+            found[id(component)] = component
+            for child in getattr(component, "__dict__", {}).values():
+                visit(child)
 
-    look(hand.replica._machines)
-    return [part for part in found.values() if hasattr(type(part), method)]
+    visit(node.replica._components)
+    return [component for component in found.values() if hasattr(type(component), method)]
 
 
-CALLS: dict[str, Callable[[Hand], object]] = {
-    "next_deadline_ms": lambda hand: hand.replica.next_deadline_ms(),
-    "handle_timer": lambda hand: hand.replica.handle_timer(hand.now),
-    "look": lambda hand: hand.replica._react(hand.now),
-    "handle_committed": lambda hand: hand.write(kv("a"), b"1"),
-    "check_invariants": lambda hand: hand.replica.check_invariants(),
-    "stage": lambda hand: hand.replica._roster.stage(),
+CALLS: dict[str, Callable[[ManualReplica], object]] = {
+    "next_deadline_ms": lambda node: node.replica.next_deadline_ms(),
+    "handle_timer": lambda node: node.replica.handle_timer(node.now),
+    "look": lambda node: node.replica._react(node.now),
+    "handle_committed": lambda node: node.write(kv("a"), b"1"),
+    "check_invariants": lambda node: node.replica.check_invariants(),
+    "stage": lambda node: node.replica._registry.stage(),
 }
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_every_machine_is_called_for_what_it_can(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_component_hook_is_called(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever adds a machine, and forgets it in the roster, reads its name here."""
-    hand = Hand()
-    machines = machines_of(hand, name)
+    node = ManualReplica()
+    components = components_with(node, name)
     called: set[int] = set()
-    for kind in {type(machine) for machine in machines}:
+    for kind in {type(component) for component in components}:
         method = getattr(kind, name)
 
-        def note(self: object, *args: object, method: Callable = method) -> object:  # type: ignore[type-arg]
+        def spy(self: object, *args: object, method: Callable = method) -> object:  # type: ignore[type-arg]
             called.add(id(self))
             return method(self, *args)
 
-        monkeypatch.setattr(kind, name, note)
-    hand.replica._machines.roster = hand.replica._roster = hand.replica._machines._make_roster()
-    CALLS[name](hand)
-    assert [type(machine).__name__ for machine in machines if id(machine) not in called] == []
-    assert machines
+        monkeypatch.setattr(kind, name, spy)
+    node.replica._components.registry = node.replica._registry = node.replica._components._build_registry()
+    CALLS[name](node)
+    assert [type(component).__name__ for component in components if id(component) not in called] == []
+    assert components
 
 
-def test_every_machine_that_reacts_is_in_the_roster() -> None:
-    hand = Hand()
-    reactions = [role.react for role in hand.replica._roster._roles]
-    reacting = machines_of(hand, "react")
-    assert {type(part).__name__ for part in reacting} == {
+def test_every_reacting_component_is_registered() -> None:
+    node = ManualReplica()
+    reactions = [hooks.react for hooks in node.replica._registry._all_hooks]
+    reacting = components_with(node, "react")
+    assert {type(component).__name__ for component in reacting} == {
         "TombstoneCollector",
         "GcCoordinator",
         "MemberReactions",
         "Cleanup",
     }
-    assert all(part.react in reactions for part in reacting)
+    assert all(component.react in reactions for component in reacting)
 
 
-class Clockwork:
+class FakeComponent:
     """A machine that counts how often it is asked."""
 
     def __init__(self, deadline_ms: int | None = None, *, has_work: bool = False) -> None:
         self.deadline_ms = deadline_ms
         self.has_work = has_work
-        self.asked_count = 0
+        self.poll_count = 0
         self.handled: list[Now] = []
 
-    def role(self) -> Role:
-        return Role(
+    def hooks(self) -> ComponentHooks:
+        return ComponentHooks(
             self,
             self.next_deadline_ms,
             self.handled.append,
@@ -86,70 +86,70 @@ class Clockwork:
         )
 
     def next_deadline_ms(self) -> int | None:
-        self.asked_count += 1
+        self.poll_count += 1
         return self.deadline_ms
 
     def check_invariants(self) -> None:
         pass
 
 
-def test_the_earliest_deadline_counts() -> None:
-    early, late, idle = Clockwork(5), Clockwork(9), Clockwork(None)
-    assert ComponentRegistry([machine.role() for machine in (late, early, idle)]).next_deadline_ms() == 5
-    assert ComponentRegistry([idle.role()]).next_deadline_ms() is None
+def test_registry_returns_the_earliest_deadline() -> None:
+    early, late, idle = FakeComponent(5), FakeComponent(9), FakeComponent(None)
+    assert ComponentRegistry([component.hooks() for component in (late, early, idle)]).next_deadline_ms() == 5
+    assert ComponentRegistry([idle.hooks()]).next_deadline_ms() is None
 
 
-def test_a_machine_is_asked_again_only_after_an_input() -> None:
-    one, two = Clockwork(5), Clockwork(9)
-    roster = ComponentRegistry([one.role(), two.role()])
-    roster.next_deadline_ms()
-    one.deadline_ms = 20
-    roster.note_input(one)
-    assert roster.next_deadline_ms() == 9
-    assert (one.asked_count, two.asked_count) == (2, 1)
-    roster.note_any_input()
-    roster.next_deadline_ms()
-    assert (one.asked_count, two.asked_count) == (3, 2)
-    roster.handle_timer(Now(9, 9))
-    assert one.handled == two.handled == [Now(9, 9)]
+def test_deadline_is_polled_again_only_after_an_input() -> None:
+    first, second = FakeComponent(5), FakeComponent(9)
+    registry = ComponentRegistry([first.hooks(), second.hooks()])
+    registry.next_deadline_ms()
+    first.deadline_ms = 20
+    registry.invalidate_deadlines(first)
+    assert registry.next_deadline_ms() == 9
+    assert (first.poll_count, second.poll_count) == (2, 1)
+    registry.invalidate_all_deadlines()
+    registry.next_deadline_ms()
+    assert (first.poll_count, second.poll_count) == (3, 2)
+    registry.handle_timer(Now(9, 9))
+    assert first.handled == second.handled == [Now(9, 9)]
 
 
-def test_a_deadline_that_moves_unnoticed_is_found() -> None:
-    machine = Clockwork(5)
-    roster = ComponentRegistry([machine.role()])
-    roster.next_deadline_ms()
-    roster.check_invariants()
-    machine.deadline_ms = 3
+def test_stale_cached_deadline_violates_an_invariant() -> None:
+    component = FakeComponent(5)
+    registry = ComponentRegistry([component.hooks()])
+    registry.next_deadline_ms()
+    registry.check_invariants()
+    component.deadline_ms = 3
     with pytest.raises(AssertionError, match="was given something to do"):
-        roster.check_invariants()
+        registry.check_invariants()
 
 
-def test_machines_are_asked_again_when_they_go_on_after_a_failed_commit() -> None:
-    paused = Clockwork(None)
-    roster = ComponentRegistry([paused.role()])
-    assert roster.next_deadline_ms() is None
+def test_restaging_after_a_failed_commit_invalidates_all_deadlines() -> None:
+    paused = FakeComponent(None)
+    registry = ComponentRegistry([paused.hooks()])
+    assert registry.next_deadline_ms() is None
     paused.deadline_ms = 5
-    roster.stage()
-    assert roster.next_deadline_ms() == 5
+    registry.stage()
+    assert registry.next_deadline_ms() == 5
 
 
-def test_only_machines_with_work_react() -> None:
-    idle, busy = Clockwork(), Clockwork(has_work=True)
-    assert not ComponentRegistry([idle.role()]).has_work()
-    roster = ComponentRegistry([idle.role(), busy.role()])
-    assert roster.has_work()
-    roster.react(Now(1, 1))
+def test_only_components_with_work_react() -> None:
+    idle, busy = FakeComponent(), FakeComponent(has_work=True)
+    assert not ComponentRegistry([idle.hooks()]).has_work()
+    registry = ComponentRegistry([idle.hooks(), busy.hooks()])
+    assert registry.has_work()
+    registry.react(Now(1, 1))
     assert (idle.handled, busy.handled) == ([], [Now(1, 1)])
 
 
-def test_a_write_leaves_the_deadlines_of_idle_machines_alone() -> None:
-    hand = Hand()
-    hand.write(kv("a"), b"1")
-    hand.replica.next_deadline_ms()
-    known = hand.replica._machines.roster._deadlines_ms
-    count = len(known)
-    hand.put(kv("b"), b"2")
-    assert len(known) == count
-    hand.commit()
-    assert len(known) == count - 1, "its news is to be spread"
-    hand.replica.check_invariants()
+def test_write_keeps_the_cached_deadlines_of_idle_components() -> None:
+    node = ManualReplica()
+    node.write(kv("a"), b"1")
+    node.replica.next_deadline_ms()
+    cached = node.replica._components.registry._deadlines_ms
+    count = len(cached)
+    node.put(kv("b"), b"2")
+    assert len(cached) == count
+    node.commit()
+    assert len(cached) == count - 1, "its news is to be spread"
+    node.replica.check_invariants()

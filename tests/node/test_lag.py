@@ -23,7 +23,7 @@ from kvgossip.node.write_path.operations import Write
 from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire import codec
 from kvgossip.wire.messages import RumorPush
-from tests.node.manual_replica import WALL_MS, Hand, kv, roots, with_tuning
+from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots, with_tuning
 from tests.suites import long
 
 STEP_MS = 20
@@ -42,10 +42,10 @@ class Reading:
 class Pair:
     """Two nodes that are sampled like real ones, on a link where small frames overtake bulk data."""
 
-    def __init__(self, one: Hand, two: Hand, *, samples: bool = True) -> None:
-        self.hands = [one, two]
+    def __init__(self, n1: ManualReplica, n2: ManualReplica, *, samples: bool = True) -> None:
+        self.nodes = [n1, n2]
         self.bytes_per_ms = 1_000_000
-        self.is_cut = False
+        self.is_partitioned = False
         self.drops: Callable[[Send], bool] = lambda send: False
         self.frames: list[bytes] = []
         self._samples = samples
@@ -53,18 +53,18 @@ class Pair:
         self._credits = [0, 0]
 
     def step(self) -> None:
-        for hand in self.hands:
-            if hand.ms % Tuning().vitals_interval_ms == 0:
-                hand.replica.handle_vitals(Vitals(0, 0, 0), hand.now)
-                hand.pump()
-            if self._samples and hand.ms % SAMPLE_INTERVAL_MS == 0:
-                hand.replica.sample_lag(hand.now)
-            hand.advance(STEP_MS)
-            hand.commit()
-        for index, sender in enumerate(self.hands):
+        for node in self.nodes:
+            if node.ms % Tuning().vitals_interval_ms == 0:
+                node.replica.handle_vitals(Vitals(0, 0, 0), node.now)
+                node.pump()
+            if self._samples and node.ms % SAMPLE_INTERVAL_MS == 0:
+                node.replica.sample_lag(node.now)
+            node.advance(STEP_MS)
+            node.commit()
+        for index, sender in enumerate(self.nodes):
             queue, sends, sender.sends = self._queues[index], sender.sends, []
             self.frames += [send.data for send in sends]
-            if self.is_cut:
+            if self.is_partitioned:
                 queue.clear()
                 continue
             queue.extend(send for send in sends if send.is_bulk and not self.drops(send))
@@ -74,58 +74,61 @@ class Pair:
                 self._credits[index] -= len(queue[0].data)
                 arrived.append(queue.popleft())
             for send in arrived:
-                self.hands[1 - index].receive_bytes(sender, send.data)
-                self.hands[1 - index].commit()
+                self.nodes[1 - index].receive_bytes(sender, send.data)
+                self.nodes[1 - index].commit()
 
     def run(self, ms: int) -> None:
         for _ in range(ms // STEP_MS):
             self.step()
 
     def heal(self, *, bytes_per_ms: int) -> None:
-        self.is_cut, self.bytes_per_ms = False, bytes_per_ms
-        for hand, other in (self.hands, self.hands[::-1]):
-            hand.replica.handle_connected(other.address, hand.now)
-            hand.pump()
+        self.is_partitioned, self.bytes_per_ms = False, bytes_per_ms
+        for node, other in (self.nodes, self.nodes[::-1]):
+            node.replica.handle_connected(other.address, node.now)
+            node.pump()
 
-    def follow(self, behind: Hand, keys: Iterable[Key]) -> list[Reading]:
+    def record_catch_up(self, behind: ManualReplica, keys: Iterable[Key]) -> list[Reading]:
         """Read the lag once a second until the nodes converge, and check that it is gone soon after."""
-        [ahead] = [hand for hand in self.hands if hand is not behind]
+        [ahead] = [node for node in self.nodes if node is not behind]
         missing, readings = set(keys), []
-        while len(roots(self.hands)) > 1:
+        while len(roots(self.nodes)) > 1:
             assert len(readings) < 200, "the nodes do not converge"
             missing = {key for key in missing if behind.store.get(key) != ahead.store.get(key)}
             readings.append(Reading(behind.ms, len(missing), lag_of(behind)))
             self.run(1_000)
         self.run(3_000)
-        assert [lag_of(hand) for hand in self.hands] == [None, None]
+        assert [lag_of(node) for node in self.nodes] == [None, None]
         return readings
 
 
-def lag_of(hand: Hand) -> Lag | None:
-    return hand.replica.lag(hand.now)
+def lag_of(node: ManualReplica) -> Lag | None:
+    return node.replica.lag(node.now)
 
 
-def write(hand: Hand, numbers: Iterable[int], body: bytes = b"x" * 100) -> list[Key]:
+def write(node: ManualReplica, numbers: Iterable[int], body: bytes = b"x" * 100) -> list[Key]:
     keys = [kv(f"{number:06}") for number in numbers]
     for at in range(0, len(keys), 10):
-        hand.replica.write([Write(key, Value(body)) for key in keys[at : at + 10]], hand.now)
-        hand.pump()
-        hand.commit()
+        node.replica.write([Write(key, Value(body)) for key in keys[at : at + 10]], node.now)
+        node.pump()
+        node.commit()
     return keys
 
 
 def converged(count: int, tuning: Tuning, *, wall_ms: int = WALL_MS, samples: bool = True) -> Pair:
-    one, two = Hand("n1", tuning=tuning), Hand("n2", seeds=["n1"], tuning=tuning, wall_ms=wall_ms)
-    pair = Pair(one, two, samples=samples)
-    write(one, range(count))
+    n1, n2 = (
+        ManualReplica("n1", tuning=tuning),
+        ManualReplica("n2", seeds=["n1"], tuning=tuning, wall_ms=wall_ms),
+    )
+    pair = Pair(n1, n2, samples=samples)
+    write(n1, range(count))
     pair.run(6_000)
-    assert len(roots(pair.hands)) == 1
+    assert len(roots(pair.nodes)) == 1
     return pair
 
 
 def partitioned(count: int, tuning: Tuning) -> Pair:
     pair = converged(count, tuning)
-    pair.is_cut = True
+    pair.is_partitioned = True
     pair.run(15_000)
     return pair
 
@@ -148,11 +151,11 @@ def check_time_remaining(readings: list[Reading]) -> None:
 
 @pytest.mark.long
 def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None:
-    one, two = Hand("n1", tuning=WITH_LOG), Hand("n2", seeds=["n1"], tuning=WITH_LOG)
-    pair = Pair(one, two)
+    n1, n2 = ManualReplica("n1", tuning=WITH_LOG), ManualReplica("n2", seeds=["n1"], tuning=WITH_LOG)
+    pair = Pair(n1, n2)
     pair.bytes_per_ms = 30
-    one.advance(STEP_MS)  # so that its member record says for five seconds that it is empty
-    readings = pair.follow(two, write(one, range(3_000)))
+    n1.advance(STEP_MS)  # so that its member record says for five seconds that it is empty
+    readings = pair.record_catch_up(n2, write(n1, range(3_000)))
     check_estimates(readings, error=0)
     check_time_remaining(readings)
     lag = readings[len(readings) // 2].lag
@@ -169,13 +172,13 @@ def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None
     [long(range(0, 6_000, 3), 0.2), (range(5_000, 7_000), 0.4)],
     ids=["overwritten", "half-new"],
 )
-def test_anti_entropy_after_a_partition(behind: int, changed: range, error: float) -> None:
+def test_estimate_tracks_anti_entropy_after_a_partition(behind: int, changed: range, error: float) -> None:
     pair = partitioned(6_000, WITHOUT_LOG)
-    keys = write(pair.hands[1 - behind], changed)
+    keys = write(pair.nodes[1 - behind], changed)
     pair.run(5_000)
-    assert lag_of(pair.hands[behind]) is None, "it cannot know what happens beyond the partition"
+    assert lag_of(pair.nodes[behind]) is None, "it cannot know what happens beyond the partition"
     pair.heal(bytes_per_ms=30)
-    readings = pair.follow(pair.hands[behind], keys)
+    readings = pair.record_catch_up(pair.nodes[behind], keys)
     check_estimates(readings, error=error)
     check_time_remaining(readings)
 
@@ -185,52 +188,52 @@ def test_anti_entropy_after_a_partition(behind: int, changed: range, error: floa
     [range(3_000), long([*range(3_000)] * 2), long(Random(1).choices(range(3_000), k=7_000))],
     ids=["once", "in-turn", "at-random"],
 )
-def test_a_replay_of_the_replication_log(changed: Iterable[int]) -> None:
+def test_estimate_tracks_a_log_replay(changed: Iterable[int]) -> None:
     pair = partitioned(3_000, WITH_LOG)
-    one, two = pair.hands
-    keys = write(one, changed)
+    n1, n2 = pair.nodes
+    keys = write(n1, changed)
     pair.run(5_000)
-    before = two.replica.status().counters.get("entries_by_rumor", 0)
+    before = n2.replica.status().counters.get("entries_by_rumor", 0)
     pair.heal(bytes_per_ms=55)
-    check_estimates(pair.follow(two, keys), error=0.25)
-    assert two.replica.status().counters["entries_by_rumor"] - before == len(set(keys))
+    check_estimates(pair.record_catch_up(n2, keys), error=0.25)
+    assert n2.replica.status().counters["entries_by_rumor"] - before == len(set(keys))
 
 
 @pytest.mark.long
-def test_a_replay_that_anti_entropy_completes() -> None:
+def test_estimate_tracks_a_log_replay_that_anti_entropy_completes() -> None:
     pair = partitioned(2_000, WITH_LOG)
-    one, two = pair.hands
-    keys = write(one, range(2_000))
+    n1, n2 = pair.nodes
+    keys = write(n1, range(2_000))
     pair.run(5_000)
     pair.heal(bytes_per_ms=30)
     pair.run(3_000)
     pair.drops = lambda send: isinstance(codec.decode(send.data), RumorPush)
-    check_estimates(pair.follow(two, keys), error=0.25)
-    assert two.replica.status().counters["entries_by_exchange"] > 1_000
+    check_estimates(pair.record_catch_up(n2, keys), error=0.25)
+    assert n2.replica.status().counters["entries_by_exchange"] > 1_000
 
 
 @pytest.mark.long
-def test_a_restored_node() -> None:
+def test_estimate_tracks_a_restored_node() -> None:
     pair = converged(3_000, WITHOUT_LOG)
-    one, two = pair.hands
-    backup = two.store.reopen()
+    n1, n2 = pair.nodes
+    backup = n2.store.reopen()
     backup._meta[META_RESTORED] = b"\x01"
-    keys = write(one, range(2_000))
-    restored = Hand("n2", store=backup, tuning=WITHOUT_LOG, start=2, wall_ms=WALL_MS + one.ms)
+    keys = write(n1, range(2_000))
+    restored = ManualReplica("n2", store=backup, tuning=WITHOUT_LOG, start=2, wall_ms=WALL_MS + n1.ms)
     lag = lag_of(restored)
     assert lag is not None
     assert (lag.reason, lag.missing_entries, lag.remaining_ms) == (LagReason.RESTORE, None, None)
-    pair = Pair(one, restored)
+    pair = Pair(n1, restored)
     pair.heal(bytes_per_ms=30)
-    check_estimates(pair.follow(restored, keys), error=0.2)
+    check_estimates(pair.record_catch_up(restored, keys), error=0.2)
 
 
 @pytest.mark.long
 def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
     pair = converged(1, Tuning())
-    one, two = pair.hands
+    n1, n2 = pair.nodes
     pair.bytes_per_ms = 125
-    readings = pair.follow(two, write(one, range(1, 11), b"x" * 400_000))
+    readings = pair.record_catch_up(n2, write(n1, range(1, 11), b"x" * 400_000))
     assert all(reading.lag for reading in readings[5:]), "the report lasts from one value to the next"
     for reading in readings[12:-2]:
         assert reading.lag is not None
@@ -243,7 +246,7 @@ def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
 def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -> None:
     pair = converged(2_000, with_tuning(batch_rows_max=32, exchange_interval_ms=600_000))
     pair.bytes_per_ms = 20
-    readings = pair.follow(pair.hands[1], write(pair.hands[0], range(2_000)))
+    readings = pair.record_catch_up(pair.nodes[1], write(pair.nodes[0], range(2_000)))
     assert len(readings) > 10
     for reading in readings[6:]:
         assert reading.lag is not None
@@ -254,19 +257,19 @@ def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -
 @pytest.mark.long
 def test_an_interrupted_repair_is_stalled_and_then_resumes() -> None:
     pair = partitioned(3_000, WITHOUT_LOG)
-    one, two = pair.hands
-    keys = write(one, range(3_000))
+    n1, n2 = pair.nodes
+    keys = write(n1, range(3_000))
     pair.run(5_000)
     pair.heal(bytes_per_ms=30)
     pair.run(5_000)
-    pair.is_cut = True
+    pair.is_partitioned = True
     pair.run(40_000)
-    lag = lag_of(two)
+    lag = lag_of(n2)
     assert lag is not None
     assert (lag.entries_per_s, lag.bytes_per_s, lag.remaining_ms) == (0, 0, None)
     assert lag.stalled_ms == pytest.approx(40_000, abs=2_000)
     pair.heal(bytes_per_ms=30)
-    readings = pair.follow(two, keys)
+    readings = pair.record_catch_up(n2, keys)
     check_estimates(readings, error=0.25)
     assert readings[4].lag is not None
     assert readings[4].lag.stalled_ms == 0
@@ -275,10 +278,10 @@ def test_an_interrupted_repair_is_stalled_and_then_resumes() -> None:
 def keep_writing(pair: Pair, ms: int, after_step: Callable[[], None] = lambda: None) -> None:
     rng = Random(2)
     for _ in range(ms // STEP_MS):
-        for hand in pair.hands:
-            write(hand, [rng.randrange(5_000) for _ in range(3)])
+        for node in pair.nodes:
+            write(node, [rng.randrange(5_000) for _ in range(3)])
         if rng.random() < 0.02:
-            write(pair.hands[0], [rng.randrange(5_000)], b"x" * 100_000)
+            write(pair.nodes[0], [rng.randrange(5_000)], b"x" * 100_000)
         pair.step()
         after_step()
 
@@ -289,22 +292,22 @@ def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
     pair = converged(100, with_tuning(exchange_interval_ms=1_000), wall_ms=WALL_MS + skew_ms)
 
     def check() -> None:
-        assert [lag_of(hand) for hand in pair.hands] == [None, None]
+        assert [lag_of(node) for node in pair.nodes] == [None, None]
 
     keep_writing(pair, 12_000, check)
-    assert len(roots(pair.hands)) == 2, "writes are in flight"
+    assert len(roots(pair.nodes)) == 2, "writes are in flight"
 
 
 @pytest.mark.long
 def test_measuring_the_lag_changes_nothing_that_is_sent() -> None:
     def frames(*, samples: bool) -> list[bytes]:
         pair = converged(100, WITHOUT_LOG, samples=samples)
-        pair.is_cut = True
-        write(pair.hands[0], range(500))
+        pair.is_partitioned = True
+        write(pair.nodes[0], range(500))
         pair.run(5_000)
         pair.heal(bytes_per_ms=30)
         lags: list[Lag | None] = []
-        keep_writing(pair, 5_000, lambda: lags.append(lag_of(pair.hands[1]) if samples else None))
+        keep_writing(pair, 5_000, lambda: lags.append(lag_of(pair.nodes[1]) if samples else None))
         assert any(lags) == samples
         return pair.frames
 
@@ -313,11 +316,11 @@ def test_measuring_the_lag_changes_nothing_that_is_sent() -> None:
 
 def test_a_peer_that_collects_its_garbage_later_causes_no_deficit() -> None:
     deficit = RowDeficit()
-    deficit.sample(announced=1_000, held=1_000, now_ms=0)
-    deficit.sample(announced=1_000, held=400, now_ms=60_000)
-    assert not deficit.is_overdue(held=400, now_ms=60_000 + OVERDUE_MS)
-    deficit.sample(announced=1_000, held=400, now_ms=PEAK_MS + 1)
-    assert deficit.is_overdue(held=400, now_ms=PEAK_MS + 1)
+    deficit.sample(announced=1_000, local_count=1_000, now_ms=0)
+    deficit.sample(announced=1_000, local_count=400, now_ms=60_000)
+    assert not deficit.is_overdue(local_count=400, now_ms=60_000 + OVERDUE_MS)
+    deficit.sample(announced=1_000, local_count=400, now_ms=PEAK_MS + 1)
+    assert deficit.is_overdue(local_count=400, now_ms=PEAK_MS + 1)
 
 
 @pytest.mark.long

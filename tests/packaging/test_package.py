@@ -27,9 +27,9 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if name != "PYT
 
 def run(*command: object, cwd: Path | None = None) -> str:
     words = [str(part) for part in command]
-    done = subprocess.run(words, capture_output=True, text=True, env=ENVIRONMENT, cwd=cwd)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    result = subprocess.run(words, capture_output=True, text=True, env=ENVIRONMENT, cwd=cwd)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 def repository_files(*folders: str) -> set[str]:
@@ -41,9 +41,9 @@ def repository_files(*folders: str) -> set[str]:
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The source distribution, and the wheel that was built from it."""
-    folder = tmp_path_factory.mktemp("dist")
-    run(sys.executable, "-m", "build", "--outdir", folder, ROOT)
-    return folder
+    directory = tmp_path_factory.mktemp("dist")
+    run(sys.executable, "-m", "build", "--outdir", directory, ROOT)
+    return directory
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +104,7 @@ def test_a_node_serves_where_it_was_installed(
         node.kill()
 
 
-def test_the_client_alone_is_small_and_brings_nothing(tmp_path: Path) -> None:
+def test_client_package_is_small_and_has_no_dependencies(tmp_path: Path) -> None:
     """Below 2 MB, without compiled parts, and with the same import."""
     python = tmp_path / "venv/bin/python"
     run(sys.executable, "-m", "venv", tmp_path / "venv")
@@ -118,13 +118,15 @@ def test_the_client_alone_is_small_and_brings_nothing(tmp_path: Path) -> None:
     assert {path.suffix for path in files} == {".py", ".typed"}
     assert sum(path.stat().st_size for path in files) < 2 << 20
     code = "from kvgossip import AsyncClient, Client; import kvgossip; Client(); kvgossip.Node"
-    done = subprocess.run([python, "-c", code], capture_output=True, text=True, env=ENVIRONMENT, cwd=tmp_path)
-    assert "kvgossip.Node needs the full package: only the kvgossip client is installed" in done.stderr
-    done = subprocess.run(
+    result = subprocess.run(
+        [python, "-c", code], capture_output=True, text=True, env=ENVIRONMENT, cwd=tmp_path
+    )
+    assert "kvgossip.Node needs the full package: only the kvgossip client is installed" in result.stderr
+    result = subprocess.run(
         [python, "-m", "kvgossip"], capture_output=True, text=True, env=ENVIRONMENT, cwd=tmp_path
     )
-    assert "only the kvgossip client is installed" in done.stderr
-    assert done.returncode == 1
+    assert "only the kvgossip client is installed" in result.stderr
+    assert result.returncode == 1
 
 
 def test_the_client_beside_the_whole_package_works(tmp_path: Path) -> None:

@@ -21,13 +21,12 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, encode_clock, encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
-from kvgossip.protocol.anti_entropy.initiator import Exchange, Phase, Snapshot
+from kvgossip.protocol.anti_entropy.initiator import Exchange, ExchangePhase, ExchangeSnapshot
 from kvgossip.protocol.anti_entropy.responder import ExchangeResponder
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
 SEED = 42
 HashKey = Callable[[Key], int]
@@ -37,7 +36,7 @@ def true_hash(key: Key) -> int:
     return key_hash(SEED, key)
 
 
-class Side:
+class ExchangePeer:
     """One store, its committed clock, the exchange that it asks for and those that it answers."""
 
     def __init__(
@@ -55,15 +54,15 @@ class Side:
         self.clock = NodeClock()
         self.outbox = Outbox()
         self.exchange: Exchange | None = None
-        self.answers = ExchangeResponder(
+        self.responder = ExchangeResponder(
             store=self.store,
             load=self.load,
             read_clock=self.read_clock,
             tuning=self.tuning,
             outbox=self.outbox,
         )
-        self.refuses: Callable[[Key], bool] = lambda key: False
-        self.fetch_offer: Callable[[m.Offer], bytes | None] = lambda offer: None
+        self.rejects: Callable[[Key], bool] = lambda key: False
+        self.fetch_offer: Callable[[messages.Offer], bytes | None] = lambda offer: None
         self.remote_errors: list[RemoteError] = []
         self._hash_key = hash_key
 
@@ -72,19 +71,19 @@ class Side:
     def put(self, name: str, body: bytes = b"v") -> Dot:
         """A local ``kv`` write; returns its dot."""
         self.put_many([name], body)
-        return Dot(self.replica, self.clock.greatest(self.replica))
+        return Dot(self.replica, self.clock.max_counter(self.replica))
 
     def put_many(self, names: Iterable[str], body: bytes = b"v") -> None:
         """Local ``kv`` writes of different keys, in one batch."""
         written: dict[Key, Entry] = {}
-        first = self.clock.greatest(self.replica) + 1
+        first = self.clock.max_counter(self.replica) + 1
         for counter, name in enumerate(names, start=first):
             old = self.entry(kv(name))
             stamp = Stamp(1 + max(counter, 0 if old is None else old.stamp))
             written[kv(name)] = LwwRegister(Dot(self.replica, counter), stamp, Value(body))
-        self.hold(written)
+        self.commit_entries(written)
 
-    def hold(self, entries: dict[Key, Entry]) -> None:
+    def commit_entries(self, entries: dict[Key, Entry]) -> None:
         """Commit entries as they are, with their dots."""
         batch = Batch()
         for key, entry in entries.items():
@@ -98,7 +97,7 @@ class Side:
         self.store.write(batch)
         self.store.publish(batch)
 
-    def forget(self, key: Key) -> None:
+    def purge(self, key: Key) -> None:
         """Remove a row without a trace. The clock keeps its dots."""
         data = self.store.get(key)
         assert data is not None
@@ -118,29 +117,29 @@ class Side:
         found = self.store.scan(Key(b""), None, rows_max=1 << 30, bytes_max=1 << 40)
         return {row.key: row.data for row in found}
 
-    def load(self, keys: Sequence[Key]) -> list[m.Carried | m.Offer | None]:
+    def load(self, keys: Sequence[Key]) -> list[messages.InlineEntry | messages.Offer | None]:
         return [self._load(key) for key in keys]
 
-    def _load(self, key: Key) -> m.Carried | m.Offer | None:
+    def _load(self, key: Key) -> messages.InlineEntry | messages.Offer | None:
         data = self.store.get(key)
         if data is None:
             return None
         if len(data) <= self.tuning.inline_bytes_max:
-            return m.Carried(key, data)
+            return messages.InlineEntry(key, data)
         dots = decode_entry(key, data).dots()
-        return m.Offer(key, entry_digest(SEED, key, data), len(data), dots)
+        return messages.Offer(key, entry_digest(SEED, key, data), len(data), dots)
 
     def read_clock(self) -> tuple[NodeClock, int]:
         return self.clock, bytes_digest(SEED, encode_clock(self.clock))
 
     # -- the exchange
 
-    def open(self, peer: "Side", *, session: int = 1, salt: int = 7, now_ms: int = 0) -> Exchange:
+    def open(self, peer: "ExchangePeer", *, session: int = 1, salt: int = 7, now_ms: int = 0) -> Exchange:
         root = self.store.tree.root
         clock, clock_hash = self.read_clock()
         self.exchange = Exchange(
             peer.address,
-            Snapshot(session, salt, root.sum, root.row_count, clock, clock_hash),
+            ExchangeSnapshot(session, salt, root.sum, root.row_count, clock, clock_hash),
             store=self.store,
             load=self.load,
             hash_key=self._hash_key,
@@ -157,87 +156,89 @@ class Side:
         except RemoteError as error:
             self.remote_errors.append(error)
 
-    def _receive(self, sender: Address, message: m.Message, now_ms: int) -> None:
+    def _receive(self, sender: Address, message: messages.Message, now_ms: int) -> None:
         exchange = self.exchange
         if exchange is not None and sender == exchange.peer:
-            exchange.handle_heard(now_ms)
+            exchange.handle_peer_activity(now_ms)
         match message:
-            case m.ExchangeOpen():
-                self.answers.handle_open(sender, message, now_ms, may_receive=True)
-            case m.Compare() | m.Fetch() | m.Give() | m.ClockShare():
-                self._answer(sender, message, now_ms)
-            case m.ExchangeOpened() if exchange is not None and exchange.session == message.session:
+            case messages.ExchangeOpen():
+                self.responder.handle_open(sender, message, now_ms, may_receive=True)
+            case messages.Compare() | messages.Fetch() | messages.Give() | messages.ClockShare():
+                self._handle_request(sender, message, now_ms)
+            case messages.ExchangeOpened() if exchange is not None and exchange.session == message.session:
                 exchange.handle_opened(message, now_ms)
-            case m.ExchangeOver() if exchange is not None and exchange.session == message.session:
-                exchange.handle_over(is_busy=message.is_busy)
-            case m.ExchangeOver():
-                self.answers.handle_over(sender, message.session)
-            case m.Compared() | m.Fetched() | m.Given() | m.ClockShared():
+            case messages.ExchangeOver() if exchange is not None and exchange.session == message.session:
+                exchange.handle_closed(is_busy=message.is_busy)
+            case messages.ExchangeOver():
+                self.responder.handle_closed(sender, message.session)
+            case messages.Compared() | messages.Fetched() | messages.Given() | messages.ClockShared():
                 if exchange is not None and exchange.session == message.session:
-                    self._take(exchange, message, now_ms)
+                    self._handle_response(exchange, message, now_ms)
         if self.exchange is not None:
             self.exchange.check_invariants()
-        self.answers.check_invariants()
+        self.responder.check_invariants()
 
-    def _answer(self, sender: Address, request: m.ExchangeRequest, now_ms: int) -> None:
-        taken = self.answers.handle_request(sender, request, now_ms)
-        if isinstance(taken, NodeClock):
-            self.clock = self.clock.join(taken)
-        elif taken is not None:
-            merged = self.merge(taken.entries, taken.offers)
-            self.answers.handle_merged(
+    def _handle_request(self, sender: Address, request: messages.ExchangeRequest, now_ms: int) -> None:
+        to_merge = self.responder.handle_request(sender, request, now_ms)
+        if isinstance(to_merge, NodeClock):
+            self.clock = self.clock.join(to_merge)
+        elif to_merge is not None:
+            merged = self.merge(to_merge.entries, to_merge.offers)
+            self.responder.handle_merged(
                 sender,
-                taken.session,
-                taken.sequence,
-                news_count=merged.news_count,
-                refused_count=merged.refused_count,
-                later=[(self._hash_key(key), key) for key in taken.later_keys],
+                to_merge.session,
+                to_merge.sequence,
+                changed_count=merged.changed_count,
+                rejected_count=merged.rejected_count,
+                newer=[(self._hash_key(key), key) for key in to_merge.later_keys],
             )
 
-    def _take(self, exchange: Exchange, answer: m.ExchangeAnswer, now_ms: int) -> None:
-        taken = exchange.handle_answer(answer, now_ms)
-        if isinstance(taken, NodeClock):
-            self.clock = self.clock.join(taken)
-        elif taken is not None:
-            merged = self.merge(*taken)
+    def _handle_response(self, exchange: Exchange, response: messages.ExchangeResponse, now_ms: int) -> None:
+        to_merge = exchange.handle_response(response, now_ms)
+        if isinstance(to_merge, NodeClock):
+            self.clock = self.clock.join(to_merge)
+        elif to_merge is not None:
+            merged = self.merge(*to_merge)
             exchange.handle_merged(
-                answer.sequence,
-                news_count=merged.news_count,
-                refused_count=merged.refused_count,
-                lagging=merged.lagging,
+                response.sequence,
+                changed_count=merged.changed_count,
+                rejected_count=merged.rejected_count,
+                stale_on_peer=merged.stale_on_peer,
                 now_ms=now_ms,
             )
 
-    def merge(self, entries: tuple[m.Carried, ...], offers: tuple[m.Offer, ...]) -> "Merged":
-        merged = Merged()
+    def merge(
+        self, entries: tuple[messages.InlineEntry, ...], offers: tuple[messages.Offer, ...]
+    ) -> "MergeResult":
+        merged = MergeResult()
         fetched = [(offer.key, self.fetch_offer(offer)) for offer in offers]
         for key, data in [*((entry.key, entry.data) for entry in entries), *fetched]:
             try:
-                if data is None or self.refuses(key):
+                if data is None or self.rejects(key):
                     raise EncodingError("refused by the test")
-                theirs = decode_entry(key, data)
+                remote = decode_entry(key, data)
             except EncodingError:
-                merged.refused_count += 1
+                merged.rejected_count += 1
                 continue
-            mine = self.entry(key)
-            result = merge_entries(mine, theirs)
-            self.clock = self.clock.with_dots(theirs.dots())
-            if result != theirs:
-                merged.lagging.append(key)
-            if result is not mine:
-                merged.news_count += 1
-                self.hold({key: result})
+            local = self.entry(key)
+            result = merge_entries(local, remote)
+            self.clock = self.clock.with_dots(remote.dots())
+            if result != remote:
+                merged.stale_on_peer.append(key)
+            if result is not local:
+                merged.changed_count += 1
+                self.commit_entries({key: result})
         return merged
 
 
 @dataclass
-class Merged:
-    news_count: int = 0
-    refused_count: int = 0
-    lagging: list[Key] = field(default_factory=list)
+class MergeResult:
+    changed_count: int = 0
+    rejected_count: int = 0
+    stale_on_peer: list[Key] = field(default_factory=list)
 
 
-Drops = Callable[[m.Message], bool]
+Drops = Callable[[messages.Message], bool]
 
 
 class Wire:
@@ -245,12 +246,12 @@ class Wire:
 
     def __init__(
         self,
-        a: Side,
-        b: Side,
+        a: ExchangePeer,
+        b: ExchangePeer,
         *,
         drops: Drops = lambda message: False,
         disorder: Random | None = None,
-        before: Callable[[m.Message], None] = lambda message: None,
+        before_delivery: Callable[[messages.Message], None] = lambda message: None,
     ) -> None:
         self.now_ms = 0
         self.messages: Counter[type] = Counter()
@@ -260,10 +261,10 @@ class Wire:
         self.dropped = 0
         self.duplicated = 0
         self._sides = {side.address: side for side in (a, b)}
-        self._under_way: deque[tuple[Address, Address, bytes]] = deque()
+        self._in_transit: deque[tuple[Address, Address, bytes]] = deque()
         self._drops = drops
         self._disorder = disorder
-        self._before = before
+        self._before_delivery = before_delivery
         a.fetch_offer = lambda offer: _offered(b, offer)
         b.fetch_offer = lambda offer: _offered(a, offer)
 
@@ -287,24 +288,24 @@ class Wire:
                 if self._drops(message):
                     self.dropped += 1
                     continue
-                self._under_way.append((side.address, to, frame))
+                self._in_transit.append((side.address, to, frame))
                 if self._disorder is not None and self._disorder.random() < 0.3:
-                    self._under_way.append((side.address, to, frame))
+                    self._in_transit.append((side.address, to, frame))
                     self.duplicated += 1
 
     def step(self) -> bool:
         """Deliver one frame; False if there is none."""
         self.collect()
-        if not self._under_way:
+        if not self._in_transit:
             return False
         if self._disorder is not None:
-            self._under_way.rotate(-self._disorder.randrange(min(4, len(self._under_way))))
-        sender, to, frame = self._under_way.popleft()
-        self._before(codec.decode(frame))
+            self._in_transit.rotate(-self._disorder.randrange(min(4, len(self._in_transit))))
+        sender, to, frame = self._in_transit.popleft()
+        self._before_delivery(codec.decode(frame))
         self._sides[to].receive(sender, frame, self.now_ms)
         return True
 
-    def run(self, exchange: Exchange, *, steps_max: int = 100_000) -> Phase:
+    def run(self, exchange: Exchange, *, steps_max: int = 100_000) -> ExchangePhase:
         """Until the exchange is over and all frames have arrived."""
         for _ in range(steps_max):
             if self.step():
@@ -317,14 +318,16 @@ class Wire:
         raise AssertionError(f"no end after {steps_max} steps")
 
 
-def exchange_once(a: Side, b: Side, *, session: int = 1, drops: Drops = lambda message: False) -> Wire:
+def exchange_once(
+    a: ExchangePeer, b: ExchangePeer, *, session: int = 1, drops: Drops = lambda message: False
+) -> Wire:
     """``a`` asks, without faults unless they are given; the exchange has ended."""
     wire = Wire(a, b, drops=drops)
     wire.run(a.open(b, session=session, salt=1000 + session))
     return wire
 
 
-def assert_converged(a: Side, b: Side) -> None:
+def assert_converged(a: ExchangePeer, b: ExchangePeer) -> None:
     assert a.store.tree.root == b.store.tree.root
     assert a.rows() == b.rows()
 
@@ -341,6 +344,6 @@ def with_tuning(**changes: int | RumorTargets) -> Tuning:
     return replace(Tuning(), **changes)  # type: ignore[arg-type, unused-ignore]
 
 
-def _offered(source: Side, offer: m.Offer) -> bytes | None:
+def _offered(source: ExchangePeer, offer: messages.Offer) -> bytes | None:
     data = source.store.get(offer.key)
     return data if data is not None and entry_digest(SEED, offer.key, data) == offer.digest else None

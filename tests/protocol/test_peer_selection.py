@@ -9,63 +9,73 @@ import pytest
 from kvgossip.model.ids import Address
 from kvgossip.protocol.peer_selection import choose_by_zone
 
-NEAR = tuple(Address(f"near{i}:1") for i in range(8))
-FAR = tuple(Address(f"far{i}:1") for i in range(16))
+SAME_ZONE = tuple(Address(f"near{i}:1") for i in range(8))
+OTHER_ZONE = tuple(Address(f"far{i}:1") for i in range(16))
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("share", [0.0, 0.2, 1.0])
-def test_far_choices_are_their_share_whatever_the_sizes_of_the_zones(share: float) -> None:
+def test_cross_zone_share_is_independent_of_the_zone_sizes(share: float) -> None:
     rng = Random(1)
-    chosen = [c for _ in range(5_000) for c in choose_by_zone(rng, NEAR, FAR, count=4, far_share=share)]
-    assert sum(c in FAR for c in chosen) / len(chosen) == pytest.approx(share, abs=0.02)
+    chosen = [
+        c
+        for _ in range(5_000)
+        for c in choose_by_zone(rng, SAME_ZONE, OTHER_ZONE, count=4, cross_zone_share=share)
+    ]
+    assert sum(c in OTHER_ZONE for c in chosen) / len(chosen) == pytest.approx(share, abs=0.02)
 
 
-def test_nobody_is_chosen_twice_and_all_are_if_there_are_few() -> None:
+def test_picks_are_distinct_and_cover_a_small_cluster() -> None:
     rng = Random(2)
     for _ in range(100):
-        chosen = choose_by_zone(rng, NEAR[:2], FAR[:1], count=4, far_share=1.0)
-        assert sorted(chosen) == sorted((*NEAR[:2], FAR[0]))
+        chosen = choose_by_zone(rng, SAME_ZONE[:2], OTHER_ZONE[:1], count=4, cross_zone_share=1.0)
+        assert sorted(chosen) == sorted((*SAME_ZONE[:2], OTHER_ZONE[0]))
 
 
 def test_without_zones_the_choice_is_uniform() -> None:
     rng = Random(3)
-    counts = Counter(c for _ in range(8_000) for c in choose_by_zone(rng, NEAR, (), count=1, far_share=0.2))
+    counts = Counter(
+        c for _ in range(8_000) for c in choose_by_zone(rng, SAME_ZONE, (), count=1, cross_zone_share=0.2)
+    )
     assert min(counts.values()) > 850
     assert max(counts.values()) < 1_150
 
 
 def test_alone_in_its_zone_a_node_talks_to_the_others() -> None:
-    assert len(choose_by_zone(Random(4), (), FAR, count=4, far_share=0.0)) == 1
+    assert len(choose_by_zone(Random(4), (), OTHER_ZONE, count=4, cross_zone_share=0.0)) == 1
 
 
-def test_the_closed_are_never_chosen_and_the_open_uniformly() -> None:
+def test_only_eligible_peers_are_chosen_and_uniformly() -> None:
     rng = Random(5)
     counts = Counter(
         c
         for _ in range(8_000)
-        for c in choose_by_zone(rng, FAR, (), count=2, far_share=0.2, is_open=lambda a: a in FAR[:8])
+        for c in choose_by_zone(
+            rng, OTHER_ZONE, (), count=2, cross_zone_share=0.2, is_eligible=lambda a: a in OTHER_ZONE[:8]
+        )
     )
-    assert set(counts) == set(FAR[:8])
+    assert set(counts) == set(OTHER_ZONE[:8])
     assert min(counts.values()) > 1_800
     assert max(counts.values()) < 2_200
 
 
-class _Counted(Sequence[int]):
+class _CountingSequence(Sequence[int]):
     """A hundred thousand numbers, and how many of them were looked at."""
 
-    looked_at = 0
+    access_count = 0
 
     def __len__(self) -> int:
         return 100_000
 
     def __getitem__(self, index: int) -> int:  # type: ignore[override]
-        self.looked_at += 1
+        self.access_count += 1
         return index
 
 
-def test_a_choice_looks_at_what_it_draws_and_not_at_all() -> None:
-    numbers = _Counted()
+def test_selection_reads_only_the_items_that_it_draws() -> None:
+    numbers = _CountingSequence()
     for seed in range(20):
-        choose_by_zone(Random(seed), numbers, (), count=4, far_share=0.0, is_open=lambda n: n % 2 == 0)
-    assert numbers.looked_at < 20 * 32
+        choose_by_zone(
+            Random(seed), numbers, (), count=4, cross_zone_share=0.0, is_eligible=lambda n: n % 2 == 0
+        )
+    assert numbers.access_count < 20 * 32

@@ -40,9 +40,9 @@ def python_environment() -> Environment:
     """A Python with the packages of ``lists/requirements.txt``."""
     requirements = HERE / "lists" / "requirements.txt"
 
-    def install(folder: Path) -> None:
-        _install_from_conda_forge(folder, PYTHON, "pip")
-        _run(folder / "bin/python", "-m", "pip", "install", "--no-compile", "--requirement", requirements)
+    def install(directory: Path) -> None:
+        _install_from_conda_forge(directory, PYTHON, "pip")
+        _run(directory / "bin/python", "-m", "pip", "install", "--no-compile", "--requirement", requirements)
 
     return Environment(_cached("python", [PYTHON, requirements.read_text()], install))
 
@@ -51,8 +51,8 @@ def python_tests(package: str) -> Path:
     """The ``tests`` folder from the source distribution of a package in ``python_environment``."""
     environment = python_environment()
 
-    def install(folder: Path) -> None:
-        environment.unpack_source(package, "tests").rename(folder)
+    def install(directory: Path) -> None:
+        environment.unpack_source(package, "tests").rename(directory)
 
     return _cached(f"{package}-tests", [environment.version(package)], install) / "tests"
 
@@ -61,12 +61,12 @@ def node_modules() -> Path:
     """The folder that holds ``NODE_PACKAGES``."""
     need("node", "npm")
 
-    def install(folder: Path) -> None:
+    def install(directory: Path) -> None:
         _run(
             "npm",
             "install",
             "--prefix",
-            folder,
+            directory,
             "--no-fund",
             "--no-audit",
             "--ignore-scripts",
@@ -78,17 +78,17 @@ def node_modules() -> Path:
 
 def traefik() -> Path:
     """The Traefik executable."""
-    folder = _cached("traefik", [TRAEFIK], lambda folder: _install_from_conda_forge(folder, TRAEFIK))
-    return folder / "bin/traefik"
+    directory = _cached("traefik", [TRAEFIK], lambda directory: _install_from_conda_forge(directory, TRAEFIK))
+    return directory / "bin/traefik"
 
 
 def valkey_tests() -> Path:
     """The ``tests`` folder from Debian's source package of Valkey."""
 
-    def install(folder: Path) -> None:
-        downloads = folder / "downloads"
+    def install(directory: Path) -> None:
+        downloads = directory / "downloads"
         _download_debian_source(downloads, "valkey")
-        _run("tar", "-xf", downloads / VALKEY_ARCHIVE, "-C", folder, "--strip-components=1")
+        _run("tar", "-xf", downloads / VALKEY_ARCHIVE, "-C", directory, "--strip-components=1")
         shutil.rmtree(downloads)
 
     return _cached("valkey", [VALKEY_ARCHIVE], install) / "tests"
@@ -96,46 +96,46 @@ def valkey_tests() -> Path:
 
 def _cached(name: str, pins: Sequence[str], install: Callable[[Path], None]) -> Path:
     """Have ``install`` create a folder, unless it is already there. Parallel workers wait for each other."""
-    folder = CACHE / f"{name}-{sha256(' '.join(pins).encode()).hexdigest()[:12]}"
+    directory = CACHE / f"{name}-{sha256(' '.join(pins).encode()).hexdigest()[:12]}"
     CACHE.mkdir(parents=True, exist_ok=True)
-    with folder.with_suffix(".lock").open("w") as lock:
+    with directory.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (folder / ".ready").exists():
-            shutil.rmtree(folder, ignore_errors=True)
-            install(folder)
-            (folder / ".ready").touch()
-    return folder
+        if not (directory / ".ready").exists():
+            shutil.rmtree(directory, ignore_errors=True)
+            install(directory)
+            (directory / ".ready").touch()
+    return directory
 
 
-def _install_from_conda_forge(folder: Path, *packages: str) -> None:
+def _install_from_conda_forge(directory: Path, *packages: str) -> None:
     need("micromamba")
     channel = ("--override-channels", "--channel", "conda-forge")
     with (CACHE / "micromamba.lock").open("w") as lock:  # concurrent runs would share a package cache
         fcntl.flock(lock, fcntl.LOCK_EX)
-        _run("micromamba", "create", "--yes", "--quiet", "--prefix", folder, *channel, *packages)
+        _run("micromamba", "create", "--yes", "--quiet", "--prefix", directory, *channel, *packages)
 
 
-def _download_debian_source(folder: Path, package: str) -> None:
+def _download_debian_source(directory: Path, package: str) -> None:
     """Download a source package with a private apt state, so that root is not needed."""
     need("apt-get", "xz")
-    (folder / "lists/partial").mkdir(parents=True)
-    sources = folder / "sources.list"
+    (directory / "lists/partial").mkdir(parents=True)
+    sources = directory / "sources.list"
     sources.write_text(f"deb-src [signed-by={DEBIAN_KEYRING}] {_debian_mirror()} {DEBIAN_RELEASE} main\n")
     apt = [
         "apt-get",
         f"-oDir::Etc::SourceList={sources}",
         f"-oDir::Etc::SourceParts={os.devnull}",
-        f"-oDir::State::Lists={folder / 'lists'}",
-        f"-oDir::Cache={folder}",
+        f"-oDir::State::Lists={directory / 'lists'}",
+        f"-oDir::Cache={directory}",
         "-oAcquire::Retries=3",
     ]
     _run(*apt, "update", "--error-on=any")
-    _run(*apt, "source", "--download-only", package, cwd=folder)
+    _run(*apt, "source", "--download-only", package, cwd=directory)
 
 
 def _debian_mirror() -> str:
-    if mirror := os.environ.get("DEBIAN_MIRROR"):
-        return mirror
+    if tracker := os.environ.get("DEBIAN_MIRROR"):
+        return tracker
     mirrors = _run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
     if not mirrors:
         cannot_run("apt knows no Debian mirror; run apt-get update, or set DEBIAN_MIRROR")
@@ -143,9 +143,11 @@ def _debian_mirror() -> str:
 
 
 def _run(*command: str | Path, cwd: Path | None = None) -> str:
-    done = subprocess.run(
+    result = subprocess.run(
         command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S
     )
-    if done.returncode != 0:
-        cannot_run(f"{' '.join(map(str, command))} failed: {done.stdout[-1_000:]}\n{done.stderr[-2_000:]}")
-    return done.stdout
+    if result.returncode != 0:
+        cannot_run(
+            f"{' '.join(map(str, command))} failed: {result.stdout[-1_000:]}\n{result.stderr[-2_000:]}"
+        )
+    return result.stdout

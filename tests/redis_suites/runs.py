@@ -21,7 +21,7 @@ FAILURE_CHARACTERS_MAX = 1_500
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class SuiteResult:
     """The outcome of one run of a suite."""
 
     exit_code: int
@@ -38,7 +38,7 @@ class Result:
         return "\n\n".join([counts, *(details or [self.output[-5_000:]])])
 
 
-def check_suite(run: Callable[[Server], Result], make_servers: MakeServers, *, expected: int) -> None:
+def check_suite(run: Callable[[Server], SuiteResult], make_servers: MakeServers, *, expected: int) -> None:
     """Fail unless exactly ``expected`` tests of the suite pass on a fresh node, and none fails.
 
     These suites set a TTL, sleep and look, with margins as small as a few milliseconds, and on a busy machine

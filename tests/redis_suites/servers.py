@@ -32,15 +32,17 @@ class Server:
 
     def run(self, program: str, *arguments: str) -> list[str]:
         """Run one of Redis's tools. Assert that it reports no error or warning, and return its lines."""
-        done = subprocess.run(
+        result = subprocess.run(
             [program, "-h", self.host, "-p", self.port, *arguments],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             timeout=TIMEOUT_S,
         )
-        assert (done.returncode, done.stderr) == (0, ""), f"{done.stdout[-2_000:]}\n{done.stderr[-2_000:]}"
-        return done.stdout.splitlines()
+        assert (result.returncode, result.stderr) == (0, ""), (
+            f"{result.stdout[-2_000:]}\n{result.stderr[-2_000:]}"
+        )
+        return result.stdout.splitlines()
 
 
 def start_with_redis_ports(cluster: LocalCluster) -> list[Server]:

@@ -7,7 +7,7 @@ import pytest
 
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import python_environment, python_tests
-from tests.redis_suites.runs import Result, check_suite, run_to_end
+from tests.redis_suites.runs import SuiteResult, check_suite, run_to_end
 from tests.redis_suites.servers import Server
 
 pytestmark = pytest.mark.redis
@@ -26,10 +26,10 @@ FAILURE = re.compile(r"^(?:FAIL|ERROR): (.*?)(?=^={70}$|^-{70}\nRan )", re.MULTI
 def test_the_cache_and_session_tests_pass(make_servers: MakeServers) -> None:
     python, tests = python_environment().python, python_tests("django")
 
-    def run(server: Server) -> Result:
+    def run(server: Server) -> SuiteResult:
         command = [python, "runtests.py", "--settings=django_settings", "--parallel=1", "-v2", *CLASSES]
         exit_code, output = run_to_end(command, cwd=tests, PYTHONPATH=str(APPLICATIONS), REDIS_URL=server.url)
         passed = len(re.findall(r" \.\.\. ok$", output, re.MULTILINE))
-        return Result(exit_code, output, passed, FAILURE.findall(output))
+        return SuiteResult(exit_code, output, passed, FAILURE.findall(output))
 
     check_suite(run, make_servers, expected=TESTS - SKIPPED_BY_DJANGO)

@@ -63,7 +63,7 @@ def writing_to(servers: Sequence[Server]) -> Iterator[Application]:
             process.kill()
 
 
-def check_holds(server: Server, rounds: list[str]) -> None:
+def assert_has_writes(server: Server, rounds: list[str]) -> None:
     for start in range(0, len(rounds), KEYS_PER_READ):
         names = rounds[start : start + KEYS_PER_READ]
         assert server.call("MGET", *(f"key:{name}" for name in names)) == names
@@ -89,4 +89,4 @@ def test_the_application_goes_on_and_every_acknowledged_write_survives(make_clus
 
     until(lambda: converged(cluster.nodes), "the nodes have converged", TIMEOUT_S)
     for server in servers:
-        check_holds(server, rounds)
+        assert_has_writes(server, rounds)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import python_environment, python_tests
-from tests.redis_suites.runs import Result, check_suite, read_list, run_to_end
+from tests.redis_suites.runs import SuiteResult, check_suite, read_list, run_to_end
 from tests.redis_suites.servers import Server
 
 pytestmark = pytest.mark.redis
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.redis
 def test_the_required_tests_pass(make_servers: MakeServers, tmp_path: Path) -> None:
     python, source = python_environment().python, python_tests("redis").parent
 
-    def run(server: Server) -> Result:
+    def run(server: Server) -> SuiteResult:
         report = tmp_path / "report.xml"
         report.unlink(missing_ok=True)
         command = [
@@ -36,6 +36,6 @@ def test_the_required_tests_pass(make_servers: MakeServers, tmp_path: Path) -> N
             for problem in case
             if problem.tag in ("failure", "error", "skipped")
         ]
-        return Result(exit_code, output, sum(len(case) == 0 for case in cases), failures)
+        return SuiteResult(exit_code, output, sum(len(case) == 0 for case in cases), failures)
 
     check_suite(run, make_servers, expected=190)

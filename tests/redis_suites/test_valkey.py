@@ -10,7 +10,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from tests.faults.conftest import need
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import valkey_tests
-from tests.redis_suites.runs import TIMEOUT_S, Result, check_suite, read_list, run_to_end
+from tests.redis_suites.runs import TIMEOUT_S, SuiteResult, check_suite, read_list, run_to_end
 from tests.redis_suites.servers import Server
 
 pytestmark = pytest.mark.redis
@@ -45,7 +45,7 @@ def test_unit_passes(unit: str, make_servers: MakeServers, tmp_path: Path) -> No
     skipped = [*read_list("valkey-unsupported.txt"), *read_list("valkey-by-design.txt")]
     (tmp_path / "skipped.txt").write_text("\n".join(skipped))
 
-    def run(server: Server) -> Result:
+    def run(server: Server) -> SuiteResult:
         free_port = int(free_addresses(1)[0].rpartition(":")[2])
         command = [
             *("tclsh", "tests/test_helper.tcl", "--single", f"unit/{unit}"),
@@ -56,6 +56,6 @@ def test_unit_passes(unit: str, make_servers: MakeServers, tmp_path: Path) -> No
         ]
         exit_code, output = run_to_end(command, cwd=tmp_path)
         failures = [failure.strip() for failure in FAILURE.findall(output)]
-        return Result(exit_code, output, output.count("\n[ok]: "), failures)
+        return SuiteResult(exit_code, output, output.count("\n[ok]: "), failures)
 
     check_suite(run, make_servers, expected=PASSED_BY_UNIT[unit])

@@ -23,26 +23,26 @@ class Write:
     value: str | None
     stamp: Stamp | None
     """None if there was no answer, or one that leaves the outcome open."""
-    shown: frozenset[str] = frozenset()
+    observed: frozenset[str] = frozenset()
     """Of an ``mv`` key: the values that the client had read with the context that it sent."""
 
 
-def find_wrong(writes: Iterable[Write], seen: Set[str]) -> str | None:
+def find_violation(writes: Iterable[Write], seen: Set[str]) -> str | None:
     """What is wrong with the values that a reader sees of one key, after all the writes to it."""
     written = list(writes)
     if written[0].kind == "kv":
-        allowed = _latest(written)
+        allowed = _allowed_lww_results(written)
         return None if seen in allowed else f"has {set(seen)}, not one of {allowed}"
     put = {write.value for write in written if write.value is not None}
     acknowledged = {write.value for write in written if write.value is not None and write.stamp}
-    lost = acknowledged - _shown(written) - seen
+    lost = acknowledged - _observed_values(written) - seen
     if lost:
         return f"has lost {lost}"
-    possible = put - _shown(write for write in written if write.stamp)
+    possible = put - _observed_values(write for write in written if write.stamp)
     return f"has {seen - possible}, which nobody wrote or somebody replaced" if seen - possible else None
 
 
-def _latest(writes: list[Write]) -> list[set[str]]:
+def _allowed_lww_results(writes: list[Write]) -> list[set[str]]:
     """What a reader may see of a ``kv`` key: one of these."""
     last = max((write.stamp for write in writes if write.stamp), default=None)
     allowed = [write for write in writes if write.stamp in (last, None)]
@@ -50,5 +50,5 @@ def _latest(writes: list[Write]) -> list[set[str]]:
     return values if last else [set(), *values]
 
 
-def _shown(writes: Iterable[Write]) -> set[str]:
-    return {value for write in writes for value in write.shown}
+def _observed_values(writes: Iterable[Write]) -> set[str]:
+    return {value for write in writes for value in write.observed}

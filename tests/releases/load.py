@@ -13,8 +13,8 @@ from random import Random
 from threading import Event, Thread
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import ACKNOWLEDGED, Answer, Client
-from tests.releases.history import Stamp, Write, find_wrong
+from tests.faults.calls import ACKNOWLEDGED, Client, Response
+from tests.releases.history import Stamp, Write, find_violation
 from tests.releases.nodes import wait_until
 from tests.releases.typed_load import TypedClient
 from tests.releases.visible_state import siblings, target
@@ -33,7 +33,7 @@ class LoadClient:
 
     def __init__(self, name: str) -> None:
         self.writes: list[Write] = []
-        self.refused: list[str] = []
+        self.rejected: list[str] = []
         """Answers that clients of a healthy cluster do not get."""
         self._name = name
         self._random = Random(name)
@@ -68,22 +68,22 @@ class LoadClient:
 
     def _read(self, node: NodeProcess, key: str) -> None:
         try:
-            answer = self._client(node).call("GET", path_of("mv", key), headers=JSON)
+            response = self._client(node).call("GET", path_of("mv", key), headers=JSON)
         except (OSError, HTTPException):
             return
-        if "kv-context" in answer.headers:
-            self._reads[key] = answer.headers["kv-context"], frozenset(values_of("mv", answer))
+        if "kv-context" in response.headers:
+            self._reads[key] = response.headers["kv-context"], frozenset(values_of("mv", response))
 
     def _write(self, node: NodeProcess, kind: str, key: str, *, is_delete: bool = False) -> None:
         """Write or delete a key. An ``mv`` write sends the context of the last read, if it is unused."""
-        context, shown = self._reads.pop(key, (None, frozenset())) if kind == "mv" else (None, frozenset())
+        context, observed = self._reads.pop(key, (None, frozenset())) if kind == "mv" else (None, frozenset())
         value = None if is_delete else f"{self._name}-{len(self.writes)}"
         padding = b" " * (LARGE_BYTES if self._random.random() < LARGE_SHARE else 1)
         body = None if value is None else value.encode() + padding
         method = "DELETE" if is_delete else "PUT"
         stamp: Stamp | None = None
         try:
-            answer = self._client(node).call(
+            response = self._client(node).call(
                 method, path_of(kind, key), body, {"Kv-Context": context} if context else {}
             )
         except ConnectionRefusedError:
@@ -91,14 +91,14 @@ class LoadClient:
         except (OSError, HTTPException):
             pass  # it may have been stored
         else:
-            if answer.status in ACKNOWLEDGED:
-                stamp = stamp_of(answer)
-            elif answer.status != 503:
-                self.refused.append(f"{node.name}: {method} {kind} {key} {context}: {answer.problem}")
+            if response.status in ACKNOWLEDGED:
+                stamp = stamp_of(response)
+            elif response.status != 503:
+                self.rejected.append(f"{node.name}: {method} {kind} {key} {context}: {response.problem}")
                 return
-            elif answer.problem != "outcome-unknown":
+            elif response.problem != "outcome-unknown":
                 return  # the node starts or stops, and has stored nothing
-        self.writes.append(Write(node.name, kind, key, value, stamp, shown))
+        self.writes.append(Write(node.name, kind, key, value, stamp, observed))
 
     def _client(self, node: NodeProcess) -> Client:
         return self._connections.setdefault(node.name, Client(node))
@@ -127,16 +127,19 @@ class Load:
                 thread.join(30.0)
         assert not any(thread.is_alive() for thread in threads), "a client of the load hangs"
 
-    def wait_served(self, nodes: Sequence[NodeProcess], count: int) -> None:
+    def wait_acknowledged(self, nodes: Sequence[NodeProcess], count: int) -> None:
         """Wait until each node has acknowledged ``count`` more writes, and one more of each type."""
-        before = [(client, node, client.served(node)) for client in self._typed for node in nodes]
-        wanted = [self._served(node) + count for node in nodes]
+        before = [(client, node, client.acknowledged_by(node)) for client in self._typed for node in nodes]
+        targets = [self._acknowledged_count(node) + count for node in nodes]
         wait_until(
-            lambda: all(self._served(node) >= least for node, least in zip(nodes, wanted, strict=True)),
+            lambda: all(
+                self._acknowledged_count(node) >= minimum
+                for node, minimum in zip(nodes, targets, strict=True)
+            ),
             f"each node has acknowledged {count} more writes",
         )
         wait_until(
-            lambda: all(len(client.served(node) - old) == len(old) for client, node, old in before),
+            lambda: all(len(client.acknowledged_by(node) - old) == len(old) for client, node, old in before),
             "each node has acknowledged a write of each type",
         )
 
@@ -145,25 +148,25 @@ class Load:
         for number in range(MV_KEYS):
             self._clients[0].resolve(nodes[number % len(nodes)], str(number))
 
-    def check_kept(self, node: NodeProcess) -> None:
+    def check_no_loss(self, node: NodeProcess) -> None:
         """Assert that a node shows what was written, and nothing that was replaced."""
-        refused = [answer for client in self._clients for answer in client.refused]
-        assert not refused, f"{len(refused)} requests were refused: {refused[:5]}"
+        rejected = [response for client in self._clients for response in client.rejected]
+        assert not rejected, f"{len(rejected)} requests were refused: {rejected[:5]}"
         written: dict[tuple[str, str], list[Write]] = defaultdict(list)
         for write in self._writes():
             written[write.kind, write.key].append(write)
         client, wrong = Client(node), []
         for (kind, key), writes in written.items():
             seen = set(values_of(kind, client.call("GET", path_of(kind, key), headers=JSON)))
-            found = find_wrong(writes, seen)
-            if found is not None:
-                wrong.append(f"{kind} {key} {found}")
+            violation = find_violation(writes, seen)
+            if violation is not None:
+                wrong.append(f"{kind} {key} {violation}")
         client.close()
         assert not wrong, f"{node.name}: {len(wrong)} of {len(written)} keys are wrong: {wrong[:5]}"
         for typed in self._typed:
-            typed.check_kept(node)
+            typed.check_no_loss(node)
 
-    def _served(self, node: NodeProcess) -> int:
+    def _acknowledged_count(self, node: NodeProcess) -> int:
         return sum(write.node == node.name and write.stamp is not None for write in self._writes())
 
     def _writes(self) -> list[Write]:
@@ -175,15 +178,15 @@ def path_of(kind: str, key: str) -> str:
     return target(kind, f"load/{key}")
 
 
-def values_of(kind: str, answer: Answer) -> Iterable[str]:
+def values_of(kind: str, response: Response) -> Iterable[str]:
     """The first word of each value of a key."""
     if kind == "mv":
-        bodies = [body for _, body in siblings(answer)]
+        bodies = [body for _, body in siblings(response)]
     else:
-        bodies = [answer.body] if answer.status == 200 else []
+        bodies = [response.body] if response.status == 200 else []
     return [body.split(b" ", 1)[0].decode() for body in bodies]
 
 
-def stamp_of(answer: Answer) -> Stamp:
-    milliseconds, logic = answer.headers["kv-stamp"].split(".")
-    return int(milliseconds), int(logic)
+def stamp_of(response: Response) -> Stamp:
+    milliseconds, logical = response.headers["kv-stamp"].split(".")
+    return int(milliseconds), int(logical)

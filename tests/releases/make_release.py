@@ -26,11 +26,11 @@ from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, members, status
 from tests.releases.nodes import (
     DEADLINE_S,
-    FRONTIER_INTERVAL,
+    GC_INTERVAL_VARIABLE,
     Code,
     MixedCluster,
     alive,
-    wait_forgotten,
+    wait_tombstones_collected,
     wait_until,
 )
 from tests.releases.redis_values import check_redis_values, redis_flags, write_redis_values
@@ -39,7 +39,7 @@ from tests.releases.visible_state import (
     KINDS,
     Contents,
     Directory,
-    Handed,
+    SavedContext,
     read_row,
     read_watch,
     siblings,
@@ -60,7 +60,7 @@ class Writer:
     """Writes to any node, and remembers which keys there are and which contexts were handed out."""
 
     keys: dict[tuple[str, str], None] = field(default_factory=dict)
-    handed: dict[str, Handed] = field(default_factory=dict)
+    contexts: dict[str, SavedContext] = field(default_factory=dict)
     targets: list[str] = field(default_factory=list)
     """What reads the counters, sets, maps, renewed values and history."""
 
@@ -81,21 +81,21 @@ class Writer:
             headers["Kv-Context"] = context
         query = f"?ttl={ttl_s}" if ttl_s else ""
         client = Client(node)
-        answer = client.call("DELETE" if body is None else "PUT", target(kind, key) + query, body, headers)
+        response = client.call("DELETE" if body is None else "PUT", target(kind, key) + query, body, headers)
         client.close()
-        assert answer.status in (201, 204), answer
+        assert response.status in (201, 204), response
         self.keys[kind, key] = None
 
-    def hand(self, node: NodeProcess, key: str) -> str:
+    def read_context(self, node: NodeProcess, key: str) -> str:
         """The context that a reader of an ``mv`` key gets now."""
         client = Client(node)
-        answer = client.call("GET", target("mv", key), headers={"Accept": "application/json"})
+        response = client.call("GET", target("mv", key), headers={"Accept": "application/json"})
         client.close()
-        dots = tuple(dot for dot, _ in siblings(answer))
-        self.handed[key] = Handed(key, answer.headers["kv-context"], dots)
-        return self.handed[key].context
+        dots = tuple(dot for dot, _ in siblings(response))
+        self.contexts[key] = SavedContext(key, response.headers["kv-context"], dots)
+        return self.contexts[key].context
 
-    def remember(self, node: NodeProcess) -> Directory:
+    def capture(self, node: NodeProcess) -> Directory:
         """What a reader sees of a node now."""
         client = Client(node)
         rows = [read_row(client, kind, key) for kind, key in self.keys]
@@ -109,7 +109,7 @@ class Writer:
             entries=now["entries"],
             members=tuple(sorted(members(node))),
             rows=tuple(rows),
-            handed=tuple(self.handed.values()),
+            handed=tuple(self.contexts.values()),
             session=session,
             watch_token=watch_token,
             readings=readings,
@@ -123,7 +123,7 @@ def restart(cluster: MixedCluster, code: Code) -> None:
     cluster.wait_converged()
 
 
-def write_forgotten(writer: Writer, nodes: list[NodeProcess]) -> None:
+def write_collected(writer: Writer, nodes: list[NodeProcess]) -> None:
     """Keys that were deleted so long ago that no node has a trace of them."""
     # Nodes of 0.3.0 may not become ready if a new cluster restarts with all of its rows garbage-collected.
     writer.write(nodes[0], "kv", "first", b"kept")
@@ -132,7 +132,7 @@ def write_forgotten(writer: Writer, nodes: list[NodeProcess]) -> None:
             key = f"forgotten/{node.name}"
             writer.write(node, kind, key, b"gone")
             writer.write(node, kind, key, None)
-    wait_forgotten(nodes)
+    wait_tombstones_collected(nodes)
 
 
 def write_kv(writer: Writer, nodes: list[NodeProcess]) -> None:
@@ -175,23 +175,27 @@ def write_mv(writer: Writer, cluster: MixedCluster) -> None:
         writer.write(one, "mv", key, b"first")
     for node in (two, three, one, two):
         cluster.wait_converged()
-        writer.write(node, "mv", "overwritten", node.name.encode(), context=writer.hand(node, "overwritten"))
-    writer.write(three, "mv", "resolved", b"by one who saw all", context=writer.hand(three, "resolved"))
-    writer.write(two, "mv", "deleted", None, context=writer.hand(two, "deleted"))
-    seen = writer.hand(one, "deleted beside a value")
+        writer.write(
+            node, "mv", "overwritten", node.name.encode(), context=writer.read_context(node, "overwritten")
+        )
+    writer.write(
+        three, "mv", "resolved", b"by one who saw all", context=writer.read_context(three, "resolved")
+    )
+    writer.write(two, "mv", "deleted", None, context=writer.read_context(two, "deleted"))
+    seen = writer.read_context(one, "deleted beside a value")
     writer.write(two, "mv", "deleted beside a value", b"unseen")
     writer.write(one, "mv", "deleted beside a value", None, context=seen)
     cluster.wait_converged()
     for key in ("siblings", "overwritten", "resolved", "deleted", "large"):
-        writer.hand(one, key)
-    writer.hand(two, "seen in part")
+        writer.read_context(one, key)
+    writer.read_context(two, "seen in part")
     writer.write(three, "mv", "seen in part", b"unseen")
     cluster.wait_converged()
 
 
 def send(node: NodeProcess, method: str, target: str, body: bytes | None = None) -> None:
-    answer = call(node, method, target, body)
-    assert answer.status < 300, (target, answer)
+    response = call(node, method, target, body)
+    assert response.status < 300, (target, response)
 
 
 def write_counters(writer: Writer, cluster: MixedCluster) -> None:
@@ -251,7 +255,7 @@ def write_sets_and_maps(writer: Writer, cluster: MixedCluster) -> None:
     ]
 
 
-def write_renewed(writer: Writer, cluster: MixedCluster) -> None:
+def write_touched(writer: Writer, cluster: MixedCluster) -> None:
     """Values whose TTL another node has changed. Returns once all TTLs of one second have passed."""
     one, two, _ = cluster.nodes
     ttls = {"/v1/kv/renewed": TEN_YEARS_S, "/v1/kv/persisted": "never", "/v1/kv/shortened": 1}
@@ -343,9 +347,9 @@ def write_data(release: Release, directory: Path) -> Contents:
             for number, name in enumerate(("stopped", "killed", "gone"), start=1)
         )
         cluster.wait_converged()
-        with patch.dict(os.environ, {FRONTIER_INTERVAL: "500"}):
+        with patch.dict(os.environ, {GC_INTERVAL_VARIABLE: "500"}):
             restart(cluster, code)
-            write_forgotten(writer, cluster.nodes)
+            write_collected(writer, cluster.nodes)
         restart(cluster, code)  # what is deleted from now on must still be there at the end
         if release.has_history:
             write_history(writer, cluster, code)
@@ -358,21 +362,21 @@ def write_data(release: Release, directory: Path) -> Contents:
             check_redis_values(killed)
         write_mv(writer, cluster)
         if release.has_types:
-            for write in (write_counters, write_sets_and_maps, write_renewed):
+            for write in (write_counters, write_sets_and_maps, write_touched):
                 write(writer, cluster)
         cluster.stop(gone)
         cluster.nodes.remove(gone)
         wait_until(lambda: all("gone" not in alive(node) for node in cluster.nodes), "a node has left")
         assert call(stopped, "POST", "/v1/cluster/forget/gone").status == 200
         wait_until(lambda: all("gone" not in members(node) for node in cluster.nodes), "it is forgotten")
-        directories = {"stopped": writer.remember(stopped)}
+        directories = {"stopped": writer.capture(stopped)}
         cluster.stop(stopped)
         write_last(writer, killed)
         if release.has_types:
             write_last_types(writer, killed)
         if release.has_history:
             writer.write(killed, "kv", "history/late", b"in the log")
-        directories["killed"] = writer.remember(killed)
+        directories["killed"] = writer.capture(killed)
         killed.kill()
         assert any(log.stat().st_size for log in killed.data_dir.glob("*.log"))
         return Contents(cluster.name, directories)
@@ -391,7 +395,7 @@ def write_pickles(release: Release, directory: Path) -> None:
 
 def main(name: str) -> None:
     release = next(release for release in RELEASES if release.name == name)
-    release.folder.mkdir(exist_ok=True)
+    release.directory.mkdir(exist_ok=True)
     command = ["git", "archive", release.commit, "kvgossip", "pyproject.toml"]
     source = subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout
     release.source.write_bytes(gzip.compress(source, mtime=0))

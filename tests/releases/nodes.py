@@ -11,11 +11,11 @@ from tests.faults.calls import call, status, until
 
 DEADLINE_S = 60.0
 """For everything that a test waits for. It is long, because a busy machine is slow."""
-FRONTIER_INTERVAL = f"{TUNING_PREFIX}FRONTIER_INTERVAL_MS"
+GC_INTERVAL_VARIABLE = f"{TUNING_PREFIX}FRONTIER_INTERVAL_MS"
 """The variable that says how soon deleted keys are forgotten."""
-CLEAN = ("frames_refused", "entries_refused", "internal_errors")
+ERROR_COUNTERS = ("frames_refused", "entries_refused", "internal_errors")
 """Counters that stay 0 while versions understand each other."""
-COMPLAINTS = ("frame-refused", "entry-refused", "internal-error", "member-record-garbled", "copy-found")
+ERROR_EVENTS = ("frame-refused", "entry-refused", "internal-error", "member-record-garbled", "copy-found")
 """Events that no log may have."""
 
 
@@ -23,11 +23,11 @@ COMPLAINTS = ("frame-refused", "entry-refused", "internal-error", "member-record
 class Code:
     """One version of the program, by the folder that holds its package."""
 
-    folder: Path
+    directory: Path
 
     def python(self, *arguments: str) -> list[str]:
         """A command that imports this version: ``-P`` keeps the working directory out of the search."""
-        return ["env", f"PYTHONPATH={self.folder}", sys.executable, "-P", *arguments]
+        return ["env", f"PYTHONPATH={self.directory}", sys.executable, "-P", *arguments]
 
     def imported(self) -> Path:
         """The folder that an interpreter really imports the package from."""
@@ -79,7 +79,7 @@ class MixedCluster:
 
     def stop(self, node: NodeProcess) -> None:
         """Stop a node in order, after ``check_untroubled``."""
-        check_untroubled([node])
+        check_no_errors([node])
         assert node.stop() == 0, f"{node.name} did not stop in order; see {node.log}"
 
     def wait_converged(self) -> None:
@@ -88,9 +88,9 @@ class MixedCluster:
             node.wait_ready(DEADLINE_S)
         try:
             wait_until(lambda: know_each_other(self.nodes), "all nodes know each other")
-            wait_until(lambda: all(says_converged(node) for node in self.nodes), "all nodes agree")
+            wait_until(lambda: all(reports_converged(node) for node in self.nodes), "all nodes agree")
         finally:  # what was refused explains why they do not
-            check_untroubled(self.nodes)
+            check_no_errors(self.nodes)
 
     def __enter__(self) -> "MixedCluster":
         return self
@@ -103,12 +103,12 @@ class MixedCluster:
             process.wait()
 
 
-def wait_until(claim: Callable[[], object], what: str) -> None:
+def wait_until(condition: Callable[[], object], description: str) -> None:
     """Wait until ``claim`` is true. Raises ``AssertionError`` if that takes too long."""
-    until(claim, what, DEADLINE_S)
+    until(condition, description, DEADLINE_S)
 
 
-def wait_forgotten(nodes: Sequence[NodeProcess]) -> None:
+def wait_tombstones_collected(nodes: Sequence[NodeProcess]) -> None:
     """Wait until no node has a trace of a deleted key."""
     wait_until(
         lambda: not any(status(node)["retirement"]["waiting"] for node in nodes), "deleted keys are forgotten"
@@ -117,32 +117,36 @@ def wait_forgotten(nodes: Sequence[NodeProcess]) -> None:
 
 def know_each_other(nodes: Sequence[NodeProcess]) -> bool:
     """True if each node shows exactly these nodes as alive, in their present starts."""
-    seen = [alive(node) for node in nodes]
-    starts = {node.name: one[node.name] for node, one in zip(nodes, seen, strict=True)}
-    return all(one == starts for one in seen)
+    views = [alive(node) for node in nodes]
+    starts = {node.name: view[node.name] for node, view in zip(nodes, views, strict=True)}
+    return all(view == starts for view in views)
 
 
 def alive(node: NodeProcess) -> dict[str, tuple[str, int]]:
     """Replica id and generation of each member that a node sees alive, itself among them, by name."""
-    shown = call(node, "GET", "/v1/cluster/members").json()["members"]
-    return {one["name"]: (one["replica"], one["generation"]) for one in shown if one["state"] == "alive"}
+    members = call(node, "GET", "/v1/cluster/members").json()["members"]
+    return {
+        member["name"]: (member["replica"], member["generation"])
+        for member in members
+        if member["state"] == "alive"
+    }
 
 
-def says_converged(node: NodeProcess) -> bool:
+def reports_converged(node: NodeProcess) -> bool:
     return bool(call(node, "GET", "/v1/cluster/check").json()["converged"])
 
 
-def check_untroubled(nodes: Iterable[NodeProcess]) -> None:
+def check_no_errors(nodes: Iterable[NodeProcess]) -> None:
     """Assert that no node has refused anything that another one sent, or met a bug."""
     for node in nodes:
         counters = status(node)["counters"]
-        refused = {name: counters[name] for name in CLEAN if counters.get(name)}
-        assert not refused, f"{node.name}: {refused}"
-        found = complaints(node)
+        nonzero = {name: counters[name] for name in ERROR_COUNTERS if counters.get(name)}
+        assert not nonzero, f"{node.name}: {nonzero}"
+        found = error_lines(node)
         assert not found, f"{node.name} complained: {found[:3]}"
 
 
-def complaints(node: NodeProcess) -> list[str]:
+def error_lines(node: NodeProcess) -> list[str]:
     """The lines of its log that have one of the ``COMPLAINTS``."""
     lines = node.log.read_text().splitlines()
-    return [line for line in lines if any(f'"{event}"' in line for event in COMPLAINTS)]
+    return [line for line in lines if any(f'"{event}"' in line for event in ERROR_EVENTS)]

@@ -29,7 +29,7 @@ from tempfile import TemporaryDirectory
 from tests.releases.nodes import Code
 from tests.releases.visible_state import Contents
 
-PRESENT = Code(Path(os.environ.get("NEW_CODE") or Path(__file__).parents[2]).resolve())
+CURRENT = Code(Path(os.environ.get("NEW_CODE") or Path(__file__).parents[2]).resolve())
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,24 +47,24 @@ class Release:
     has_redis_port: bool = True
 
     @property
-    def folder(self) -> Path:
+    def directory(self) -> Path:
         return Path(__file__).parent / self.name
 
     @property
     def source(self) -> Path:
-        return self.folder / "source.tar.gz"
+        return self.directory / "source.tar.gz"
 
     @property
     def data(self) -> Path:
-        return self.folder / "data.tar.gz"
+        return self.directory / "data.tar.gz"
 
     @property
     def contents(self) -> Path:
-        return self.folder / "data.json"
+        return self.directory / "data.json"
 
     @property
     def pickles(self) -> Path:
-        return self.folder / "pickles.json"
+        return self.directory / "pickles.json"
 
     def read_contents(self) -> Contents:
         return Contents.from_json(self.contents.read_text())

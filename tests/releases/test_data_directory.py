@@ -10,13 +10,13 @@ from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster
 from tests.releases.redis_values import check_redis_values, redis_flags
-from tests.releases.release import FIRST, PRESENT, SECOND, Release, unpack
+from tests.releases.release import CURRENT, FIRST, SECOND, Release, unpack
 from tests.releases.visible_state import (
     KINDS,
     Directory,
-    Handed,
     Reading,
-    Row,
+    SavedContext,
+    VisibleRow,
     list_keys,
     read_row,
     read_watch,
@@ -29,12 +29,12 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.usefixtures("keeps_expired")
 @pytest.mark.parametrize("name", ["stopped", "killed"])
-def test_a_directory_of_a_release_opens_whole(release: Release, data: Path, name: str) -> None:
+def test_directory_of_a_release_opens_with_all_its_data(release: Release, data: Path, name: str) -> None:
     contents = release.read_contents()
     directory = contents.directories[name]
-    assert PRESENT.imported() == PRESENT.folder
+    assert CURRENT.imported() == CURRENT.directory
     with MixedCluster(contents.cluster, data, data / "secret") as cluster:
-        node = cluster.add(name, PRESENT, flags=redis_flags())
+        node = cluster.add(name, CURRENT, flags=redis_flags())
         node.wait_ready(DEADLINE_S)
         check_rows(node, directory.rows)
         assert bool(directory.readings) == release.has_types
@@ -48,17 +48,17 @@ def test_a_directory_of_a_release_opens_whole(release: Release, data: Path, name
             check_tokens(node, directory)
 
         rows = {(row.kind, row.key): row for row in directory.rows}
-        for handed in directory.handed:
-            rows["mv", handed.key] = write_with(node, handed, rows["mv", handed.key])
+        for saved in directory.handed:
+            rows["mv", saved.key] = write_with_saved_context(node, saved, rows["mv", saved.key])
         for key in ("overwritten", "deleted", "expires soon"):
             rows["kv", key] = overwrite(node, key)
         if release.has_history:
             rows["kv", "history/conflict"] = restore_lost_write(node)
-        readings = continue_types(node, directory.readings) if release.has_types else []
-        for end in (cluster.stop, NodeProcess.kill):
+        readings = update_counters_and_collections(node, directory.readings) if release.has_types else []
+        for shut_down in (cluster.stop, NodeProcess.kill):
             root = status(node)["root"]
-            end(node)
-            cluster.start(node, PRESENT)
+            shut_down(node)
+            cluster.start(node, CURRENT)
             node.wait_ready(DEADLINE_S)
             assert status(node)["root"] == root
             check_rows(node, rows.values())
@@ -72,14 +72,14 @@ def test_an_old_cluster_that_was_stopped_starts_as_this_release(old: Release, tm
     unpack(old.data, tmp_path)
     contents = old.read_contents()
     with MixedCluster(contents.cluster, tmp_path, tmp_path / "secret") as cluster:
-        nodes = [cluster.add(name, PRESENT) for name in contents.directories]
+        nodes = [cluster.add(name, CURRENT) for name in contents.directories]
         cluster.wait_converged()
         for node in nodes:
-            check_rows(node, contents.directories["killed"].rows, may_forget=True)
+            check_rows(node, contents.directories["killed"].rows, allow_gc=True)
             assert call(node, "POST", "/v1/kv/upgraded?add=1").status < 300
 
 
-def check_rows(node: NodeProcess, rows: Iterable[Row], *, may_forget: bool = False) -> None:
+def check_rows(node: NodeProcess, rows: Iterable[VisibleRow], *, allow_gc: bool = False) -> None:
     """Assert that a node shows these rows, each by itself and in its listings.
 
     ``may_forget``: it need not know any more that a key was deleted.
@@ -89,7 +89,7 @@ def check_rows(node: NodeProcess, rows: Iterable[Row], *, may_forget: bool = Fal
     client = Client(node)
     for row in expected:
         seen = read_row(client, row.kind, row.key)
-        assert seen == row or (may_forget and seen == row.forgotten())
+        assert seen == row or (allow_gc and seen == row.after_gc())
     for kind in KINDS:
         live = [row.key for row in expected if row.kind == kind and row.values]
         keys = {row.key for row in expected if row.kind == kind}
@@ -105,7 +105,7 @@ def check_readings(node: NodeProcess, readings: Iterable[Reading]) -> None:
     client.close()
 
 
-def continue_types(node: NodeProcess, readings: Iterable[Reading]) -> list[Reading]:
+def update_counters_and_collections(node: NodeProcess, readings: Iterable[Reading]) -> list[Reading]:
     """Write to the counters, sets and maps of the release. Returns what the node shows afterwards."""
     client = Client(node)
     for path, total in (
@@ -125,7 +125,7 @@ def continue_types(node: NodeProcess, readings: Iterable[Reading]) -> list[Readi
     return after
 
 
-def restore_lost_write(node: NodeProcess) -> Row:
+def restore_lost_write(node: NodeProcess) -> VisibleRow:
     """Revert to a version that the release recorded. Its policy must record the revert, too."""
     client = Client(node)
     (lost,) = client.call("GET", "/v1/history/kv/history/conflict?conflicts").json()["versions"]
@@ -143,8 +143,8 @@ def check_tokens(node: NodeProcess, directory: Directory) -> None:
     assert directory.session
     assert directory.watch_token
     client = Client(node)
-    answer = client.call("GET", target("kv", "many/0"), headers={"Kv-Session": directory.session})
-    assert (answer.status, answer.body) == (200, b"0")
+    response = client.call("GET", target("kv", "many/0"), headers={"Kv-Session": directory.session})
+    assert (response.status, response.body) == (200, b"0")
     events, token = read_watch(client, directory.watch_token)
     reasons = [event["reason"] for event in events if event["event"] == "reset"]
     assert reasons in (
@@ -158,19 +158,19 @@ def check_tokens(node: NodeProcess, directory: Directory) -> None:
     client.close()
 
 
-def write_with(node: NodeProcess, handed: Handed, before: Row) -> Row:
+def write_with_saved_context(node: NodeProcess, saved: SavedContext, before: VisibleRow) -> VisibleRow:
     """Write with a context of the release. Values that its client had not seen must stay beside it."""
     client = Client(node)
-    answer = client.call("PUT", target("mv", handed.key), b"new", {"Kv-Context": handed.context})
-    assert answer.status in (201, 204), f"{handed.key!r}: {answer}"
-    after = read_row(client, "mv", handed.key)
+    response = client.call("PUT", target("mv", saved.key), b"new", {"Kv-Context": saved.context})
+    assert response.status in (201, 204), f"{saved.key!r}: {response}"
+    after = read_row(client, "mv", saved.key)
     client.close()
-    unseen = {value.dot for value in before.values} - set(handed.dots)
-    assert {value.dot for value in after.values} == unseen | {answer.headers["kv-dot"]}, handed.key
+    unseen = {value.dot for value in before.values} - set(saved.dots)
+    assert {value.dot for value in after.values} == unseen | {response.headers["kv-dot"]}, saved.key
     return after
 
 
-def overwrite(node: NodeProcess, key: str) -> Row:
+def overwrite(node: NodeProcess, key: str) -> VisibleRow:
     client = Client(node)
     assert client.call("PUT", target("kv", key), b"new").status in (201, 204)
     assert client.call("GET", target("kv", key)).body == b"new"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.releases.history import Stamp, Write, find_wrong
+from tests.releases.history import Stamp, Write, find_violation
 
 pytestmark = pytest.mark.long
 
@@ -13,12 +13,12 @@ def kv(value: str | None, stamp: Stamp | None) -> Write:
     return Write("n1", "kv", "key", value, stamp)
 
 
-def mv(value: str | None, *shown: str, is_answered: bool = True) -> Write:
-    return Write("n1", "mv", "key", value, EARLY if is_answered else None, frozenset(shown))
+def mv(value: str | None, *observed: str, is_acknowledged: bool = True) -> Write:
+    return Write("n1", "mv", "key", value, EARLY if is_acknowledged else None, frozenset(observed))
 
 
 @pytest.mark.parametrize(
-    ("writes", "right", "wrong"),
+    ("writes", "allowed", "forbidden"),
     [
         ([kv("a", EARLY), kv("b", LATE)], ["b"], ["a", "", "ab"]),
         ([kv("b", LATE), kv("a", EARLY)], ["b"], ["a"]),
@@ -30,14 +30,14 @@ def mv(value: str | None, *shown: str, is_answered: bool = True) -> Write:
         ([mv("a"), mv("b", "a")], ["b"], ["a", "ab", ""]),
         ([mv("a"), mv("b"), mv("c", "a")], ["bc"], ["c", "abc"]),
         ([mv("a"), mv(None, "a")], [""], ["a"]),
-        ([mv("a"), mv("b", "a", is_answered=False)], ["a", "b", "ab", ""], ["c"]),
+        ([mv("a"), mv("b", "a", is_acknowledged=False)], ["a", "b", "ab", ""], ["c"]),
     ],
 )
 def test_a_reader_may_see_the_right_values_only(
-    writes: list[Write], right: list[str], wrong: list[str]
+    writes: list[Write], allowed: list[str], forbidden: list[str]
 ) -> None:
     """Each letter of a text is a value."""
-    for seen in right:
-        assert find_wrong(writes, set(seen)) is None, seen
-    for seen in wrong:
-        assert find_wrong(writes, set(seen)), seen
+    for seen in allowed:
+        assert find_violation(writes, set(seen)) is None, seen
+    for seen in forbidden:
+        assert find_violation(writes, set(seen)), seen

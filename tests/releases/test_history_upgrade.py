@@ -4,23 +4,23 @@ import pytest
 
 from kvgossip import Client, Conflict
 from tests.releases.nodes import DEADLINE_S, MixedCluster
-from tests.releases.release import LAST, PRESENT, THIRD
+from tests.releases.release import CURRENT, LAST, THIRD
 
 pytestmark = pytest.mark.long
 
 
-def test_history_is_refused_beside_an_old_node_and_keeps_that_release_out_once_it_is_on(shared, tmp_path):
+def test_history_needs_all_nodes_upgraded_and_then_prevents_a_downgrade(shared, tmp_path):
     released = THIRD.build(shared)
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("history", tmp_path, tmp_path / "secret") as cluster:
-        old, new = cluster.add("laggard", released), cluster.add("new", PRESENT)
+        old, new = cluster.add("laggard", released), cluster.add("new", CURRENT)
         cluster.wait_converged()
         with Client(new.url) as kv:
             kv.set("config/a", "1")
             with pytest.raises(Conflict, match="laggard"):
                 kv.history.enable("config/", keep="1d")
             cluster.stop(old)
-            cluster.start(old, PRESENT)
+            cluster.start(old, CURRENT)
             cluster.wait_converged()
             kv.history.enable("config/", keep="1d")
             kv.set("config/a", "2")
@@ -32,7 +32,7 @@ def test_history_is_refused_beside_an_old_node_and_keeps_that_release_out_once_i
         assert "has disk format 6" in old.log.read_text()
 
         cluster.stop(new)
-        cluster.start(old, PRESENT)
+        cluster.start(old, CURRENT)
         old.wait_ready(DEADLINE_S)
         with Client(old.url) as kv:
             assert [version.body for version in kv.history.versions("config/a")] == [b"2", b"1"]
@@ -42,7 +42,7 @@ def test_history_works_across_versions_and_survives_a_downgrade_to_the_last_rele
     released = LAST.build(shared)
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("history", tmp_path, tmp_path / "secret") as cluster:
-        old, new = cluster.add("old", released), cluster.add("new", PRESENT)
+        old, new = cluster.add("old", released), cluster.add("new", CURRENT)
         cluster.wait_converged()
         with Client(new.url) as kv:
             kv.history.enable("config/", keep="1d")

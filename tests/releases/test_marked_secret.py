@@ -6,39 +6,37 @@ import pytest
 
 from tests.faults.calls import call
 from tests.releases.nodes import Code, MixedCluster
-from tests.releases.release import PRESENT
+from tests.releases.release import CURRENT
 
 pytestmark = pytest.mark.long
 
-MARK = b"\xef\xbb\xbf"
+BOM = b"\xef\xbb\xbf"
 SECRET = b"a secret for this test\r\n"
 
 
-def test_a_node_whose_secret_file_has_a_mark_joins_a_cluster_that_has_none(
-    released: Code, tmp_path: Path
-) -> None:
+def test_node_with_a_bom_in_its_secret_joins_a_cluster_without_one(released: Code, tmp_path: Path) -> None:
     marked, clean = tmp_path / "marked", tmp_path / "clean"
-    marked.write_bytes(MARK + SECRET)
+    marked.write_bytes(BOM + SECRET)
     clean.write_bytes(SECRET)
     with MixedCluster("marked", tmp_path, clean) as cluster:
         old = cluster.add("old", released)
         cluster.wait_converged()
         cluster.secret = marked
-        new = cluster.add("new", PRESENT)
+        new = cluster.add("new", CURRENT)
         cluster.wait_converged()
         call(old, "PUT", "/v1/kv/a", b"1")
         cluster.wait_converged()
         assert call(new, "GET", "/v1/kv/a").body == b"1"
         cluster.stop(new)
-        cluster.start(new, PRESENT)
+        cluster.start(new, CURRENT)
         cluster.wait_converged()
 
 
-def test_a_cluster_whose_secret_file_has_a_mark_is_upgraded_and_then_gets_a_clean_one(
+def test_cluster_with_a_bom_in_its_secret_is_upgraded_and_then_drops_the_bom(
     released: Code, tmp_path: Path
 ) -> None:
     marked, clean = tmp_path / "marked", tmp_path / "clean"
-    marked.write_bytes(MARK + SECRET)
+    marked.write_bytes(BOM + SECRET)
     clean.write_bytes(SECRET)
     with MixedCluster("marked", tmp_path, marked) as cluster:
         nodes = [cluster.add("one", released), cluster.add("two", released)]
@@ -46,12 +44,12 @@ def test_a_cluster_whose_secret_file_has_a_mark_is_upgraded_and_then_gets_a_clea
         call(nodes[0], "PUT", "/v1/kv/before", b"the upgrade")
         for node in nodes:
             cluster.stop(node)
-            cluster.start(node, PRESENT)
+            cluster.start(node, CURRENT)
             cluster.wait_converged()
         cluster.secret = clean
-        nodes.append(cluster.add("three", PRESENT))
+        nodes.append(cluster.add("three", CURRENT))
         cluster.wait_converged()
         cluster.stop(nodes[0])
-        cluster.start(nodes[0], PRESENT)
+        cluster.start(nodes[0], CURRENT)
         cluster.wait_converged()
         assert [call(node, "GET", "/v1/kv/before").body for node in nodes] == [b"the upgrade"] * 3

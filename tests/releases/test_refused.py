@@ -8,13 +8,13 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.runtime.transport.rejection_messages import RELEASE_IS_OUTDATED
 from tests.faults.calls import call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, wait_until
-from tests.releases.release import FIRST, PRESENT, SECOND, THIRD, Release
+from tests.releases.release import CURRENT, FIRST, SECOND, THIRD, Release
 from tests.releases.test_replaced_node import names
 
 pytestmark = pytest.mark.long
 
 
-def told(node: NodeProcess, event: str = "peer-refused") -> list[str]:
+def rejection_lines(node: NodeProcess, event: str = "peer-refused") -> list[str]:
     """The lines of its log that say why."""
     lines = node.log.read_text().splitlines()
     return [line for line in lines if RELEASE_IS_OUTDATED in line and f'"{event}"' in line]
@@ -22,21 +22,23 @@ def told(node: NodeProcess, event: str = "peer-refused") -> list[str]:
 
 @pytest.mark.parametrize("dials", ["old", "new"])
 @pytest.mark.parametrize("old", [FIRST, SECOND], ids=lambda release: release.name)
-def test_an_old_node_and_a_present_one_refuse_each_other_and_serve_on(
+def test_old_and_current_nodes_reject_each_other_and_keep_serving(
     old: Release, shared: Path, tmp_path: Path, dials: str
 ) -> None:
-    codes = {"old": old.build(shared), "new": PRESENT}
+    codes = {"old": old.build(shared), "new": CURRENT}
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("refused", tmp_path, tmp_path / "secret") as cluster:
         first = "new" if dials == "old" else "old"
         nodes = {name: cluster.add(name, codes[name]) for name in (first, dials)}
         for node in nodes.values():
             node.wait_ready(DEADLINE_S)
-        wait_until(lambda: all(told(node) for node in nodes.values()), "both logs have the reason")
+        wait_until(lambda: all(rejection_lines(node) for node in nodes.values()), "both logs have the reason")
         counter = "dials" if dials == "new" else "openings_failed"
-        tried = status(nodes["new"])["counters"][counter]
-        wait_until(lambda: status(nodes["new"])["counters"][counter] > tried + 1, "it is tried again")
-        assert len(told(nodes["new"])) == len(told(nodes["new"], "release-refused")) == 1
+        attempts = status(nodes["new"])["counters"][counter]
+        wait_until(lambda: status(nodes["new"])["counters"][counter] > attempts + 1, "it is tried again")
+        assert (
+            len(rejection_lines(nodes["new"])) == len(rejection_lines(nodes["new"], "release-refused")) == 1
+        )
 
         for name, node in nodes.items():
             assert call(node, "PUT", "/v1/kv/own", name.encode()).status == 201
@@ -45,9 +47,7 @@ def test_an_old_node_and_a_present_one_refuse_each_other_and_serve_on(
             assert call(node, "GET", "/v1/kv/own").body == name.encode()
 
 
-def test_a_member_of_0_2_0_beside_one_of_0_3_0_does_no_harm_to_a_present_one(
-    shared: Path, tmp_path: Path
-) -> None:
+def test_leftover_0_2_0_member_does_not_harm_a_current_node(shared: Path, tmp_path: Path) -> None:
     """Somebody upgrades to this release before the last node runs 0.3.0."""
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("early", tmp_path, tmp_path / "secret") as cluster:
@@ -57,9 +57,9 @@ def test_a_member_of_0_2_0_beside_one_of_0_3_0_does_no_harm_to_a_present_one(
         assert call(old, "PUT", "/v1/kv/kept", b"1").status == 201
         assert call(old, "PUT", "/v1/kv/deleted", b"1").status == 201
         cluster.wait_converged()
-        new = cluster.add("new", PRESENT)
+        new = cluster.add("new", CURRENT)
         new.wait_ready(DEADLINE_S)
-        wait_until(lambda: told(new), "the log of the new node names the remedy")
+        wait_until(lambda: rejection_lines(new), "the log of the new node names the remedy")
         wait_until(lambda: call(new, "GET", "/v1/kv/deleted").status == 200, "the new node has the data")
         wait_until(lambda: "old" in names(new), "the new node has heard of the old one")
         assert call(new, "DELETE", "/v1/kv/deleted").status == 204
@@ -68,7 +68,7 @@ def test_a_member_of_0_2_0_beside_one_of_0_3_0_does_no_harm_to_a_present_one(
 
         for node in (old, between):
             cluster.stop(node)
-            cluster.start(node, PRESENT)
+            cluster.start(node, CURRENT)
         cluster.wait_converged()
         for node in cluster.nodes:
             assert call(node, "GET", "/v1/kv/kept").body == b"1"

@@ -8,20 +8,20 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.faults.calls import Load, call, check_kept
+from tests.faults.calls import WriteLoad, call, check_writes_survive
 from tests.releases.nodes import Code, MixedCluster, wait_until
-from tests.releases.release import PRESENT
+from tests.releases.release import CURRENT
 
 pytestmark = pytest.mark.long
 
 
 def names(node: NodeProcess) -> list[str]:
     """The names of all members that a node knows, those that are gone among them."""
-    shown = call(node, "GET", "/v1/cluster/members").json()["members"]
-    return sorted(member["name"] for member in shown)
+    members = call(node, "GET", "/v1/cluster/members").json()["members"]
+    return sorted(member["name"] for member in members)
 
 
-def test_the_predecessors_of_a_wiped_node_go_by_themselves(
+def test_old_identities_of_a_wiped_node_are_removed_automatically(
     released: Code, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_TUNING_PROBE_INTERVAL_MS", "300")  # a node waits for thirty of them
@@ -29,15 +29,15 @@ def test_the_predecessors_of_a_wiped_node_go_by_themselves(
     with MixedCluster("wiped", tmp_path, tmp_path / "secret") as cluster:
         old, new, web = (
             cluster.add("old", released),
-            cluster.add("new", PRESENT),
-            cluster.add("web", PRESENT),
+            cluster.add("new", CURRENT),
+            cluster.add("web", CURRENT),
         )
         cluster.wait_converged()
-        with Load(old, "old", 1, pause_s=0.01) as one, Load(new, "new", 1, pause_s=0.01) as two:
+        with WriteLoad(old, "old", 1, pause_s=0.01) as one, WriteLoad(new, "new", 1, pause_s=0.01) as two:
             for _ in range(2):
                 web.kill()
                 shutil.rmtree(web.data_dir)
-                cluster.start(web, PRESENT)
+                cluster.start(web, CURRENT)
                 web.wait_ready()
             wait_until(lambda: names(new).count("web") > 1, "the predecessors are still known")
             wait_until(
@@ -46,13 +46,13 @@ def test_the_predecessors_of_a_wiped_node_go_by_themselves(
             )
         cluster.wait_converged()
         for node in cluster.nodes:
-            check_kept(node, one.acknowledged | two.acknowledged)
+            check_writes_survive(node, one.acknowledged | two.acknowledged)
         assert main(["check", "--url", new.url]) == ExitCode.OK
 
         web.kill()
         capfd.readouterr()
-        wait_until(lambda: "web has been down" in verdict(new, capfd), "it is given up")
-        assert verdict(new, capfd) == (
+        wait_until(lambda: "web has been down" in check_summary(new, capfd), "it is given up")
+        assert check_summary(new, capfd) == (
             "not converged: the 2 nodes that responded hold the same data; web has been down for less than 2"
             " minutes: retry, or allow more time with --wait"
         )
@@ -60,7 +60,7 @@ def test_the_predecessors_of_a_wiped_node_go_by_themselves(
         assert main(["check", "--url", new.url]) == ExitCode.OK
 
 
-def verdict(node: NodeProcess, capfd: pytest.CaptureFixture[str]) -> str:
+def check_summary(node: NodeProcess, capfd: pytest.CaptureFixture[str]) -> str:
     """The last line of ``check``."""
     main(["check", "--url", node.url])
     return capfd.readouterr().out.splitlines()[-1]

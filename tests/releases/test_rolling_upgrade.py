@@ -7,14 +7,14 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from tests.faults.calls import status
 from tests.releases.load import Load
-from tests.releases.nodes import FRONTIER_INTERVAL, Code, MixedCluster, wait_forgotten
+from tests.releases.nodes import GC_INTERVAL_VARIABLE, Code, MixedCluster, wait_tombstones_collected
 from tests.releases.redis_values import check_redis_values, redis_flags
-from tests.releases.release import PRESENT, Release, unpack
+from tests.releases.release import CURRENT, Release, unpack
 from tests.releases.test_data_directory import check_readings, check_rows
 
 pytestmark = pytest.mark.long
 
-SERVED = 25
+WRITES_PER_PHASE = 25
 """Writes that each node acknowledges in each phase."""
 
 
@@ -23,88 +23,86 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
     compatible: Release, released: Code, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Meanwhile the nodes forget deleted keys."""
-    monkeypatch.setenv(FRONTIER_INTERVAL, "2000")
+    monkeypatch.setenv(GC_INTERVAL_VARIABLE, "2000")
     unpack(compatible.data, tmp_path)
     contents = compatible.read_contents()
-    assert released.imported() == released.folder != PRESENT.folder
-    assert PRESENT.imported() == PRESENT.folder
+    assert released.imported() == released.directory != CURRENT.directory
+    assert CURRENT.imported() == CURRENT.directory
     load = Load()
     with MixedCluster(contents.cluster, tmp_path, tmp_path / "secret") as cluster:
         old = [cluster.add(name, released) for name in ("stopped", "killed", "empty")]
         cluster.wait_converged()
         assert {status(node)["software"] for node in old} == {compatible.software}
         with load.running(old):
-            load.wait_served(old, SERVED)
+            load.wait_acknowledged(old, WRITES_PER_PHASE)
         cluster.wait_converged()
 
         for node in old:
             nodes = list(cluster.nodes)
             with load.running(nodes):
                 cluster.stop(node)
-                cluster.start(node, PRESENT, redis_flags())
+                cluster.start(node, CURRENT, redis_flags())
                 if node is old[0]:
-                    cluster.add("joined", PRESENT, flags=redis_flags())
-                load.wait_served(nodes, SERVED)
+                    cluster.add("joined", CURRENT, flags=redis_flags())
+                load.wait_acknowledged(nodes, WRITES_PER_PHASE)
             cluster.wait_converged()
-            for one in cluster.nodes:
-                load.check_kept(one)
+            for item in cluster.nodes:
+                load.check_no_loss(item)
 
         for node in cluster.nodes:  # the secret is enough, and so is the one restart
             assert status(node)["unencrypted_links"] == []
         load.resolve(cluster.nodes)
         cluster.wait_converged()
         with load.running(cluster.nodes):
-            load.wait_served(cluster.nodes, SERVED)
+            load.wait_acknowledged(cluster.nodes, WRITES_PER_PHASE)
         cluster.wait_converged()
-        wait_forgotten(cluster.nodes)
+        wait_tombstones_collected(cluster.nodes)
         listings = ("/v1/set", "/v1/map")  # the load has added names to them
-        readings = [one for one in contents.directories["killed"].readings if one.target not in listings]
+        readings = [item for item in contents.directories["killed"].readings if item.target not in listings]
         for node in cluster.nodes:
-            load.check_kept(node)
-            check_rows(node, contents.directories["killed"].rows, may_forget=True)
+            load.check_no_loss(node)
+            check_rows(node, contents.directories["killed"].rows, allow_gc=True)
             check_readings(node, readings)
             if compatible.has_redis_port:
                 check_redis_values(node)
 
 
-def test_a_node_goes_back_to_a_release_and_comes_again(released: Code, tmp_path: Path) -> None:
+def test_nodes_can_be_downgraded_and_upgraded_again(released: Code, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
     load = Load()
     with MixedCluster("back", tmp_path, tmp_path / "secret") as cluster:
         one, two = cluster.add("one", released), cluster.add("two", released)
         cluster.wait_converged()
         for changed, code in (
-            (one, PRESENT),
-            (two, PRESENT),
+            (one, CURRENT),
+            (two, CURRENT),
             (one, released),
             (two, released),
-            (one, PRESENT),
+            (one, CURRENT),
         ):
             with load.running(cluster.nodes):
-                load.wait_served(cluster.nodes, SERVED)
+                load.wait_acknowledged(cluster.nodes, WRITES_PER_PHASE)
                 cluster.stop(changed)
                 cluster.start(changed, code)
-                load.wait_served(cluster.nodes, SERVED)
+                load.wait_acknowledged(cluster.nodes, WRITES_PER_PHASE)
             cluster.wait_converged()
             for node in cluster.nodes:
-                load.check_kept(node)
+                load.check_no_loss(node)
 
 
-@pytest.mark.parametrize("asking", ["old", "new"])
-def test_an_old_node_that_was_away_gets_all_from_a_new_one(
-    released: Code, tmp_path: Path, asking: str
-) -> None:
+@pytest.mark.parametrize("initiator", ["old", "new"])
+def test_returning_old_node_catches_up_from_a_new_one(released: Code, tmp_path: Path, initiator: str) -> None:
     """It has no rows when it comes back. The node with the lesser address asks for the exchange."""
     (tmp_path / "secret").write_text("a secret for this test")
     lesser, greater = sorted(free_addresses(2))
     load = Load()
     with MixedCluster("away", tmp_path, tmp_path / "secret") as cluster:
-        old = cluster.add("old", released, peer=lesser if asking == "old" else greater)
-        new = cluster.add("new", PRESENT, peer=greater if asking == "old" else lesser)
+        old = cluster.add("old", released, peer=lesser if initiator == "old" else greater)
+        new = cluster.add("new", CURRENT, peer=greater if initiator == "old" else lesser)
         cluster.wait_converged()
         old.kill()
         with load.running([new]):
-            load.wait_served([new], 5 * SERVED)
+            load.wait_acknowledged([new], 5 * WRITES_PER_PHASE)
         cluster.start(old, released)
         cluster.wait_converged()
-        load.check_kept(old)
+        load.check_no_loss(old)

@@ -8,7 +8,7 @@ from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from tests.faults.calls import put, status
 from tests.middleboxes import Decrypter, running
 from tests.releases.nodes import DEADLINE_S, Code, MixedCluster, know_each_other, wait_until
-from tests.releases.release import PRESENT, THIRD, Release
+from tests.releases.release import CURRENT, THIRD, Release
 from tests.security.certificates import write_authority, write_certificate
 
 pytestmark = pytest.mark.long
@@ -20,7 +20,7 @@ def test_links_between_versions_that_both_have_a_certificate_are_encrypted(
     (tmp_path / "secret").write_text("a secret for this test")
     flags = ("--tls", "allow", "--tls-cert", str(write_certificate(tmp_path / "node.pem")))
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
-        for name, code in (("old", released), ("new", PRESENT)):
+        for name, code in (("old", released), ("new", CURRENT)):
             cluster.add(name, code, flags=flags)
         cluster.wait_converged()
         assert not any('"peer-without-tls"' in node.log.read_text() for node in cluster.nodes)
@@ -37,7 +37,7 @@ def test_a_secret_alone_is_enough_beside_a_release_that_has_a_certificate(
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         old = cluster.add("old", released, flags=with_certificate(tmp_path, flags))
-        new = cluster.add("new", PRESENT)
+        new = cluster.add("new", CURRENT)
         cluster.wait_converged()
         assert status(new)["unencrypted_links"] == ([] if is_encrypted else [old.peer])
 
@@ -47,7 +47,7 @@ def test_a_secret_alone_encrypts_the_link_to_a_release(
     released: Code, tmp_path: Path, is_old_first: bool
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
-    codes = (released, PRESENT)
+    codes = (released, CURRENT)
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         for name, code in zip("ab", codes if is_old_first else reversed(codes), strict=True):
             cluster.add(name, code)
@@ -61,7 +61,7 @@ def test_a_link_with_a_release_is_compressed_unless_that_is_0_3_0(
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
     always = ("--peer-compression", "always")
-    nodes = (("old", released, () if compatible is THIRD else always), ("new", PRESENT, always))
+    nodes = (("old", released, () if compatible is THIRD else always), ("new", CURRENT, always))
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         added = {
             name: cluster.add(name, code, flags=flags)
@@ -75,27 +75,27 @@ def test_a_link_with_a_release_is_compressed_unless_that_is_0_3_0(
         assert status(added["old"])["counters"].get("frames_refused", 0) == 0
 
 
-@pytest.mark.parametrize("is_old_dialler", [True, False])
+@pytest.mark.parametrize("is_old_dialer", [True, False])
 def test_a_link_with_0_3_0_is_bound_to_the_certificate_alone(
-    shared: Path, tmp_path: Path, is_old_dialler: bool
+    shared: Path, tmp_path: Path, is_old_dialer: bool
 ) -> None:
     """So a proxy with that certificate keeps working during an upgrade, and can read: SECURITY.md says so."""
     (tmp_path / "secret").write_text("a secret for this test")
     cert = write_certificate(tmp_path / "node.pem")
-    codes = (THIRD.build(shared), PRESENT)
-    dialler, acceptor = codes if is_old_dialler else reversed(codes)
+    codes = (THIRD.build(shared), CURRENT)
+    dialer, acceptor = codes if is_old_dialer else reversed(codes)
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         first = cluster.add("a", acceptor, flags=("--peer-tls-cert", str(cert)))
         first.wait_ready(DEADLINE_S)
         relay = Decrypter(first.peer, Certificate.load(CertificateFiles(cert)))
         with running([relay]), MixedCluster("tls", tmp_path, tmp_path / "secret") as other:
-            second = other.add("b", dialler, flags=("--seeds", relay.address))
+            second = other.add("b", dialer, flags=("--seeds", relay.address))
             second.wait_ready(DEADLINE_S)
             wait_until(lambda: know_each_other([first, second]), "they have met through the relay")
             assert b"kvgossip" in relay.seen
 
 
-def with_certificate(folder: Path, flags: tuple[str, ...]) -> tuple[str, ...]:
+def with_certificate(directory: Path, flags: tuple[str, ...]) -> tuple[str, ...]:
     """``flags`` for a node with a certificate for other nodes; ``--tls-ca`` may be the last one."""
-    authority = (str(write_authority(folder)),) if flags[-1:] == ("--tls-ca",) else ()
-    return ("--peer-tls-cert", str(write_certificate(folder / "node.pem")), *flags, *authority)
+    authority = (str(write_authority(directory)),) if flags[-1:] == ("--tls-ca",) else ()
+    return ("--peer-tls-cert", str(write_certificate(directory / "node.pem")), *flags, *authority)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.faults.calls import call
 from tests.releases.nodes import Code, MixedCluster
-from tests.releases.release import PRESENT
+from tests.releases.release import CURRENT
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +21,7 @@ def test_a_node_that_also_accepts_the_next_secret_works_with_members_that_know_o
         old = cluster.add("old", released)
         cluster.wait_converged()
         cluster.secret = both
-        new = cluster.add("new", PRESENT)
+        new = cluster.add("new", CURRENT)
         cluster.wait_converged()
         call(old, "PUT", "/v1/kv/a", b"1")
         cluster.wait_converged()

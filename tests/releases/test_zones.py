@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
-from tests.faults.calls import call, holds, members, put, status
+from tests.faults.calls import call, has_key, members, put, status
 from tests.releases.nodes import MixedCluster, wait_until
-from tests.releases.release import PRESENT, RELEASES
+from tests.releases.release import CURRENT, RELEASES
 
 pytestmark = pytest.mark.long
 
@@ -29,7 +29,7 @@ def test_writes_of_either_version_reach_every_zone(
     """A name gives the zone and the version of a node. Addresses ascend, as they rank possible gateways."""
     monkeypatch.setenv(f"{TUNING_PREFIX}EXCHANGE_INTERVAL_MS", "2000")
     (tmp_path / "secret").write_text("a secret for this test")
-    codes = {"old": WITHOUT_GATEWAYS.build(shared), "new": PRESENT}
+    codes = {"old": WITHOUT_GATEWAYS.build(shared), "new": CURRENT}
     with MixedCluster("zones", tmp_path, tmp_path / "secret") as cluster:
         for name, peer in zip(names.split(), sorted(free_addresses(4)), strict=True):
             zone, version, _ = name.split("-")
@@ -38,22 +38,22 @@ def test_writes_of_either_version_reach_every_zone(
         nodes = cluster.nodes
         for node in nodes:
             assert (status(node)["software"] == WITHOUT_GATEWAYS.software) == ("old" in node.name)
-        wait_held(nodes, [key for node in nodes for key in write(node, "steady", 1)])
+        wait_replicated(nodes, [key for node in nodes for key in write(node, "steady", 1)])
 
         a, b = nodes[:2], nodes[2:]
         partition(a, b)
         keys_of_a = [key for node in a for key in write(node, "partitioned", BULK_KEYS)]
         keys_of_b = [key for node in b for key in write(node, "partitioned", BULK_KEYS)]
-        wait_held(a, keys_of_a)
-        wait_held(b, keys_of_b)
+        wait_replicated(a, keys_of_a)
+        wait_replicated(b, keys_of_b)
         wait_until(lambda: are_down(a, b) and are_down(b, a), "the zones declare each other down")
-        assert not holds(a[0], keys_of_b[0])
-        assert not holds(b[0], keys_of_a[0])
+        assert not has_key(a[0], keys_of_b[0])
+        assert not has_key(b[0], keys_of_a[0])
 
         for node in nodes:
             assert call(node, "DELETE", "/v1/faults").status < 300
-        wait_held(nodes, keys_of_a + keys_of_b)
-        wait_held(nodes, [key for node in nodes for key in write(node, "healed", 1)])
+        wait_replicated(nodes, keys_of_a + keys_of_b)
+        wait_replicated(nodes, [key for node in nodes for key in write(node, "healed", 1)])
         cluster.wait_converged()
 
 
@@ -64,9 +64,9 @@ def write(node: NodeProcess, phase: str, count: int) -> list[str]:
     return keys
 
 
-def wait_held(nodes: Sequence[NodeProcess], keys: Sequence[str]) -> None:
+def wait_replicated(nodes: Sequence[NodeProcess], keys: Sequence[str]) -> None:
     wait_until(
-        lambda: all(holds(node, key) for key in keys for node in nodes), f"all have {keys[0]} and others"
+        lambda: all(has_key(node, key) for key in keys for node in nodes), f"all have {keys[0]} and others"
     )
 
 

@@ -14,7 +14,7 @@ from threading import Event
 from typing import NamedTuple
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import Answer, Client
+from tests.faults.calls import Client, Response
 
 PAUSE_S = 0.01
 SHARED_COUNTERS = {
@@ -24,20 +24,20 @@ SHARED_COUNTERS = {
 """The target that increments each counter, by the target that reads it."""
 
 
-class Shown(NamedTuple):
+class ReadResult(NamedTuple):
     """What a GET of a record shows. ``value`` is None if it does not exist."""
 
     value: bytes | None
     expires_ms: str | None = None
 
     @staticmethod
-    def of(answer: Answer) -> "Shown":
-        if answer.status == 404:
-            return Shown(None)
-        return Shown(answer.body, answer.headers.get("kv-expires"))
+    def of(response: Response) -> "ReadResult":
+        if response.status == 404:
+            return ReadResult(None)
+        return ReadResult(response.body, response.headers.get("kv-expires"))
 
 
-class Step(NamedTuple):
+class WriteStep(NamedTuple):
     """A write, and the value of the record afterwards. ``{}`` stands for the number of the record."""
 
     method: str
@@ -50,26 +50,30 @@ _MEMBER, _FIELD = "/v1/set/typed/set?member={}", "/v1/map/typed/map?field={}"
 _SESSION = "/v1/map/typed/session/{}"
 SEQUENCES = {
     _COUNTER: (
-        Step("POST", f"{_COUNTER}?add=5&ttl=3600", b"5"),
-        Step("POST", f"{_COUNTER}?add=-2", b"3"),
-        Step("DELETE", _COUNTER, None),
-        Step("POST", f"{_COUNTER}?add=1", b"1"),
+        WriteStep("POST", f"{_COUNTER}?add=5&ttl=3600", b"5"),
+        WriteStep("POST", f"{_COUNTER}?add=-2", b"3"),
+        WriteStep("DELETE", _COUNTER, None),
+        WriteStep("POST", f"{_COUNTER}?add=1", b"1"),
     ),
     _MEMBER: (
-        Step("PUT", _MEMBER, b""),
-        Step("DELETE", _MEMBER, None),
-        Step("PUT", f"{_MEMBER}&ttl=3600", b""),
+        WriteStep("PUT", _MEMBER, b""),
+        WriteStep("DELETE", _MEMBER, None),
+        WriteStep("PUT", f"{_MEMBER}&ttl=3600", b""),
     ),
-    _FIELD: (Step("PUT", _FIELD, b"7"), Step("POST", f"{_FIELD}&add=1", b"8"), Step("DELETE", _FIELD, None)),
+    _FIELD: (
+        WriteStep("PUT", _FIELD, b"7"),
+        WriteStep("POST", f"{_FIELD}&add=1", b"8"),
+        WriteStep("DELETE", _FIELD, None),
+    ),
     _LEASE: (
-        Step("PUT", f"{_LEASE}?ttl=3600", b"held"),
-        Step("POST", f"{_LEASE}?ttl=7200", b"held"),
-        Step("POST", f"{_LEASE}?ttl=never", b"held"),
+        WriteStep("PUT", f"{_LEASE}?ttl=3600", b"held"),
+        WriteStep("POST", f"{_LEASE}?ttl=7200", b"held"),
+        WriteStep("POST", f"{_LEASE}?ttl=never", b"held"),
     ),
     f"{_SESSION}?field=user": (
-        Step("PUT", f"{_SESSION}?field=user", b"ada"),
-        Step("POST", f"{_SESSION}?ttl=3600", b"ada"),
-        Step("DELETE", _SESSION, None),
+        WriteStep("PUT", f"{_SESSION}?field=user", b"ada"),
+        WriteStep("POST", f"{_SESSION}?ttl=3600", b"ada"),
+        WriteStep("DELETE", _SESSION, None),
     ),
 }
 """The writes of each kind of record, by the target that reads it."""
@@ -81,7 +85,7 @@ class Record:
     number: int
     steps_done: int = 0
     session: str = "new"
-    shown: Shown = field(default_factory=lambda: Shown(None))
+    expected: ReadResult = field(default_factory=lambda: ReadResult(None))
 
     @property
     def target(self) -> str:
@@ -100,7 +104,7 @@ class TypedClient:
         """By node and kind of record, or shared counter."""
         self._unknown: Counter[str] = Counter()
         """Increments of each shared counter that may have been stored."""
-        self._refused: list[str] = []
+        self._rejected: list[str] = []
 
     def work(self, nodes: Sequence[NodeProcess], stopped: Event) -> None:
         """Write until ``stopped``."""
@@ -113,21 +117,21 @@ class TypedClient:
         for connection in self._connections.values():
             connection.close()
 
-    def served(self, node: NodeProcess) -> Counter[str]:
+    def acknowledged_by(self, node: NodeProcess) -> Counter[str]:
         """How many writes of each kind a node has acknowledged."""
         return Counter({kind: self._acknowledged[node.name, kind] for kind in (*SHARED_COUNTERS, *SEQUENCES)})
 
-    def check_kept(self, node: NodeProcess) -> None:
+    def check_no_loss(self, node: NodeProcess) -> None:
         """Assert that a node shows every acknowledged write, and has counted nothing twice."""
-        assert not self._refused, f"{len(self._refused)} requests were refused: {self._refused[:5]}"
+        assert not self._rejected, f"{len(self._rejected)} requests were refused: {self._rejected[:5]}"
         client = Client(node)
         for counter in SHARED_COUNTERS:
-            least = sum(count for (_, kind), count in self._acknowledged.items() if kind == counter)
-            total = int(Shown.of(client.call("GET", counter)).value or 0)
-            assert least <= total <= least + self._unknown[counter], f"{node.name}: {counter}"
+            minimum = sum(count for (_, kind), count in self._acknowledged.items() if kind == counter)
+            total = int(ReadResult.of(client.call("GET", counter)).value or 0)
+            assert minimum <= total <= minimum + self._unknown[counter], f"{node.name}: {counter}"
         for record in self._records:
-            shown = Shown.of(client.call("GET", record.target))
-            assert shown == record.shown, f"{node.name} shows {shown} for {record}"
+            actual = ReadResult.of(client.call("GET", record.target))
+            assert actual == record.expected, f"{node.name} shows {actual} for {record}"
         client.close()
 
     def _next_record(self, kind: str) -> Record:
@@ -150,45 +154,45 @@ class TypedClient:
         body = step.value if step.method == "PUT" else None
         target = step.target.format(record.number)
         try:
-            answer = self._write(node, record.kind, step.method, target, body, record.session)
-            if answer is None:
+            response = self._write(node, record.kind, step.method, target, body, record.session)
+            if response is None:
                 return
-            expires_ms = None if step.value is None else answer.headers.get("kv-expires")
+            expires_ms = None if step.value is None else response.headers.get("kv-expires")
             if step.method == "PUT" and "ttl=" in target:  # the response to a PUT does not name the expiry
                 expires_ms = self._read_expiry(node, record)
         except _OutcomeUnknownError:
             self._records.remove(record)
             return
         record.steps_done += 1
-        record.session = answer.headers["kv-session"]
-        record.shown = Shown(step.value, expires_ms)
+        record.session = response.headers["kv-session"]
+        record.expected = ReadResult(step.value, expires_ms)
 
     def _read_expiry(self, node: NodeProcess, record: Record) -> str:
         """Raises ``_OutcomeUnknownError`` if the node has stopped."""
         try:
-            answer = self._client(node).call("GET", record.target)
+            response = self._client(node).call("GET", record.target)
         except (OSError, HTTPException) as error:
             raise _OutcomeUnknownError from error
-        if answer.status == 503:
+        if response.status == 503:
             raise _OutcomeUnknownError
-        return answer.headers.get("kv-expires", "missing")
+        return response.headers.get("kv-expires", "missing")
 
     def _write(
         self, node: NodeProcess, kind: str, method: str, target: str, body: bytes | None, session: str
-    ) -> Answer | None:
+    ) -> Response | None:
         """The acknowledgement, or None if nothing was stored. Raises ``_OutcomeUnknownError``."""
         try:
-            answer = self._client(node).call(method, target, body, {"Kv-Session": session})
+            response = self._client(node).call(method, target, body, {"Kv-Session": session})
         except ConnectionRefusedError:
             return None
         except (OSError, HTTPException) as error:
             raise _OutcomeUnknownError from error
-        if answer.status < 300:
+        if response.status < 300:
             self._acknowledged[node.name, kind] += 1
-            return answer
-        if answer.status != 503:
-            self._refused.append(f"{node.name}: {method} {target}: {answer.problem}")
-        elif answer.problem == "outcome-unknown" or method == "DELETE":  # a whole map may be half deleted
+            return response
+        if response.status != 503:
+            self._rejected.append(f"{node.name}: {method} {target}: {response.problem}")
+        elif response.problem == "outcome-unknown" or method == "DELETE":  # a whole map may be half deleted
             raise _OutcomeUnknownError
         return None
 

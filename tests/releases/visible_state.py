@@ -13,13 +13,13 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from tests.faults.calls import Answer, Client
+from tests.faults.calls import Client, Response
 
 KINDS = ("kv", "mv")
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class WatchToken:
+class VisibleValue:
     """A value: of a ``kv`` key the only one, of an ``mv`` key one of its siblings."""
 
     dot: str
@@ -30,7 +30,7 @@ class WatchToken:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class VisibleRow:
     """A key as a GET shows it."""
 
     kind: str
@@ -38,24 +38,24 @@ class Row:
     status: int
     etag: str
     is_deleted: bool
-    values: tuple[WatchToken, ...]
+    values: tuple[VisibleValue, ...]
 
-    def at(self, now_ms: int) -> "Row":
+    def at(self, now_ms: int) -> "VisibleRow":
         """The row without the values that have expired."""
         values = tuple(value for value in self.values if not value.expires_ms or value.expires_ms > now_ms)
         if values == self.values:
             return self
-        gone_count = len(self.values) - len(values)
-        etag = f'{self.etag[:-1]}-{gone_count}"' if values else self.etag  # release 0.1.0 kept it
+        expired_count = len(self.values) - len(values)
+        etag = f'{self.etag[:-1]}-{expired_count}"' if values else self.etag  # release 0.1.0 kept it
         return replace(self, values=values, etag=etag, status=(404, 200, 300)[min(len(values), 2)])
 
-    def forgotten(self) -> "Row":
+    def after_gc(self) -> "VisibleRow":
         """A deleted row as it is once every member has forgotten it."""
         return replace(self, etag="", is_deleted=False) if self.status == 404 else self
 
 
 @dataclass(frozen=True, slots=True)
-class Handed:
+class SavedContext:
     """A context that a GET of an ``mv`` key gave a client, and the dots of the values that it saw then."""
 
     key: str
@@ -82,8 +82,8 @@ class Directory:
     root: str
     entries: int
     members: tuple[str, ...]
-    rows: tuple[Row, ...]
-    handed: tuple[Handed, ...]
+    rows: tuple[VisibleRow, ...]
+    handed: tuple[SavedContext, ...]
     session: str | None = None
     """A ``Kv-Session`` whose client has read all there is; None from release 0.1.0, which has no sessions."""
     watch_token: str | None = None
@@ -109,22 +109,22 @@ class Contents:
         return msgspec.json.decode(text, type=Contents)
 
 
-def read_row(client: Client, kind: str, key: str) -> Row:
+def read_row(client: Client, kind: str, key: str) -> VisibleRow:
     """Read a key that has an entry."""
-    answer = client.call("GET", target(kind, key), headers={"Accept": "application/json"})
-    values = () if answer.status == 404 else tuple(sorted(_values(kind, answer)))
-    is_deleted = answer.headers.get("kv-deleted") == "true"
-    version = answer.headers.get("etag", "").replace("-json", "")
-    return Row(kind, key, answer.status, version, is_deleted, values)
+    response = client.call("GET", target(kind, key), headers={"Accept": "application/json"})
+    values = () if response.status == 404 else tuple(sorted(_values(kind, response)))
+    is_deleted = response.headers.get("kv-deleted") == "true"
+    version = response.headers.get("etag", "").replace("-json", "")
+    return VisibleRow(kind, key, response.status, version, is_deleted, values)
 
 
 def take_reading(client: Client, target: str) -> Reading:
-    answer = client.call("GET", target)
-    if answer.status == 404:
+    response = client.call("GET", target)
+    if response.status == 404:
         return Reading(target, 404, "", None, None)
-    expires_ms = int(answer.headers["kv-expires"]) if "kv-expires" in answer.headers else None
-    body = answer.body.decode(errors="backslashreplace")
-    return Reading(target, answer.status, body, answer.headers.get("etag"), expires_ms)
+    expires_ms = int(response.headers["kv-expires"]) if "kv-expires" in response.headers else None
+    body = response.body.decode(errors="backslashreplace")
+    return Reading(target, response.status, body, response.headers.get("etag"), expires_ms)
 
 
 def read_watch(client: Client, token: str | None = None) -> tuple[list[Mapping[str, Any]], str]:
@@ -155,21 +155,21 @@ def target(kind: str, key: str) -> str:
     return f"/v1/{kind}/{quote(key, safe='')}"
 
 
-def siblings(answer: Answer) -> Iterator[tuple[str, bytes]]:
+def siblings(response: Response) -> Iterator[tuple[str, bytes]]:
     """Dot and body of each value of an ``mv`` key that was read as JSON."""
-    for sibling in answer.json() if answer.status in (200, 300) else ():
+    for sibling in response.json() if response.status in (200, 300) else ():
         yield sibling["dot"], b64decode(sibling["value"])
 
 
-def _values(kind: str, answer: Answer) -> Iterator[WatchToken]:
+def _values(kind: str, response: Response) -> Iterator[VisibleValue]:
     if kind == "kv":
-        headers = answer.headers
+        headers = response.headers
         expires_ms = int(headers["kv-expires"]) if "kv-expires" in headers else None
-        yield _value(answer.body, headers["kv-dot"], headers["content-type"], expires_ms)
+        yield _value(response.body, headers["kv-dot"], headers["content-type"], expires_ms)
         return
-    for one in answer.json():
-        yield _value(b64decode(one["value"]), one["dot"], one["type"], one.get("expires_ms"))
+    for sibling in response.json():
+        yield _value(b64decode(sibling["value"]), sibling["dot"], sibling["type"], sibling.get("expires_ms"))
 
 
-def _value(body: bytes, dot: str, content_type: str, expires_ms: int | None) -> WatchToken:
-    return WatchToken(dot, content_type, len(body), sha256(body).hexdigest(), expires_ms)
+def _value(body: bytes, dot: str, content_type: str, expires_ms: int | None) -> VisibleValue:
+    return VisibleValue(dot, content_type, len(body), sha256(body).hexdigest(), expires_ms)

@@ -14,7 +14,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
-from tests.api.server import TIMEOUT_S, Served, serving
+from tests.api.server import TIMEOUT_S, RunningServer, serving
 from tests.faults.calls import until
 
 
@@ -43,26 +43,26 @@ class Client:
 
     def pipeline(self, *commands):
         words = [command.split() if isinstance(command, str) else command for command in commands]
-        self.sock.sendall(b"".join(encode(*one) for one in words))
+        self.sock.sendall(b"".join(encode(*arguments) for arguments in words))
         return [self.read() for _ in commands]
 
     def read(self):
         line = self.file.readline()
         if not line:
             raise EOFError
-        mark, rest = line[:1], line[1:-2]
-        if mark in b"+-":
-            return (Error if mark == b"-" else str)(rest.decode())
-        if mark == b"_" or (mark in b"$*" and rest == b"-1"):
+        type_byte, rest = line[:1], line[1:-2]
+        if type_byte in b"+-":
+            return (Error if type_byte == b"-" else str)(rest.decode())
+        if type_byte == b"_" or (type_byte in b"$*" and rest == b"-1"):
             return None
-        if mark == b":":
+        if type_byte == b":":
             return int(rest)
-        if mark in b"$=":
+        if type_byte in b"$=":
             return self.file.read(int(rest) + 2)[:-2]
-        if mark == b"%":
+        if type_byte == b"%":
             return {self.read(): self.read() for _ in range(int(rest))}
-        assert mark in b"*~>", line
-        return (Members if mark == b"~" else list)(self.read() for _ in range(int(rest)))
+        assert type_byte in b"*~>", line
+        return (Members if type_byte == b"~" else list)(self.read() for _ in range(int(rest)))
 
     def is_closed(self):
         try:
@@ -77,7 +77,7 @@ class Client:
 
 @dataclass
 class Port:
-    http: Served
+    http: RunningServer
     port: int
     listener: object
     log: StringIO
@@ -104,9 +104,9 @@ def redis_port(name="n1", *, make_loop=uvloop.new_event_loop, **settings):
         Settings(node=name, listen="127.0.0.1:0", peer_listen="127.0.0.1:0", **settings),
         log=Log(node=name, cluster="kvgossip", stream=log),
     )
-    with serving(node, make_loop) as served:
+    with serving(node, make_loop) as server:
         listening = bind(Endpoint("127.0.0.1", 0))
-        port = Port(served, listening.getsockname()[1], None, log, ExitStack())
+        port = Port(server, listening.getsockname()[1], None, log, ExitStack())
         port.listener = port.run(start_redis(node, listening))
         try:
             with port.clients:
@@ -127,9 +127,9 @@ def cluster(count, data_dirs=(), **settings):
             port = redis_port(f"n{index}", seeds=seeds, allow_faults=True, data_dir=data_dir, **settings)
             ports.append(stack.enter_context(port))
 
-        def have_met():
-            states = [one.state for port in ports for one in port.node.replica.members(port.node.now())]
+        def have_joined():
+            states = [member.state for port in ports for member in port.node.replica.members(port.node.now())]
             return states == ["alive"] * count**2 and all(port.node.is_ready for port in ports)
 
-        until(have_met, "they have met")
+        until(have_joined, "they have met")
         yield ports

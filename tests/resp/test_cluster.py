@@ -9,10 +9,10 @@ from tests.faults.calls import until
 from tests.resp.port import cluster, redis_port
 
 
-def partition(alone, others):
+def partition(isolated, others):
     names = [port.node.settings.node for port in others]
     faults = json.dumps({"drop_to": names, "drop_from": names}).encode()
-    assert alone.http.call("POST", "/v1/faults", faults).status == 200
+    assert isolated.http.call("POST", "/v1/faults", faults).status == 200
 
 
 def heal(ports):
@@ -60,14 +60,14 @@ def test_three_nodes_end_with_the_exact_totals_after_a_partition():
 
 def test_an_nx_write_that_is_replaced_in_order_is_no_conflict():
     with cluster(2) as ports:
-        one, other = (port.connect() for port in ports)
+        client, peer_client = (port.connect() for port in ports)
         for first, second in (
             ("set a 1 nx", "set a 2"),
             ("hsetnx h f 1", "hset h f 2"),
             ("setnx b 1", "del b"),
         ):
-            assert one.pipeline(first, "wait 1 0")[1] == other.pipeline(second, "wait 1 0")[1] == 1
-        assert other.pipeline("setnx b 2", "wait 1 0") == [1, 1]
+            assert client.pipeline(first, "wait 1 0")[1] == peer_client.pipeline(second, "wait 1 0")[1] == 1
+        assert peer_client.pipeline("setnx b 2", "wait 1 0") == [1, 1]
         assert [port.node.counters()["nx_writes_lost"] for port in ports] == [0, 0]
 
 
@@ -96,20 +96,20 @@ def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path)
 @pytest.mark.long
 def test_a_session_token_makes_another_node_wait():
     with cluster(2) as ports:
-        one, other = (port.connect() for port in ports)
+        client, peer_client = (port.connect() for port in ports)
         partition(ports[0], ports[1:])
-        _, token = one.pipeline("set k v", "kvgossip session")
-        assert other("kvgossip session", token).startswith("LOADING this node is missing")
+        _, token = client.pipeline("set k v", "kvgossip session")
+        assert peer_client("kvgossip session", token).startswith("LOADING this node is missing")
         heal(ports)
-        assert other.pipeline(("kvgossip", "session", token), "get k")[1] == b"v"
+        assert peer_client.pipeline(("kvgossip", "session", token), "get k")[1] == b"v"
 
 
 def test_a_cursor_continues_at_another_node():
     with cluster(2) as ports:
-        one, other = (port.connect() for port in ports)
-        one.pipeline(*[f"set k{n} v" for n in range(200)], "wait 1 0")
-        cursor, first = one("scan 0")
-        last_cursor, rest = other("scan", cursor)
+        client, peer_client = (port.connect() for port in ports)
+        client.pipeline(*[f"set k{n} v" for n in range(200)], "wait 1 0")
+        cursor, first = client("scan 0")
+        last_cursor, rest = peer_client("scan", cursor)
         assert (last_cursor, len(first + rest), len({*first, *rest})) == (b"0", 200, 200)
 
 

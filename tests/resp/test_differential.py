@@ -49,7 +49,7 @@ def reference(tmp_path_factory):
         client.close()
 
 
-def draw(rng):
+def random_commands(rng):
     """A relative TTL is read back as whether there is one, and then replaced by one that can be compared."""
     is_timed = rng.random() < 0.04
     words = [rng.choice(OPERANDS.get(word, (word,))) for word in rng.choice(TIMED if is_timed else TEMPLATES)]
@@ -85,20 +85,25 @@ def compare(reference, seed, count):
         for client in (ours, reference):
             client("hello", 2 + seed % 2)
         for _ in range(count):
-            commands = [command for _ in range(rng.choice((1, 1, 4, 12))) for command in draw(rng)]
-            commands = [one for one in commands if not is_nested(one[0])]
+            commands = [command for _ in range(rng.choice((1, 1, 4, 12))) for command in random_commands(rng)]
+            commands = [item for item in commands if not is_nested(item[0])]
             replies = zip(commands, ours.pipeline(*commands), reference.pipeline(*commands), strict=True)
-            for command, got, expected in replies:
-                cases = [(command[0], got, expected)]
+            for command, actual, expected in replies:
+                cases = [(command[0], actual, expected)]
                 if expected == "QUEUED":
                     queued.append(command[0])
                 elif command[0] == "multi" and expected == "OK":
                     queued = []
                 elif command[0] == "exec" and isinstance(expected, list):
-                    assert isinstance(got, list), (seed, queued, got)
-                    cases = list(zip(queued, got, expected, strict=True))
-                for name, one, other in cases:
-                    assert comparable(name, one) == comparable(name, other), (seed, name, command, commands)
+                    assert isinstance(actual, list), (seed, queued, actual)
+                    cases = list(zip(queued, actual, expected, strict=True))
+                for name, item, reference_item in cases:
+                    assert comparable(name, item) == comparable(name, reference_item), (
+                        seed,
+                        name,
+                        command,
+                        commands,
+                    )
 
 
 @pytest.mark.parametrize("seed", [0, 1, *map(long, range(2, 30))])

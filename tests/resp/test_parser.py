@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from kvgossip.config import VALUE_BYTES_MAX
-from kvgossip.resp.arguments import matcher
-from kvgossip.resp.parser import COMMAND_BYTES_MAX, INLINE_BYTES_MAX, Parser, ProtocolError
+from kvgossip.resp.arguments import compile_glob
+from kvgossip.resp.parser import COMMAND_BYTES_MAX, INLINE_BYTES_MAX, CommandParser, ProtocolError
 from kvgossip.resp.replies import CommandError
 from kvgossip.service.keyspace.binary_names import MARKER, escape_name, unescape_name
 from tests.resp.port import encode
@@ -33,7 +33,7 @@ PIECES = (
 
 def parse(chunks, parser=None):
     """All commands and errors. Sometimes the parser gets several chunks before it is asked."""
-    parser, found = parser or Parser(), []
+    parser, found = parser or CommandParser(), []
     with suppress(ProtocolError):
         for index, chunk in enumerate([*chunks, b""]):
             if chunk:
@@ -50,7 +50,7 @@ def parse(chunks, parser=None):
     return found
 
 
-def cut(rng, data):
+def split_randomly(rng, data):
     cuts = sorted(rng.randrange(len(data) + 1) for _ in range(rng.choice((1, 5, 50))))
     return [data[start:end] for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
 
@@ -62,25 +62,25 @@ def draw_commands(rng):
     return [[word() for _ in range(rng.randint(1, 4))] for _ in range(rng.randint(1, 5))]
 
 
-def test_commands_come_out_as_they_were_sent_however_they_are_cut():
+def test_commands_round_trip_however_the_input_is_split():
     for rng in map(Random, range(1_000)):
-        commands, parser = draw_commands(rng), Parser()
-        assert parse(cut(rng, b"".join(encode(*one) for one in commands)), parser) == commands
+        commands, parser = draw_commands(rng), CommandParser()
+        assert parse(split_randomly(rng, b"".join(encode(*item) for item in commands)), parser) == commands
         assert parser.is_empty
-        assert parser.held_bytes == 0
+        assert parser.buffered_bytes == 0
 
 
 @pytest.mark.long
-def test_damaged_input_gives_the_same_commands_and_errors_however_it_is_cut():
+def test_corrupt_input_parses_the_same_however_it_is_split():
     outcomes = set()
     for rng in map(Random, range(4_000)):
-        data = bytearray(b"".join(encode(*one) for one in draw_commands(rng)))
+        data = bytearray(b"".join(encode(*item) for item in draw_commands(rng)))
         for _ in range(rng.randint(1, 3)):
             at = rng.randrange(len(data) + 1)
             data[at : at + rng.randrange(3)] = rng.choice((*PIECES, rng.randbytes(2)))
-        whole = parse([bytes(data)])
-        assert parse(cut(rng, bytes(data))) == whole, data
-        outcomes.update(one[:32] for one in whole if isinstance(one, str))
+        unsplit = parse([bytes(data)])
+        assert parse(split_randomly(rng, bytes(data))) == unsplit, data
+        outcomes.update(item[:32] for item in unsplit if isinstance(item, str))
     assert len(outcomes) >= 5
 
 
@@ -89,11 +89,11 @@ def test_damaged_input_gives_the_same_commands_and_errors_however_it_is_cut():
     "large", [[b"x" * (VALUE_BYTES_MAX + 1), b"y"], [b"x" * VALUE_BYTES_MAX] * 17, [b""] * 200_000]
 )
 def test_a_command_over_a_limit_is_rejected_and_skipped(large):
-    data, parser = encode("set", *large) + encode("ping"), Parser()
+    data, parser = encode("set", *large) + encode("ping"), CommandParser()
     found = []
     for start in range(0, len(data), 50_000):
         found += parse([data[start : start + 50_000]], parser)
-        assert parser.held_bytes < (1 << 16 if found else COMMAND_BYTES_MAX + 2 * VALUE_BYTES_MAX)
+        assert parser.buffered_bytes < (1 << 16 if found else COMMAND_BYTES_MAX + 2 * VALUE_BYTES_MAX)
     assert "limit" in found[0]
     assert found[1:] == [[b"ping"]]
 
@@ -121,7 +121,7 @@ def test_inline_commands_and_malformed_frames(data, expected):
 
 
 def test_a_pattern_with_many_stars_does_not_backtrack():
-    assert not matcher(b"a*" * 100 + b"b")(b"a" * 1_024)
+    assert not compile_glob(b"a*" * 100 + b"b")(b"a" * 1_024)
 
 
 def test_every_name_has_one_stored_form_and_that_is_text():
@@ -132,9 +132,9 @@ def test_every_name_has_one_stored_form_and_that_is_text():
         assert escape_name(name).decode() or not name
 
 
-@pytest.mark.parametrize("nothing", [b"\n", b"*0\r\n"])
-def test_one_call_does_not_read_a_long_run_of_empty_commands(nothing):
-    parser = Parser()
-    parser.feed(nothing * 1_000)
+@pytest.mark.parametrize("empty_command", [b"\n", b"*0\r\n"])
+def test_one_call_does_not_read_a_long_run_of_empty_commands(empty_command):
+    parser = CommandParser()
+    parser.feed(empty_command * 1_000)
     assert parser.next() == []
-    assert parser.held_bytes == 999 * len(nothing)
+    assert parser.buffered_bytes == 999 * len(empty_command)

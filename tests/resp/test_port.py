@@ -148,7 +148,7 @@ def test_a_pipeline_may_be_sent_whole_before_its_replies_are_read(port):
 
 def test_a_client_that_does_not_read_is_bounded_and_then_closed(port, monkeypatch):
     monkeypatch.setattr(connection, "UNREAD_PIPELINE_BYTES_MAX", 1 << 20)
-    monkeypatch.setattr(server, "SWEEP_S", 0.02)
+    monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
     greedy, other = port.connect(), port.connect()
     other("set k", b"x" * 20_000)
     greedy.sock.setblocking(False)
@@ -157,17 +157,17 @@ def test_a_client_that_does_not_read_is_bounded_and_then_closed(port, monkeypatc
         try:
             greedy.sock.send(encode("get", "k") * 5_000)
         except BlockingIOError:
-            return port.listener._connections._held_bytes > 1 << 20
+            return port.listener._connections._buffered_bytes > 1 << 20
 
     until(is_no_longer_read, "the node stops reading", pause_s=0)
-    assert port.listener._connections._held_bytes < 4 << 20
+    assert port.listener._connections._buffered_bytes < 4 << 20
     assert other("ping") == "PONG"
     monkeypatch.setattr(server, "UNREAD_TIMEOUT_S", 0.0)
     until(lambda: port.listener.connection_count == 1, "it is closed")
 
 
 def test_the_connection_that_holds_the_most_memory_is_closed(port, monkeypatch):
-    monkeypatch.setattr(server, "HELD_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(server, "BUFFERED_BYTES_MAX", 1 << 20)
     small, large = port.connect(), port.connect()
     unfinished = encode("set", "k", b"x" * 100_000)
     small.sock.sendall(unfinished[:-1])
@@ -180,7 +180,7 @@ def test_the_connection_that_holds_the_most_memory_is_closed(port, monkeypatch):
 def test_connections_are_limited_and_an_idle_one_makes_room(port, monkeypatch):
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(server, "RECLAIM_AFTER_S", 1e9)
-    monkeypatch.setattr(server, "SWEEP_S", 0.02)
+    monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
     subscriber = port.connect()
     subscriber("subscribe __keyevent@0__:set")
     idle = port.connect()
@@ -194,18 +194,18 @@ def test_connections_are_limited_and_an_idle_one_makes_room(port, monkeypatch):
 
 def test_idle_connections_and_unfinished_commands_time_out_but_subscribers_do_not(monkeypatch):
     monkeypatch.setattr(server, "HEAD_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(server, "SWEEP_S", 0.02)
+    monkeypatch.setattr(server, "SWEEP_INTERVAL_S", 0.02)
     with redis_port(tuning=Tuning(connection_idle_ms=3_600_000)) as port:
         subscriber, idle, slow = port.connect(), port.connect(), port.connect()
         subscriber("subscribe news")
         slow.sock.sendall(b"*2\r\n$3\r\nget")
         assert "did not arrive in time" in slow.read()
-        port.listener._connections._idle_s = 0.05
+        port.listener._connections._idle_timeout_s = 0.05
         assert idle.is_closed()
         assert subscriber("ping") == [b"pong", b""]
 
 
-def test_a_node_that_stops_says_so_and_closes_its_connections(port):
+def test_a_stopping_node_replies_loading_and_closes_its_connections(port):
     client, subscriber = port.connect(), port.connect()
     subscriber("psubscribe *")
     client.pipeline("set k v", "get k")
@@ -222,6 +222,6 @@ def test_a_node_that_stops_says_so_and_closes_its_connections(port):
 def test_commands_without_replies_count_as_activity(port):
     client = port.connect()
     client("ping")
-    (opened,) = port.listener._connections._opened
+    (opened,) = port.listener._connections._activity
     client.sock.sendall(b"client reply off\r\n" + b"incr n\r\n" * 50)
     until(lambda: opened.progress > 50, "they count")

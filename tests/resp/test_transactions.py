@@ -38,10 +38,10 @@ def test_a_pipeline_shares_one_commit_and_sees_its_own_writes(port, monkeypatch)
     assert len(batches) == 1
 
 
-def test_nobody_is_told_of_a_write_before_it_is_durable(port, monkeypatch):
-    writer, reader, is_writing, held = port.connect(), port.connect(), threading.Event(), []
+def test_a_write_is_neither_acknowledged_nor_visible_before_it_is_durable(port, monkeypatch):
+    writer, reader, is_writing, pending = port.connect(), port.connect(), threading.Event(), []
     monkeypatch.setattr(
-        port.node._running()._writer, "submit", lambda batch: (held.append(batch), is_writing.set())
+        port.node._require_engine()._writer, "submit", lambda batch: (pending.append(batch), is_writing.set())
     )
     writer.sock.sendall(b"set k v\r\nget k\r\n")
     assert is_writing.wait(TIMEOUT_S)
@@ -51,7 +51,7 @@ def test_nobody_is_told_of_a_write_before_it_is_durable(port, monkeypatch):
         writer.sock.recv(1)
     writer.sock.settimeout(TIMEOUT_S)
     monkeypatch.undo()
-    port.http.loop.call_soon_threadsafe(port.node._running()._writer.submit, held[0])
+    port.http.loop.call_soon_threadsafe(port.node._require_engine()._writer.submit, pending[0])
     assert [writer.read(), writer.read(), reader("get k")] == ["OK", b"v", b"v"]
 
 
@@ -71,7 +71,7 @@ def test_a_failed_commit_fails_every_reply_that_depended_on_it(port, monkeypatch
 
 
 @pytest.mark.long
-def test_a_long_command_that_fails_halfway_says_so(port, monkeypatch):
+def test_a_long_command_that_fails_halfway_reports_a_partial_write(port, monkeypatch):
     def fail_second(keys):
         batches.append(keys)
         if len(batches) == 2:
@@ -83,10 +83,10 @@ def test_a_long_command_that_fails_halfway_says_so(port, monkeypatch):
     assert client("scard s") == len(batches[0]) >= 1_000
 
 
-def test_a_full_disk_takes_deletes_but_no_half_of_a_transaction(port):
+def test_a_full_disk_accepts_deletes_but_not_partial_transactions(port):
     client = port.connect()
     client("mset a 1 b 2")
-    port.node._store.why_full = "it is full"
+    port.node._store.full_reason = "it is full"
     assert client.pipeline("multi", "del a", "set c 3", "exec")[-1].startswith("OOM")
     assert client("rename a c").startswith("OOM")
     assert client.pipeline("del b", "mget a b c") == [1, [b"1", None, None]]
@@ -115,9 +115,9 @@ def test_a_transaction_is_one_commit_however_large_and_has_a_limit(port, monkeyp
     intercept(port, monkeypatch, batches.append)
     assert client.pipeline("multi", *[f"set k{n} v" for n in range(2_500)], "exec")[-1] == ["OK"] * 2_500
     assert [len(batch) for batch in batches] == [2_500]
-    monkeypatch.setattr(transactions, "QUEUED_WORDS_MAX", 5)
-    _, _, refused, aborted = client.pipeline("multi", "set a 1", "set b 2", "exec")
-    assert "transaction=False" in refused
+    monkeypatch.setattr(transactions, "QUEUED_ARGUMENTS_MAX", 5)
+    _, _, rejected, aborted = client.pipeline("multi", "set a 1", "set b 2", "exec")
+    assert "transaction=False" in rejected
     assert aborted.startswith("EXECABORT")
 
 
@@ -158,7 +158,7 @@ def test_a_scan_returns_each_name_once_and_survives_the_deletion_of_what_it_retu
 
 @pytest.mark.parametrize("command", ["del h", "set h 1", "expire h 0", "copy h g", "flushall", "set  bad"])
 def test_a_transaction_that_cannot_complete_is_aborted_before_its_first_write(port, monkeypatch, command):
-    monkeypatch.setattr(transactions, "REPLACED_MAX", 2)
+    monkeypatch.setattr(transactions, "REPLACED_ELEMENTS_MAX", 2)
     client = port.connect()
     client("hset h a 1 b 2 c 3")
     assert client.pipeline("multi", "set k 1", command.split(" "), "exec")[-1].startswith("EXECABORT")

@@ -3,11 +3,11 @@
 import asyncio
 
 from kvgossip.runtime.event_loop import run
-from tests.runtime.peers import Peer
+from tests.runtime.peers import LoopbackPeer
 
 
 async def main() -> None:
-    async with Peer() as peer:
+    async with LoopbackPeer() as peer:
         print(peer.address, flush=True)
         while True:
             for sender, data in peer.received:

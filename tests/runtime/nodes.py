@@ -16,11 +16,13 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from tests.runtime.peers import until
 
-QUICK = Tuning(exchange_interval_ms=1_000, probe_interval_ms=300, probe_timeout_ms=100, seed_interval_ms=500)
-PRODUCTION = Tuning()
+FAST_TUNING = Tuning(
+    exchange_interval_ms=1_000, probe_interval_ms=300, probe_timeout_ms=100, seed_interval_ms=500
+)
+PRODUCTION_TUNING = Tuning()
 
 
-class Loopback(Node):
+class LoopbackNode(Node):
     """A node on ports that the system chose, that remembers what it logged."""
 
     def __init__(
@@ -32,7 +34,7 @@ class Loopback(Node):
         trace: Path | None = None,
         peer_listen: str = "127.0.0.1:0",
         cluster: str = "test",
-        tuning: Tuning = QUICK,
+        tuning: Tuning = FAST_TUNING,
         tag: tuple[str, ...] = (),
         secret_file: Path | None = None,
         listen: str = "127.0.0.1:0",
@@ -90,7 +92,7 @@ def kv(name: str) -> Key:
     return make_key(Kind.KV, name.encode())
 
 
-def cut(*sides: Sequence[Node]) -> None:
+def partition(*sides: Sequence[Node]) -> None:
     """Let no frame pass between nodes of different sides; one side heals everything."""
     for side in sides:
         others = [peer_of(node) for other in sides if other is not side for node in other]
@@ -103,33 +105,33 @@ def peer_of(node: Node) -> Address:
     return node.replica.members(node.now())[0].member.peer
 
 
-async def started(stack: AsyncExitStack, *nodes: Loopback) -> None:
+async def start_nodes(stack: AsyncExitStack, *nodes: LoopbackNode) -> None:
     for node in nodes:
         await node.start()
         stack.push_async_callback(node.stop)
 
 
-async def cluster(stack: AsyncExitStack, count: int) -> list[Loopback]:
+async def start_cluster(stack: AsyncExitStack, count: int) -> list[LoopbackNode]:
     """Nodes that all know the first one, and have found each other."""
-    nodes = [Loopback("n1")]
-    await started(stack, nodes[0])
-    for number in range(2, count + 1):
-        node = Loopback(f"n{number}", seeds=(nodes[0].peer,))
-        await started(stack, node)
+    nodes = [LoopbackNode("n1")]
+    await start_nodes(stack, nodes[0])
+    for index in range(2, count + 1):
+        node = LoopbackNode(f"n{index}", seeds=(nodes[0].peer,))
+        await start_nodes(stack, node)
         nodes.append(node)
-    await until(lambda: all(alive(node) == count for node in nodes))
+    await until(lambda: all(alive_count(node) == count for node in nodes))
     return nodes
 
 
-async def pair_on_disk(stack: AsyncExitStack, directory: Path) -> tuple[Loopback, Loopback]:
+async def pair_on_disk(stack: AsyncExitStack, directory: Path) -> tuple[LoopbackNode, LoopbackNode]:
     """Two nodes that know each other. The second keeps its data in ``directory``; the test stops it."""
-    one = Loopback("n1")
-    await started(stack, one)
-    two = Loopback("n2", seeds=(one.peer,), data_dir=directory)
-    await two.start()
-    await until(lambda: alive(one) == alive(two) == 2)
-    return one, two
+    first = LoopbackNode("n1")
+    await start_nodes(stack, first)
+    second = LoopbackNode("n2", seeds=(first.peer,), data_dir=directory)
+    await second.start()
+    await until(lambda: alive_count(first) == alive_count(second) == 2)
+    return first, second
 
 
-def alive(node: Loopback) -> int:
+def alive_count(node: LoopbackNode) -> int:
     return sum(member.state == "alive" for member in node.replica.members(node.now()))

@@ -9,54 +9,58 @@ import subprocess
 from random import Random
 
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import link as link_module
-from kvgossip.runtime.transport import transport as transport_module
-from tests.runtime.peers import Peer, until
+from kvgossip.runtime.transport import link, transport
+from tests.runtime.peers import LoopbackPeer, until
 
 
 def shell(command: str) -> None:
     subprocess.run(command, shell=True, check=True)
 
 
-async def a_dropped_link_is_given_up_and_dialled_anew_after_the_heal() -> None:
-    async with Peer() as one, Peer() as two:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
+async def check_link_is_aborted_and_redialed_after_a_partition() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
         shell("iptables -A OUTPUT -p tcp -j DROP")
-        one.send(two, b"lost")
-        two.send(one, b"lost")
-        await until(lambda: not one.transport.linked() and not two.transport.linked(), timeout_s=3)
+        first.send(second, b"lost")
+        second.send(first, b"lost")
+        await until(
+            lambda: not first.transport.connected_peers() and not second.transport.connected_peers(),
+            timeout_s=3,
+        )
         loop = asyncio.get_running_loop()
         end_s = loop.time() + 2  # long enough for TCP's own pauses to have doubled a few times
         while loop.time() < end_s:
-            one.send(two, b"lost")
+            first.send(second, b"lost")
             await asyncio.sleep(0.1)
         shell("iptables -F")
-        await until(lambda: one.connected[two.address] == 2, timeout_s=2)
-        assert one.transport.counters()["links_silent"] == 1
-        assert one.failed[two.address] > 0
+        await until(lambda: first.connected[second.address] == 2, timeout_s=2)
+        assert first.transport.counters()["links_silent"] == 1
+        assert first.failed[second.address] > 0
 
 
-async def a_slow_link_is_not_a_dead_one() -> None:
-    async with Peer() as one, Peer() as two:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
+async def check_slow_link_stays_open() -> None:
+    async with LoopbackPeer() as first, LoopbackPeer() as second:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
         shell("tc qdisc add dev lo root tbf rate 256kbit burst 16kb latency 400ms")
-        one.send(two, Random(1).randbytes(96 << 10), is_bulk=True)  # three seconds' worth, incompressible
-        await until(lambda: len(two.frames) == 2, timeout_s=10)
+        first.send(
+            second, Random(1).randbytes(96 << 10), is_bulk=True
+        )  # three seconds' worth, incompressible
+        await until(lambda: len(second.frames) == 2, timeout_s=10)
         shell("tc qdisc del dev lo root")
-        assert one.transport.links()[two.address].is_compressed, "the link has proved to be slow"
-        assert one.transport.counters()["links_silent"] == 0
-        assert two.transport.counters()["links_silent"] == 0
-        assert one.transport.counters()["dials"] == 1
+        assert first.transport.links()[second.address].is_compressed, "the link has proved to be slow"
+        assert first.transport.counters()["links_silent"] == 0
+        assert second.transport.counters()["links_silent"] == 0
+        assert first.transport.counters()["dials"] == 1
 
 
 async def main() -> None:
-    link_module.SILENCE_S = 1.0
-    link_module.PING_AFTER_S = 0.3
-    transport_module.CALM_TICK_S = 0.15
-    await a_dropped_link_is_given_up_and_dialled_anew_after_the_heal()
-    await a_slow_link_is_not_a_dead_one()
+    link.SILENCE_TIMEOUT_S = 1.0
+    link.PING_AFTER_S = 0.3
+    transport.IDLE_TICK_S = 0.15
+    await check_link_is_aborted_and_redialed_after_a_partition()
+    await check_slow_link_stays_open()
     print("ok")
 
 

@@ -12,25 +12,25 @@ from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event, Lane
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.resolver import Names
+from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.fault_injection import Faults
-from kvgossip.runtime.transport.handshake import Introduction
-from kvgossip.runtime.transport.transport import Handlers, Transport
+from kvgossip.runtime.transport.handshake import PeerHello
+from kvgossip.runtime.transport.transport import Transport, TransportHandlers
 from kvgossip.runtime.transport.wan_tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import PeerSocket, bind
 from kvgossip.security.tls.contexts import PortTls
 
 
-async def until(claim: Callable[[], bool], *, timeout_s: float = 8.0) -> None:
+async def until(condition: Callable[[], bool], *, timeout_s: float = 8.0) -> None:
     """Wait for ``claim`` to hold, and fail if it does not in time."""
     deadline_s = time.monotonic() + timeout_s
-    while not claim():
+    while not condition():
         assert time.monotonic() < deadline_s, "it did not come true in time"
         await asyncio.sleep(0.005)
 
 
-class Peer:
+class LoopbackPeer:
     """One transport and what its handlers heard. Use it as a context manager."""
 
     def __init__(
@@ -38,7 +38,7 @@ class Peer:
         *,
         cluster: str = "test",
         secret: bytes | None = None,
-        others: tuple[bytes, ...] = (),
+        other_secrets: tuple[bytes, ...] = (),
         name: str | None = None,
         port: int = 0,
         tls: PortTls | None = None,
@@ -46,34 +46,34 @@ class Peer:
     ) -> None:
         self.sock = bind(Endpoint("127.0.0.1", port))
         self.port: int = self.sock.getsockname()[1]
-        self.dialled = Address(f"127.0.0.1:{self.port}")
-        self.address = Address(f"{name}:{self.port}") if name else self.dialled
+        self.bound_address = Address(f"127.0.0.1:{self.port}")
+        self.address = Address(f"{name}:{self.port}") if name else self.bound_address
         self.faults = Faults()
         self.received: list[tuple[Address, bytes]] = []
-        self.take: Callable[[Address, bytes], None] = lambda sender, data: self.received.append(
+        self.on_frame: Callable[[Address, bytes], None] = lambda sender, data: self.received.append(
             (sender, data)
         )
         self.connected: Counter[Address] = Counter()
         self.failed: Counter[Address] = Counter()
         self.events: list[Event] = []
-        hello = Introduction(cluster=cluster, address=self.address, instance=urandom(16), nonce=b"")
+        hello = PeerHello(cluster=cluster, address=self.address, instance=urandom(16), nonce=b"")
         self.transport = Transport(
             hello,
-            ClusterSecret.derive(cluster, secret, *others),
-            Handlers(
-                receive=lambda sender, data: self.take(sender, data),
+            ClusterSecret.derive(cluster, secret, *other_secrets),
+            TransportHandlers(
+                receive=lambda sender, data: self.on_frame(sender, data),
                 handle_connected=lambda to: self.connected.update([to]),
                 handle_send_failed=lambda to: self.failed.update([to]),
                 handle_event=self.events.append,
             ),
             rng=Random(self.port),
-            names=Names(),
+            resolver=DnsResolver(),
             faults=self.faults,
             tls=tls,
             policy=policy,
         )
 
-    async def __aenter__(self) -> "Peer":
+    async def __aenter__(self) -> "LoopbackPeer":
         await self.transport.start(self.sock)
         return self
 
@@ -82,8 +82,8 @@ class Peer:
     ) -> None:
         await self.transport.stop()
 
-    def send(self, to: "Peer | Address", data: bytes = b"hello", *, is_bulk: bool = False) -> None:
-        address = to.address if isinstance(to, Peer) else to
+    def send(self, to: "LoopbackPeer | Address", data: bytes = b"hello", *, is_bulk: bool = False) -> None:
+        address = to.address if isinstance(to, LoopbackPeer) else to
         self.transport.send(address, data, Lane.BULK if is_bulk else Lane.CONTROL)
 
     @property
@@ -94,21 +94,21 @@ class Peer:
         return [event.name for event in self.events]
 
 
-def run_with_two(talk: Callable[[Peer, Peer], Coroutine[None, None, None]]) -> None:
+def run_with_two(scenario: Callable[[LoopbackPeer, LoopbackPeer], Coroutine[None, None, None]]) -> None:
     """Run ``talk`` between two transports that have no link yet."""
 
     async def main() -> None:
-        async with Peer() as one, Peer() as two:
-            await talk(one, two)
+        async with LoopbackPeer() as first, LoopbackPeer() as second:
+            await scenario(first, second)
 
     run(main())
 
 
-def hang_dials(peer: Peer) -> None:
+def hang_dials(peer: LoopbackPeer) -> None:
     """Its tries to open links get no answer from now on."""
 
     async def connect(address: Address) -> PeerSocket:
         await asyncio.Event().wait()
         raise AssertionError
 
-    peer.transport._openings._dialler.connect = connect  # type: ignore[method-assign]
+    peer.transport._opener._dialer.connect = connect  # type: ignore[method-assign]

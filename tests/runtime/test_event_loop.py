@@ -4,33 +4,33 @@ import gc
 
 import pytest
 
-from kvgossip.runtime.event_loop import LARGE_COMMIT_ROWS, freeze_what_started, pause_collections, run
+from kvgossip.runtime.event_loop import LARGE_COMMIT_ROWS, freeze_startup_objects, pause_gc_for_commit, run
 from tests.runtime.peers import until
 
 
 @pytest.mark.long
-def test_a_collection_walks_only_what_came_after_the_start() -> None:
-    started: list[list[int]] = [[] for _ in range(10_000)]
-    assert len(gc.get_objects()) > len(started)
+def test_startup_objects_are_excluded_from_collection() -> None:
+    startup_objects: list[list[int]] = [[] for _ in range(10_000)]
+    assert len(gc.get_objects()) > len(startup_objects)
     thresholds = gc.get_threshold()
-    freeze_what_started()  # not undone, since that would also undo what conftest.py has frozen
+    freeze_startup_objects()  # not undone, since that would also undo what conftest.py has frozen
     assert len(gc.get_objects()) < 1_000
     assert gc.get_threshold() == thresholds, "cycles with large bodies would pile up"
 
 
-def test_a_large_commit_pauses_collections_and_further_ones_do_not_extend_that() -> None:
-    def is_over() -> bool:
+def test_large_commit_pauses_gc_and_further_commits_do_not_extend_the_pause() -> None:
+    def has_resumed() -> bool:
         if gc.isenabled():
             return True
-        pause_collections(LARGE_COMMIT_ROWS)
+        pause_gc_for_commit(LARGE_COMMIT_ROWS)
         return False
 
     async def main() -> None:
-        pause_collections(LARGE_COMMIT_ROWS - 1)
+        pause_gc_for_commit(LARGE_COMMIT_ROWS - 1)
         assert gc.isenabled()
-        pause_collections(LARGE_COMMIT_ROWS)
+        pause_gc_for_commit(LARGE_COMMIT_ROWS)
         assert not gc.isenabled()
-        await until(is_over)
+        await until(has_resumed)
 
     try:
         run(main())

@@ -25,83 +25,86 @@ def feed(logged: list[Event] | None = None) -> MemberFeed:
     return MemberFeed(lines.append)
 
 
-def test_a_listener_gets_the_kinds_that_it_asked_for_in_order() -> None:
+def test_subscription_receives_only_its_kinds_in_order() -> None:
     async def main() -> list[str]:
         members = feed()
-        listener = members.listen(frozenset({MemberEventKind.DOWN, MemberEventKind.CHANGE}))
+        subscription = members.subscribe(frozenset({MemberEventKind.DOWN, MemberEventKind.CHANGE}))
         for name in ("member-down", "member-alive", "member-restarted", "member-changed", "member-left"):
             members.publish(event(name))
-        return [found.name for _ in range(3) if (found := await listener.next(1)) is not None]
+        return [received.name for _ in range(3) if (received := await subscription.next(1)) is not None]
 
     assert asyncio.run(main()) == ["member-down", "member-restarted", "member-changed"]
 
 
-def test_one_who_waits_is_woken_and_one_without_news_is_told_so() -> None:
+def test_next_times_out_without_events_and_wakes_on_publish() -> None:
     async def main() -> None:
         members = feed()
-        listener = members.listen(ALL)
-        assert await listener.next(0.01) is None
-        waiting = asyncio.create_task(listener.next(10))
+        subscription = members.subscribe(ALL)
+        assert await subscription.next(0.01) is None
+        waiting = asyncio.create_task(subscription.next(10))
         await asyncio.sleep(0)
         members.publish(event("member-joined"))
-        found = await waiting
-        assert found is not None
-        assert found.name == "member-joined"
+        received = await waiting
+        assert received is not None
+        assert received.name == "member-joined"
 
     asyncio.run(main())
 
 
-def test_a_listener_that_does_not_keep_up_is_dropped_and_the_others_are_not(
+def test_only_the_slow_subscription_is_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(member_feed, "EVENTS_WAITING_MAX", 3)
+    monkeypatch.setattr(member_feed, "QUEUED_EVENTS_MAX", 3)
 
     async def main() -> None:
         members = feed()
-        slow, quick = members.listen(ALL), members.listen(ALL)
-        for number in range(1, 6):
-            members.publish(event("member-alive", number))
-            assert await quick.next(1) is not None
-        assert slow.ended is EndReason.SLOW
-        assert quick.ended is None
-        taken = [found.member.name for _ in range(3) if (found := await slow.next(1)) is not None]
+        slow, fast = members.subscribe(ALL), members.subscribe(ALL)
+        for index in range(1, 6):
+            members.publish(event("member-alive", index))
+            assert await fast.next(1) is not None
+        assert slow.end_reason is EndReason.SLOW
+        assert fast.end_reason is None
+        taken = [received.member.name for _ in range(3) if (received := await slow.next(1)) is not None]
         assert taken == ["n1", "n2", "n3"], "what was queued before is still told"
-        assert slow.is_over
+        assert slow.is_finished
 
     asyncio.run(main())
 
 
-def test_a_stop_ends_every_stream_and_those_that_come_late() -> None:
+def test_close_ends_current_and_future_subscriptions() -> None:
     async def main() -> None:
         members = feed()
-        early = members.listen(ALL)
+        early = members.subscribe(ALL)
         waiting = asyncio.create_task(early.next(10))
         await asyncio.sleep(0)
         members.close()
         assert await waiting is None
-        assert (early.ended, members.listen(ALL).ended) == (EndReason.STOPPING, EndReason.STOPPING)
+        assert (early.end_reason, members.subscribe(ALL).end_reason) == (
+            EndReason.STOPPING,
+            EndReason.STOPPING,
+        )
 
     asyncio.run(main())
 
 
-def test_a_hook_that_raises_is_logged_and_neither_the_next_hook_nor_the_listener_misses_anything() -> None:
+def test_failing_hook_is_logged_and_does_not_affect_others() -> None:
     logged: list[Event] = []
     seen: list[str] = []
 
-    def fail(told: MemberEvent) -> None:
+    def fail(published: MemberEvent) -> None:
         raise ZeroDivisionError("told by a test")
 
     async def main() -> None:
         members = feed(logged)
         members.add_hook(MemberEventKind.DOWN, fail)
-        members.add_hook(MemberEventKind.DOWN, lambda told: seen.append(told.member.name))
-        listener = members.listen(ALL)
+        members.add_hook(MemberEventKind.DOWN, lambda published: seen.append(published.member.name))
+        subscription = members.subscribe(ALL)
         members.publish(event("member-down", 4))
         members.publish(event("member-down", 5))
         members.publish(event("member-alive", 6))
         assert seen == ["n4", "n5"]
-        assert [found.name for _ in range(3) if (found := await listener.next(1)) is not None]
+        assert [received.name for _ in range(3) if (received := await subscription.next(1)) is not None]
 
     asyncio.run(main())
-    assert [told.name for told in logged] == ["member-hook-failed"] * 2
+    assert [published.name for published in logged] == ["member-hook-failed"] * 2
     assert "ZeroDivisionError" in str(logged[0].fields["trace"])

@@ -12,140 +12,143 @@ from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.settings import SettingsError
-from kvgossip.runtime.telemetry import resource_usage as vitals
-from tests.runtime.nodes import PRODUCTION, Loopback, pair_on_disk, started
+from kvgossip.runtime.telemetry import resource_usage
+from tests.runtime.nodes import PRODUCTION_TUNING, LoopbackNode, pair_on_disk, start_nodes
 from tests.runtime.peers import until
 
-BACK_S = 2.0
+REJOIN_TIMEOUT_S = 2.0
 """Who was restarted is alive everywhere by then."""
 
 
-def states(node: Loopback) -> dict[str, str]:
+def states(node: LoopbackNode) -> dict[str, str]:
     return {status.member.name: status.state for status in node.replica.members(node.now())}
 
 
-def troubles_of_n2(node: Loopback) -> tuple[str, ...]:
+def health_problems_of_n2(node: LoopbackNode) -> tuple[str, ...]:
     (member,) = (s.member for s in node.replica.members(node.now()) if s.member.name == "n2")
     return member.troubles
 
 
-def all_alive(*nodes: Loopback) -> bool:
+def all_alive(*nodes: LoopbackNode) -> bool:
     """All of ``nodes`` know each other, at the addresses where they are."""
-    wanted = {(node.settings.node, node.peer) for node in nodes}
+    expected = {(node.settings.node, node.peer) for node in nodes}
     return all(
         {(s.member.name, s.member.peer) for s in node.replica.members(node.now()) if s.state == "alive"}
-        == wanted
+        == expected
         for node in nodes
     )
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("leaves", [True, False], ids=["after a leave", "after a crash"])
-def test_who_returns_at_another_address_is_alive_everywhere_within_two_seconds(
-    tmp_path: Path, leaves: bool
-) -> None:
+def test_node_restarted_at_a_new_address_rejoins_within_two_seconds(tmp_path: Path, leaves: bool) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two = Loopback("n1", tuning=PRODUCTION), Loopback("n2", tuning=PRODUCTION)
-            await started(stack, one)
-            two = Loopback("n2", seeds=(one.peer,), tuning=PRODUCTION)
-            await started(stack, two)
-            three = Loopback("n3", seeds=(one.peer,), data_dir=tmp_path / "data", tuning=PRODUCTION)
-            await three.start()
-            await until(lambda: all_alive(one, two, three))
-            place, replica = three.peer, three.replica.status().replica
-            three._is_stopping = not leaves  # then it announces nothing
-            await three.stop()
-            [elsewhere] = free_addresses(1)
-            again = Loopback(
+            first, second = (
+                LoopbackNode("n1", tuning=PRODUCTION_TUNING),
+                LoopbackNode("n2", tuning=PRODUCTION_TUNING),
+            )
+            await start_nodes(stack, first)
+            second = LoopbackNode("n2", seeds=(first.peer,), tuning=PRODUCTION_TUNING)
+            await start_nodes(stack, second)
+            third = LoopbackNode(
+                "n3", seeds=(first.peer,), data_dir=tmp_path / "data", tuning=PRODUCTION_TUNING
+            )
+            await third.start()
+            await until(lambda: all_alive(first, second, third))
+            old_address, replica = third.peer, third.replica.status().replica
+            third._is_stopping = not leaves  # then it announces nothing
+            await third.stop()
+            [new_address] = free_addresses(1)
+            restarted = LoopbackNode(
                 "n3",
                 data_dir=tmp_path / "data",
-                peer_listen=elsewhere,
-                tuning=PRODUCTION,
+                peer_listen=new_address,
+                tuning=PRODUCTION_TUNING,
             )  # and no seeds: its member table is enough
-            began_s = time.monotonic()
-            await started(stack, again)
-            assert again.peer != place
-            await until(lambda: all_alive(one, two, again), timeout_s=BACK_S)
-            assert time.monotonic() - began_s < BACK_S
-            assert again.replica.status().replica == replica
-            assert "copy-found" not in again.logged()
+            started_s = time.monotonic()
+            await start_nodes(stack, restarted)
+            assert restarted.peer != old_address
+            await until(lambda: all_alive(first, second, restarted), timeout_s=REJOIN_TIMEOUT_S)
+            assert time.monotonic() - started_s < REJOIN_TIMEOUT_S
+            assert restarted.replica.status().replica == replica
+            assert "copy-found" not in restarted.logged()
 
     run(main())
 
 
-def test_the_nodes_behind_several_seeds_are_found_whichever_of_them_is_up() -> None:
+def test_node_joins_if_any_of_its_seeds_is_up() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1")
-            await started(stack, one)
-            port = one.peer.rpartition(":")[2]
+            first = LoopbackNode("n1")
+            await start_nodes(stack, first)
+            port = first.peer.rpartition(":")[2]
             seeds = (*free_addresses(1), "no-such-host.invalid:7701", f"localhost:{port}")
-            two = Loopback("n2", seeds=seeds)
-            await started(stack, two)
-            await until(lambda: all_alive(one, two))
+            second = LoopbackNode("n2", seeds=seeds)
+            await start_nodes(stack, second)
+            await until(lambda: all_alive(first, second))
 
     run(main())
 
 
 @pytest.mark.long
-def test_two_islands_find_each_other_through_a_seed_that_comes_up_late() -> None:
+def test_two_groups_merge_through_a_seed_that_starts_late() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
             [bridge] = free_addresses(1)
-            one, three = Loopback("n1", seeds=(bridge,)), Loopback("n3", seeds=(bridge,))
-            await started(stack, one, three)
-            two, four = (
-                Loopback("n2", seeds=(one.peer, bridge)),
-                Loopback("n4", seeds=(three.peer, bridge)),
+            first, third = LoopbackNode("n1", seeds=(bridge,)), LoopbackNode("n3", seeds=(bridge,))
+            await start_nodes(stack, first, third)
+            second, fourth = (
+                LoopbackNode("n2", seeds=(first.peer, bridge)),
+                LoopbackNode("n4", seeds=(third.peer, bridge)),
             )
-            await started(stack, two, four)
-            await until(lambda: all_alive(one, two) and all_alive(three, four))
-            seed = Loopback("seed", peer_listen=bridge)  # it knows nobody
-            await started(stack, seed)
-            await until(lambda: all_alive(one, two, three, four, seed), timeout_s=10)
+            await start_nodes(stack, second, fourth)
+            await until(lambda: all_alive(first, second) and all_alive(third, fourth))
+            seed = LoopbackNode("seed", peer_listen=bridge)  # it knows nobody
+            await start_nodes(stack, seed)
+            await until(lambda: all_alive(first, second, third, fourth, seed), timeout_s=10)
 
     run(main())
 
 
-def test_a_node_of_another_cluster_is_no_member_and_both_sides_say_why() -> None:
+def test_node_of_another_cluster_is_rejected_and_both_sides_log_why() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            blue = Loopback("n1", cluster="blue")
-            await started(stack, blue)
-            green = Loopback("n2", cluster="green", seeds=(blue.peer,))
-            await started(stack, green)
+            blue = LoopbackNode("n1", cluster="blue")
+            await start_nodes(stack, blue)
+            green = LoopbackNode("n2", cluster="green", seeds=(blue.peer,))
+            await start_nodes(stack, green)
             for node in (blue, green):
                 await until(lambda node=node: "peer-refused" in node.lines.getvalue())  # type: ignore[misc]
-                said = next(line for line in node.lines.getvalue().splitlines() if "peer-refused" in line)
-                assert "'blue'" in said
-                assert "'green'" in said
+                message = next(line for line in node.lines.getvalue().splitlines() if "peer-refused" in line)
+                assert "'blue'" in message
+                assert "'green'" in message
                 assert set(states(node)) == {node.settings.node}
 
     run(main())
 
 
 @pytest.mark.long
-def test_one_directory_live_twice_is_told_by_the_copy_and_by_the_others(tmp_path: Path) -> None:
+def test_running_copy_of_a_data_directory_is_detected_and_logged(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two = await pair_on_disk(stack, tmp_path / "data")
-            await two.stop()
+            first, second = await pair_on_disk(stack, tmp_path / "data")
+            await second.stop()
             (tmp_path / "copy").mkdir()
             for file in (tmp_path / "data").iterdir():
                 if file.is_file():
                     (tmp_path / "copy" / file.name).write_bytes(file.read_bytes())
-            two = Loopback("n2", seeds=(one.peer,), data_dir=tmp_path / "data")
-            await started(stack, two)
-            await until(lambda: all_alive(one, two))
-            copy = Loopback("n2b", seeds=(one.peer,), data_dir=tmp_path / "copy")
-            await started(stack, copy)
-            await until(lambda: all_alive(one, two, copy))
-            replicas = {node.replica.status().replica for node in (one, two, copy)}
+            second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
+            await start_nodes(stack, second)
+            await until(lambda: all_alive(first, second))
+            copy = LoopbackNode("n2b", seeds=(first.peer,), data_dir=tmp_path / "copy")
+            await start_nodes(stack, copy)
+            await until(lambda: all_alive(first, second, copy))
+            replicas = {node.replica.status().replica for node in (first, second, copy)}
             assert len(replicas) == 3
-            said = "".join(node.lines.getvalue() for node in (two, copy))
-            assert "copy-found" in said
-            assert "peer-was-copy" in one.lines.getvalue()
+            message = "".join(node.lines.getvalue() for node in (second, copy))
+            assert "copy-found" in message
+            assert "peer-was-copy" in first.lines.getvalue()
 
     run(main())
 
@@ -153,74 +156,76 @@ def test_one_directory_live_twice_is_told_by_the_copy_and_by_the_others(tmp_path
 def test_hooks_are_called_and_one_that_raises_does_no_harm() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1")
+            first = LoopbackNode("n1")
             seen: list[str] = []
 
             def fail(event: MemberEvent) -> None:
                 raise ZeroDivisionError
 
-            one.on_member(MemberEventKind.JOIN, fail)
+            first.on_member(MemberEventKind.JOIN, fail)
             for kind in MemberEventKind:
-                one.on_member(kind, lambda event, kind=kind: seen.append(kind))  # type: ignore[misc]
-            await started(stack, one)
-            two = Loopback("n2", seeds=(one.peer,))
-            await two.start()
+                first.on_member(kind, lambda event, kind=kind: seen.append(kind))  # type: ignore[misc]
+            await start_nodes(stack, first)
+            second = LoopbackNode("n2", seeds=(first.peer,))
+            await second.start()
             await until(lambda: "alive" in seen)
-            two.set_tags((("role", "canary"),))
+            second.set_tags((("role", "canary"),))
             await until(lambda: "change" in seen)
-            replica = two.replica.status().replica
-            await two.stop()
+            replica = second.replica.status().replica
+            await second.stop()
             await until(lambda: "leave" in seen)
-            assert one.forget(replica)
-            assert not one.forget(replica), "it is forgotten"
+            assert first.forget(replica)
+            assert not first.forget(replica), "it is forgotten"
             await until(lambda: "forget" in seen)
             assert list(dict.fromkeys(seen)) == ["join", "alive", "change", "leave", "forget"]
-            assert one.counters()["internal_errors"] == 0
-            assert format_id(replica) not in str(one.replica.members(one.now()))
-            assert "member-hook-failed" in one.logged()
+            assert first.counters()["internal_errors"] == 0
+            assert format_id(replica) not in str(first.replica.members(first.now()))
+            assert "member-hook-failed" in first.logged()
 
     run(main())
 
 
-def test_a_node_that_stalled_or_stops_tells_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stall_and_shutdown_are_gossiped_to_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1")
-            await started(stack, one)
-            two = Loopback("n2", seeds=(one.peer,))
-            await two.start()
-            await until(lambda: all_alive(one, two))
+            first = LoopbackNode("n1")
+            await start_nodes(stack, first)
+            second = LoopbackNode("n2", seeds=(first.peer,))
+            await second.start()
+            await until(lambda: all_alive(first, second))
             stalls = 0  # counted here: on a busy machine the loop may stall by itself
-            two._vitals = vitals.VitalsMeter(None, lambda: stalls)
-            two._running().handle_vitals(two._vitals.read())
-            await until(lambda: troubles_of_n2(one) == ())
-            await until(lambda: not one._running()._is_pump_due)  # hooks get a change a turn after the table
-            told: list[tuple[str, ...]] = []
-            one.on_member(MemberEventKind.CHANGE, lambda event: told.append(event.member.troubles))
+            second._resource_meter = resource_usage.ResourceMeter(None, lambda: stalls)
+            second._require_engine().handle_vitals(second._resource_meter.read())
+            await until(lambda: health_problems_of_n2(first) == ())
+            await until(
+                lambda: not first._require_engine()._is_pump_scheduled
+            )  # hooks get a change a turn after the table
+            reported: list[tuple[str, ...]] = []
+            first.on_member(MemberEventKind.CHANGE, lambda event: reported.append(event.member.troubles))
             stalls = 1
-            two._running().handle_vitals(two._vitals.read())
-            await until(lambda: told == [("loop-stalled",)])
-            monkeypatch.setattr(vitals, "STALL_TOLD_S", 0.0)
-            two._running().handle_vitals(two._vitals.read())
-            await until(lambda: told == [("loop-stalled",), ()])
-            await two.stop()
-            await until(lambda: states(one)["n2"] == "left")
+            second._require_engine().handle_vitals(second._resource_meter.read())
+            await until(lambda: reported == [("loop-stalled",)])
+            monkeypatch.setattr(resource_usage, "STALL_REPORTED_S", 0.0)
+            second._require_engine().handle_vitals(second._resource_meter.read())
+            await until(lambda: reported == [("loop-stalled",), ()])
+            await second.stop()
+            await until(lambda: states(first)["n2"] == "left")
 
     run(main())
 
 
-def test_choices_cannot_be_foreseen() -> None:
+def test_peer_selection_uses_system_randomness() -> None:
     """The randomness of a node in production is the system's: nothing that it did shows what comes next."""
-    node = Loopback("n1")
+    node = LoopbackNode("n1")
     with pytest.raises(NotImplementedError):
         node._rng.getstate()
     node.log.close()
 
 
-def test_what_a_node_says_of_itself_must_fit_a_record() -> None:
+def test_oversized_member_record_prevents_startup() -> None:
     async def main() -> None:
-        tags = tuple(f"{number}={'字' * 64}" for number in range(16))
-        node = Loopback("n1", tag=tags)
+        tags = tuple(f"{index}={'字' * 64}" for index in range(16))
+        node = LoopbackNode("n1", tag=tags)
         with pytest.raises(SettingsError, match="shorten the tags"):
             await node.start()
         node.log.close()

@@ -6,9 +6,9 @@ import pytest
 from rocksdict import Cache
 
 from kvgossip.config import Tuning
-from kvgossip.runtime import startup as start
+from kvgossip.runtime import startup
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
-from kvgossip.store.rocks import database as opening
+from kvgossip.store.rocks import database
 from tests.api.server import disk_node, serving
 
 MIB = 1 << 20
@@ -29,7 +29,7 @@ V1_LIMIT, V1_NONE = "memory.limit_in_bytes", "9223372036854771712"
         ("4:memory:/a", "/other", V1, {V1_LIMIT: "500"}, None),
     ],
 )
-def test_the_least_limit_of_a_group_and_its_ancestors_counts(
+def test_lowest_limit_of_a_cgroup_and_its_ancestors_applies(
     tmp_path: Path, group: str, root: str, system: str, files: dict[str, str], limit: int | None
 ) -> None:
     (tmp_path / "cgroup").write_text(f"{group}\n")
@@ -58,9 +58,9 @@ def test_a_setting_overrides_the_limit() -> None:
     ) == (1 << 30, 5, 1)
 
 
-def test_a_node_opens_its_database_with_that_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_block_cache_size_is_derived_from_the_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
-    monkeypatch.setattr(start, "read_memory_limit", lambda: 160 * MIB)
-    monkeypatch.setattr(opening, "Cache", lambda size: sizes.append(size) or Cache(size))
+    monkeypatch.setattr(startup, "read_memory_limit", lambda: 160 * MIB)
+    monkeypatch.setattr(database, "Cache", lambda size: sizes.append(size) or Cache(size))
     with serving(disk_node(tmp_path / "data")):
         assert sizes == [20 * MIB]

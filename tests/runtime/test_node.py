@@ -10,24 +10,32 @@ import pytest
 from kvgossip.errors import CommitRefusedError, StoreFullError
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.value import Value
-from kvgossip.node.interface.results import Refusal, Refused, Written
-from kvgossip.node.interface.status import Checked
-from kvgossip.node.write_path.operations import Add
-from kvgossip.runtime import node as node_module
+from kvgossip.node.interface.results import Rejected, RejectReason, Written
+from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.node.write_path.operations import Increment
+from kvgossip.runtime import node
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
-from tests.runtime.nodes import Loopback, alive, cluster, cut, kv, pair_on_disk, started
+from tests.runtime.nodes import (
+    LoopbackNode,
+    alive_count,
+    kv,
+    pair_on_disk,
+    partition,
+    start_cluster,
+    start_nodes,
+)
 from tests.runtime.peers import until
 
 
-def test_a_node_alone_takes_writes_and_shows_them() -> None:
+def test_standalone_node_serves_writes_and_reads() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            node = Loopback("alone")
+            node = LoopbackNode("alone")
             assert not node.is_ready
-            await started(stack, node)
+            await start_nodes(stack, node)
             assert node.is_ready
             written = await node.write("a", "1")
             assert written.created
@@ -41,22 +49,22 @@ def test_a_node_alone_takes_writes_and_shows_them() -> None:
 
 
 @pytest.mark.long
-def test_three_nodes_converge_by_rumor_and_after_a_cut_by_exchange() -> None:
+def test_nodes_converge_by_gossip_and_by_anti_entropy_after_a_partition() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two, three = nodes = await cluster(stack, 3)
-            await asyncio.gather(*(one.write(f"k{number}", "before") for number in range(50)))
-            await until(lambda: one.root == two.root == three.root)
-            cut([one], [two, three])
-            await one.write("k1", "alone")
-            await two.write("k2", "together")
-            await until(lambda: three.root == two.root)
-            assert one.root != two.root
-            faults = one.faults
+            first, second, third = nodes = await start_cluster(stack, 3)
+            await asyncio.gather(*(first.write(f"k{index}", "before") for index in range(50)))
+            await until(lambda: first.root == second.root == third.root)
+            partition([first], [second, third])
+            await first.write("k1", "alone")
+            await second.write("k2", "together")
+            await until(lambda: third.root == second.root)
+            assert first.root != second.root
+            faults = first.faults
             assert faults is not None
             await until(lambda: faults.frames_dropped_to > 0)
-            cut(nodes)
-            await until(lambda: one.root == two.root == three.root, timeout_s=15)
+            partition(nodes)
+            await until(lambda: first.root == second.root == third.root, timeout_s=15)
             for node in nodes:
                 assert node.counters()["internal_errors"] == 0
                 assert b"alone" in str(node.read("k1")).encode()
@@ -64,55 +72,55 @@ def test_three_nodes_converge_by_rumor_and_after_a_cut_by_exchange() -> None:
     run(main())
 
 
-def test_a_restart_from_a_data_directory_keeps_what_was_acknowledged(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_a_restart(tmp_path: Path) -> None:
     async def main() -> None:
-        node = Loopback("n1", data_dir=tmp_path / "data")
+        node = LoopbackNode("n1", data_dir=tmp_path / "data")
         await node.start()
-        for number in range(20):
-            await node.write(f"k{number}", "v")
+        for index in range(20):
+            await node.write(f"k{index}", "v")
         before = node.replica.status()
         await node.stop()
-        again = Loopback("n1", data_dir=tmp_path / "data")
-        await again.start()
-        after = again.replica.status()
+        restarted = LoopbackNode("n1", data_dir=tmp_path / "data")
+        await restarted.start()
+        after = restarted.replica.status()
         assert after.root == before.root
         assert after.replica == before.replica
         assert after.generation == before.generation + 1
-        held = {dot for i in range(20) if (entry := again.read(f"k{i}")) for dot in entry.dots()}
-        assert (await again.write("k0", "w")).dot not in held
-        await again.stop()
+        stored_dots = {dot for i in range(20) if (entry := restarted.read(f"k{i}")) for dot in entry.dots()}
+        assert (await restarted.write("k0", "w")).dot not in stored_dots
+        await restarted.stop()
 
     run(main())
 
 
-def test_a_stop_finishes_the_writes_in_flight_and_refuses_new_ones(tmp_path: Path) -> None:
+def test_stop_finishes_pending_writes_and_rejects_new_ones(tmp_path: Path) -> None:
     async def main() -> None:
-        node = Loopback("n1", data_dir=tmp_path / "data")
+        node = LoopbackNode("n1", data_dir=tmp_path / "data")
         await node.start()
-        writes = [asyncio.create_task(node.put(kv(f"k{number}"), Value(b"v"))) for number in range(100)]
+        writes = [asyncio.create_task(node.put(kv(f"k{index}"), Value(b"v"))) for index in range(100)]
         await asyncio.sleep(0)
         stopping = asyncio.create_task(node.stop())
         await asyncio.sleep(0)
         assert not node.is_ready
         late = await node.put(kv("late"), Value(b"v"))
-        assert isinstance(late, Refused)
+        assert isinstance(late, Rejected)
         await stopping
         assert all(isinstance(result, Written) for result in await asyncio.gather(*writes))
-        again = Loopback("n1", data_dir=tmp_path / "data")
-        await again.start()
-        assert again.replica.status().entry_count == 100
-        await again.stop()
+        restarted = LoopbackNode("n1", data_dir=tmp_path / "data")
+        await restarted.start()
+        assert restarted.replica.status().entry_count == 100
+        await restarted.stop()
 
     run(main())
 
 
-def test_a_stop_ends_although_the_disk_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_module, "SETTLE_TIMEOUT_S", 0.2)
-    monkeypatch.setattr(node_module, "WRITER_TIMEOUT_S", 0.2)
+def test_stop_returns_even_if_the_disk_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node, "PENDING_WRITES_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(node, "WRITER_TIMEOUT_S", 0.2)
     released = threading.Event()
 
     async def main() -> None:
-        node = Loopback("n1")
+        node = LoopbackNode("n1")
         await node.start()
         monkeypatch.setattr(node._store, "write", lambda batch: released.wait(10))
         write = asyncio.create_task(node.put(kv("a"), Value(b"v")))
@@ -120,8 +128,8 @@ def test_a_stop_ends_although_the_disk_hangs(monkeypatch: pytest.MonkeyPatch) ->
         async with asyncio.timeout(3):
             await node.stop()
         result = await write
-        assert isinstance(result, Refused)
-        assert result.reason is Refusal.OUTCOME_UNKNOWN
+        assert isinstance(result, Rejected)
+        assert result.reason is RejectReason.OUTCOME_UNKNOWN
         assert "stop-hung" in node.logged()
 
     try:
@@ -132,45 +140,45 @@ def test_a_stop_ends_although_the_disk_hangs(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_a_node_whose_log_lost_records_writes_under_a_new_id(tmp_path: Path) -> None:
     async def main() -> None:
-        node = Loopback("n1", data_dir=tmp_path / "data")
+        node = LoopbackNode("n1", data_dir=tmp_path / "data")
         await node.start()
         first = await node.write("a", "v")
         await node.stop()
         (tmp_path / "data" / "LOST-LOG").write_text("Corruption: for this test")
         for _ in range(2):
-            again = Loopback("n1", data_dir=tmp_path / "data")
-            await again.start()
-            assert again.replica.writer != first.dot.writer
-            assert again.read("a") is not None
-            await again.stop()
-        assert "log-lost" not in again.logged()  # it was told at the first start, and is over
+            restarted = LoopbackNode("n1", data_dir=tmp_path / "data")
+            await restarted.start()
+            assert restarted.replica.writer != first.dot.writer
+            assert restarted.read("a") is not None
+            await restarted.stop()
+        assert "log-lost" not in restarted.logged()  # it was told at the first start, and is over
 
     run(main())
 
 
-def test_a_stop_hands_fresh_news_to_a_peer() -> None:
+def test_stop_hands_off_recent_writes_to_a_peer() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two = Loopback("n1"), Loopback("n2")
-            await started(stack, one)
-            two = Loopback("n2", seeds=(one.peer,))
-            await two.start()
-            await until(lambda: alive(one) == alive(two) == 2)
-            await asyncio.gather(*(two.write(f"k{number}", "v") for number in range(300)))
-            root = two.root
-            await two.stop()
-            await until(lambda: one.root == root)
+            first, second = LoopbackNode("n1"), LoopbackNode("n2")
+            await start_nodes(stack, first)
+            second = LoopbackNode("n2", seeds=(first.peer,))
+            await second.start()
+            await until(lambda: alive_count(first) == alive_count(second) == 2)
+            await asyncio.gather(*(second.write(f"k{index}", "v") for index in range(300)))
+            root = second.root
+            await second.stop()
+            await until(lambda: first.root == root)
 
     run(main())
 
 
-def test_a_commit_that_fails_refuses_its_writes_and_the_next_one_works(
+def test_failed_commit_rejects_its_writes_and_the_next_succeeds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            node = Loopback("n1")
-            await started(stack, node)
+            node = LoopbackNode("n1")
+            await start_nodes(stack, node)
 
             def full(batch: Batch) -> None:
                 raise StoreFullError("no space")
@@ -178,9 +186,9 @@ def test_a_commit_that_fails_refuses_its_writes_and_the_next_one_works(
             with monkeypatch.context() as patch:
                 patch.setattr(node._store, "write", full)
                 for _ in range(3):
-                    refused = await node.put(kv("a"), Value(b"v"))
-                    assert isinstance(refused, Refused)
-                    assert refused.reason is Refusal.DISK_FULL
+                    result = await node.put(kv("a"), Value(b"v"))
+                    assert isinstance(result, Rejected)
+                    assert result.reason is RejectReason.DISK_FULL
             await node.write("a", "v")
             assert node.logged().count("commit-failed") == 1
             assert "commits-again" in node.logged()
@@ -188,7 +196,7 @@ def test_a_commit_that_fails_refuses_its_writes_and_the_next_one_works(
     run(main())
 
 
-def test_a_start_on_a_disk_that_refuses_serves_reads_until_it_does_not(
+def test_node_started_on_a_failing_disk_is_read_only_until_it_recovers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
@@ -196,17 +204,17 @@ def test_a_start_on_a_disk_that_refuses_serves_reads_until_it_does_not(
             raise CommitRefusedError("not now")
 
         async with AsyncExitStack() as stack:
-            node = Loopback("n1")
+            node = LoopbackNode("n1")
             with monkeypatch.context() as patch:
                 patch.setattr(MemoryStore, "write", refuse)
-                await started(stack, node)
+                await start_nodes(stack, node)
                 assert node.is_ready
                 assert node.replica.get(kv("a")) is None
-                refused = await node.put(kv("a"), Value(b"v"))
-                assert isinstance(refused, Refused)
-                assert "not now" in refused.detail
+                result = await node.put(kv("a"), Value(b"v"))
+                assert isinstance(result, Rejected)
+                assert "not now" in result.detail
                 assert "does not talk to its peers" in str(node.replica.read_only_because)
-                assert await node.check() == Checked(())
+                assert await node.check() == ConvergenceReport(())
             await until(lambda: node.replica.read_only_because is None)
             await node.write("a", "v")
 
@@ -216,13 +224,13 @@ def test_a_start_on_a_disk_that_refuses_serves_reads_until_it_does_not(
 def test_a_restarted_node_is_found_again_under_its_old_address(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two = await pair_on_disk(stack, tmp_path / "data")
-            place = two.peer
-            await two.stop()
-            await one.write("meanwhile", "v")
-            again = Loopback("n2", data_dir=tmp_path / "data", peer_listen=place)  # and no seeds
-            await started(stack, again)
-            await until(lambda: again.root == one.root)
+            first, second = await pair_on_disk(stack, tmp_path / "data")
+            address = second.peer
+            await second.stop()
+            await first.write("meanwhile", "v")
+            restarted = LoopbackNode("n2", data_dir=tmp_path / "data", peer_listen=address)  # and no seeds
+            await start_nodes(stack, restarted)
+            await until(lambda: restarted.root == first.root)
 
     run(main())
 
@@ -230,24 +238,24 @@ def test_a_restarted_node_is_found_again_under_its_old_address(tmp_path: Path) -
 def test_a_seed_that_is_the_node_itself_or_does_not_resolve_does_no_harm() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1")
-            await started(stack, one)
-            place = one.peer
-            port = place.rpartition(":")[2]
-            two = Loopback("n2", seeds=("no-such-host.invalid:1", f"localhost:{port}", place))
-            await started(stack, two)
-            await until(lambda: alive(one) == alive(two) == 2)
-            await one.write("a", "v")
-            await until(lambda: one.root == two.root)
+            first = LoopbackNode("n1")
+            await start_nodes(stack, first)
+            address = first.peer
+            port = address.rpartition(":")[2]
+            second = LoopbackNode("n2", seeds=("no-such-host.invalid:1", f"localhost:{port}", address))
+            await start_nodes(stack, second)
+            await until(lambda: alive_count(first) == alive_count(second) == 2)
+            await first.write("a", "v")
+            await until(lambda: first.root == second.root)
 
     run(main())
 
 
 def test_a_trace_names_each_dot_once_it_is_visible(tmp_path: Path) -> None:
     async def main() -> None:
-        node = Loopback("n1", trace=tmp_path / "trace")
+        node = LoopbackNode("n1", trace=tmp_path / "trace")
         await node.start()
-        written = [await node.write(f"k{number}", "v") for number in range(5)]
+        written = [await node.write(f"k{index}", "v") for index in range(5)]
         await node.stop()
         lines = (tmp_path / "trace").read_text().splitlines()
         assert [line.split()[0] for line in lines] == [str(result.dot) for result in written]
@@ -257,35 +265,35 @@ def test_a_trace_names_each_dot_once_it_is_visible(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_taken_port_is_an_error_of_one_line() -> None:
+def test_port_in_use_raises_a_one_line_error() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1")
-            await started(stack, one)
+            first = LoopbackNode("n1")
+            await start_nodes(stack, first)
             with pytest.raises(SettingsError, match="peer-listen") as caught:
-                await Loopback("n2", peer_listen=one.peer).start()
+                await LoopbackNode("n2", peer_listen=first.peer).start()
             assert "\n" not in str(caught.value)
 
     run(main())
 
 
 @pytest.mark.long
-def test_a_restart_goes_on_with_its_part_of_each_counter(tmp_path: Path) -> None:
+def test_restarted_node_reuses_its_counter_shard(tmp_path: Path) -> None:
     """Each further part costs 48 bytes in each number, for good."""
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two = await pair_on_disk(stack, tmp_path)
+            first, second = await pair_on_disk(stack, tmp_path)
             for _ in range(3):
-                (added,) = await two.change([Add(kv("visits"), 1)])
+                (added,) = await second.change([Increment(kv("visits"), 1)])
                 assert isinstance(added, Written)
-                await two.stop()
-                two = Loopback("n2", seeds=(one.peer,), data_dir=tmp_path, peer_listen=two.peer)
-                await two.start()
-            await two.change([Add(kv("visits"), 1)])
-            found = two.read("visits")
-            assert isinstance(found, CounterEntry)
-            assert len(found.parts) == 1
-            await two.stop()
+                await second.stop()
+                second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path, peer_listen=second.peer)
+                await second.start()
+            await second.change([Increment(kv("visits"), 1)])
+            counter = second.read("visits")
+            assert isinstance(counter, CounterEntry)
+            assert len(counter.shards) == 1
+            await second.stop()
 
     run(main())

@@ -13,17 +13,17 @@ NAMESPACE = ("unshare", "--net", "--map-root-user")
 ROOT = Path(__file__).parents[2]
 
 
-def can_cut() -> bool:
+def can_partition() -> bool:
     if not all(shutil.which(tool) for tool in ("unshare", "ip", "iptables", "tc")):
         return False
-    try_it = "ip link set lo up && iptables -A OUTPUT -p udp -j DROP"
-    return subprocess.run([*NAMESPACE, "sh", "-c", try_it], capture_output=True).returncode == 0
+    probe = "ip link set lo up && iptables -A OUTPUT -p udp -j DROP"
+    return subprocess.run([*NAMESPACE, "sh", "-c", probe], capture_output=True).returncode == 0
 
 
 @pytest.mark.linux
 @pytest.mark.long
-def test_links_survive_a_network_that_drops_and_one_that_is_slow() -> None:
-    if not can_cut():
+def test_links_survive_a_partition_and_low_bandwidth() -> None:
+    if not can_partition():
         cannot_run("cannot create a network namespace with a packet filter")
     script = f"ip link set lo mtu 1500 && ip link set lo up && {sys.executable} -m tests.runtime.partitioned_network"
     done = subprocess.run(

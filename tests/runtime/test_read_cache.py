@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.runtime.read_cache import OVERHEAD_BYTES, RECENT_MAX, Cached, ReadCache
+from kvgossip.runtime.read_cache import OVERHEAD_BYTES, RECENT_MAX, CachedResponse, ReadCache
 from kvgossip.store.interface import RowChange
 
 
@@ -14,11 +14,11 @@ def read(cache: ReadCache, key: bytes, size: int = 100, request: bytes = b"") ->
     if cached is not None:
         cached.is_used = True
     elif key in cache.admit([key]):
-        cache.store(request + key, Cached(key, b"", bytes(size), ("", "", 0), (), 0))
+        cache.store(request + key, CachedResponse(key, b"", bytes(size), ("", "", 0), (), 0))
     return cached is not None
 
 
-def test_a_key_is_stored_on_its_second_miss_and_dropped_in_all_its_forms() -> None:
+def test_key_is_cached_on_its_second_miss_and_invalidated_for_all_requests() -> None:
     cache = ReadCache(1 << 20)
     assert [read(cache, b"a") for _ in range(3)] == [False, False, True]
     assert [read(cache, b"a", request=b"other ") for _ in range(2)] == [False, True]
@@ -28,18 +28,18 @@ def test_a_key_is_stored_on_its_second_miss_and_dropped_in_all_its_forms() -> No
 
 @pytest.mark.long
 def test_cold_keys_do_not_evict_hot_ones() -> None:
-    rng, hot = Random(1), [b"hot %d" % number for number in range(100)]
+    rng, hot = Random(1), [b"hot %d" % index for index in range(100)]
     cache = ReadCache(3 * len(hot) * (OVERHEAD_BYTES + 120))
     for key in hot * 3:
         read(cache, key)
-    for number in range(2 * RECENT_MAX):
-        read(cache, b"scan %d" % number)
+    for index in range(2 * RECENT_MAX):
+        read(cache, b"scan %d" % index)
     assert cache.size_bytes < cache.bytes_max / 2
-    for number in range(50_000):
+    for index in range(50_000):
         read(cache, b"cold %d" % rng.randrange(1_000_000))
-        assert number % 10 or read(cache, hot[number // 10 % len(hot)])
+        assert index % 10 or read(cache, hot[index // 10 % len(hot)])
     assert cache.size_bytes > 0.9 * cache.bytes_max
-    assert len(cache._recent) <= RECENT_MAX
+    assert len(cache._recent_misses) <= RECENT_MAX
 
 
 def test_the_budget_holds_for_any_sizes() -> None:

@@ -10,17 +10,17 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.store.rocks.repair import repair_directory
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
-from tests.runtime.nodes import Loopback, kv, pair_on_disk, started
+from tests.runtime.nodes import LoopbackNode, kv, pair_on_disk, start_nodes
 from tests.runtime.peers import until
 
 ROWS = 400
 
 
-def value_of(number: int) -> bytes:
-    return f"{number} is the value ".encode() * 20
+def value_of(index: int) -> bytes:
+    return f"{index} is the value ".encode() * 20
 
 
-def flip_a_bit_of_the_rows(directory: Path, seed: int) -> None:
+def flip_bit_in_sst(directory: Path, seed: int) -> None:
     store = RocksStore(directory, seed)
     store._database._families[Family.ENTRIES].flush(True)
     files = store._database._families[Family.ENTRIES].live_files()
@@ -32,52 +32,52 @@ def flip_a_bit_of_the_rows(directory: Path, seed: int) -> None:
     file.write_bytes(data)
 
 
-def read_all(node: Loopback) -> tuple[set[int], set[int]]:
+def read_all(node: LoopbackNode) -> tuple[set[int], set[int]]:
     """The numbers of keys that are served, all of them rightly, and of those that are refused by name."""
-    served, refused = set(), set()
-    for number in range(ROWS):
+    readable, corrupt = set(), set()
+    for index in range(ROWS):
         try:
-            entry = node.read(f"k{number}")
+            entry = node.read(f"k{index}")
         except CorruptRowError as error:
-            named = str(error)
-            refused.add(number)
-            if repr(kv(f"k{number}")) not in named:
+            message = str(error)
+            corrupt.add(index)
+            if repr(kv(f"k{index}")) not in message:
                 raise
         else:
             if entry is not None:
                 value = entry.live(node.now().wall_ms)
                 assert isinstance(value, Value)
-                assert value.body == value_of(number)
-                served.add(number)
-    return served, refused
+                assert value.body == value_of(index)
+                readable.add(index)
+    return readable, corrupt
 
 
-def test_rows_that_rot_are_named_and_come_back_from_the_peer_after_a_repair(tmp_path: Path) -> None:
+def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two = await pair_on_disk(stack, tmp_path / "data")
+            first, second = await pair_on_disk(stack, tmp_path / "data")
             await asyncio.gather(
-                *(two.put(kv(f"k{number}"), Value(value_of(number))) for number in range(ROWS))
+                *(second.put(kv(f"k{index}"), Value(value_of(index))) for index in range(ROWS))
             )
-            await until(lambda: one.root == two.root)
-            clock = two.replica.status().clock
-            await two.stop()
-            flip_a_bit_of_the_rows(tmp_path / "data", two.secret.digest_seed)
+            await until(lambda: first.root == second.root)
+            clock = second.replica.status().clock
+            await second.stop()
+            flip_bit_in_sst(tmp_path / "data", second.secret.digest_seed)
 
-            two = Loopback("n2", seeds=(one.peer,), data_dir=tmp_path / "data")
-            await two.start()
-            served, refused = read_all(two)
-            assert refused
-            assert served | refused == set(range(ROWS))
-            await two.stop()
+            second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
+            await second.start()
+            readable, corrupt = read_all(second)
+            assert corrupt
+            assert readable | corrupt == set(range(ROWS))
+            await second.stop()
 
             repaired = repair_directory(tmp_path / "data")
-            assert {key[1:].decode() for key in repaired.lost} == {f"k{number}" for number in refused}
-            two = Loopback("n2", seeds=(one.peer,), data_dir=tmp_path / "data")
-            await started(stack, two)
-            await until(lambda: one.root == two.root)
-            await until(lambda: two.replica.status().clock.ranges == clock.ranges)
-            assert read_all(two) == (set(range(ROWS)), set())
-            assert two.replica.status().entry_count == ROWS
+            assert {key[1:].decode() for key in repaired.lost} == {f"k{index}" for index in corrupt}
+            second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
+            await start_nodes(stack, second)
+            await until(lambda: first.root == second.root)
+            await until(lambda: second.replica.status().clock.ranges == clock.ranges)
+            assert read_all(second) == (set(range(ROWS)), set())
+            assert second.replica.status().entry_count == ROWS
 
     run(main())

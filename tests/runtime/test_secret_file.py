@@ -18,7 +18,7 @@ from kvgossip.runtime.settings import Settings, SettingsError
 OLD, NEW = "the old secret, größer", "the new secret of all"
 LIST = f"kvgossip-secrets\n{OLD}\n{NEW}\n"
 BOTH = (OLD.encode(), NEW.encode())
-SAVED = {
+VARIANTS = {
     "plain": LIST.encode(),
     "without a last line end": LIST.strip().encode(),
     "Windows": LIST.replace("\n", "\r\n").encode(),
@@ -34,8 +34,8 @@ SAVED = {
 }
 
 
-@pytest.mark.parametrize("raw", SAVED.values(), ids=SAVED)
-def test_a_list_holds_one_secret_a_line_however_it_was_saved(raw: bytes) -> None:
+@pytest.mark.parametrize("raw", VARIANTS.values(), ids=VARIANTS)
+def test_list_is_parsed_in_any_encoding_and_line_ending(raw: bytes) -> None:
     assert parse_secrets(raw) == BOTH
 
 
@@ -53,12 +53,12 @@ def test_any_other_file_is_one_secret_with_all_its_bytes(raw: bytes) -> None:
         f"{OLD}\r\n{NEW}\r\n".encode("utf-16"),
     ],
 )
-def test_a_file_with_another_first_line_is_no_list(raw: bytes) -> None:
+def test_file_without_the_header_line_is_a_single_secret(raw: bytes) -> None:
     assert parse_secrets(raw) == (raw.strip(),)
 
 
 @pytest.mark.parametrize(
-    ("raw", "told"),
+    ("raw", "message"),
     [
         (LIST + "\ntoo short!\n", "has 10 bytes in line 5: a secret must have 16 to 4096"),
         (LIST + "x" * (SECRET_BYTES_MAX + 1), "has 4097 bytes in line 4"),
@@ -72,15 +72,15 @@ def test_a_file_with_another_first_line_is_no_list(raw: bytes) -> None:
         ("x" * (SECRET_BYTES_MAX + 1), "has more than 4096 bytes"),
     ],
 )
-def test_an_error_names_the_line_and_never_shows_a_secret(raw: str, told: str) -> None:
+def test_an_error_names_the_line_and_never_shows_a_secret(raw: str, message: str) -> None:
     with pytest.raises(SecretFileError) as caught:
         parse_secrets(raw.encode())
-    assert told in str(caught.value)
+    assert message in str(caught.value)
     assert not any(line in str(caught.value) for line in raw.splitlines()[1:] if line)
 
 
 def test_a_full_list_of_the_longest_secrets_fits(tmp_path: Path) -> None:
-    secrets = [f"{number}" * SECRET_BYTES_MAX for number in range(SECRETS_MAX)]
+    secrets = [f"{index}" * SECRET_BYTES_MAX for index in range(SECRETS_MAX)]
     file = tmp_path / "secret"
     file.write_text("\n".join(["kvgossip-secrets", *secrets]), encoding="utf-16")
     assert read_secrets(file) == tuple(secret.encode() for secret in secrets)

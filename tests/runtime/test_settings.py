@@ -24,7 +24,7 @@ from kvgossip.runtime.transport.websocket import bind
         (":0", "", 0),
     ],
 )
-def test_an_endpoint_reads_back_as_it_was_written(text: str, host: str, port: int) -> None:
+def test_endpoint_round_trips(text: str, host: str, port: int) -> None:
     endpoint = Endpoint.parse(text)
     assert endpoint == (host, port)
     assert str(endpoint) == text
@@ -46,13 +46,13 @@ def test_an_endpoint_reads_back_as_it_was_written(text: str, host: str, port: in
         "x" * 300 + ":1",
     ],
 )
-def test_what_is_no_endpoint_is_refused(text: str) -> None:
+def test_malformed_endpoint_is_rejected(text: str) -> None:
     with pytest.raises(EndpointError) as caught:
         Endpoint.parse(text)
     assert "\n" not in str(caught.value)
 
 
-def test_every_setting_has_a_default_that_works_alone() -> None:
+def test_defaults_describe_a_standalone_node() -> None:
     settings = Settings()
     assert settings.node
     assert settings.peer_address() == "127.0.0.1:7701"
@@ -61,7 +61,7 @@ def test_every_setting_has_a_default_that_works_alone() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "shown"),
+    ("text", "serialized"),
     [
         ("https://app.example", "https://app.example"),
         ("HTTPS://App.Example.:443", "https://app.example"),
@@ -72,10 +72,10 @@ def test_every_setting_has_a_default_that_works_alone() -> None:
         ("app://h:9", "app://h:9"),
     ],
 )
-def test_an_origin_is_read_as_browsers_write_it(text: str, shown: str) -> None:
+def test_origin_is_normalized_as_in_browsers(text: str, serialized: str) -> None:
     (origin,) = Settings(allow_origin=(text,)).allowed_origins
-    assert str(origin) == shown
-    assert Origin.parse(shown) == origin
+    assert str(origin) == serialized
+    assert Origin.parse(serialized) == origin
 
 
 def test_a_wildcard_is_advertised_as_the_host_name() -> None:
@@ -96,25 +96,25 @@ def test_a_name_to_listen_on_is_advertised_as_the_address_that_was_bound() -> No
     assert Settings(peer_listen="0.0.0.0:7701").peer_address(Endpoint("0.0.0.0", 7701)) != "0.0.0.0:7701"
 
 
-def test_of_a_name_with_several_addresses_the_one_of_this_machine_is_bound(
+def test_name_with_several_addresses_binds_the_local_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    found = ["203.0.113.1", "127.0.0.1", "203.0.113.2"]
+    addresses = ["203.0.113.1", "127.0.0.1", "203.0.113.2"]
 
     def getaddrinfo(host: str, port: int, **options: object) -> list[tuple[object, ...]]:
         assert host == "nodes.example"
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (one, port)) for one in found]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (ip, port)) for ip in addresses]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    with closing(bind(Endpoint("nodes.example", 0))) as listening:
-        assert Endpoint.of(listening).host == "127.0.0.1"
-    found.remove("127.0.0.1")
+    with closing(bind(Endpoint("nodes.example", 0))) as listener:
+        assert Endpoint.from_socket(listener).host == "127.0.0.1"
+    addresses.remove("127.0.0.1")
     with pytest.raises(OSError, match="does not resolve to an address of this host"):
         bind(Endpoint("nodes.example", 0))
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
         ({"node": ""}, "node"),
         ({"cluster": "x" * 65}, "cluster"),
@@ -128,7 +128,7 @@ def test_of_a_name_with_several_addresses_the_one_of_this_machine_is_bound(
         ({"tag": ("=a",)}, "a tag's key must be 1 to 32"),
         ({"tag": ("rack=" + "a" * 65,)}, "its value at most 64"),
         ({"tag": ("rack=a", "rack=b")}, "'rack' is given twice"),
-        ({"tag": tuple(f"{number}=x" for number in range(17))}, "the limit is 16"),
+        ({"tag": tuple(f"{index}=x" for index in range(17))}, "the limit is 16"),
         ({"seeds": ("s:1",) * 257}, "at most 256"),
         ({"allow_origin": ("https://good.example", "*")}, "every web page .* list each origin"),
         ({"allow_host": ("kv.example", "https://kv.example")}, "without scheme and port, such as kv.example"),
@@ -145,13 +145,13 @@ def test_of_a_name_with_several_addresses_the_one_of_this_machine_is_bound(
         ({"allow_origin": ("http://h:1?a=b\n",)}, "write http://h:1$"),
     ],
 )
-def test_an_unusable_setting_is_named(changes: dict[str, object], said: str) -> None:
-    with pytest.raises(SettingsError, match=said) as caught:
+def test_error_names_the_invalid_setting(changes: dict[str, object], message: str) -> None:
+    with pytest.raises(SettingsError, match=message) as caught:
         Settings(**changes)  # type: ignore[arg-type]
     assert "\n" not in str(caught.value)
 
 
-def test_a_secret_is_read_without_its_newline_and_not_if_short(tmp_path: Path) -> None:
+def test_secret_is_stripped_and_its_length_is_checked(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_bytes(b"0123456789abcdef\n")
     assert Settings(secret_file=file).read_secrets() == (b"0123456789abcdef",)
@@ -174,16 +174,16 @@ def test_a_secret_is_read_without_its_newline_and_not_if_short(tmp_path: Path) -
         Tuning(inline_bytes_max=1 << 19),
     ],
 )
-def test_tuning_that_a_node_could_not_work_with_is_refused(tuning: Tuning) -> None:
+def test_invalid_tuning_is_rejected(tuning: Tuning) -> None:
     with pytest.raises(SettingsError, match="tuning"):
         Settings(tuning=tuning)
 
 
-def test_tags_are_told_in_order_of_their_keys() -> None:
+def test_tags_are_sorted_by_key() -> None:
     assert Settings(tag=("b=2", "a=1=1", "c=")).tags == (("a", "1=1"), ("b", "2"), ("c", ""))
 
 
-def test_the_profile_for_long_lines_waits_longer_and_is_usable() -> None:
+def test_wan_profile_is_valid_and_has_longer_timeouts() -> None:
     lan, wan = Tuning.of(Profile.LAN), Tuning.of(Profile.WAN)
     assert lan == Tuning()
     changed = {field.name for field in fields(Tuning) if getattr(lan, field.name) != getattr(wan, field.name)}

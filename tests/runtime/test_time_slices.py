@@ -4,32 +4,32 @@ import asyncio
 
 import pytest
 
-from kvgossip.runtime import time_slices as turns
+from kvgossip.runtime import time_slices
 
 
-def test_a_crowd_is_spread_over_iterations_and_a_cancelled_one_blocks_nobody(
+def test_waiters_are_spread_over_iterations_and_cancellation_blocks_none(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     steps: list[int] = []
-    monkeypatch.setattr(turns, "monotonic", lambda: len(steps) * turns.SLICE_S / 4)
+    monkeypatch.setattr(time_slices, "monotonic", lambda: len(steps) * time_slices.SLICE_S / 4)
 
     async def main() -> int:
-        shared = turns.TimeSlices()
+        slices = time_slices.TimeSlices()
 
-        async def step(number: int) -> None:
-            await shared.take()
-            steps.append(number)
+        async def step(index: int) -> None:
+            await slices.take()
+            steps.append(index)
 
-        tasks = [asyncio.create_task(step(number)) for number in range(200)]
+        tasks = [asyncio.create_task(step(index)) for index in range(200)]
         await asyncio.sleep(0)
         for task in tasks[100:150]:
             task.cancel()
-        most = len(steps)
+        max_per_iteration = len(steps)
         while not all(task.done() for task in tasks):
             before = len(steps)
             await asyncio.sleep(0)
-            most = max(most, len(steps) - before)
-        return most
+            max_per_iteration = max(max_per_iteration, len(steps) - before)
+        return max_per_iteration
 
     assert asyncio.run(main()) <= 10
     assert sorted(steps) == [*range(100), *range(150, 200)]

@@ -8,7 +8,7 @@ from kvgossip.security.auth.password_hash import PasswordHash, token_hash
 
 def password(text: str) -> str:
     """The line of a password."""
-    return f"password {PasswordHash.of(text, log_n=1, r=1, p=1)}"
+    return f"password {PasswordHash.from_password(text, log_n=1, r=1, p=1)}"
 
 
 def token(text: str) -> str:
@@ -18,7 +18,7 @@ def token(text: str) -> str:
 
 def write_accounts(path: Path, **accounts: list[str]) -> Path:
     """Write a file of accounts, each with its lines: ``ada=[password("sesame"), "write app/"]``."""
-    lines = [line for name, own in accounts.items() for line in (f"account {name}", *own)]
+    lines = [line for name, body in accounts.items() for line in (f"account {name}", *body)]
     path.write_text("\n".join(lines) + "\n")
     return path
 

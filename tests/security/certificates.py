@@ -15,26 +15,26 @@ def authority(name: str = "one") -> CA:
     return CA(organization_name=name)
 
 
-def write_authority(folder: Path, name: str = "one") -> Path:
-    path = folder / f"{name}-ca.pem"
+def write_authority(directory: Path, name: str = "one") -> Path:
+    path = directory / f"{name}-ca.pem"
     authority(name).cert_pem.write_to_path(path)
     return path
 
 
 def write_certificate(
-    path: Path, *, by: str = "one", begins: datetime | None = None, ends: datetime | None = None
+    path: Path, *, issuer: str = "one", not_before: datetime | None = None, not_after: datetime | None = None
 ) -> Path:
     """A new certificate with its key in one file."""
-    since = begins or (None if ends is None else datetime(2020, 1, 1, tzinfo=UTC))
-    made = authority(by).issue_cert(*NAMES, not_after=ends, not_before=since)
-    made.private_key_and_cert_chain_pem.write_to_path(path)
+    since = not_before or (None if not_after is None else datetime(2020, 1, 1, tzinfo=UTC))
+    issued = authority(issuer).issue_cert(*NAMES, not_after=not_after, not_before=since)
+    issued.private_key_and_cert_chain_pem.write_to_path(path)
     return path
 
 
-def write_pair(folder: Path, name: str = "node", *, by: str = "one") -> tuple[Path, Path]:
+def write_pair(directory: Path, name: str = "node", *, issuer: str = "one") -> tuple[Path, Path]:
     """A new certificate, and its key in a file of its own."""
-    made = authority(by).issue_cert(*NAMES)
-    cert, key = folder / f"{name}.pem", folder / f"{name}.key"
-    cert.write_bytes(b"".join(pem.bytes() for pem in made.cert_chain_pems))
-    made.private_key_pem.write_to_path(key)
+    issued = authority(issuer).issue_cert(*NAMES)
+    cert, key = directory / f"{name}.pem", directory / f"{name}.key"
+    cert.write_bytes(b"".join(pem.bytes() for pem in issued.cert_chain_pems))
+    issued.private_key_pem.write_to_path(key)
     return cert, key

@@ -18,7 +18,7 @@ def test_a_file_that_was_written_replaced_or_deleted_has_changed(tmp_path):
     assert watched.have_changed()
 
 
-def test_a_link_to_another_folder_counts_as_kubernetes_makes_them(tmp_path):
+def test_kubernetes_symlink_swap_is_detected(tmp_path):
     for name in ("first", "second"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "tls.crt").write_text("same")

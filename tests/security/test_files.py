@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security.files import write_whole
+from kvgossip.security.files import write_atomically
 from tests.faults.conftest import need
 from tests.suites import long
 
 
-def test_a_new_file_is_for_its_owner_alone(tmp_path: Path) -> None:
+def test_new_file_has_mode_0600(tmp_path: Path) -> None:
     path = tmp_path / "accounts"
-    write_whole(path, b"after")
+    write_atomically(path, b"after")
     assert path.read_text() == "after"
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
@@ -28,14 +28,14 @@ def test_a_file_keeps_its_mode_its_owner_and_its_link(tmp_path: Path, has_other_
         os.chown(path, 1234, 1235)
     owner = path.stat().st_uid, path.stat().st_gid
     link.symlink_to("accounts")
-    write_whole(link, b"after")
+    write_atomically(link, b"after")
     assert link.is_symlink()
     assert path.read_text() == "after"
     assert stat.S_IMODE(path.stat().st_mode) == 0o640
     assert (path.stat().st_uid, path.stat().st_gid) == owner
 
 
-def test_a_file_that_cannot_be_replaced_is_unchanged_and_nothing_is_left(
+def test_failed_write_keeps_the_file_and_removes_the_temporary(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "accounts"
@@ -46,6 +46,6 @@ def test_a_file_that_cannot_be_replaced_is_unchanged_and_nothing_is_left(
 
     monkeypatch.setattr(os, "replace", fail)
     with pytest.raises(PermissionError):
-        write_whole(path, b"after")
+        write_atomically(path, b"after")
     assert path.read_text() == "before"
     assert os.listdir(tmp_path) == ["accounts"]

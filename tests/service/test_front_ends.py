@@ -11,14 +11,14 @@ import pytest
 from kvgossip import AsyncClient, Node, Refused
 from kvgossip.api.http.problem import Problem
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.operation import ClientOperation
 from kvgossip.client.http.request import Call, Request
-from kvgossip.embedded.results import STATUS
+from kvgossip.embedded.results import STATUS_BY_REASON
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.gc.horizon import FIRST
+from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import Refusal
+from kvgossip.node.interface.results import RejectReason
 from kvgossip.service.errors import Reason
 
 TEXT, JSON, BYTES = "text/plain", "application/json", "application/octet-stream"
@@ -28,7 +28,7 @@ LATER = "later"
 
 
 def op(action, kind="kv", element=None, body=b"", type="", ttl=None, number=0):  # noqa: A002
-    return Operation(action, kind, "", element, body, type, ttl, number)
+    return ClientOperation(action, kind, "", element, body, type, ttl, number)
 
 
 def value(body, type=BYTES, *, has_ttl=False):  # noqa: A002
@@ -111,7 +111,7 @@ def outcome(action, status, problem, number):
 
 
 def values_in(documents, field):
-    return [(b64decode(one[field]), one["type"], "expires_ms" in one) for one in documents]
+    return [(b64decode(item[field]), item["type"], "expires_ms" in item) for item in documents]
 
 
 async def by_request(node, http, step):
@@ -141,23 +141,25 @@ async def by_batch(node, http, step):
     line["add"] = step.number if step.action == "add" else None
     body = json.dumps({name: field for name, field in line.items() if field is not None})
     async with http.post("/v1/batch", data=body) as reply:
-        found = json.loads(await reply.read())
-    if step.action != "get" or found["status"] >= 400:
-        return outcome(step.action, found["status"], found.get("problem"), found.get("number"))
-    return values_in(found["siblings"], "value") if step.kind == "mv" else values_in([found], "value_base64")
+        result = json.loads(await reply.read())
+    if step.action != "get" or result["status"] >= 400:
+        return outcome(step.action, result["status"], result.get("problem"), result.get("number"))
+    return (
+        values_in(result["siblings"], "value") if step.kind == "mv" else values_in([result], "value_base64")
+    )
 
 
 async def by_embedded(node, http, step):
     try:
-        found = await node._do(Call(Request("", "", operation=step), None))
+        result = await node._execute(Call(Request("", "", operation=step), None))
     except Refused as error:
         return error.problem
     if step.action == "get":
-        entries = found.entries if step.kind == "mv" else [found] * (found is not None)
-        return [(one.body, one.type, one.expires_ms is not None) for one in entries]
+        entries = result.entries if step.kind == "mv" else [result] * (result is not None)
+        return [(item.body, item.type, item.expires_ms is not None) for item in entries]
     if step.action == "touch":
-        return "done" if found else "missing"
-    return found if step.action == "add" else "created" if found.is_new else "done"
+        return "done" if result else "missing"
+    return result if step.action == "add" else "created" if result.is_new else "done"
 
 
 FRONT_ENDS = (by_request, by_batch, by_embedded)
@@ -165,9 +167,9 @@ FRONT_ENDS = (by_request, by_batch, by_embedded)
 
 @asynccontextmanager
 async def running():
-    (place,) = free_addresses(1)
-    async with Node(listen=place, peer_listen="127.0.0.1:0") as node:
-        yield node, f"http://{place}"
+    (address,) = free_addresses(1)
+    async with Node(listen=address, peer_listen="127.0.0.1:0") as node:
+        yield node, f"http://{address}"
 
 
 @pytest.mark.parametrize("writer", FRONT_ENDS)
@@ -200,44 +202,45 @@ async def use_everything(kv):
 
     tags, site = kv.sets["tags"], kv.maps["site"]
     first = await kv.set("a/1", {"n": 1}, copies=1)
-    found = [
+    results = [
         first.copies,
         await attempt(kv.set("a/1", 2, if_absent=True)),
         await attempt(kv.set("x" * 2_000, 1)),
     ]
-    found += [await attempt(kv.delete("a/1", if_match=etag)) for etag in ('"other"', "unquoted", None)]
-    found += [(await kv.get_entry("a/1")).etag == first.etag, await kv.touch("a/1", 60, if_match=first)]
+    results += [await attempt(kv.delete("a/1", if_match=etag)) for etag in ('"other"', "unquoted", None)]
+    results += [(await kv.get_entry("a/1")).etag == first.etag, await kv.touch("a/1", 60, if_match=first)]
     batch = kv.batch().get("a/2", "none").set("a/2", b"\xff").get("a/2").set("a/3", 1, ttl=0).delete("a/9")
-    found += [
-        getattr(one, "problem", getattr(one, "is_new", one)) for one in await batch.run(raise_errors=False)
+    results += [
+        getattr(item, "problem", getattr(item, "is_new", item))
+        for item in await batch.run(raise_errors=False)
     ]
     many = kv.batch()
     for number in range(1_200):
         many.set(f"b/{number:04}", number).get(f"b/{number:04}")
-    found += [
+    results += [
         (await many.run())[1::2],
         [pair async for pair in kv.items()],
         [key async for key in kv.list("a")],
     ]
-    found += [await kv.count("b/"), await kv.delete_prefix("b/"), await kv.get("a/2", max_staleness=5)]
-    found += [await kv.counter("n").add(2, name="once") for _ in range(2)] + [await kv.counter("n").get()]
+    results += [await kv.count("b/"), await kv.delete_prefix("b/"), await kv.get("a/2", max_staleness=5)]
+    results += [await kv.counter("n").add(2, name="once") for _ in range(2)] + [await kv.counter("n").get()]
     context = (await kv.mv.set("m", 1)).context
     await kv.mv.set("m", 2)
     await kv.mv.set("m", 3, context=context)
-    found += [
-        [(key, one.values) async for key, one in kv.mv.items()],
+    results += [
+        [(key, item.values) async for key, item in kv.mv.items()],
         await attempt(kv.mv.set("o", 1, context=context)),
     ]
-    found += [await tags.update("abc"[i] for i in range(3)), await tags.update(["c", "d"], ttl=60)]
-    found += [
+    results += [await tags.update("abc"[i] for i in range(3)), await tags.update(["c", "d"], ttl=60)]
+    results += [
         await tags.difference_update(["a", "z"]),
         await tags.pop(),
         await tags.has("c"),
         await tags.copy(),
     ]
     await site.update({"text": "t", "bytes": b"\0", "list": [1], "object": {"a": None}, "n": 4})
-    found += [await site.add("n", 3), await site.sum(), await site.count(), await site.setdefault("n", 0)]
-    found += [
+    results += [await site.add("n", 3), await site.sum(), await site.count(), await site.setdefault("n", 0)]
+    results += [
         await site.pop("text"),
         await site.copy(),
         await site.touch(60),
@@ -245,13 +248,13 @@ async def use_everything(kv):
     ]
     await site.replace({"only": 1})
     await tags.clear()
-    found += [await site.copy(), await tags.count(), await kv.sets.has("tags"), await kv.maps.count()]
+    results += [await site.copy(), await tags.count(), await kv.sets.has("tags"), await kv.maps.count()]
     changes = kv.watch("a/")
-    found += [(await anext(changes)).value for _ in range(2)]
+    results += [(await anext(changes)).value for _ in range(2)]
     await kv.resume(kv.session).delete("a/2")
-    found += [await anext(changes), await kv.resume("forged").get("a/1"), kv.resume(None).session]
+    results += [await anext(changes), await kv.resume("forged").get("a/1"), kv.resume(None).session]
     await changes.aclose()
-    return found
+    return results
 
 
 @pytest.mark.long
@@ -280,10 +283,10 @@ def test_a_batch_reads_an_element_after_the_ttl_that_it_gave_its_collection():
 
 
 def test_every_reason_has_the_same_status_in_all_front_ends():
-    assert {refusal.value for refusal in Refusal} <= {reason.value for reason in Reason}
+    assert {rejection.value for rejection in RejectReason} <= {reason.value for reason in Reason}
     for reason in Reason:
         problem = Problem[reason.name]
-        assert (problem.type, problem.status) == (f"/problems/{reason.value}", STATUS[reason])
+        assert (problem.type, problem.status) == (f"/problems/{reason.value}", STATUS_BY_REASON[reason])
 
 
 def test_a_range_delete_that_finds_only_tombstones_adds_them_to_the_session():
@@ -294,7 +297,7 @@ def test_a_range_delete_that_finds_only_tombstones_adds_them_to_the_session():
             again = node.resume()
             assert await again.delete_prefix("p/") == 0
             (tombstone,) = node._node.replica.get(b"\1p/1").dots()
-            assert decode_session(node._node.secret, again.session).shown.covers(tombstone)
+            assert decode_session(node._node.secret, again.session).observed.covers(tombstone)
 
     asyncio.run(main())
 
@@ -316,14 +319,14 @@ def test_an_embedded_node_gives_up_a_lost_session_once_and_keeps_its_later_write
     async def main():
         async with running() as (node, _):
             secret = node._node.secret
-            lost = encode_session(secret, Session(NodeClock({7: ((1, 1),)})), FIRST)
+            lost = encode_session(secret, Session(NodeClock({7: ((1, 1),)})), INITIAL_HORIZON)
             resumed = node.resume(f"{lost}, not a token!")
             await asyncio.gather(resumed.set("w", 1), resumed.get("q", max_staleness=60))
-            shown = decode_session(secret, resumed.session).shown
-            assert shown.covers(node._node.replica.get(b"\1w").dot)
-            assert node.resume(lost)._caller.may_enter()
+            observed = decode_session(secret, resumed.session).observed
+            assert observed.covers(node._node.replica.get(b"\1w").dot)
+            assert node.resume(lost)._caller.can_serve_now()
             await node.get("w")
-        assert decode_session(secret, node.session).shown == shown
+        assert decode_session(secret, node.session).observed == observed
         assert caplog.text.count("starts a new session") == 1
 
     asyncio.run(main())

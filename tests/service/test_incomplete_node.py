@@ -16,7 +16,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.retry import remove
-from kvgossip.node.lifecycle import bootstrap as catching_up
+from kvgossip.node.lifecycle import bootstrap
 from kvgossip.node.replica import Replica
 from tests.api.server import TIMEOUT_S
 from tests.faults.calls import until
@@ -35,14 +35,14 @@ def interrupted(data_dir, **settings):
     """Run a node that was restarted while bootstrapping, and whose source is gone."""
     with redis_port(data_dir=data_dir) as port:
         port.http.call("PUT", "/v1/history/kv?prefix=&keep=1d")
-        stage_meta = port.node.replica._staging.stage_meta
+        stage_meta = port.node.replica._group_commit.stage_meta
         redis = port.connect()
         redis.pipeline("SET k 1", "HSET h f 1", "SADD s m")
-        port.http.loop.call_soon_threadsafe(stage_meta, catching_up.META_FIRST_COPY, catching_up._BEGUN)
+        port.http.loop.call_soon_threadsafe(stage_meta, bootstrap.META_BOOTSTRAP, bootstrap._RECORD_COPYING)
         assert redis("SET k 1") == "OK"
     with socket.socket() as silent, pytest.MonkeyPatch.context() as patch:
         silent.bind(("127.0.0.1", 0))
-        patch.setattr(catching_up, "GIVEN_UP_MS", 50)
+        patch.setattr(bootstrap, "SOURCE_TIMEOUT_MS", 50)
         with redis_port(
             data_dir=data_dir, seeds=(f"127.0.0.1:{silent.getsockname()[1]}",), **settings
         ) as port:

@@ -13,10 +13,10 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.node.interface.results import Refusal, Refused, Written
+from kvgossip.node.interface.results import Rejected, RejectReason, Written
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import CLOCK_RECORD, Ledger
-from kvgossip.sim.world.history import History, Operation
+from kvgossip.sim.world.disk_oracle import CLOCK_RECORD, DiskOracle
+from kvgossip.sim.world.history import ClientWrite, History
 from kvgossip.store.interface import Batch, RowChange
 
 KV = make_key(Kind.KV, b"k")
@@ -27,8 +27,8 @@ def dot(node: int, counter: int) -> Dot:
     return Dot(ReplicaId(node), counter)
 
 
-def kv(where: Dot, stamp: int, body: bytes | None) -> LwwRegister:
-    return LwwRegister(where, Stamp(stamp), None if body is None else Value(body))
+def kv(write_dot: Dot, stamp: int, body: bytes | None) -> LwwRegister:
+    return LwwRegister(write_dot, Stamp(stamp), None if body is None else Value(body))
 
 
 def mv(seen: Iterable[Dot], *siblings: tuple[Dot, bytes | None]) -> MvRegister:
@@ -48,19 +48,19 @@ def clock(*dots: Dot) -> NodeClock:
     return NodeClock().with_dots(dots)
 
 
-class Story:
+class ScriptedHistory:
     """Nodes n1 to n3, whose replica ids are 1 to 3, and one checker."""
 
     def __init__(self, checker: type[Checker]) -> None:
         self.history = History()
-        self.ledger = Ledger()
+        self.oracle = DiskOracle()
         self.now_us = 0
         self.replicas: dict[int, ReplicaId] = {}
         """The ids of nodes that do not end with their number as replica id."""
         for number in (1, 2, 3):
-            self.ledger.add_node(f"n{number}")
-            self.ledger.note_writer(ReplicaId(number), f"n{number}")
-        self.checker = checker(self.history, self.ledger)
+            self.oracle.add_node(f"n{number}")
+            self.oracle.record_writer(ReplicaId(number), f"n{number}")
+        self.checker = checker(self.history, self.oracle)
 
     def invoke(
         self,
@@ -70,24 +70,24 @@ class Story:
         *,
         context: VersionVector | None = None,
         before: Entry | None = None,
-        shown: Iterable[bytes] = (),
-    ) -> Operation:
+        observed: Iterable[bytes] = (),
+    ) -> ClientWrite:
         """``shown``: the values that the client had been shown when it got ``context``."""
-        operation = Operation(
+        operation = ClientWrite(
             node=f"n{node}",
             key=key,
             value=None if body is None else Value(body),
             context=context,
             before=before,
             invoked_us=self.now_us,
-            shown=frozenset((value, "") for value in shown),
+            observed=frozenset((value, "") for value in observed),
         )
         self.history.invoke(operation)
         return operation
 
-    def disk(self, node: int, rows: dict[Key, Entry], *dots: Dot) -> None:
+    def persist(self, node: int, rows: dict[Key, Entry], *dots: Dot) -> None:
         """A batch of ``rows`` becomes durable; from now on the clock covers ``dots`` as well."""
-        disk = self.ledger.disks[f"n{node}"]
+        disk = self.oracle.disks[f"n{node}"]
         batch = Batch()
         for key, entry in rows.items():
             data = encode_entry(entry)
@@ -97,18 +97,20 @@ class Story:
                 RowChange(key, key_hash(0, key), entry_digest(0, key, data), data, old_digest)
             )
         batch.meta[CLOCK_RECORD] = encode_clock(disk.clock.with_dots(dots))
-        self.checker.on_durable(self.ledger.apply(f"n{node}", batch))
+        self.checker.on_durable(self.oracle.apply(f"n{node}", batch))
 
-    def ack(self, operation: Operation, where: Dot, stamp: int, context: VersionVector | None = None) -> None:
-        written = Written(where, Stamp(stamp), "", created=False, context=context)
-        disk = self.ledger.disks[operation.node]
+    def ack(
+        self, operation: ClientWrite, write_dot: Dot, stamp: int, context: VersionVector | None = None
+    ) -> None:
+        written = Written(write_dot, Stamp(stamp), "", created=False, context=context)
+        disk = self.oracle.disks[operation.node]
         self.history.acknowledge(operation, written, self.now_us)
         disk.acked.add(operation.number)
         self.checker.on_acked(operation)
 
-    def refuse(self, operation: Operation, reason: Refusal) -> None:
-        self.history.refuse(operation, Refused(reason, ""), self.now_us)
-        self.checker.on_refused(operation)
+    def reject(self, operation: ClientWrite, reason: RejectReason) -> None:
+        self.history.reject(operation, Rejected(reason, ""), self.now_us)
+        self.checker.on_rejected(operation)
 
     def write(
         self,
@@ -119,22 +121,22 @@ class Story:
         *,
         context: VersionVector | None = None,
         before: Entry | None = None,
-        shown: Iterable[bytes] = (),
-    ) -> Operation:
+        observed: Iterable[bytes] = (),
+    ) -> ClientWrite:
         """A write that succeeds. Its dot is the greatest of those in ``entry`` that its node issued."""
-        operation = self.invoke(node, key, body, context=context, before=before, shown=shown)
-        where = max(d for d in entry.dots() if d.writer == node)
-        self.disk(node, {key: entry}, *entry.dots(), where)
-        answered = entry.cover if isinstance(entry, MvRegister) else None
-        stamp = where.counter if isinstance(entry, MvRegister) else entry.stamp
-        self.ack(operation, where, stamp, answered)
+        operation = self.invoke(node, key, body, context=context, before=before, observed=observed)
+        write_dot = max(d for d in entry.dots() if d.writer == node)
+        self.persist(node, {key: entry}, *entry.dots(), write_dot)
+        returned = entry.version_vector if isinstance(entry, MvRegister) else None
+        stamp = write_dot.counter if isinstance(entry, MvRegister) else entry.stamp
+        self.ack(operation, write_dot, stamp, returned)
         return operation
 
     def settle(self, *nodes: int) -> None:
         """End the run: the given nodes answer what their disks hold."""
         states = []
         for node in nodes:
-            disk = self.ledger.disks[f"n{node}"]
+            disk = self.oracle.disks[f"n{node}"]
             replica = self.replicas.get(node, ReplicaId(node))
             states.append(
                 NodeState(f"n{node}", f"{disk.root:032x}", disk.clock, dict(disk.rows), replica, replica)
@@ -143,5 +145,5 @@ class Story:
 
     def restart(self, node: int, rows: dict[Key, Entry] | None = None) -> None:
         """Restart a node. If ``rows`` is given, it finds these instead of what it had."""
-        disk = self.ledger.disks[f"n{node}"]
+        disk = self.oracle.disks[f"n{node}"]
         self.checker.on_restarted(f"n{node}", disk.rows if rows is None else rows, disk.clock)

@@ -9,7 +9,7 @@ from kvgossip.sim.churn import KEPT_KEYS, NODE_COUNT, Churn, key_of
 @pytest.mark.long
 @pytest.mark.timeout(2_400)  # a thousand replacements can exceed the default on a busy machine
 @pytest.mark.parametrize("replacements", [60, 1_000])
-def test_members_are_forgotten_tombstones_go_and_tokens_stay_short(replacements: int) -> None:
+def test_member_lists_tombstones_and_tokens_stay_bounded(replacements: int) -> None:
     report = Churn(seed=1).run(replacements)
     assert len(report.crashed) > replacements // 10
     assert report.members_peak <= 4 * NODE_COUNT

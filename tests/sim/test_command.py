@@ -16,7 +16,7 @@ def test_a_seed_is_reported_with_the_faults_that_took_effect(capsys: pytest.Capt
     assert "1 of 1 seeds kept every promise" in out
 
 
-def test_a_broken_promise_is_named_with_the_command_that_replays_it(
+def test_violation_is_reported_with_its_replay_command(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     command = ["sim", "check", "--first", "0", "--seeds", "1", "--mutant", "acknowledged-before-commit"]
@@ -29,13 +29,13 @@ def test_a_broken_promise_is_named_with_the_command_that_replays_it(
 
 
 def test_a_trace_shows_every_event(capsys: pytest.CaptureFixture[str]) -> None:
-    part = ["--windows", "none", "--clients", "0", "--writes", "10", "--trace"]
-    assert main(["sim", "check", "--first", "3", "--seeds", "1", *part]) == 0
+    options = ["--windows", "none", "--clients", "0", "--writes", "10", "--trace"]
+    assert main(["sim", "check", "--first", "3", "--seeds", "1", *options]) == 0
     out = capsys.readouterr().out
     assert " n0 start 1\n" in out
     assert " send RumorPush to " in out
 
 
-def test_an_unknown_mutant_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_mutant_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "check", "--mutant", "none"]) == 1
     assert "there is no mutant none" in capsys.readouterr().err

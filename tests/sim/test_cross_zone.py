@@ -7,27 +7,26 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.model.crdt.value import Value
 from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
-from kvgossip.sim.experiments import cross_zone as crossings
-from kvgossip.sim.experiments import report
-from kvgossip.sim.experiments.markdown import with_band
+from kvgossip.sim.experiments import cross_zone, report
+from kvgossip.sim.experiments.markdown import format_sample
 from kvgossip.sim.experiments.result import summarize
 from kvgossip.sim.run import Case, run_case
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.frames import FrameContents
-from tests.sim.scripted_history import KV, Story, dot, kv
+from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv
 
 PUSH, GIVE = (FrameContents(name, entries=((KV, kv(dot(1, 1), 10, b"a")),)) for name in ("RumorPush", "Give"))
 
 
 def written_at_n1(*, is_steady: bool) -> WritesCrossOnce:
     """n1 is alone in its zone; n2 and n3 are in another."""
-    story = Story(WritesCrossOnce)
-    story.ledger.zones.update(n1="a", n2="b", n3="b")
-    story.invoke(1, KV, b"a")
-    assert isinstance(story.checker, WritesCrossOnce)
+    script = ScriptedHistory(WritesCrossOnce)
+    script.oracle.zones.update(n1="a", n2="b", n3="b")
+    script.invoke(1, KV, b"a")
+    assert isinstance(script.checker, WritesCrossOnce)
     if is_steady:
-        story.checker.on_steady_write("n1", Value(b"a"))
-    return story.checker
+        script.checker.on_steady_write("n1", Value(b"a"))
+    return script.checker
 
 
 def test_in_steady_state_a_write_is_pushed_into_a_zone_only_once() -> None:
@@ -66,25 +65,25 @@ def test_a_run_with_zones_reports_the_crossings_of_its_steady_writes() -> None:
 
 
 @pytest.mark.long
-def test_an_entry_crosses_about_once_and_the_page_says_so(
+def test_entry_crosses_zones_about_once_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(crossings, "KEYS", 100)
+    monkeypatch.setattr(cross_zone, "KEYS", 100)
     assert main(["sim", "crossings", "--zones", "2", "--seeds", "1", "--out", str(tmp_path)]) == 0
     results = report.read_all(tmp_path)
     (row,) = results["crossings"].rows
     assert {name: 1 <= sample.mean <= 1.1 for name, sample in row.figures.items()} == dict.fromkeys(
-        crossings.FIGURES, True
+        cross_zone.METRICS, True
     )
     assert "## Traffic between zones" in report.page(results, ".")
 
 
 def test_a_table_shows_the_median_if_the_experiment_asks_for_it() -> None:
-    assert with_band(summarize([1, 1, 4])) == "2 (1–4)"
-    assert with_band(summarize([1, 1, 4], with_median=True)) == "1 (1–4)"
+    assert format_sample(summarize([1, 1, 4])) == "2 (1–4)"
+    assert format_sample(summarize([1, 1, 4], with_median=True)) == "1 (1–4)"
 
 
-def test_one_zone_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_single_zone_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["sim", "crossings", "--zones", "1"])
     assert "numbers from 2 to 8" in capsys.readouterr().err

@@ -6,18 +6,18 @@ import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.fault import Fault, Injected
+from kvgossip.sim.world.fault import Fault, FaultCounts
 from kvgossip.sim.world.scheduler import SECOND, Scheduler
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
 
-class Machine:
+class DiskHarness:
     """A disk, and what became of its commits."""
 
     def __init__(self, seed: int = 1) -> None:
         self.scheduler = Scheduler()
-        self.injected = Injected()
+        self.injected = FaultCounts()
         self.durable: list[Batch] = []
         self.reports: list[StoreError | None] = []
         self.disk = SimDisk(
@@ -37,95 +37,95 @@ class Machine:
 
         self.disk.commit(batch, report)
 
-    def pass_us(self, us: int) -> None:
+    def advance_us(self, us: int) -> None:
         self.scheduler.run_until(self.scheduler.now_us + us)
 
-    def holds(self, name: str) -> bool:
+    def contains(self, name: str) -> bool:
         return self.disk.store.get_meta(name) is not None
 
 
-def test_a_commit_is_shown_once_it_is_reported() -> None:
-    machine = Machine()
-    machine.commit("a")
-    machine.pass_us(SECOND)
-    assert machine.reports == [None]
-    assert machine.holds("a")
-    assert len(machine.durable) == 1
+def test_commit_is_visible_once_reported() -> None:
+    harness = DiskHarness()
+    harness.commit("a")
+    harness.advance_us(SECOND)
+    assert harness.reports == [None]
+    assert harness.contains("a")
+    assert len(harness.durable) == 1
 
 
 @pytest.mark.parametrize("is_power_loss", [False, True])
-def test_what_was_reported_survives_everything(is_power_loss: bool) -> None:
-    machine = Machine()
-    machine.commit("a")
-    machine.pass_us(SECOND)
-    machine.commit("b")
-    machine.disk.crash(is_power_loss=is_power_loss)
-    assert machine.holds("a")
-    assert not machine.holds("b"), "it was only staged"
-    machine.pass_us(SECOND)
-    assert machine.reports == [None], "a process that has ended gets no report"
+def test_reported_commit_survives_any_crash(is_power_loss: bool) -> None:
+    harness = DiskHarness()
+    harness.commit("a")
+    harness.advance_us(SECOND)
+    harness.commit("b")
+    harness.disk.crash(is_power_loss=is_power_loss)
+    assert harness.contains("a")
+    assert not harness.contains("b"), "it was only staged"
+    harness.advance_us(SECOND)
+    assert harness.reports == [None], "a process that has ended gets no report"
 
 
-def test_a_kill_keeps_what_the_system_has_cached() -> None:
-    machine = Machine()
-    machine.commit("a")
-    machine.pass_us(500)
-    assert not machine.durable
-    machine.disk.crash(is_power_loss=False)
-    assert machine.holds("a")
-    assert len(machine.durable) == 1
+def test_cached_commit_survives_a_kill() -> None:
+    harness = DiskHarness()
+    harness.commit("a")
+    harness.advance_us(500)
+    assert not harness.durable
+    harness.disk.crash(is_power_loss=False)
+    assert harness.contains("a")
+    assert len(harness.durable) == 1
 
 
-def test_a_power_loss_may_keep_or_lose_what_was_cached() -> None:
+def test_cached_commit_may_or_may_not_survive_a_power_loss() -> None:
     kept = set()
     for seed in range(20):
-        machine = Machine(seed)
-        machine.commit("a")
-        machine.pass_us(500)
-        machine.disk.crash(is_power_loss=True)
-        assert machine.holds("a") == bool(machine.durable)
-        kept.add(machine.holds("a"))
+        harness = DiskHarness(seed)
+        harness.commit("a")
+        harness.advance_us(500)
+        harness.disk.crash(is_power_loss=True)
+        assert harness.contains("a") == bool(harness.durable)
+        kept.add(harness.contains("a"))
     assert kept == {False, True}
 
 
-def test_what_is_durable_and_not_reported_survives_a_power_loss() -> None:
-    machine = Machine()
-    machine.commit("a")
-    while not machine.durable:
-        machine.pass_us(1)
-    assert machine.reports == []
-    machine.disk.crash(is_power_loss=True)
-    assert machine.holds("a")
+def test_durable_unreported_commit_survives_a_power_loss() -> None:
+    harness = DiskHarness()
+    harness.commit("a")
+    while not harness.durable:
+        harness.advance_us(1)
+    assert harness.reports == []
+    harness.disk.crash(is_power_loss=True)
+    assert harness.contains("a")
 
 
-def test_a_refused_commit_leaves_nothing_and_the_next_one_works() -> None:
-    machine = Machine()
-    machine.disk.refusal_rate = 1.0
-    machine.commit("a")
-    machine.pass_us(SECOND)
-    machine.disk.refusal_rate = 0.0
-    machine.disk.is_full = True
-    machine.commit("b")
-    machine.pass_us(SECOND)
-    machine.disk.is_full = False
-    machine.commit("c")
-    machine.pass_us(SECOND)
-    assert [type(report) for report in machine.reports] == [CommitRefusedError, StoreFullError, type(None)]
-    assert [machine.holds(name) for name in "abc"] == [False, False, True]
-    assert machine.injected == {Fault.COMMIT_REFUSED: 1, Fault.DISK_FULL: 1}
+def test_rejected_commit_stores_nothing_and_the_next_succeeds() -> None:
+    harness = DiskHarness()
+    harness.disk.refusal_rate = 1.0
+    harness.commit("a")
+    harness.advance_us(SECOND)
+    harness.disk.refusal_rate = 0.0
+    harness.disk.is_full = True
+    harness.commit("b")
+    harness.advance_us(SECOND)
+    harness.disk.is_full = False
+    harness.commit("c")
+    harness.advance_us(SECOND)
+    assert [type(report) for report in harness.reports] == [CommitRefusedError, StoreFullError, type(None)]
+    assert [harness.contains(name) for name in "abc"] == [False, False, True]
+    assert harness.injected == {Fault.COMMIT_REFUSED: 1, Fault.DISK_FULL: 1}
 
 
 def test_a_failed_sync_is_decided_by_the_next_start() -> None:
     kept = set()
     for seed in range(20):
-        machine = Machine(seed)
-        machine.disk.fails_next_sync = True
-        machine.commit("a")
-        machine.pass_us(SECOND)
-        assert [type(report) for report in machine.reports] == [OutcomeUnknownError]
-        assert machine.disk.is_doubtful
-        assert not machine.durable
-        machine.disk.crash(is_power_loss=False)
-        assert machine.holds("a") == bool(machine.durable)
-        kept.add(machine.holds("a"))
+        harness = DiskHarness(seed)
+        harness.disk.fails_next_sync = True
+        harness.commit("a")
+        harness.advance_us(SECOND)
+        assert [type(report) for report in harness.reports] == [OutcomeUnknownError]
+        assert harness.disk.is_in_doubt
+        assert not harness.durable
+        harness.disk.crash(is_power_loss=False)
+        assert harness.contains("a") == bool(harness.durable)
+        kept.add(harness.contains("a"))
     assert kept == {False, True}

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
-from kvgossip.sim.epidemic import PAPER, Epidemic, News
+from kvgossip.sim.epidemic import PAPER, Epidemic, FeedbackRule
 
 pytestmark = pytest.mark.long
 
@@ -30,7 +30,7 @@ class Means(NamedTuple):
 @cache
 def spread(tuning: Tuning) -> Means:
     """The means over the seeds. ``Epidemic(1_000, tuning, seed, news=...).run()`` replays one."""
-    runs = [Epidemic(NODES, tuning, seed, news=News.AS_IN_PAPER).run() for seed in SEEDS]
+    runs = [Epidemic(NODES, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run() for seed in SEEDS]
     return Means(
         residue=mean(run.residue for run in runs),
         traffic=mean(run.traffic for run in runs),
@@ -40,17 +40,17 @@ def spread(tuning: Tuning) -> Means:
 
 
 @pytest.mark.parametrize(("k", "residue", "traffic"), [(1, 0.18, 1.7), (2, 0.037, 3.3), (3, 0.011, 4.5)])
-def test_push_with_feedback_and_counter_is_table_1(k: int, residue: float, traffic: float) -> None:
-    got = spread(replace(PAPER, rumor_k=k))
-    assert got.residue == pytest.approx(residue, rel=0.4, abs=0.004)
-    assert got.traffic == pytest.approx(traffic, rel=0.1)
+def test_push_with_feedback_and_counter_matches_table_1(k: int, residue: float, traffic: float) -> None:
+    measured = spread(replace(PAPER, rumor_k=k))
+    assert measured.residue == pytest.approx(residue, rel=0.4, abs=0.004)
+    assert measured.traffic == pytest.approx(traffic, rel=0.1)
 
 
 @pytest.mark.parametrize(("k", "residue", "traffic"), [(1, 0.96, 0.04), (2, 0.20, 1.6), (3, 0.060, 2.8)])
-def test_push_blind_and_coin_is_table_2(k: int, residue: float, traffic: float) -> None:
-    got = spread(replace(PAPER, rumor_k=k, rumor_feedback=False, rumor_coin=True))
-    assert got.residue == pytest.approx(residue, rel=0.4, abs=0.05)
-    assert got.traffic == pytest.approx(traffic, rel=0.3, abs=0.1)
+def test_blind_push_with_coin_matches_table_2(k: int, residue: float, traffic: float) -> None:
+    measured = spread(replace(PAPER, rumor_k=k, rumor_feedback=False, rumor_coin=True))
+    assert measured.residue == pytest.approx(residue, rel=0.4, abs=0.05)
+    assert measured.traffic == pytest.approx(traffic, rel=0.3, abs=0.1)
 
 
 def test_a_greater_k_leaves_less_residue_for_more_traffic() -> None:
@@ -86,15 +86,15 @@ def test_push_pull_is_the_fastest() -> None:
     assert both.residue < push.residue
 
 
-def test_informed_targets_save_contacts_where_nodes_are_few() -> None:
+def test_informed_targets_reduce_residue_in_small_clusters() -> None:
     """Among 1,000 nodes a peer is hardly ever met twice, so there it makes no difference."""
 
-    def few(targets: RumorTargets) -> tuple[float, float]:
+    def small_cluster(targets: RumorTargets) -> tuple[float, float]:
         tuning = replace(PAPER, rumor_k=2, rumor_targets=targets)
         runs = [Epidemic(8, tuning, seed).run() for seed in range(200)]
         return mean(run.residue for run in runs), mean(run.traffic for run in runs)
 
-    uniform, informed = few(RumorTargets.UNIFORM), few(RumorTargets.INFORMED)
+    uniform, informed = small_cluster(RumorTargets.UNIFORM), small_cluster(RumorTargets.INFORMED)
     assert informed[0] < uniform[0] * 0.8
     many_uniform = spread(replace(PAPER, rumor_k=2))
     many_informed = spread(replace(PAPER, rumor_k=2, rumor_targets=RumorTargets.INFORMED))

@@ -17,21 +17,19 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.config import RumorDirection, Tuning
 from kvgossip.model.ids import Address
-from kvgossip.sim.epidemic import PAPER, Epidemic, News, Others, in_cycles
-from kvgossip.sim.experiments import demers, loss, partition, spread
-from kvgossip.sim.experiments import failure_detection as detect
-from kvgossip.sim.experiments import full_replicas as whole
+from kvgossip.sim.epidemic import PAPER, Epidemic, FeedbackRule, PeerAddresses, in_cycles
+from kvgossip.sim.experiments import demers, failure_detection, full_replicas, loss, partition, spread
 from kvgossip.sim.experiments.markdown import result_table
-from kvgossip.sim.experiments.result import Row, Sample, from_json, summarize
-from kvgossip.sim.experiments.sweep import Outcome, Run, Task, make_row, sweep
+from kvgossip.sim.experiments.result import ResultRow, Sample, from_json, summarize
+from kvgossip.sim.experiments.sweep import Measurement, Run, Task, make_row, sweep
 
 pytestmark = pytest.mark.long
 
-SHIPPED = Tuning().rumor_k
+DEFAULT_RUMOR_K = Tuning().rumor_k
 
 
 @cache
-def endless(nodes: int) -> Row:
+def endless(nodes: int) -> ResultRow:
     """A run at fan-out 2 in which no node loses interest."""
     seeds = range(3 if nodes > 100 else 20)
     return next(sweep(spread.run, [Task(setting(nodes, 2, spread.NEVER), seeds)]))
@@ -42,90 +40,93 @@ def setting(nodes: int, fanout: int, interest: int | str) -> dict[str, int | flo
 
 
 @pytest.mark.parametrize(("nodes", "rounds"), [(10, 4), (100, 7), (1_000, 10)])
-def test_rounds_at_fan_out_2_are_those_of_the_literature(nodes: int, rounds: int) -> None:
+def test_rounds_at_fan_out_2_match_the_literature(nodes: int, rounds: int) -> None:
     t_last = endless(nodes).figures["t_last"]
     assert t_last.mean == pytest.approx(rounds, abs=1.0)
 
 
-def test_ten_times_the_nodes_cost_the_same_number_of_rounds_again() -> None:
+def test_rounds_grow_logarithmically_with_cluster_size() -> None:
     last = [endless(nodes).figures["t_last"].mean for nodes in (10, 100, 1_000)]
     assert [later - earlier for earlier, later in pairwise(last)] == pytest.approx([3.25, 3.25], abs=1.0)
 
 
-def test_who_lacks_the_rumor_follows_from_the_updates_sent_alone() -> None:
+def test_informed_fraction_depends_only_on_the_updates_sent() -> None:
     """N(1 - e^(-m/N)) for m updates to random nodes."""
     run = Epidemic(1_000, in_cycles(Tuning(fanout=2, rumor_k=5)), 3).run()
     for reached, sent in zip(run.reached, run.sent, strict=True):
         assert reached / 1_000 == pytest.approx(1 - exp(-sent / 1_000), abs=0.03)
 
 
-def test_pull_is_table_3() -> None:
+def test_pull_matches_table_3() -> None:
     tuning = replace(PAPER, rumor_direction=RumorDirection.PULL)
-    runs = [Epidemic(1_000, tuning, seed, news=News.AS_IN_PAPER).run() for seed in range(4)]
-    said = demers.printed({"table": 3, "k": 1})
-    for name, value in said.items():
-        assert said[name].agrees(summarize([getattr(run, name) for run in runs])), (name, value)
+    runs = [Epidemic(1_000, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run() for seed in range(4)]
+    published = demers.published({"table": 3, "k": 1})
+    for name, value in published.items():
+        assert published[name].agrees(summarize([getattr(run, name) for run in runs])), (name, value)
 
 
 def test_the_pulls_of_one_cycle_count_once() -> None:
     """Without the footnote of Table 3 each useless pull would count, and fewer would be answered."""
     tuning = replace(PAPER, rumor_direction=RumorDirection.PULL)
     for seed in range(3):
-        by_footnote = Epidemic(300, tuning, seed, news=News.AS_IN_PAPER).run()
+        by_footnote = Epidemic(300, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run()
         each_counts = Epidemic(300, tuning, seed).run()
         assert by_footnote.traffic > 1.1 * each_counts.traffic
 
 
-def test_whole_replicas_spread_a_rumor_as_the_rumor_machines_alone() -> None:
+def test_full_replicas_match_the_simplified_model() -> None:
     """The simplified model and whole replicas agree within three standard errors."""
-    task = Task(setting(30, 2, SHIPPED), range(30))
-    full, light = whole.run_task(task), next(sweep(spread.run, [replace(task, seeds=range(200))]))
+    task = Task(setting(30, 2, DEFAULT_RUMOR_K), range(30))
+    full, simplified = (
+        full_replicas.run_task(task),
+        next(sweep(spread.run, [replace(task, seeds=range(200))])),
+    )
     for name in ("residue", "traffic", "t_avg", "t_last", "bytes a node"):
-        one, other = full.figures[name], light.figures[name]
-        allowed = 3 * (one.error**2 + other.error**2) ** 0.5 + 0.02 * other.mean
-        assert abs(one.mean - other.mean) <= allowed, (name, one, other)
+        first, second = full.figures[name], simplified.figures[name]
+        allowed = 3 * (first.error**2 + second.error**2) ** 0.5 + 0.02 * second.mean
+        assert abs(first.mean - second.mean) <= allowed, (name, first, second)
 
 
-def test_a_run_is_its_setting_and_seed_in_any_process() -> None:
-    task = Task(setting(50, 2, SHIPPED), range(4))
+def test_run_is_deterministic_across_processes() -> None:
+    task = Task(setting(50, 2, DEFAULT_RUMOR_K), range(4))
     with ProcessPoolExecutor(2) as pool:
-        one, other = next(sweep(spread.run, [task])), next(sweep(spread.run, [task], pool))
-    assert one.curves == other.curves
-    assert one.figures["t_avg"] == other.figures["t_avg"]
+        first, second = next(sweep(spread.run, [task])), next(sweep(spread.run, [task], pool))
+    assert first.curves == second.curves
+    assert first.figures["t_avg"] == second.figures["t_avg"]
 
 
-def test_the_others_are_all_but_me() -> None:
+def test_peer_addresses_exclude_the_local_node() -> None:
     addresses = [Address(f"n{number}:1") for number in range(5)]
     index = {address: number for number, address in enumerate(addresses)}
     for me in range(5):
-        others = Others(addresses, index, me)
+        others = PeerAddresses(addresses, index, me)
         assert list(others) == [a for a in addresses if a != addresses[me]]
         assert len(others) == 4
         assert addresses[me] not in others
         assert all(address in others for address in others)
 
 
-def test_a_sample_has_its_mean_its_error_and_nine_of_ten_seeds() -> None:
+def test_sample_has_mean_standard_error_and_90_percent_range() -> None:
     values = [float(value) for value in range(101)]
     assert summarize(values) == Sample(50, stdev(values) / 101**0.5, 5, 95)
     assert fmean(values) == 50
 
 
-def test_a_printed_figure_is_as_sure_as_its_digits() -> None:
-    figure = demers.printed({"table": 3, "k": 2})["residue"]
+def test_tolerance_of_a_published_value_follows_its_digits() -> None:
+    figure = demers.published({"table": 3, "k": 2})["residue"]
     assert figure.rounding == pytest.approx(0.05e-4)
     assert figure.agrees(Sample(5.8e-4 * 1.09, 0, 0, 0))
     assert not figure.agrees(Sample(5.8e-4 * 1.11, 0, 0, 0))
     assert figure.agrees(Sample(5.8e-4 * 1.2, 0.5e-4, 0, 0))
-    assert demers.printed({"table": 3, "k": 4}) == {}
+    assert demers.published({"table": 3, "k": 4}) == {}
 
 
-def test_runs_go_on_until_the_residue_is_sure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_runs_continue_until_the_residue_is_precise(monkeypatch: pytest.MonkeyPatch) -> None:
     misses = iter([0.0, 2.0] * 400)
-    monkeypatch.setattr(demers, "run", lambda setting, seed: Outcome({"residue": next(misses)}))
-    assert demers.run_until_sure({"table": 1, "k": 1}, 60).seed_count == 420
-    assert demers.run_until_sure({"table": 3, "k": 5}, 60).seed_count == demers.RUNS_UNPRINTED
-    assert demers.run_until_sure({"table": 1, "k": 1}, 0).seed_count == demers.RUNS
+    monkeypatch.setattr(demers, "run", lambda setting, seed: Measurement({"residue": next(misses)}))
+    assert demers.run_until_precise({"table": 1, "k": 1}, 60).seed_count == 420
+    assert demers.run_until_precise({"table": 3, "k": 5}, 60).seed_count == demers.RUNS_UNPUBLISHED
+    assert demers.run_until_precise({"table": 1, "k": 1}, 0).seed_count == demers.RUNS
 
 
 def test_a_result_is_written_as_json_and_drawn(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -140,7 +141,7 @@ def test_a_result_is_written_as_json_and_drawn(tmp_path: Path, capsys: pytest.Ca
 
 
 @pytest.mark.parametrize(
-    "given",
+    "options",
     [
         ("--nodes", "10,30", "--seeds", "2"),
         ("--nodes", "10", "--seeds", "1", "--fanout", "3"),
@@ -148,53 +149,55 @@ def test_a_result_is_written_as_json_and_drawn(tmp_path: Path, capsys: pytest.Ca
         ("--nodes", "10", "--seeds", "2", "--whole"),
     ],
 )
-def test_the_report_takes_every_result_of_spread(tmp_path: Path, given: tuple[str, ...]) -> None:
+def test_report_includes_every_spread_result(tmp_path: Path, options: tuple[str, ...]) -> None:
     """Its sections are about certain sizes. Other results are shown as they are."""
-    folder, page = str(tmp_path / "results"), tmp_path / "new" / "page.md"
-    assert main(["sim", "spread", "--nodes", "10", "--seeds", "2", "--out", folder]) == 0
-    assert main(["sim", "spread", *given, "--out", folder]) == 0
-    assert main(["sim", "report", "--from", folder, "--out", str(page)]) == 0
-    shown = page.read_text()
+    directory, page = str(tmp_path / "results"), tmp_path / "new" / "page.md"
+    assert main(["sim", "spread", "--nodes", "10", "--seeds", "2", "--out", directory]) == 0
+    assert main(["sim", "spread", *options, "--out", directory]) == 0
+    assert main(["sim", "report", "--from", directory, "--out", str(page)]) == 0
+    text = page.read_text()
     for result in (tmp_path / "results").glob("*.json"):
-        assert f"![{result.stem}](../results/{result.stem}.png)" in shown
-        assert result_table(from_json(result.read_text())) in shown
+        assert f"![{result.stem}](../results/{result.stem}.png)" in text
+        assert result_table(from_json(result.read_text())) in text
 
 
-def test_a_file_that_is_no_result_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_result_file_is_named_in_the_error(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "package.json").write_text('{"name": "x"}')
     assert main(["sim", "report", "--from", str(tmp_path), "--out", str(tmp_path / "page.md")]) == 1
     assert "package.json: it is no result of an experiment" in capsys.readouterr().err
 
 
-def test_after_a_partition_everybody_holds_everything_soon() -> None:
+def test_cluster_converges_quickly_after_a_partition() -> None:
     outcome = partition.run({"nodes": 4, "cut, s": 5}, 0)
-    assert outcome.figures["t_50 %, ms"] <= outcome.figures["t_last, ms"] < 3_000
-    lacked = outcome.curves["share of what was lacking"]
-    assert (lacked[0], lacked[-1]) == (1, 0)
-    assert list(lacked) == sorted(lacked, reverse=True)
+    assert outcome.metrics["t_50 %, ms"] <= outcome.metrics["t_last, ms"] < 3_000
+    missing_curve = outcome.curves["share of what was lacking"]
+    assert (missing_curve[0], missing_curve[-1]) == (1, 0)
+    assert list(missing_curve) == sorted(missing_curve, reverse=True)
 
 
-def test_a_write_reaches_everybody_at_half_the_frames_lost() -> None:
-    none = loss.run({"nodes": 5, "loss, %": 0}, 0).figures
-    half = [loss.run({"nodes": 5, "loss, %": 50}, seed).figures for seed in range(3, 6)]
+def test_write_reaches_all_nodes_at_50_percent_loss() -> None:
+    none = loss.run({"nodes": 5, "loss, %": 0}, 0).metrics
+    half = [loss.run({"nodes": 5, "loss, %": 50}, seed).metrics for seed in range(3, 6)]
     assert none["residue of the rumor"] == 0
-    assert none["t_last, ms"] < 100 < max(figures["t_last, ms"] for figures in half) < 30_000
-    assert fmean(figures["traffic"] for figures in half) > none["traffic"]
+    assert none["t_last, ms"] < 100 < max(metrics["t_last, ms"] for metrics in half) < 30_000
+    assert fmean(metrics["traffic"] for metrics in half) > none["traffic"]
 
 
-def test_a_crash_is_noticed_by_the_experiment_of_the_membership_simulator() -> None:
-    figures = detect.run({"nodes": 6}, 0).figures
-    assert 0 < figures["first suspicion, s"] < figures["down everywhere, s"] < 10
+def test_failure_detection_experiment_detects_a_crash() -> None:
+    metrics = failure_detection.run({"nodes": 6}, 0).metrics
+    assert 0 < metrics["first suspicion, s"] < metrics["down everywhere, s"] < 10
 
 
 @pytest.mark.parametrize("name", ["spread", "partition", "loss", "detect"])
-def test_an_experiment_without_numbers_takes_those_of_its_help(
+def test_experiment_without_sizes_uses_the_documented_defaults(
     name: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def one(run: Run, tasks: Iterable[Task], pool: Executor | None = None) -> Iterator[Row]:
-        return (make_row(task.setting, [Outcome({"figure": 1.0})]) for task in tasks)
+    def fake_sweep(run: Run, tasks: Iterable[Task], pool: Executor | None = None) -> Iterator[ResultRow]:
+        return (make_row(task.setting, [Measurement({"figure": 1.0})]) for task in tasks)
 
-    monkeypatch.setattr("kvgossip.sim.experiments.sweep.sweep", one)
+    monkeypatch.setattr("kvgossip.sim.experiments.sweep.sweep", fake_sweep)
     assert main(["sim", name]) == 0
     assert {"spread": "| 100,000 |", "partition": "| 24 |", "loss": "| 24 |", "detect": "| 300 |"}[name] in (
         capsys.readouterr().out

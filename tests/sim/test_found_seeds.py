@@ -7,37 +7,37 @@ from kvgossip.sim.run import Case, run_case, run_seed
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [206, 208])
-def test_nodes_that_join_a_cluster_together_do_not_take_each_other_for_complete(seed: int) -> None:
+def test_nodes_that_join_together_do_not_consider_each_other_complete(seed: int) -> None:
     """An empty node had known another one as whole, from when there was no data."""
     assert run_seed(seed).violation is None
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [53, 57])
-def test_the_checkers_allow_a_directory_that_was_put_back_and_a_value_that_came_expired(seed: int) -> None:
+def test_checkers_allow_a_restored_directory_and_a_value_that_expired_before_its_commit(seed: int) -> None:
     assert run_case(Case(seed, zones=0)).violation is None
 
 
 @pytest.mark.long
-def test_a_new_node_and_its_seeds_do_not_exchange_their_identities_and_stay_apart() -> None:
+def test_new_node_and_its_seeds_do_not_swap_cluster_identities() -> None:
     """One seed took the new node's identity, while the new node took that of the other seed."""
     assert run_seed(610).violation is None
 
 
 @pytest.mark.long
-def test_a_node_that_holds_only_numbers_and_elements_can_be_copied() -> None:
+def test_node_with_only_counters_and_collections_is_a_valid_bootstrap_source() -> None:
     """The checker took it for empty, and demanded the key of a node that had only just joined."""
     assert run_seed(1219).violation is None
 
 
 @pytest.mark.long
-def test_a_delete_that_has_seen_an_add_has_seen_the_earlier_adds_of_that_writer() -> None:
+def test_delete_that_observed_an_increment_also_observed_the_writers_earlier_ones() -> None:
     """They were in the sum that its node showed, and not in its clock yet."""
     assert run_seed(1767).violation is None
 
 
 @pytest.mark.long
-def test_new_nodes_that_lose_their_cluster_before_they_have_copied_it_do_not_accept_its_sessions() -> None:
+def test_nodes_partitioned_during_bootstrap_reject_the_clusters_sessions() -> None:
     """They agreed on a frontier among themselves, whose later number passed for that of the cluster."""
     assert run_case(Case(1024, windows=(21,), clients=(4,))).violation is None
 
@@ -49,25 +49,25 @@ def test_a_session_ends_at_a_cluster_that_was_founded_on_wiped_disks() -> None:
 
 
 @pytest.mark.long
-def test_the_checkers_allow_a_tombstone_in_the_place_of_a_value_whose_delete_was_forgotten() -> None:
+def test_checkers_allow_a_tombstone_recreated_after_gc() -> None:
     """A second cluster had kept the value, and brought it along when the two were merged."""
     assert run_seed(634).violation is None
 
 
 @pytest.mark.long
-def test_watchers_are_judged_only_after_they_have_read_the_last_write() -> None:
+def test_watchers_are_checked_only_after_reading_the_last_write() -> None:
     """One had not read since the last write in steady state, and still counted as up to date."""
     assert run_seed(266).violation is None
 
 
 @pytest.mark.long
-def test_a_node_that_brings_its_own_writes_is_asked_before_another_completes_its_copy() -> None:
+def test_bootstrap_consults_every_node_that_brings_its_own_writes() -> None:
     """All nodes were bootstrapping, and one took itself for complete after comparing with just one other."""
     assert run_case(Case(588, windows=())).violation is None
 
 
 @pytest.mark.long
-def test_a_node_that_started_between_two_clusters_and_joined_one_can_be_copied() -> None:
+def test_node_that_joined_one_of_two_clusters_is_a_valid_bootstrap_source() -> None:
     """The checker took it for a stranger, although it was a member with a complete copy."""
     assert run_seed(1213).violation is None
 
@@ -79,6 +79,6 @@ def test_a_returning_node_stays_behind_if_the_removal_of_its_deleted_values_is_n
 
 
 @pytest.mark.long
-def test_a_returning_node_stays_behind_until_its_peer_has_judged_all_its_entries() -> None:
+def test_returning_node_stays_behind_until_its_peer_has_checked_all_its_entries() -> None:
     """A large entry changed during its transfer, so a deleted sibling in it was never judged."""
     assert run_seed(1734).violation is None

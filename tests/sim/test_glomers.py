@@ -59,22 +59,22 @@ def test_a_lost_broadcast_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert play(Game("mail", node_count=7, duration_s=4, rate_per_s=20, has_partitions=True)).lost_count > 0
 
 
-def test_the_page_shows_the_figures_of_the_plan_and_they_meet_the_bars() -> None:
-    figures = json.loads(read(FIGURES))
+def test_published_scores_match_the_plan_and_meet_the_targets() -> None:
+    scores = json.loads(read(FIGURES))
     page = read(PAGE)
-    for figure, game in zip(figures, PLAN, strict=True):
-        assert figure["game"] == asdict(game)
-        operations = figure["broadcast_count"] + figure["read_count"]
-        assert f"| {operations:,} | {figure['message_count'] / operations:.2f} |" in page
+    for recorded, game in zip(scores, PLAN, strict=True):
+        assert recorded["game"] == asdict(game)
+        operations = recorded["broadcast_count"] + recorded["read_count"]
+        assert f"| {operations:,} | {recorded['message_count'] / operations:.2f} |" in page
         if game.setting == "mail":
-            assert figure["lost_count"] == 0
+            assert recorded["lost_count"] == 0
         if game.setting == "mail" and not game.has_partitions:
-            assert figure["messages_per_operation"] < 20
-            assert figure["visible"]["median_ms"] < 400
-            assert figure["visible"]["max_ms"] < 600
+            assert recorded["messages_per_operation"] < 20
+            assert recorded["visible"]["median_ms"] < 400
+            assert recorded["visible"]["max_ms"] < 600
 
 
-def test_a_score_is_a_row(score: Score) -> None:
+def test_score_is_formatted_as_a_table_row(score: Score) -> None:
     head, _, row = table([score]).splitlines()
     assert head.count("|") == row.count("|")
     assert re.search(r"\| `mail` \| 0 \| – \|", row)

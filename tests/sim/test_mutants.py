@@ -6,33 +6,33 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.sim.mutant_runner import Caught, mutants_of, table, try_mutant
+from kvgossip.sim.mutant_runner import MutantResult, mutants_of, table, try_mutant
 from kvgossip.sim.mutants import MUTANTS, find_mutant
 from kvgossip.sim.run import CHECKERS
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_the_text_that_a_mutant_replaces_is_there_exactly_once(mutant: Mutant) -> None:
+def test_target_text_of_a_mutant_occurs_exactly_once(mutant: Mutant) -> None:
     """If a line was changed that a mutant replaces, change the mutant in ``kvgossip/sim/mutants.py``, too."""
     assert mutant.old != mutant.new
     assert mutant.new in mutant.source()
 
 
-def test_every_promise_has_a_mutant_that_breaks_it() -> None:
-    aimed_at = {mutant.promise for mutant in MUTANTS}
-    assert {checker.__name__ for checker in CHECKERS} <= aimed_at
+def test_every_checker_has_a_mutant() -> None:
+    targeted = {mutant.invariant for mutant in MUTANTS}
+    assert {checker.__name__ for checker in CHECKERS} <= targeted
 
 
-def test_a_mutant_is_caught_by_the_checker_of_its_promise() -> None:
+def test_mutant_is_caught_by_its_checker() -> None:
     mutant = find_mutant("acknowledged-before-commit")
-    caught = try_mutant(mutant, seeds=5)
-    assert caught.promise == mutant.promise == "DurableBeforeSeen"
-    assert f"| {mutant.name} | `node/replica.py` | DurableBeforeSeen | {caught.seed} |" in table([caught])
+    result = try_mutant(mutant, seeds=5)
+    assert result.invariant == mutant.invariant == "DurableBeforeSeen"
+    assert f"| {mutant.name} | `node/replica.py` | DurableBeforeSeen | {result.seed} |" in table([result])
 
 
 @pytest.mark.long
-def test_a_mutant_that_survives_is_named_as_such() -> None:
+def test_surviving_mutant_is_reported() -> None:
     harmless = Mutant(
         "harmless",
         "model/crdt/lww_register.py",
@@ -40,12 +40,12 @@ def test_a_mutant_that_survives_is_named_as_such() -> None:
         '"""A write of a key',
         "Convergence",
     )
-    caught = try_mutant(harmless, seeds=1)
-    assert caught.promise is None
-    assert "**nobody**" in table([Caught(harmless, None, 1, 0.1)])
+    result = try_mutant(harmless, seeds=1)
+    assert result.invariant is None
+    assert "**nobody**" in table([MutantResult(harmless, None, 1, 0.1)])
 
 
-def test_a_mutant_whose_text_is_gone_is_refused() -> None:
+def test_stale_or_unknown_mutant_is_an_error() -> None:
     with pytest.raises(MutantError, match="0 times"):
         Mutant("gone", "model/crdt/lww_register.py", "no such text", "x", "Convergence").source()
     with pytest.raises(MutantError, match="choose from"):
@@ -68,7 +68,9 @@ def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("kvgossip.sim.mutant_runner.try_mutant", lambda one: Caught(one, one.promise, 0, 0.0))
+    monkeypatch.setattr(
+        "kvgossip.sim.mutant_runner.try_mutant", lambda mutant: MutantResult(mutant, mutant.invariant, 0, 0.0)
+    )
     count = len(mutants_of(["node/replica.py"]))
     assert main(["sim", "mutants", "node/replica.py"]) == 0
     assert capsys.readouterr().out.endswith(f"{count} of {count} mutants were caught\n")
@@ -126,15 +128,18 @@ def test_a_replay_requires_the_recorded_checker_on_the_recorded_seed(
 ) -> None:
     tried = []
 
-    def fake_run(mutant: Mutant, seeds: int) -> Caught:
+    def fake_run(mutant: Mutant, seeds: int) -> MutantResult:
         tried.append((mutant.first_seed, seeds))
         if outcome == "error":
             raise MutantError("NameError")
-        return Caught(mutant, outcome, mutant.first_seed, 0.0)
+        return MutantResult(mutant, outcome, mutant.first_seed, 0.0)
 
-    page, recorded = tmp_path / "mutants.md", table([Caught(one, "Recorded", 77, 1.0) for one in MUTANTS])
+    page, recorded = (
+        tmp_path / "mutants.md",
+        table([MutantResult(mutant, "Recorded", 77, 1.0) for mutant in MUTANTS]),
+    )
     page.write_text(recorded)
-    monkeypatch.setattr("kvgossip.cli.simulator.sim.OUT", str(page))
+    monkeypatch.setattr("kvgossip.cli.simulator.sim.MUTANTS_PAGE", str(page))
     monkeypatch.setattr("kvgossip.sim.mutant_runner.try_mutant", fake_run)
     assert main(["sim", "mutants", "--replay"]) == (1 if message else 0)
     assert message in capsys.readouterr().err

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.sim.recording import FROZEN, STRANGE, Recording, record
+from kvgossip.sim.recording import FROZEN, UNKNOWN_KIND, Recording, record
 from kvgossip.sim.replay import TEMPLATE, page
 from kvgossip.sim.run import run_seed
 
@@ -29,29 +29,29 @@ def text(recording: Recording) -> str:
     return page(recording)
 
 
-def test_the_file_is_whole_and_loads_nothing(text: str) -> None:
+def test_page_is_complete_and_self_contained(text: str) -> None:
     assert len(text.encode()) < BYTES_MAX
     assert text.rstrip().endswith("</html>")
     assert not re.search(LOADS, text)
 
 
-def test_the_data_in_it_is_the_recording(text: str, recording: Recording) -> None:
+def test_page_embeds_the_recording(text: str, recording: Recording) -> None:
     found = re.search(r'<script id="data" type="application/json">(.*?)</script>', text, re.DOTALL)
     assert found is not None
     data = json.loads(found[1])
     assert data == json.loads(json.dumps(recording.as_dict()))
 
 
-def test_no_text_in_it_can_end_the_script() -> None:
+def test_embedded_text_cannot_close_the_script_element() -> None:
     text = page(Recording(0, broken="</script><script>alert(1)</script>"))
     assert text.count("</script>") == TEMPLATE.read_text().count("</script>")
 
 
-def test_to_record_a_run_does_not_change_it(recording: Recording) -> None:
+def test_recording_does_not_change_the_trace(recording: Recording) -> None:
     assert recording.trace == run_seed(SEED).trace
 
 
-def test_what_is_told_is_in_order_and_within_the_run(recording: Recording) -> None:
+def test_events_are_ordered_and_within_the_run(recording: Recording) -> None:
     assert len(recording.frames) % 5 == 0
     since, sources, targets, kinds, delays = (recording.frames[i::5] for i in range(5))
     assert min(since) >= 0
@@ -69,15 +69,15 @@ def test_what_is_told_is_in_order_and_within_the_run(recording: Recording) -> No
     assert all(0 <= state <= FROZEN for _, _, state in recording.states)
 
 
-def test_nodes_that_join_and_frames_of_a_later_version_are_in_it() -> None:
+def test_recording_includes_joining_nodes_and_unknown_frames() -> None:
     recording = record(SEED_WITH_JOINS)
     assert recording.broken == ""
     assert {"join", "strange-version"} <= {kind for kind, _, _ in recording.faults}
-    assert STRANGE in recording.kinds
+    assert UNKNOWN_KIND in recording.kinds
     assert len({node for _, node, _ in recording.states}) == len(recording.nodes)
 
 
-def test_it_ends_healed_with_one_root_and_nothing_behind(recording: Recording) -> None:
+def test_recording_ends_healed_and_converged(recording: Recording) -> None:
     assert recording.broken == ""
     assert recording.cuts[-1][1] == []
     roots = {node: root for at, node, root in recording.roots if at <= recording.settled}
@@ -87,12 +87,14 @@ def test_it_ends_healed_with_one_root_and_nothing_behind(recording: Recording) -
     assert recording.healed <= recording.settled <= recording.duration
 
 
-def test_a_cut_of_the_network_is_a_partition_of_the_seed(recording: Recording) -> None:
+def test_blocked_links_coincide_with_partition_faults(recording: Recording) -> None:
     """In this seed only partitions cut links, so every cut must fall into one."""
-    cut = [time for time, links in recording.cuts if links]
+    blocked_times = [time for time, links in recording.cuts if links]
     partitions = [(begin, end) for kind, begin, end in recording.faults if kind == "partition"]
-    look = 500
-    assert all(any(begin <= time <= end + look for begin, end in partitions) for time in cut)
+    sample_interval = 500
+    assert all(
+        any(begin <= time <= end + sample_interval for begin, end in partitions) for time in blocked_times
+    )
 
 
 def test_the_command_writes_the_same_bytes_for_the_same_seed(

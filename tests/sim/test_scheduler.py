@@ -7,7 +7,7 @@ from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
 
 
-def test_events_of_one_moment_happen_in_the_order_of_their_scheduling() -> None:
+def test_simultaneous_events_run_in_scheduling_order() -> None:
     scheduler = Scheduler()
     seen: list[str] = []
     for name in "cab":
@@ -35,17 +35,17 @@ def test_an_event_in_the_past_happens_now() -> None:
     assert seen == [7]
 
 
-def test_a_deadline_on_a_skewed_clock_is_never_rung_early() -> None:
+def test_deadline_on_a_skewed_clock_never_fires_early() -> None:
     for skew_ppm in (-200, 0, 137):
         clock = SimClock(skew_ppm=skew_ppm)
         clock.restart(3 * SECOND, 12_345)
         for deadline_ms in (12_345, 12_346, 99_999):
-            moment_us = clock.moment_us(deadline_ms)
-            assert clock.read(moment_us).monotonic_ms >= deadline_ms
-            assert moment_us <= 3 * SECOND or clock.read(moment_us - 2).monotonic_ms < deadline_ms
+            time_us = clock.simulated_time_us(deadline_ms)
+            assert clock.read(time_us).monotonic_ms >= deadline_ms
+            assert time_us <= 3 * SECOND or clock.read(time_us - 2).monotonic_ms < deadline_ms
 
 
-def test_the_wall_shows_whole_ticks_and_jumps_while_the_monotonic_clock_does_not() -> None:
+def test_only_the_wall_clock_has_coarse_ticks_and_jumps() -> None:
     clock = SimClock(wall_tick_ms=1_000)
     clock.restart(0, 0)
     assert clock.read(1_700 * MS) == Now(1_700, EPOCH_MS + 1_000)

@@ -11,11 +11,11 @@ from kvgossip.sim.run import run_seed
 from kvgossip.sim.world.cluster import Cluster
 
 
-def test_the_recount_of_a_simulated_node_finds_a_tree_that_drifts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scrubber_detects_a_diverged_merkle_tree(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = GroupCommit.stage_entry
 
-    def stage_as_new(staging: GroupCommit, key: Key, *args: Any, **kwargs: Any) -> int:
-        return stage(staging, key, *args, **{**kwargs, "replaced": None})
+    def stage_as_new(group_commit: GroupCommit, key: Key, *args: Any, **kwargs: Any) -> int:
+        return stage(group_commit, key, *args, **{**kwargs, "replaced": None})
 
     monkeypatch.setattr(GroupCommit, "stage_entry", stage_as_new)
     for check in ("check_invariants", "check_machines"):  # they would find the fault first
@@ -25,14 +25,14 @@ def test_the_recount_of_a_simulated_node_finds_a_tree_that_drifts(monkeypatch: p
 
 
 @pytest.mark.long
-def test_a_seed_recounts_and_finds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    recounts: list[Scrubber] = []
-    begin = Scrubber.__init__
+def test_scrubber_runs_and_finds_nothing_in_a_correct_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    scrubbers: list[Scrubber] = []
+    original_init = Scrubber.__init__
 
-    def noted(recount: Scrubber, *args: object) -> None:
-        begin(recount, *args)  # type: ignore[arg-type]
-        recounts.append(recount)
+    def tracking_init(scrubber: Scrubber, *args: object) -> None:
+        original_init(scrubber, *args)  # type: ignore[arg-type]
+        scrubbers.append(scrubber)
 
-    monkeypatch.setattr(Scrubber, "__init__", noted)
+    monkeypatch.setattr(Scrubber, "__init__", tracking_init)
     assert run_seed(3).violation is None
-    assert sum(recount.completed_count for recount in recounts) > 0
+    assert sum(scrubber.completed_count for scrubber in scrubbers) > 0

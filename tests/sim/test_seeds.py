@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.sim.faults.plan import draw_cluster_fault, draw_kinds, draw_memory_fault
+from kvgossip.sim.faults.plan import draw_cluster_fault, draw_gc_fault, draw_kinds
 from kvgossip.sim.run import Case, Report, run_case, run_seed
 from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
@@ -40,8 +40,8 @@ WITNESSES: dict[Fault, int] = {
     Fault.FREEZE: 10,
     Fault.ISOLATE: 23,
     Fault.REPLAY: 19,
-    Fault.NARROW: 19,
-    Fault.STRANGE: 12,
+    Fault.NARROW_LINK: 19,
+    Fault.FUTURE_VERSION: 12,
     Fault.POISON: 8,
     Fault.CLOCK_FAR: 9,
     Fault.CLOCK_DRIFT: 0,
@@ -52,10 +52,10 @@ WITNESSES: dict[Fault, int] = {
     Fault.DAMAGE: 14,
     Fault.FORGET: 10,
     Fault.LEAVE: 4,
-    Fault.USURP: 16,
+    Fault.ADDRESS_TAKEOVER: 16,
     Fault.JOIN: 17,
-    Fault.SIEGE: 12,
-    Fault.BETWEEN: 17,
+    Fault.PARTIAL_HEAL: 12,
+    Fault.BETWEEN_CLUSTERS: 17,
 }
 """For each kind of fault a seed in which it takes effect: a fault that does nothing proves nothing.
 
@@ -66,20 +66,20 @@ If a seed no longer injects its fault, take another one from the output of ``kvg
 def check_seed(seed: int) -> Report:
     """Run a seed, and check what every seed must do."""
     report = run_seed(seed)
-    again = f"again: {command(report.case)}"
-    assert report.violation is None, f"{report.violation}\n{again}"
+    replay_hint = f"again: {command(report.case)}"
+    assert report.violation is None, f"{report.violation}\n{replay_hint}"
     assert 3 <= report.node_count <= 15
     assert report.operation_count >= 500
     assert report.key_count <= 50
     assert report.simulated_s >= 300
-    assert len(report.injected) >= 3, again
+    assert len(report.injected) >= 3, replay_hint
     for fault, witness in WITNESSES.items():
-        assert witness != seed or report.injected.get(fault), f"{fault} was not injected; {again}"
+        assert witness != seed or report.injected.get(fault), f"{fault} was not injected; {replay_hint}"
     return report
 
 
 @pytest.mark.parametrize("seeds", [QUICK, *map(long, LONG)], ids=lambda seeds: "-".join(map(str, seeds)))
-def test_every_promise_holds_under_faults_and_after_the_heal(seeds: Sequence[int]) -> None:
+def test_all_invariants_hold_under_faults_and_after_the_heal(seeds: Sequence[int]) -> None:
     """By chance, a seed may have no concurrent writes or no delete of a live value. One in a group may."""
     reports = [check_seed(seed) for seed in seeds]
     assert sum(report.concurrent_count == 0 for report in reports) <= 1
@@ -88,28 +88,30 @@ def test_every_promise_holds_under_faults_and_after_the_heal(seeds: Sequence[int
 
 def test_the_seeds_of_the_suite_draw_every_kind_of_fault() -> None:
     drawn = {kind for seed in SEEDS for kind in draw_kinds(Random(f"{seed} kinds"))}
-    drawn |= {kind for seed in SEEDS for kind in draw_memory_fault(Random(f"{seed} memory"))}
+    drawn |= {kind for seed in SEEDS for kind in draw_gc_fault(Random(f"{seed} memory"))}
     drawn |= {kind for seed in SEEDS for kind in draw_cluster_fault(Random(f"{seed} clusters"))}
     drawn |= {Fault.HUB for seed in SEEDS if draw_hub_layout(Random(f"{seed} spokes"))}
-    assert drawn | {Fault.SIEGE} == set(Fault) == set(WITNESSES)
+    assert drawn | {Fault.PARTIAL_HEAL} == set(Fault) == set(WITNESSES)
     assert set(WITNESSES.values()) <= set(SEEDS)
 
 
 @pytest.mark.long
-def test_a_run_is_the_same_to_the_byte_under_another_hash_seed() -> None:
+def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
     """This finds code that iterates over a set of strings: Python changes their order in each process."""
     code = "from kvgossip.sim.run import Case, run_case; print(run_case(Case(3, writes_each=40)).trace)"
     call = [sys.executable, "-c", code]
     traces = set()
     for salt in ("1", "2"):
         environment = {**os.environ, "PYTHONHASHSEED": salt, "PYTHONPATH": os.pathsep.join(sys.path)}
-        done = subprocess.run(call, env=environment, capture_output=True, text=True, check=True, timeout=60)
-        traces.add(done.stdout)
+        process = subprocess.run(
+            call, env=environment, capture_output=True, text=True, check=True, timeout=60
+        )
+        traces.add(process.stdout)
     assert len(traces) == 1
     assert len(traces.pop().strip()) == 32
 
 
 @pytest.mark.long
-def test_two_seeds_are_two_runs() -> None:
+def test_different_seeds_give_different_traces() -> None:
     small = [run_case(Case(seed, windows=(), clients=(0,), writes_each=10)) for seed in (1, 2)]
     assert small[0].trace != small[1].trace

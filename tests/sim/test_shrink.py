@@ -12,7 +12,7 @@ from kvgossip.sim.world.fault import Fault
 
 
 @pytest.fixture(scope="module")
-def whole() -> Report:
+def full_report() -> Report:
     """A report with the fields that shrinking reads. The tests make up the outcome."""
     return replace(
         Report(*[None] * len(fields(Report))),
@@ -23,7 +23,7 @@ def whole() -> Report:
     )
 
 
-def test_what_does_not_matter_is_left_out(whole: Report) -> None:
+def test_irrelevant_faults_clients_and_writes_are_removed(full_report: Report) -> None:
     """A case fails if it has fault 2 and client 1, and clients write at least five times each."""
     runs = 0
 
@@ -35,13 +35,13 @@ def test_what_does_not_matter_is_left_out(whole: Report) -> None:
         assert case.writes_each is not None
         fails = 2 in case.windows and 1 in case.clients and case.writes_each >= 5
         return replace(
-            whole,
+            full_report,
             case=case,
             writes_each=case.writes_each,
             violation=Violation("Convergence", "x") if fails else None,
         )
 
-    small = shrink(run(whole.case), run)
+    small = shrink(run(full_report.case), run)
     assert small.case == Case(3, windows=(2,), clients=(1,), writes_each=5)
     assert runs < 30
     assert command(small.case) == (
@@ -49,7 +49,7 @@ def test_what_does_not_matter_is_left_out(whole: Report) -> None:
     )
 
 
-def test_another_promise_is_another_failure(whole: Report) -> None:
-    whole = replace(whole, violation=Violation("A", ""))
-    small = shrink(whole, lambda case: replace(whole, case=case, violation=Violation("B", "")))
-    assert small is whole
+def test_case_with_a_different_violation_is_not_accepted(full_report: Report) -> None:
+    full_report = replace(full_report, violation=Violation("A", ""))
+    small = shrink(full_report, lambda case: replace(full_report, case=case, violation=Violation("B", "")))
+    assert small is full_report

@@ -17,15 +17,15 @@ pytestmark = pytest.mark.long
 ROOT = Path(__file__).parents[2]
 
 
-def test_a_broken_seed_is_counted_and_named_on_the_page() -> None:
+def test_failing_seed_is_counted_and_listed() -> None:
     report = run_case(Case(3, windows=(), clients=(0,), writes_each=5, nodes=3))
     totals = Totals()
     totals.add(replace(report, injected={Fault.LOSS: 7}))
     totals.add(
         replace(report, case=Case(4), violation=Violation("Convergence", "x"), injected={Fault.LOSS: 1})
     )
-    figures = totals.figures("kvgossip sim check", {"commit": "abc"}, real_s=10.0)
-    text = page(json.loads(json.dumps(figures)))
+    summary = totals.summary("kvgossip sim check", {"commit": "abc"}, real_s=10.0)
+    text = page(json.loads(json.dumps(summary)))
     assert "**1 of 2 seeds passed every check.** Failing seeds: 4." in text
     assert "| loss | 8 | 2 |" in text
     assert "commit abc" in text
@@ -39,36 +39,36 @@ def test_reads_and_zones_are_reported_unless_the_results_are_too_old_to_have_the
     old.add(replace(report, core_reads_s=None, reads_s=None))
     assert "1 of 1 seeds had zones" in new.text(1.0)
     assert "roots agree: median 9.0, p99 9.0, greatest 9.0; reads agree: median 1.5," in new.text(1.0)
-    assert "reads agreed in the core: median 1.5, p99 1.5" in page(new.figures("", {}, 1.0))
+    assert "reads agreed in the core: median 1.5, p99 1.5" in page(new.summary("", {}, 1.0))
     assert "reads agree: not measured" in old.text(1.0)
-    assert "reads agreed" not in page(old.figures("", {}, 1.0))
+    assert "reads agreed" not in page(old.summary("", {}, 1.0))
 
 
 def test_a_report_is_written_where_the_command_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    part = ["--windows", "none", "--clients", "0", "--writes", "5"]
-    assert main(["sim", "check", "--first", "3", "--seeds", "2", *part, "--report"]) == 0
-    figures = json.loads((tmp_path / "docs/simulation/seeds.json").read_text())
-    assert figures["seeds"] == 2
-    assert (tmp_path / "docs/simulation/seeds.md").read_text() == page(figures)
+    options = ["--windows", "none", "--clients", "0", "--writes", "5"]
+    assert main(["sim", "check", "--first", "3", "--seeds", "2", *options, "--report"]) == 0
+    summary = json.loads((tmp_path / "docs/simulation/seeds.json").read_text())
+    assert summary["seeds"] == 2
+    assert (tmp_path / "docs/simulation/seeds.md").read_text() == page(summary)
 
 
-def test_a_sweep_that_was_interrupted_goes_on(
+def test_interrupted_sweep_resumes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    part = ["--windows", "none", "--clients", "0", "--writes", "5", "--keep", "kept"]
-    assert main(["sim", "check", "--first", "4", "--seeds", "1", *part]) == 0
-    assert main(["sim", "check", "--first", "3", "--seeds", "3", *part, "--report"]) == 0
-    shown = [line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("seed")]
-    assert shown == ["4", "3", "5"], "no seed is run twice"
-    kept = json.loads((tmp_path / "docs/simulation/seeds.json").read_text())
-    assert main(["sim", "check", "--first", "3", "--seeds", "3", *part[:-2], "--report"]) == 0
-    whole = json.loads((tmp_path / "docs/simulation/seeds.json").read_text())
-    assert {**kept, "real_s": 0} == {**whole, "real_s": 0}
+    options = ["--windows", "none", "--clients", "0", "--writes", "5", "--keep", "kept"]
+    assert main(["sim", "check", "--first", "4", "--seeds", "1", *options]) == 0
+    assert main(["sim", "check", "--first", "3", "--seeds", "3", *options, "--report"]) == 0
+    printed = [line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("seed")]
+    assert printed == ["4", "3", "5"], "no seed is run twice"
+    resumed = json.loads((tmp_path / "docs/simulation/seeds.json").read_text())
+    assert main(["sim", "check", "--first", "3", "--seeds", "3", *options[:-2], "--report"]) == 0
+    uninterrupted = json.loads((tmp_path / "docs/simulation/seeds.json").read_text())
+    assert {**resumed, "real_s": 0} == {**uninterrupted, "real_s": 0}
 
 
-def test_the_page_of_the_repository_is_made_from_its_figures() -> None:
-    figures = json.loads((ROOT / "docs/simulation/seeds.json").read_text())
-    assert (ROOT / "docs/simulation/seeds.md").read_text() == page(figures)
-    assert figures["broken"] == []
+def test_committed_page_matches_its_json() -> None:
+    summary = json.loads((ROOT / "docs/simulation/seeds.json").read_text())
+    assert (ROOT / "docs/simulation/seeds.md").read_text() == page(summary)
+    assert summary["broken"] == []

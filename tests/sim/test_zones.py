@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.sim.experiments.harness import Lab
+from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.run import Case, Simulation
 from kvgossip.sim.world.read_agreement import do_reads_agree
 from kvgossip.sim.world.zones import draw_layout
@@ -28,7 +28,7 @@ def test_all_members_learn_the_zones_of_the_first_nodes_and_of_one_that_joins() 
     cluster.scheduler.run_until(5_000_000)
     zones = {node.name: node.zone for node in cluster.nodes}
     assert all(zones.values())
-    assert cluster.network.line is not None
+    assert cluster.network.wan_link is not None
     for node in cluster.nodes:
         assert node.replica is not None
         views = node.replica.members(node.now(cluster.scheduler.now_us))
@@ -36,13 +36,13 @@ def test_all_members_learn_the_zones_of_the_first_nodes_and_of_one_that_joins() 
 
 
 def test_reads_differ_in_a_value_but_not_in_a_tombstone() -> None:
-    lab = Lab(2, seed=1)
-    one, other = lab.nodes
-    lab.cut([one], [other])
-    lab.write(one, "k")
-    lab.run(100)
-    assert not do_reads_agree(lab.nodes, lab.cluster.history.wall_ms())
-    lab.cluster.requests.write(one, make_key(Kind.KV, b"k"), None, None, lambda _: None)
-    lab.run(100)
-    assert len({state.root for state in lab.cluster.states()}) == 2
-    assert do_reads_agree(lab.nodes, lab.cluster.history.wall_ms())
+    harness = Harness(2, seed=1)
+    writer, peer = harness.nodes
+    harness.partition([writer], [peer])
+    harness.write(writer, "k")
+    harness.run(100)
+    assert not do_reads_agree(harness.nodes, harness.cluster.history.wall_ms())
+    harness.cluster.requests.write(writer, make_key(Kind.KV, b"k"), None, None, lambda _: None)
+    harness.run(100)
+    assert len({state.root for state in harness.cluster.states()}) == 2
+    assert do_reads_agree(harness.nodes, harness.cluster.history.wall_ms())

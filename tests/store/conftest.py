@@ -64,7 +64,7 @@ def store(disk: Disk) -> Store:
 
 
 @pytest.fixture
-def logged(tmp_path: Path) -> tuple[Path, list[int]]:
+def crash_image(tmp_path: Path) -> tuple[Path, list[int]]:
     """A directory in use, whose log holds five batches; where the log ended after each."""
     directory = tmp_path / "live"
     store = RocksStore(directory, SEED)

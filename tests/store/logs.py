@@ -13,7 +13,7 @@ def log_of(directory: Path) -> Path:
     return max(directory.glob("*.log"))
 
 
-def check_holds_exactly(store: RocksStore, batch_count: int) -> None:
+def check_has_batches(store: RocksStore, batch_count: int) -> None:
     """Assert that the store has the first batches of the fixture ``logged``, and no others."""
     rows = store.scan(Key(b""), None, rows_max=99, bytes_max=1 << 30)
     assert [row.key[1:] for row in rows] == [b"%d" % i for i in range(batch_count)]
@@ -30,7 +30,7 @@ def damaged(image: Path, damage: Callable[[bytearray], None]) -> Path:
     return image
 
 
-def note_synced(image: Path, size: int | None) -> None:
+def set_synced_size(image: Path, size: int | None) -> None:
     """Let ``image`` know how much of its log had been synced; None if a power loss took that note."""
     if size is None:
         (image / SYNCED).unlink()
@@ -38,17 +38,17 @@ def note_synced(image: Path, size: int | None) -> None:
         (image / SYNCED).write_bytes(int(log_of(image).stem).to_bytes(8, "big") + size.to_bytes(8, "big"))
 
 
-def check_loss_is_answered_for(image: Path, batch_count: int) -> None:
+def check_loss_is_reported(image: Path, batch_count: int) -> None:
     """The loss is reported at every start until a batch is durable."""
     for _ in range(2):
         store = RocksStore(image, SEED)
-        assert store.lost_log is not None
-        check_holds_exactly(store, batch_count)
+        assert store.data_loss_reason is not None
+        check_has_batches(store, batch_count)
         store.close()
     store = RocksStore(image, SEED)
     put(store, new=b"id")
     store.close()
     store = RocksStore(image, SEED)
-    assert store.lost_log is None
+    assert store.data_loss_reason is None
     assert store.get(key("new")) == b"id"
     store.check_invariants()

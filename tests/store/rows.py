@@ -36,9 +36,9 @@ def change(store: Store, name: str, data: bytes, *, digest_seed: int = SEED) -> 
 def removal(store: Store, name: str, *, digest_seed: int = SEED) -> RowChange:
     """The removal of the row ``name``, which exists."""
     row_key = key(name)
-    place = key_hash(digest_seed, row_key), row_key
-    (mark,) = store.get_marks([place])
-    return RowChange(row_key, place[0], None, None, mark.digest, old_due=mark.due)
+    position = key_hash(digest_seed, row_key), row_key
+    (summary,) = store.get_summaries([position])
+    return RowChange(row_key, position[0], None, None, summary.digest, old_gc_deadline=summary.gc_deadline)
 
 
 def commit(store: Store, batch: Batch) -> None:

@@ -23,7 +23,7 @@ from kvgossip.model.encoding.entries import decode_clock, encode_clock, encode_e
 from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ids import Address, Generation, Key, Kind, ReplicaId, make_key
 from kvgossip.model.member import Member, MemberClaim, MemberRow
-from kvgossip.store.backup_format import SIGNATURE, About, BackupReader, BackupWriter, SavedRow
+from kvgossip.store.backup_format import SIGNATURE, About, BackupReader, BackupRow, BackupWriter
 
 GOLDEN = Path(__file__).parent / "golden.kvgossip"
 
@@ -48,24 +48,24 @@ MEMBER = MemberRow(
     0,
 )
 CLOCK = NodeClock({ONE: ((1, 4),), TWO: ((1, 1), (5, 6))})
-OWN = {"clock": encode_clock(CLOCK), "member/0000000000000001": encode_member(MEMBER), "stamp": bytes(8)}
+META = {"clock": encode_clock(CLOCK), "member/0000000000000001": encode_member(MEMBER), "stamp": bytes(8)}
 
 
-def made(
+def make_backup(
     rows_at_once: int = 2,
     *,
     about: About = ABOUT,
-    own: Mapping[str, bytes] = OWN,
+    meta: Mapping[str, bytes] = META,
     entries: Mapping[Key, Entry] = ENTRIES,
 ) -> bytes:
     writer = BackupWriter()
     rows = [(key, encode_entry(entry)) for key, entry in entries.items()]
-    parts = [writer.begin(about, own.items())]
-    parts += [writer.rows(rows[at : at + rows_at_once]) for at in range(0, len(rows), rows_at_once)]
-    return b"".join([*parts, writer.end()])
+    blocks = [writer.begin(about, meta.items())]
+    blocks += [writer.rows(rows[at : at + rows_at_once]) for at in range(0, len(rows), rows_at_once)]
+    return b"".join([*blocks, writer.end()])
 
 
-def read(data: bytes) -> tuple[BackupReader, list[SavedRow]]:
+def read(data: bytes) -> tuple[BackupReader, list[BackupRow]]:
     reader = BackupReader(io.BytesIO(data).read)
     return reader, [row for rows in reader.rows() for row in rows]
 
@@ -75,54 +75,54 @@ def test_a_backup_of_the_first_version_is_read() -> None:
     reader, rows = read(GOLDEN.read_bytes())
     assert reader.about == ABOUT
     assert {key: entry for key, _, entry in rows} == ENTRIES
-    assert decode_clock(reader.own["clock"]) == CLOCK
-    assert decode_member(reader.own["member/0000000000000001"]) == MEMBER
+    assert decode_clock(reader.meta["clock"]) == CLOCK
+    assert decode_member(reader.meta["member/0000000000000001"]) == MEMBER
 
 
 def test_this_version_writes_the_same_bytes() -> None:
-    assert made() == GOLDEN.read_bytes()
+    assert make_backup() == GOLDEN.read_bytes()
 
 
-def test_a_backup_that_was_cut_anywhere_is_refused() -> None:
-    whole = made()
-    for length in range(len(whole)):
+def test_every_truncation_is_rejected() -> None:
+    intact = make_backup()
+    for length in range(len(intact)):
         with pytest.raises(BackupError):
-            read(whole[:length])
+            read(intact[:length])
 
 
-def test_a_backup_with_one_changed_bit_is_refused() -> None:
-    whole = made()
-    for place in range(len(whole)):
-        changed = bytearray(whole)
-        changed[place] ^= 1 << place % 8
+def test_backup_with_one_changed_bit_is_rejected() -> None:
+    intact = make_backup()
+    for position in range(len(intact)):
+        changed = bytearray(intact)
+        changed[position] ^= 1 << position % 8
         with pytest.raises(BackupError):
             read(bytes(changed))
 
 
 def test_a_damaged_length_is_noticed_before_that_many_bytes_are_read() -> None:
-    damaged = bytearray(made())
+    damaged = bytearray(make_backup())
     damaged[len(SIGNATURE) + 2] ^= 1  # behind the format and the kind of the first part: 16 MiB more
-    source, asked = io.BytesIO(damaged), []
+    source, read_sizes = io.BytesIO(damaged), []
 
     def read(count: int) -> bytes:
-        asked.append(count)
+        read_sizes.append(count)
         return source.read(count)
 
     with pytest.raises(BackupError, match="it is damaged at byte 14"):
         BackupReader(read)
-    assert max(asked) < 100
+    assert max(read_sizes) < 100
 
 
-def test_parts_that_are_missing_doubled_or_misplaced_are_noticed() -> None:
+def test_missing_duplicated_or_reordered_blocks_are_detected() -> None:
     rng = Random(1)
     writer = BackupWriter()
     rows = [(key, encode_entry(entry)) for key, entry in ENTRIES.items()]
-    start, parts = writer.begin(ABOUT, OWN.items()), [writer.rows([row]) for row in rows]
+    start, blocks = writer.begin(ABOUT, META.items()), [writer.rows([row]) for row in rows]
     end = writer.end()
-    assert read(start + b"".join(parts) + end)[0].row_count == 3
+    assert read(start + b"".join(blocks) + end)[0].row_count == 3
     for chosen in ([0, 1], [1, 2], [0, 0, 1, 2], [1, 0, 2], rng.sample(range(3), 2)):
         with pytest.raises(BackupError):
-            read(start + b"".join(parts[number] for number in chosen) + end)
+            read(start + b"".join(blocks[number] for number in chosen) + end)
 
 
 @pytest.mark.parametrize(
@@ -134,13 +134,13 @@ def test_parts_that_are_missing_doubled_or_misplaced_are_noticed() -> None:
     ],
     ids=["no-key", "no-entry", "no-name"],
 )
-def test_an_entry_that_is_none_is_named(key: bytes, data: bytes, reason: str) -> None:
+def test_invalid_row_is_reported(key: bytes, data: bytes, reason: str) -> None:
     writer = BackupWriter()
     with pytest.raises(BackupError, match=reason):
         read(writer.begin(ABOUT, ()) + writer.rows([(Key(key), data)]) + writer.end())
 
 
-def test_keys_out_of_order_are_refused() -> None:
+def test_keys_out_of_order_are_rejected() -> None:
     data = encode_entry(LwwRegister(Dot(ONE, 1), Stamp(1), None))
     for names in (b"ba", b"aa"):
         writer = BackupWriter()
@@ -149,11 +149,11 @@ def test_keys_out_of_order_are_refused() -> None:
             read(writer.begin(ABOUT, ()) + writer.rows(rows) + writer.end())
 
 
-def test_a_node_that_could_not_go_on_says_why() -> None:
+def test_aborted_backup_reports_the_reason() -> None:
     writer = BackupWriter()
     with pytest.raises(BackupError, match="the node was stopped"):
         read(writer.begin(ABOUT, ()) + writer.fail("the node was stopped"))
 
 
 if __name__ == "__main__":
-    GOLDEN.write_bytes(made())
+    GOLDEN.write_bytes(make_backup())

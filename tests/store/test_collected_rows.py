@@ -10,13 +10,13 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry
-from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, gc_deadline_of
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import ReplicaId
 from kvgossip.store.interface import Batch, RowChange, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, commit, key, put, removal
 
-EVER = (1 << 64) - 1
+DEADLINE_MAX = (1 << 64) - 1
 
 
 def entry_change(store: Store, name: str, *, expires_ms: int = 0, deleted_ms: int = 0) -> RowChange:
@@ -25,30 +25,35 @@ def entry_change(store: Store, name: str, *, expires_ms: int = 0, deleted_ms: in
     value = None if deleted_ms else Value(b"v", "", expires_ms)
     entry = LwwRegister(Dot(ReplicaId(1), 1), stamp_at(deleted_ms or 1), value)
     data = encode_entry(entry)
-    place = key_hash(SEED, row_key), row_key
-    (old,) = store.get_marks([place])
+    position = key_hash(SEED, row_key), row_key
+    (old,) = store.get_summaries([position])
     digest, old_digest = entry_digest(SEED, row_key, data), None if old is None else old.digest
-    old_due = NEVER if old is None else old.due
-    return RowChange(row_key, place[0], digest, data, old_digest, gc_deadline_of(entry), old_due)
+    old_deadline = NEVER if old is None else old.gc_deadline
+    return RowChange(row_key, position[0], digest, data, old_digest, gc_deadline_of(entry), old_deadline)
 
 
-def dues(store: Store, first: int = 0, last: int = EVER, *, rows_max: int = 100) -> list[tuple[int, str]]:
-    return [(due, row_key[1:].decode()) for due, row_key in store.scan_dues(first, last, rows_max=rows_max)]
+def deadlines(
+    store: Store, first: int = 0, last: int = DEADLINE_MAX, *, rows_max: int = 100
+) -> list[tuple[int, str]]:
+    return [
+        (deadline, row_key[1:].decode())
+        for deadline, row_key in store.scan_gc_deadlines(first, last, rows_max=rows_max)
+    ]
 
 
 def test_a_removed_row_leaves_nothing(disk: Disk) -> None:
     store = disk.open()
     put(store, a=b"1", b=b"2")
-    alone = store.tree.root
+    root_before = store.tree.root
     put(store, c=b"3")
     commit(store, Batch([removal(store, "c")]))
     assert store.get(key("c")) is None
-    assert store.tree.root == alone
+    assert store.tree.root == root_before
     assert len(all_hash_rows(store)) == 2
     store.check_invariants()
     after = disk.crash(store)
     assert after.get(key("c")) is None
-    assert after.tree.root == alone
+    assert after.tree.root == root_before
     after.check_invariants()
 
 
@@ -80,7 +85,7 @@ def test_a_store_can_shrink_to_nothing_and_grow_again(disk: Disk) -> None:
     store.check_invariants()
 
 
-def test_rows_are_found_when_they_are_due(store: Store) -> None:
+def test_rows_are_indexed_by_gc_deadline(store: Store) -> None:
     commit(
         store,
         Batch(
@@ -92,40 +97,40 @@ def test_rows_are_found_when_they_are_due(store: Store) -> None:
             ]
         ),
     )
-    assert dues(store) == [(100, "soon"), (300, "later"), (TOMBSTONE | 50, "deleted")]
-    assert dues(store, last=100) == [(100, "soon")]
-    assert dues(store, last=99) == []
-    assert dues(store, first=101) == [(300, "later"), (TOMBSTONE | 50, "deleted")]
-    assert dues(store, rows_max=1) == [(100, "soon")]
+    assert deadlines(store) == [(100, "soon"), (300, "later"), (TOMBSTONE_BIT | 50, "deleted")]
+    assert deadlines(store, last=100) == [(100, "soon")]
+    assert deadlines(store, last=99) == []
+    assert deadlines(store, first=101) == [(300, "later"), (TOMBSTONE_BIT | 50, "deleted")]
+    assert deadlines(store, rows_max=1) == [(100, "soon")]
     assert store.tombstone_count == 1
     store.check_invariants()
 
 
-def test_a_row_is_due_at_one_time_only(disk: Disk) -> None:
+def test_row_has_only_one_gc_deadline(disk: Disk) -> None:
     store = disk.open()
     commit(store, Batch([entry_change(store, "a", expires_ms=100)]))
     commit(store, Batch([entry_change(store, "a", expires_ms=200)]))
-    assert dues(store) == [(200, "a")]
+    assert deadlines(store) == [(200, "a")]
     commit(store, Batch([entry_change(store, "a", deleted_ms=7)]))
-    assert (dues(store), store.tombstone_count) == ([(TOMBSTONE | 7, "a")], 1)
+    assert (deadlines(store), store.tombstone_count) == ([(TOMBSTONE_BIT | 7, "a")], 1)
     store = disk.crash(store)
-    assert (dues(store), store.tombstone_count) == ([(TOMBSTONE | 7, "a")], 1)
+    assert (deadlines(store), store.tombstone_count) == ([(TOMBSTONE_BIT | 7, "a")], 1)
     commit(store, Batch([removal(store, "a")]))
-    assert (dues(store), store.tombstone_count) == ([], 0)
+    assert (deadlines(store), store.tombstone_count) == ([], 0)
     store.check_invariants()
 
 
 @pytest.mark.parametrize("seed", [SEED + 1])
-def test_dues_survive_another_digest_seed(disk: Disk, seed: int) -> None:
+def test_gc_index_survives_a_reseed(disk: Disk, seed: int) -> None:
     store = disk.open()
     commit(store, Batch([entry_change(store, f"{i}", expires_ms=i) for i in range(1, 4)]))
     commit(store, Batch([entry_change(store, "gone", deleted_ms=9)]))
-    before = dues(store)
+    before = deadlines(store)
     store.reseed(seed)
-    assert (dues(store), store.tombstone_count) == (before, 1)
+    assert (deadlines(store), store.tombstone_count) == (before, 1)
     store.check_invariants()
     store = disk.crash(store, digest_seed=SEED)
-    assert (dues(store), store.tombstone_count) == (before, 1)
+    assert (deadlines(store), store.tombstone_count) == (before, 1)
     store.check_invariants()
 
 
@@ -135,8 +140,8 @@ def test_random_writes_and_removals_keep_the_index_right(disk: Disk) -> None:
     for _ in range(40):
         changes = []
         for name in rng.sample(range(60), 12):
-            is_there = store.get(key(f"{name}")) is not None
-            if is_there and rng.random() < 0.4:
+            exists = store.get(key(f"{name}")) is not None
+            if exists and rng.random() < 0.4:
                 changes.append(removal(store, f"{name}"))
             else:
                 when = {"expires_ms": rng.randrange(5)} if rng.random() < 0.6 else {"deleted_ms": 3}

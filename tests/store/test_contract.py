@@ -46,45 +46,50 @@ def test_an_overwrite_replaces_the_row(store: Store) -> None:
     assert len(all_hash_rows(store)) == 1
 
 
-def mark(name: str, data: bytes) -> RowSummary:
+def summary(name: str, data: bytes) -> RowSummary:
     return RowSummary(entry_digest(SEED, key(name), data), peek_stamp(key(name), data))
 
 
-def marks(store: Store, names: str) -> list[RowSummary | None]:
-    return store.get_marks([(key_hash(SEED, key(name)), key(name)) for name in names])
+def summaries(store: Store, names: str) -> list[RowSummary | None]:
+    return store.get_summaries([(key_hash(SEED, key(name)), key(name)) for name in names])
 
 
-def test_many_rows_are_read_at_once_in_the_order_asked_for(store: Store) -> None:
+def test_get_many_preserves_the_requested_order(store: Store) -> None:
     put(store, a=b"1", b=b"2")
     assert store.get_many([key("b"), key("x"), key("a"), key("b")]) == [b"2", None, b"1", b"2"]
     assert store.get_many([]) == []
 
 
-def test_marks_are_read_together_in_the_order_asked_for(store: Store) -> None:
+def test_get_summaries_preserves_the_requested_order(store: Store) -> None:
     stamped = encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Stamp(77), None))
     put(store, a=b"1", b=stamped)
-    assert marks(store, "bxab") == [mark("b", stamped), None, mark("a", b"1"), mark("b", stamped)]
-    assert marks(store, "b")[0] == RowSummary(entry_digest(SEED, key("b"), stamped), Stamp(77))
-    assert store.get_marks([]) == []
+    assert summaries(store, "bxab") == [
+        summary("b", stamped),
+        None,
+        summary("a", b"1"),
+        summary("b", stamped),
+    ]
+    assert summaries(store, "b")[0] == RowSummary(entry_digest(SEED, key("b"), stamped), Stamp(77))
+    assert store.get_summaries([]) == []
 
 
-def test_an_entry_of_a_kind_without_a_deciding_stamp_has_none_in_its_mark(store: Store) -> None:
+def test_summary_of_an_mv_entry_has_no_timestamp(store: Store) -> None:
     mv, data = make_key(Kind.MV, b"k"), bytes(range(20))
     commit(store, Batch([RowChange(mv, 9, 10, data, None)]))
-    assert store.get_marks([(9, mv)]) == [RowSummary(10, Stamp(0))]
+    assert store.get_summaries([(9, mv)]) == [RowSummary(10, Stamp(0))]
 
 
-def test_rows_and_marks_read_together_are_committed_ones(store: Store) -> None:
+def test_multi_gets_see_only_published_rows(store: Store) -> None:
     put(store, a=b"1", b=b"2")
     batch = Batch([change(store, "a", b"later"), change(store, "c", b"new")])
     store.prepare(batch)
     store.write(batch)
     assert store.get_many([key("b"), key("a"), key("c")]) == [b"2", b"1", None]
-    assert marks(store, "bac") == [mark("b", b"2"), mark("a", b"1"), None]
+    assert summaries(store, "bac") == [summary("b", b"2"), summary("a", b"1"), None]
     assert (store.get(key("a")), store.get(key("b")), store.get(key("c"))) == (b"1", b"2", None)
     store.publish(batch)
     assert store.get_many([key("a"), key("c")]) == [b"later", b"new"]
-    assert marks(store, "ac") == [mark("a", b"later"), mark("c", b"new")]
+    assert summaries(store, "ac") == [summary("a", b"later"), summary("c", b"new")]
 
 
 def test_keys_are_any_bytes(store: Store) -> None:
@@ -117,7 +122,7 @@ def test_a_scan_of_an_empty_store_is_empty(store: Store) -> None:
     assert all_hash_rows(store) == []
 
 
-def test_a_scan_stops_at_its_bounds_but_brings_one_row(store: Store) -> None:
+def test_scan_respects_its_limits_but_returns_at_least_one_row(store: Store) -> None:
     put(store, a=b"12345", b=b"12345", c=b"12345")
 
     def count(*, rows_max: int, bytes_max: int) -> int:
@@ -139,7 +144,7 @@ def test_a_scan_resumes_by_position(store: Store) -> None:
 # -- hash scans
 
 
-def tied(store: Store) -> list[HashRow]:
+def put_colliding_rows(store: Store) -> list[HashRow]:
     """Rows with ties of hash, at the ends of the range too."""
     rows = [
         HashRow(hash_, key(f"{hash_ % 97}-{i}"), hash_ ^ i, STAMP_ZERO)
@@ -151,20 +156,20 @@ def tied(store: Store) -> list[HashRow]:
 
 
 def test_hash_rows_come_in_order_of_hash_and_key(store: Store) -> None:
-    assert tied(store) == all_hash_rows(store)
+    assert put_colliding_rows(store) == all_hash_rows(store)
 
 
 def test_a_hash_scan_includes_both_ends(store: Store) -> None:
-    rows = tied(store)
+    rows = put_colliding_rows(store)
     for first, last in ((0, 0), (1, 5), (2, 4), (5, HASH_MAX), (HASH_MAX, HASH_MAX), (6, 1 << 63)):
         expected = [row for row in rows if first <= row.hash <= last]
         assert store.scan_hashes(first, last, rows_max=MANY) == expected
-        assert store.scan_places(first, last, rows_max=MANY, after=None) == [row[:2] for row in expected]
+        assert store.scan_positions(first, last, rows_max=MANY, after=None) == [row[:2] for row in expected]
 
 
 @pytest.mark.parametrize("rows_max", [1, 2, 3, 5, 24])
-def test_a_hash_scan_resumes_inside_a_tie(store: Store, rows_max: int) -> None:
-    rows = tied(store)
+def test_hash_scan_resumes_within_a_collision(store: Store, rows_max: int) -> None:
+    rows = put_colliding_rows(store)
     found = store.scan_hashes(0, HASH_MAX, rows_max=rows_max)
     while more := store.scan_hashes(found[-1].hash, HASH_MAX, rows_max=rows_max, after=found[-1].key):
         assert len(more) <= rows_max
@@ -173,42 +178,45 @@ def test_a_hash_scan_resumes_inside_a_tie(store: Store, rows_max: int) -> None:
 
 
 @pytest.mark.parametrize("rows_max", [1, 3, MANY])
-def test_a_scan_of_places_goes_on_behind_any_row(store: Store, rows_max: int) -> None:
-    places = [row[:2] for row in tied(store)]
-    for count, (hash_, after) in enumerate(places, start=1):
-        assert store.scan_places(hash_, HASH_MAX, rows_max=rows_max, after=after) == places[count:][:rows_max]
+def test_position_scan_resumes_after_any_row(store: Store, rows_max: int) -> None:
+    positions = [row[:2] for row in put_colliding_rows(store)]
+    for count, (hash_, after) in enumerate(positions, start=1):
+        assert (
+            store.scan_positions(hash_, HASH_MAX, rows_max=rows_max, after=after)
+            == positions[count:][:rows_max]
+        )
 
 
 @pytest.mark.sampled(6)
-@pytest.mark.parametrize("held", [None, 0, 50, 99])
+@pytest.mark.parametrize("stored", [None, 0, 50, 99])
 @pytest.mark.parametrize("is_in_order", [True, False])
-def test_of_many_neighbours_those_have_a_mark_that_are_committed(
-    store: Store, held: int | None, is_in_order: bool
+def test_clustered_lookups_find_exactly_the_published_rows(
+    store: Store, stored: int | None, is_in_order: bool
 ) -> None:
-    places = [(1_000 + number, key(f"{number}")) for number in range(100)]
-    rows = [(999, key("before")), (1_100, key("behind")), *([] if held is None else [places[held]])]
+    positions = [(1_000 + number, key(f"{number}")) for number in range(100)]
+    rows = [(999, key("before")), (1_100, key("behind")), *([] if stored is None else [positions[stored]])]
     commit(store, Batch([RowChange(name, hash_, 7, b"", None) for hash_, name in rows]))
-    unpublished = Batch([RowChange(places[20][1], places[20][0], 8, b"", None)])
+    unpublished = Batch([RowChange(positions[20][1], positions[20][0], 8, b"", None)])
     store.prepare(unpublished)
     store.write(unpublished)
     if not is_in_order:
-        Random(1).shuffle(places)
-    assert store.get_marks(places) == [
-        RowSummary(7, STAMP_ZERO) if place in rows else None for place in places
+        Random(1).shuffle(positions)
+    assert store.get_summaries(positions) == [
+        RowSummary(7, STAMP_ZERO) if position in rows else None for position in positions
     ]
 
 
 @pytest.mark.parametrize("rows_max", [1, 3, MANY])
-def test_a_scan_of_many_ranges_answers_what_scans_of_each_do(store: Store, rows_max: int) -> None:
-    tied(store)
+def test_multi_range_scan_matches_individual_scans(store: Store, rows_max: int) -> None:
+    put_colliding_rows(store)
     bounds = [(6, 1 << 63), (0, 0), (2, 4), (HASH_MAX, HASH_MAX), (0, HASH_MAX), (5, 5), (0, 0)]
     each = [store.scan_hashes(first, last, rows_max=rows_max) for first, last in bounds]
     assert store.scan_ranges(bounds, rows_max=rows_max) == each
     assert store.scan_ranges([], rows_max=rows_max) == []
 
 
-def test_a_hash_scan_resumes_behind_a_row_that_is_not_there(store: Store) -> None:
-    rows = tied(store)
+def test_hash_scan_resumes_after_an_absent_row(store: Store) -> None:
+    rows = put_colliding_rows(store)
     middle = Key(rows[4].key + b"\0")
     assert store.scan_hashes(rows[4].hash, HASH_MAX, rows_max=1, after=middle) == [rows[5]]
 
@@ -226,7 +234,7 @@ def test_meta_records_are_kept_replaced_and_removed(store: Store) -> None:
     assert [name for name, _ in store.scan_meta("")] == ["clock", "member/a", "member/b"]
 
 
-def test_meta_is_no_row(store: Store) -> None:
+def test_metadata_is_not_counted_as_a_row(store: Store) -> None:
     commit(store, Batch(meta={"clock": b"1"}))
     assert names(store) == []
     assert all_hash_rows(store) == []
@@ -306,7 +314,7 @@ def test_a_crash_after_every_commit_loses_nothing(disk: Disk) -> None:
         store.check_invariants()
 
 
-def test_another_seed_places_every_row_anew(disk: Disk) -> None:
+def test_new_seed_rehashes_every_row(disk: Disk) -> None:
     store = disk.open()
     for start in range(0, 700, 100):
         put(store, **{f"{i}": value(b"v") for i in range(start, start + 100)})
@@ -315,8 +323,8 @@ def test_another_seed_places_every_row_anew(disk: Disk) -> None:
     after.check_invariants()
     assert after.tree.root.row_count == 700
     assert after.tree.root != before.tree.root
-    places = {(row.hash, row.key) for row in all_hash_rows(before)}
-    assert not places & {(row.hash, row.key) for row in all_hash_rows(after)}
+    positions = {(row.hash, row.key) for row in all_hash_rows(before)}
+    assert not positions & {(row.hash, row.key) for row in all_hash_rows(after)}
     back = disk.crash(after)
     assert back.tree.root == before.tree.root
     assert all_hash_rows(back) == all_hash_rows(before)

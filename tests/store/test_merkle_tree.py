@@ -4,8 +4,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.store import merkle_leaves as leaves
-from kvgossip.store import merkle_tree as merkle
+from kvgossip.store import merkle_leaves, merkle_tree
 from kvgossip.store.interface import Batch, RowChange, Store
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.merkle_tree import MerkleTree
@@ -16,7 +15,7 @@ from tests.store.rows import SEED, all_hash_rows, commit, key, naive_fingerprint
 @pytest.fixture
 def small_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     """Splits begin at 256 rows instead of 8,192."""
-    monkeypatch.setattr(merkle, "ROWS_PER_LEAF", 1)
+    monkeypatch.setattr(merkle_tree, "ROWS_PER_LEAF", 1)
 
 
 def fill(store: Store, rng: Random, *, row_count: int) -> None:
@@ -28,7 +27,7 @@ def fill(store: Store, rng: Random, *, row_count: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("rng_seed", range(3))
 @pytest.mark.usefixtures("small_leaves")
-def test_the_tree_equals_a_recount_while_it_grows(store: Store, rng_seed: int) -> None:
+def test_tree_matches_its_rows_while_it_grows(store: Store, rng_seed: int) -> None:
     rng = Random(rng_seed)
     for _ in range(30):
         commit(store, random_batch(store, rng, row_count=rng.randrange(1, 150), name_count=2_000))
@@ -43,7 +42,7 @@ def test_rows_that_come_in_order_of_hash_are_counted_in_their_own_leaves(
     store: Store, monkeypatch: pytest.MonkeyPatch, rows_per_leaf: int
 ) -> None:
     """Neighbours are added up before they reach the tree, also in leaves that the same batch splits."""
-    monkeypatch.setattr(merkle, "ROWS_PER_LEAF", rows_per_leaf)
+    monkeypatch.setattr(merkle_tree, "ROWS_PER_LEAF", rows_per_leaf)
     rng = Random(4)
     for _ in range(6):
         batch = random_batch(store, rng, row_count=700, name_count=2_000)
@@ -66,21 +65,21 @@ def test_fingerprints_equal_a_naive_sum_at_all_depths(store: Store) -> None:
 
 @pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
-def test_a_range_that_may_hold_nothing_holds_nothing(store: Store) -> None:
+def test_may_contain_has_no_false_negatives(store: Store) -> None:
     """Nobody looks there for rows, so it must never be wrong."""
     rng = Random(3)
     fill(store, rng, row_count=700)
     tree = store.tree
-    gone = [row for row in all_hash_rows(store) if rng.random() < 0.9]
-    commit(store, Batch([RowChange(row.key, row.hash, None, None, row.digest) for row in gone]))
+    removed = [row for row in all_hash_rows(store) if rng.random() < 0.9]
+    commit(store, Batch([RowChange(row.key, row.hash, None, None, row.digest) for row in removed]))
     rows = all_hash_rows(store)
     assert 0 < len(rows) < 200
     for bits in range(65):
-        for prefix in {0, (1 << bits) - 1, *(row.hash >> 64 - bits for row in (*rows, *gone))}:
-            may_hold = tree.may_hold(*merkle.hash_range(prefix, bits))
+        for prefix in {0, (1 << bits) - 1, *(row.hash >> 64 - bits for row in (*rows, *removed))}:
+            may_contain = tree.may_contain(*merkle_tree.hash_range(prefix, bits))
             _, count = naive_fingerprint(rows, prefix, bits)
-            assert may_hold == bool(count) if tree.is_summed(prefix, bits) else may_hold >= bool(count)
-    assert tree.may_hold(5, 11), "not a range of the tree"
+            assert may_contain == bool(count) if tree.is_summed(prefix, bits) else may_contain >= bool(count)
+    assert tree.may_contain(5, 11), "not a range of the tree"
 
 
 @pytest.mark.long
@@ -105,7 +104,7 @@ def test_children_are_the_fingerprints_of_the_ranges_below(store: Store) -> None
 def test_trees_of_different_depth_compare(monkeypatch: pytest.MonkeyPatch) -> None:
     shallow, deep = MemoryStore(SEED), MemoryStore(SEED)
     fill(shallow, Random(5), row_count=600)
-    monkeypatch.setattr(merkle, "ROWS_PER_LEAF", 1)
+    monkeypatch.setattr(merkle_tree, "ROWS_PER_LEAF", 1)
     fill(deep, Random(5), row_count=600)
     assert shallow.tree.leaf_count == 256 < deep.tree.leaf_count
     for child_bits in range(13):
@@ -145,7 +144,7 @@ def test_a_start_reads_the_tree_and_no_row(disk: Disk, monkeypatch: pytest.Monke
     load = MerkleTree.load
 
     def load_watched(
-        digest_seed: int, read: merkle.ReadDigests, records: dict[int, bytes]
+        digest_seed: int, read: merkle_tree.ReadDigests, records: dict[int, bytes]
     ) -> MerkleTree | None:
         def watched(first: int, last: int) -> object:
             reads.append((first, last))
@@ -163,7 +162,7 @@ def test_a_start_reads_the_tree_and_no_row(disk: Disk, monkeypatch: pytest.Monke
 
 @pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
-def test_a_commit_pays_for_its_own_rows_only() -> None:
+def test_commit_cost_is_proportional_to_its_rows() -> None:
     store = MemoryStore(SEED)
     fill(store, Random(6), row_count=3_000)
     before = store.tree.leaf_count
@@ -176,12 +175,12 @@ def test_a_commit_pays_for_its_own_rows_only() -> None:
 
 
 @pytest.mark.long
-def test_a_batch_that_doubles_the_rows_is_made_up_for(store: Store) -> None:
+def test_splits_left_over_from_a_large_batch_happen_in_the_next(store: Store) -> None:
     rng = Random(8)
     commit(store, random_batch(store, rng, row_count=20_000, name_count=20_000))
     assert store.tree.leaf_count == 512
     commit(store, Batch())
-    assert store.tree.leaf_count == 20_000 // merkle.ROWS_PER_LEAF
+    assert store.tree.leaf_count == 20_000 // merkle_tree.ROWS_PER_LEAF
     store.check_invariants()
 
 
@@ -196,7 +195,7 @@ def stream(store: Store, numbers: range, *, old_digest: int | None = None) -> li
 
 
 @pytest.mark.long
-def test_an_empty_tree_grows_ahead_of_the_rows_that_it_expects(store: Store) -> None:
+def test_empty_tree_presplits_for_expected_rows(store: Store) -> None:
     store.tree.expect(32_768)
     assert stream(store, range(4_096)) == [384, 512, 640, 768, 896, 1_024, 1_024, 1_024]
     store.tree.check_invariants()
@@ -211,7 +210,7 @@ def test_a_tree_that_expects_too_much_grows_only_with_new_rows() -> None:
     assert stream(store, range(1_024), old_digest=5) == [512, 512]
 
 
-def test_a_tree_with_full_leaves_does_not_grow_ahead() -> None:
+def test_tree_with_full_leaves_does_not_presplit() -> None:
     """A commit would read thousands of rows to split them."""
     store = MemoryStore(SEED)
     stream(store, range(8_192))
@@ -234,7 +233,7 @@ def records_of(store: MemoryStore) -> dict[int, bytes]:
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_records_that_do_not_fit_are_refused_not_believed() -> None:
+def test_inconsistent_tree_records_are_rejected() -> None:
     store = MemoryStore(SEED)
     records = records_of(store)
 
@@ -244,30 +243,30 @@ def test_records_that_do_not_fit_are_refused_not_believed() -> None:
     tree = load({})
     assert tree is not None
     assert tree.root == store.tree.root
-    header = records[leaves.HEADER]
+    header = records[merkle_leaves.HEADER_RECORD]
     page = max(records)
     assert load({}, seed=SEED + 1) is None
-    assert load({leaves.HEADER: b""}) is None
-    assert load({leaves.HEADER: b"\x02" + header[1:]}) is None
-    assert load({leaves.HEADER: header[:-1] + b"\x01"}) is None
+    assert load({merkle_leaves.HEADER_RECORD: b""}) is None
+    assert load({merkle_leaves.HEADER_RECORD: b"\x02" + header[1:]}) is None
+    assert load({merkle_leaves.HEADER_RECORD: header[:-1] + b"\x01"}) is None
     assert load({page: records[page][:-1]}) is None
     assert load({page: bytes(len(records[page]))}) is None
     assert load({page + 1: records[page]}) is None
-    assert load({leaves.page_record(3, 0): records[page]}) is None
+    assert load({merkle_leaves.page_record(3, 0): records[page]}) is None
 
 
-def test_the_bytes_at_rest_stay_what_they_are() -> None:
+def test_tree_encoding_is_stable() -> None:
     """Golden: changing them means raising ``TREE_FORMAT``."""
     tree = MerkleTree(SEED, lambda first, last: [])
     records = tree.prepare([RowChange(key("k"), 0x0A << 56, 0x1122 << 64 | 0x33, b"", None)])
-    page = bytearray(leaves.PAGE_LEAVES * 20)
+    page = bytearray(merkle_leaves.PAGE_LEAVES * 20)
     page[16:18] = b"\x22\x11"
     page[64 + 16] = 0x33
     page[128 + 8] = 1
-    check = leaves.seed_check(SEED)
+    check = merkle_leaves.seed_check(SEED)
     assert check.hex() == "a3114627ef0b01f4cef30dc7619959bf"
     assert records == {
-        leaves.HEADER: b"\x01"
+        merkle_leaves.HEADER_RECORD: b"\x01"
         + check
         + b"\x08"
         + bytes(4)

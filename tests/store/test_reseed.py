@@ -7,7 +7,7 @@ from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, valu
 OTHER = 99
 
 
-def test_a_store_with_another_seed_is_as_if_it_had_always_had_it(disk: Disk) -> None:
+def test_reseeded_store_is_consistent_and_survives_a_crash(disk: Disk) -> None:
     store = disk.open()
     put(store, **{f"k{number}": value(b"x" * number) for number in range(600)})
     before = all_hash_rows(store)
@@ -24,7 +24,7 @@ def test_a_store_with_another_seed_is_as_if_it_had_always_had_it(disk: Disk) -> 
     again.check_invariants()
 
 
-def test_a_store_goes_back_to_the_same_fingerprints(store: Store) -> None:
+def test_restoring_the_seed_restores_the_fingerprints(store: Store) -> None:
     put(store, a=value(b"1"), b=value(b"2"))
     before = store.tree.root
     store.reseed(OTHER)

@@ -5,12 +5,12 @@ from typing import TypeVar
 from hypothesis import strategies as st
 
 from kvgossip.config import KEY_BYTES_MAX, MERGED_ENTRY_BYTES_MAX, STAMP_MS_MAX
-from kvgossip.model.aggregate import METRICS, Mass, mass_of
+from kvgossip.model.aggregate import METRICS, Mass, initial_mass
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Generation, Key, Kind, ReplicaId, StartNumber
 from kvgossip.model.member import (
     INCARNATION_MAX,
-    NUMBER_MAX,
+    METRIC_VALUE_MAX,
     VERSION_MAX,
     Load,
     Member,
@@ -44,17 +44,17 @@ keys = st.one_of(st.binary(min_size=1, max_size=20), st.just(b"k" * KEY_BYTES_MA
     lambda name: Key(bytes([Kind.KV]) + name)
 )
 dots = st.builds(Dot, u64.map(ReplicaId), u64)
-carried = st.builds(m.Carried, keys, blobs)
+inline_entries = st.builds(m.InlineEntry, keys, blobs)
 offers = st.builds(m.Offer, keys, u128, sizes, tuples_of(dots))
-known = st.builds(m.Known, u64.map(ReplicaId), u32.map(Generation), u64.map(StartNumber), u64)
+replica_infos = st.builds(m.ReplicaInfo, u64.map(ReplicaId), u32.map(Generation), u64.map(StartNumber), u64)
 states = st.sampled_from(MemberState)
 incarnations = uints(INCARNATION_MAX)
-standings = st.builds(MemberClaim, u32.map(Generation), incarnations, states)
-digests = st.builds(m.MemberDigest, u64.map(ReplicaId), u64, standings)
-claims = st.builds(m.Claim, u64.map(ReplicaId), standings, u64.map(ReplicaId))
+member_claims = st.builds(MemberClaim, u32.map(Generation), incarnations, states)
+digests = st.builds(m.MemberDigest, u64.map(ReplicaId), u64, member_claims)
+claims = st.builds(m.Claim, u64.map(ReplicaId), member_claims, u64.map(ReplicaId))
 texts = st.sampled_from(["n", "é", "10.0.0.1:7701", "x" * 64])
 short_texts = st.sampled_from(["n", "é", "x" * 32])
-numbers = uints(NUMBER_MAX)
+numbers = uints(METRIC_VALUE_MAX)
 loads = st.builds(Load, numbers, numbers, numbers, numbers, numbers)
 _replicas = st.integers(1, (1 << 64) - 1)
 _generations = st.integers(1, (1 << 32) - 1)
@@ -108,16 +108,16 @@ def member_messages_of(records: st.SearchStrategy[m.Record]) -> dict[type, st.Se
             st.booleans(),
         ),
         m.MemberAck2: st.builds(m.MemberAck2, tuples_of(records), tuples_of(claims)),
-        m.MemberNews: news_of(records),
+        m.MemberNews: member_updates_of(records),
     }
 
 
-def news_of(records: st.SearchStrategy[m.Record]) -> st.SearchStrategy[m.MemberNews]:
+def member_updates_of(records: st.SearchStrategy[m.Record]) -> st.SearchStrategy[m.MemberNews]:
     return st.builds(m.MemberNews, tuples_of(records), tuples_of(claims))
 
 
 records = records_of(members_of())
-news = news_of(records)
+member_updates = member_updates_of(records)
 wall_times = uints(STAMP_MS_MAX)
 bits = uints(64)
 children = st.builds(m.RangeChildren, u64, bits, packed(8))
@@ -126,32 +126,32 @@ positions = st.just(b"") | keys
 
 
 def halves(load: Load, is_starter: bool, count: int) -> Mass:
-    mass = mass_of(load, is_starter=is_starter)
+    mass = initial_mass(load, is_starter=is_starter)
     for _ in range(count):
         mass = mass.halved()
     return mass
 
 
-own_masses = st.builds(
+initial_masses = st.builds(
     halves,
     st.builds(Load, *(uints((1 << 63) - 1) for _ in METRICS)),
     st.booleans(),
     st.sampled_from([0, 1, 99]),
 )
-masses = st.builds(Mass.plus, own_masses, own_masses)
+masses = st.builds(Mass.plus, initial_masses, initial_masses)
 epochs = uints((1 << 48) - 1)
 
 MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.Hello: st.builds(
         m.Hello,
-        known,
-        st.none() | known,
+        replica_infos,
+        st.none() | replica_infos,
         st.booleans(),
         u64.map(StartNumber),
         st.binary(min_size=16, max_size=16),
         u64,
-        search=st.sampled_from(m.Search),
-        is_firm=st.booleans(),
+        discovery=st.sampled_from(m.DiscoveryState),
+        is_unconditional=st.booleans(),
         entry_count=u64,
         incomplete_version=u64,
         name=st.text(max_size=8),
@@ -165,9 +165,9 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.RumorPush: st.builds(
         m.RumorPush,
         u64,
-        tuples_of(carried),
+        tuples_of(inline_entries),
         tuples_of(offers),
-        note=st.none() | st.builds(m.LogNote, u64, u64, u64, st.integers(0, 2**32 - 1)),
+        confirmation=st.none() | st.builds(m.DeliveryConfirmation, u64, u64, u64, st.integers(0, 2**32 - 1)),
         relay_to=tuples_of(st.text(max_size=8)),
     ),
     m.RumorAnswer: st.builds(m.RumorAnswer, u64, blobs),
@@ -183,15 +183,17 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         u64,
         tuples_of(children),
         tuples_of(rows),
-        tuples_of(carried),
+        tuples_of(inline_entries),
         tuples_of(offers),
         packed(8),
         packed(9),
         u32,
     ),
     m.Fetch: st.builds(m.Fetch, u64, u64, packed(16), positions, u32),
-    m.Fetched: st.builds(m.Fetched, u64, u64, tuples_of(carried), tuples_of(offers), u32, u64, positions),
-    m.Give: st.builds(m.Give, u64, u64, tuples_of(carried), tuples_of(offers), u32),
+    m.Fetched: st.builds(
+        m.Fetched, u64, u64, tuples_of(inline_entries), tuples_of(offers), u32, u64, positions
+    ),
+    m.Give: st.builds(m.Give, u64, u64, tuples_of(inline_entries), tuples_of(offers), u32),
     m.Given: st.builds(m.Given, u64, u64, u32, packed(8), blobs),
     m.ClockShare: st.builds(m.ClockShare, u64, u64, u32, blobs, u128),
     m.ClockShared: st.builds(m.ClockShared, u64, u64, u32, blobs, u128),

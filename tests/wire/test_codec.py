@@ -18,14 +18,14 @@ from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS, mutated
-from tests.wire.strategies import MESSAGES, messages, news
+from tests.wire.strategies import MESSAGES, member_updates, messages
 
 VERSION = bytes([WIRE_VERSION])
 KEY = Key(b"\x01k")
 HOSTILE_FRAME_COST_BYTES = 32 << 20
 """What a frame of 1 MiB may cost for the moment of its decoding, the frame itself aside."""
 
-A_FEW = settings(LAWS, max_examples=examples(50))
+FEW_EXAMPLES = settings(LAWS, max_examples=examples(50))
 types = pytest.mark.parametrize("message_type", list(MESSAGES), ids=lambda cls: cls.__name__)
 
 
@@ -39,11 +39,11 @@ def frame(*fields: Any) -> bytes:
 
 
 def number_of(message: m.Message) -> int:
-    number: int = plain(message)[0]
+    number: int = raw_fields(message)[0]
     return number
 
 
-def plain(message: m.Message) -> list[Any]:
+def raw_fields(message: m.Message) -> list[Any]:
     """The fields of a message as msgpack holds them, the empty ones at its end too."""
     fields: list[Any] = msgpack.unpackb(msgpack.packb(codec.all_fields(message)))
     return fields
@@ -57,9 +57,9 @@ def test_every_message_has_a_number_and_is_in_this_suite() -> None:
 
 
 @types
-@A_FEW
+@FEW_EXAMPLES
 @given(data=st.data())
-def test_what_is_encoded_is_decoded(message_type: type, data: st.DataObject) -> None:
+def test_message_round_trips(message_type: type, data: st.DataObject) -> None:
     message = data.draw(MESSAGES[message_type])
     decoded = codec.decode(codec.encode(message))
     assert decoded == message
@@ -86,9 +86,9 @@ def test_decoding_is_total(raw: bytes) -> None:
 
 @pytest.mark.sampled(5)
 @types
-@A_FEW
+@FEW_EXAMPLES
 @given(data=st.data())
-def test_every_truncation_is_refused(message_type: type, data: st.DataObject) -> None:
+def test_every_truncation_is_rejected(message_type: type, data: st.DataObject) -> None:
     encoded = codec.encode(data.draw(MESSAGES[message_type]))
     cut = data.draw(st.integers(0, len(encoded) - 1))
     with pytest.raises(EncodingError):
@@ -97,31 +97,31 @@ def test_every_truncation_is_refused(message_type: type, data: st.DataObject) ->
 
 @pytest.mark.sampled(9)
 @types
-@A_FEW
+@FEW_EXAMPLES
 @given(data=st.data())
 def test_fields_that_a_later_version_appends_are_ignored(message_type: type, data: st.DataObject) -> None:
     message = data.draw(MESSAGES[message_type])
-    later = [*plain(message), {"a": [1, 2.5]}, [[None]], msgpack.ExtType(5, b"x")]
+    later = [*raw_fields(message), {"a": [1, 2.5]}, [[None]], msgpack.ExtType(5, b"x")]
     assert codec.decode(frame(*later)) == message
 
 
 def test_fields_that_a_later_version_appends_to_a_record_are_ignored() -> None:
-    known = m.Known(ReplicaId(1), Generation(2), StartNumber(3), 4)
+    known = m.ReplicaInfo(ReplicaId(1), Generation(2), StartNumber(3), 4)
     cluster = bytes(range(16))
     hello = codec.decode(frame(1, (1, 2, 3, 4, "new"), (1, 2, 3, 4, {}), True, 3, cluster))
     assert hello == m.Hello(known, known, True, StartNumber(3), cluster)
     carried = codec.decode(frame(20, 7, [(KEY, b"data", [1])], []))
-    assert carried == m.RumorPush(7, (m.Carried(KEY, b"data"),), ())
+    assert carried == m.RumorPush(7, (m.InlineEntry(KEY, b"data"),), ())
 
 
 @pytest.mark.sampled(8)
 @types
-@A_FEW
+@FEW_EXAMPLES
 @given(data=st.data())
-def test_a_message_with_a_field_too_few_is_refused(message_type: type, data: st.DataObject) -> None:
-    fields = plain(data.draw(MESSAGES[message_type]))
+def test_message_with_a_field_too_few_is_rejected(message_type: type, data: st.DataObject) -> None:
+    fields = raw_fields(data.draw(MESSAGES[message_type]))
     with pytest.raises(EncodingError, match=r"fields instead of|begins with its type"):
-        codec.decode(frame(*fields[: codec._LEAST_COUNTS[fields[0]]]))
+        codec.decode(frame(*fields[: codec._REQUIRED_COUNTS[fields[0]]]))
 
 
 def test_a_field_that_an_earlier_release_does_not_send_is_empty() -> None:
@@ -148,17 +148,17 @@ def test_a_record_may_end_before_a_field_that_was_appended() -> None:
 
 def test_appended_fields_come_last() -> None:
     for number, _, fields in codec._TABLE:
-        assert all(field.default is not codec._REQUIRED for field in fields[codec._LEAST_COUNTS[number] :])
+        assert all(field.default is not codec._REQUIRED for field in fields[codec._REQUIRED_COUNTS[number] :])
 
 
 @pytest.mark.parametrize("version", [0, WIRE_VERSION + 1, 0x93, 255])
-def test_another_wire_version_is_refused(version: int) -> None:
+def test_another_wire_version_is_rejected(version: int) -> None:
     with pytest.raises(EncodingError, match=f"wire version {version}"):
         codec.decode(bytes([version]) + frame(60, 1)[1:])
 
 
 @pytest.mark.parametrize("number", [0, 6, 99, -1, 1 << 63])
-def test_an_unknown_type_is_refused(number: int) -> None:
+def test_unknown_type_is_rejected(number: int) -> None:
     with pytest.raises(EncodingError, match="unknown"):
         codec.decode(frame(number, 1))
 
@@ -175,10 +175,10 @@ def test_a_message_is_an_array(raw: bytes) -> None:
         codec.decode(VERSION + raw)
 
 
-def test_bytes_behind_a_message_are_refused() -> None:
-    for behind in (b"\x00", frame(60, 1)[1:], b"\x90"):
+def test_trailing_bytes_are_rejected() -> None:
+    for trailing in (b"\x00", frame(60, 1)[1:], b"\x90"):
         with pytest.raises(EncodingError):
-            codec.decode(frame(60, 1) + behind)
+            codec.decode(frame(60, 1) + trailing)
 
 
 def test_a_frame_has_two_bytes_at_least_and_a_mebibyte_at_most() -> None:
@@ -191,7 +191,7 @@ def test_a_frame_has_two_bytes_at_least_and_a_mebibyte_at_most() -> None:
             codec.decode(raw)
 
 
-NO_UINTS = [
+NOT_UINTS = [
     -1,
     1 << 64,
     -(1 << 63),
@@ -209,14 +209,14 @@ NO_UINTS = [
 ]
 
 
-@pytest.mark.parametrize("value", [value for value in NO_UINTS if value != 1 << 64], ids=repr)
+@pytest.mark.parametrize("value", [value for value in NOT_UINTS if value != 1 << 64], ids=repr)
 def test_an_integer_is_exactly_an_integer_in_its_range(value: object) -> None:
     """1, 1.0 and true are equal in Python."""
     with pytest.raises(EncodingError):
         codec.decode(frame(60, value))
 
 
-def news_of_member(**changes: object) -> list[Any]:
+def member_update(**changes: object) -> list[Any]:
     """A ``MemberNews`` of one record that would be accepted, but for ``changes``."""
     fields: dict[str, object] = {
         "replica": 1,
@@ -239,14 +239,14 @@ def news_of_member(**changes: object) -> list[Any]:
     return [13, [tuple((fields | changes).values())], []]
 
 
-def test_the_record_that_the_wrong_ones_are_made_from_is_accepted() -> None:
-    decoded = codec.decode(frame(*news_of_member()))
+def test_unmodified_member_update_is_accepted() -> None:
+    decoded = codec.decode(frame(*member_update()))
     assert isinstance(decoded, m.MemberNews)
     [record] = decoded.records
     assert record.member.tags == (("rack", "7"),)
 
 
-def test_a_member_says_how_much_it_holds_since_this_release() -> None:
+def test_appended_member_fields_round_trip() -> None:
     member = Member(ReplicaId(1), Generation(1), 1, "n", Address("a:1"), "a:1", "0")
     later = replace(member, entries=7, staleness_ms=60_000)
     for sent in (member, later, replace(member, entries=7)):
@@ -265,29 +265,29 @@ def aggregate(**changes: Any) -> list[Any]:
     return [70, 1, 1, 1, 1, [changes.get(name, field) for name, field in zip(names, MASS, strict=True)]]
 
 
-def test_the_mass_that_is_spoiled_below_is_sound() -> None:
+def test_unmodified_mass_is_accepted() -> None:
     assert isinstance(codec.decode(frame(*aggregate())), m.AggregatePush)
 
 
 WRONG_FIELDS: list[tuple[str, list[Any]]] = [
     ("a text where bytes are due", [21, 1, "news"]),
-    ("bytes where a text is due", news_of_member(name=b"n")),
-    ("a bool where an int is due", news_of_member(replica=True)),
-    ("a text that is too long", news_of_member(name="n" * 65)),
-    ("a text that could break a log line", news_of_member(name="a\nb")),
-    ("a zone that is too long", news_of_member(zone="z" * 33)),
-    ("a tag that is no pair", news_of_member(tags=[("rack",)])),
-    ("more tags than are allowed", news_of_member(tags=[("rack", "7")] * 17)),
-    ("a trouble without a name", news_of_member(troubles=[""])),
-    ("more troubles than are allowed", news_of_member(troubles=["disk-full"] * 9)),
-    ("a negative load", news_of_member(load=(-1, 0, 0, 0, 0))),
-    ("a load beyond its bound", news_of_member(load=(1 << 63, 0, 0, 0, 0))),
-    ("a load of four numbers", news_of_member(load=(0, 0, 0, 0))),
-    ("replica 0", news_of_member(replica=0)),
-    ("an incarnation beyond its bound", news_of_member(incarnation=1 << 24)),
-    ("an incarnation of 2^63", news_of_member(incarnation=1 << 63)),
-    ("a state that there is not", news_of_member(state=5)),
-    ("a state that is a bool", news_of_member(state=True)),
+    ("bytes where a text is due", member_update(name=b"n")),
+    ("a bool where an int is due", member_update(replica=True)),
+    ("a text that is too long", member_update(name="n" * 65)),
+    ("a text that could break a log line", member_update(name="a\nb")),
+    ("a zone that is too long", member_update(zone="z" * 33)),
+    ("a tag that is no pair", member_update(tags=[("rack",)])),
+    ("more tags than are allowed", member_update(tags=[("rack", "7")] * 17)),
+    ("a trouble without a name", member_update(troubles=[""])),
+    ("more troubles than are allowed", member_update(troubles=["disk-full"] * 9)),
+    ("a negative load", member_update(load=(-1, 0, 0, 0, 0))),
+    ("a load beyond its bound", member_update(load=(1 << 63, 0, 0, 0, 0))),
+    ("a load of four numbers", member_update(load=(0, 0, 0, 0))),
+    ("replica 0", member_update(replica=0)),
+    ("an incarnation beyond its bound", member_update(incarnation=1 << 24)),
+    ("an incarnation of 2^63", member_update(incarnation=1 << 63)),
+    ("a state that there is not", member_update(state=5)),
+    ("a state that is a bool", member_update(state=True)),
     ("a claim of a state that there is not", [13, [], [(1, (1, 0, 5), 0)]]),
     ("a claim of an incarnation beyond its bound", [13, [], [(1, (1, 1 << 24, 1), 0)]]),
     ("a claim by nil", [13, [], [(1, (1, 0, 1), None)]]),
@@ -329,7 +329,7 @@ WRONG_FIELDS: list[tuple[str, list[Any]]] = [
 @pytest.mark.parametrize(
     "fields", [fields for _, fields in WRONG_FIELDS], ids=[name for name, _ in WRONG_FIELDS]
 )
-def test_a_field_of_another_type_or_out_of_bounds_is_refused(fields: list[Any]) -> None:
+def test_field_of_another_type_or_out_of_bounds_is_rejected(fields: list[Any]) -> None:
     with pytest.raises(EncodingError):
         codec.decode(frame(*fields))
 
@@ -337,10 +337,10 @@ def test_a_field_of_another_type_or_out_of_bounds_is_refused(fields: list[Any]) 
 @pytest.mark.long
 @LAWS
 @given(data=st.data())
-def test_any_field_replaced_by_anything_is_refused_or_of_its_type(data: st.DataObject) -> None:
-    fields = plain(data.draw(messages))
-    at = data.draw(st.integers(0, len(fields) - 1))
-    fields[at] = data.draw(
+def test_any_field_replaced_by_anything_is_rejected_or_of_its_type(data: st.DataObject) -> None:
+    fields = raw_fields(data.draw(messages))
+    index = data.draw(st.integers(0, len(fields) - 1))
+    fields[index] = data.draw(
         st.sampled_from([None, True, -1, 1 << 63, 1.5, float("nan"), "x", b"x", [], [[]], {}, {1: 2}])
         | st.lists(st.integers(0, 9) | st.binary(max_size=3), max_size=4)
     )
@@ -358,10 +358,8 @@ def test_members_in_one_message_are_bounded() -> None:
     assert codec.decode(codec.encode(most)) == most
     for many in (
         m.MemberAck2((record,) * (codec.MEMBER_ITEMS_MAX + 1), ()),
-        m.MemberNews(
-            (), (m.Claim(ReplicaId(1), record.standing, ReplicaId(2)),) * (codec.MEMBER_ITEMS_MAX + 1)
-        ),
-        m.MemberSyn((m.MemberDigest(ReplicaId(1), 1, record.standing),) * (codec.MEMBER_ITEMS_MAX + 1), True),
+        m.MemberNews((), (m.Claim(ReplicaId(1), record.claim, ReplicaId(2)),) * (codec.MEMBER_ITEMS_MAX + 1)),
+        m.MemberSyn((m.MemberDigest(ReplicaId(1), 1, record.claim),) * (codec.MEMBER_ITEMS_MAX + 1), True),
     ):
         with pytest.raises(EncodingError, match="at most"):
             codec.decode(codec.encode(many))
@@ -372,32 +370,32 @@ def test_members_in_one_message_are_bounded() -> None:
 
 @pytest.mark.long
 @LAWS
-@given(messages, news)
-def test_news_behind_a_message_arrives_with_it(message: m.Message, told: m.MemberNews) -> None:
-    encoded = codec.encode(message, told)
-    assert codec.decode_frame(encoded) == (message, told)
+@given(messages, member_updates)
+def test_piggybacked_updates_round_trip(message: m.Message, updates: m.MemberNews) -> None:
+    encoded = codec.encode(message, updates)
+    assert codec.decode_frame(encoded) == (message, updates)
     assert codec.decode(encoded) == message
     assert codec.decode_frame(codec.encode(message)) == (message, None)
 
 
 @pytest.mark.long
 @LAWS
-@given(messages, news, st.data())
-def test_a_frame_cut_within_its_news_is_refused(
-    message: m.Message, told: m.MemberNews, data: st.DataObject
+@given(messages, member_updates, st.data())
+def test_frame_truncated_within_its_piggyback_is_rejected(
+    message: m.Message, updates: m.MemberNews, data: st.DataObject
 ) -> None:
-    first, whole = codec.encode(message), codec.encode(message, told)
-    cut = data.draw(st.integers(len(first) + 1, len(whole) - 1))
+    first, combined = codec.encode(message), codec.encode(message, updates)
+    cut = data.draw(st.integers(len(first) + 1, len(combined) - 1))
     with pytest.raises(EncodingError):
-        codec.decode_frame(whole[:cut])
+        codec.decode_frame(combined[:cut])
 
 
-def test_nothing_but_news_follows_a_message_and_only_once() -> None:
-    nack, told = codec.encode(m.Nack(1)), codec.encode(m.MemberNews((), ()))[1:]
-    assert codec.decode_frame(nack + told) == (m.Nack(1), m.MemberNews((), ()))
-    for behind in (nack[1:], told + told, told + b"\x00"):
+def test_only_one_membership_update_may_follow_a_message() -> None:
+    nack, updates = codec.encode(m.Nack(1)), codec.encode(m.MemberNews((), ()))[1:]
+    assert codec.decode_frame(nack + updates) == (m.Nack(1), m.MemberNews((), ()))
+    for trailing in (nack[1:], updates + updates, updates + b"\x00"):
         with pytest.raises(EncodingError):
-            codec.decode_frame(nack + behind)
+            codec.decode_frame(nack + trailing)
 
 
 # -- bombs -------------------------------------------------------------------------------------------------
@@ -405,8 +403,8 @@ def test_nothing_but_news_follows_a_message_and_only_once() -> None:
 
 def fill(head: bytes, unit: bytes) -> bytes:
     """A frame of 1 MiB: ``head``, then ``unit`` again and again."""
-    room = FRAME_BYTES_MAX - 1 - len(head)
-    return VERSION + head + (unit * (room // len(unit)))
+    available = FRAME_BYTES_MAX - 1 - len(head)
+    return VERSION + head + (unit * (available // len(unit)))
 
 
 def array(count: int) -> bytes:
@@ -445,7 +443,7 @@ BOMBS: dict[str, bytes] = {
 }
 
 
-def cost_of(decode: Callable[[], object]) -> int:
+def peak_memory(decode: Callable[[], object]) -> int:
     """The most that was allocated at any moment."""
     tracemalloc.start()
     try:
@@ -466,10 +464,10 @@ def test_a_hostile_frame_costs_a_bounded_amount_of_memory(name: str) -> None:
         with pytest.raises(EncodingError):
             codec.decode(raw)
 
-    assert cost_of(decode) <= HOSTILE_FRAME_COST_BYTES
+    assert peak_memory(decode) <= HOSTILE_FRAME_COST_BYTES
 
 
-def test_a_small_frame_of_claims_costs_little() -> None:
+def test_small_frame_with_large_declared_lengths_is_cheap() -> None:
     """msgpack alone makes room for every array that is claimed: 3 KB would cost 76 MiB."""
     raw = VERSION + array(MANY) * 1_000
 
@@ -477,12 +475,12 @@ def test_a_small_frame_of_claims_costs_little() -> None:
         with pytest.raises(EncodingError):
             codec.decode(raw)
 
-    assert cost_of(decode) < 200_000
+    assert peak_memory(decode) < 200_000
 
 
 @pytest.mark.long
-def test_the_dearest_frame_that_is_a_message_is_within_the_bound() -> None:
+def test_most_expensive_valid_frame_is_within_the_memory_bound() -> None:
     dots = b"\x92\x01\x01" * MANY
     raw = VERSION + PUSH + b"\x90" + array(21) + (OFFER + array(MANY) + dots) * 21
     assert len(raw) <= FRAME_BYTES_MAX + 3
-    assert cost_of(lambda: codec.decode(raw)) <= HOSTILE_FRAME_COST_BYTES
+    assert peak_memory(lambda: codec.decode(raw)) <= HOSTILE_FRAME_COST_BYTES

@@ -6,15 +6,14 @@ from kvgossip.model.aggregate import Mass
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Generation, Key, ReplicaId, StartNumber
 from kvgossip.model.member import Load, Member, MemberClaim, MemberState
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
 R1, R2 = ReplicaId(0x0102030405060708), ReplicaId(7)
-KNOWN = m.Known(R1, Generation(2), StartNumber(3), 4)
+INFO = messages.ReplicaInfo(R1, Generation(2), StartNumber(3), 4)
 SUSPECT = MemberClaim(Generation(2), 300, MemberState.SUSPECT)
-DIGEST = m.MemberDigest(R2, 5, SUSPECT)
-CLAIM = m.Claim(R2, SUSPECT, R1)
-RECORD = m.Record(
+DIGEST = messages.MemberDigest(R2, 5, SUSPECT)
+CLAIM = messages.Claim(R2, SUSPECT, R1)
+RECORD = messages.Record(
     Member(
         R2,
         Generation(2),
@@ -32,68 +31,82 @@ RECORD = m.Record(
     ),
     SUSPECT,
 )
-CARRIED = m.Carried(Key(b"\x01key"), b"entry")
-OFFER = m.Offer(Key(b"\x02big"), 0xFEDC, 70_000, (Dot(R1, 9), Dot(R2, 1)))
+ENTRY = messages.InlineEntry(Key(b"\x01key"), b"entry")
+OFFER = messages.Offer(Key(b"\x02big"), 0xFEDC, 70_000, (Dot(R1, 9), Dot(R2, 1)))
 ROOT = 0x0123456789ABCDEF0123456789ABCDEF
-CHILDREN = m.RangeChildren(0xAB, 8, bytes(range(16)))
-ROWS = m.RangeRows(0xABC, 12, bytes(range(24)))
+CHILDREN = messages.RangeChildren(0xAB, 8, bytes(range(16)))
+ROWS = messages.RangeRows(0xABC, 12, bytes(range(24)))
 EIGHT, NINE, SIXTEEN = bytes(range(8)), bytes(range(9)), bytes(range(16))
 MASS = Mass(0.5, 1.25, (10.0, 0.0, 1.5, 1e9, 5e12), (8, 0, 1, 1 << 29, 1 << 41), (9, 0, 2, 1 << 30, 1 << 42))
 
-MESSAGES: dict[str, m.Message] = {
-    "Hello of a cluster": m.Hello(KNOWN, None, False, m.NO_START, bytes(range(16)), 7, True, True),
-    "Hello of a member": m.Hello(
-        KNOWN, KNOWN, True, KNOWN.start_number, bytes(range(16)), 7, True, True, m.Search.SETTLED, True, "n1"
+MESSAGES: dict[str, messages.Message] = {
+    "Hello of a cluster": messages.Hello(
+        INFO, None, False, messages.NO_START, bytes(range(16)), 7, True, True
     ),
-    "Ping": m.Ping(7, R2, 1_700_000_000_000),
-    "Ack": m.Ack(7, 0xFEDC, 1_700_000_000_000),
-    "PingReq": m.PingReq(7, R2),
-    "Nack": m.Nack(7),
-    "MemberSyn": m.MemberSyn((DIGEST,), True),
-    "MemberAck": m.MemberAck((DIGEST,), (RECORD,), (CLAIM,), (R1,), True),
-    "MemberAck2": m.MemberAck2((RECORD,), (CLAIM,)),
-    "MemberNews": m.MemberNews((RECORD,), (CLAIM,)),
-    "RumorPush": m.RumorPush(7, (CARRIED,), (OFFER,)),
-    "RumorPush from a log": m.RumorPush(9, (CARRIED,), (), (), m.LogNote(0x0102030405060708, 3, 8, 200)),
-    "RumorAnswer": m.RumorAnswer(7, b"\x01\x00"),
-    "RumorPull": m.RumorPull(),
-    "ChunkAsk": m.ChunkAsk(OFFER.key, OFFER.digest, 65_536),
-    "Chunk": m.Chunk(OFFER.key, OFFER.digest, 65_536, b"chunk"),
-    "ExchangeOpen": m.ExchangeOpen(11, 12, ROOT, 1_000, 13),
-    "ExchangeOpened": m.ExchangeOpened(11, ROOT, 1_000, 13, EIGHT),
-    "Compare": m.Compare(11, 1, (CHILDREN,), (ROWS,)),
-    "Compared": m.Compared(11, 1, (CHILDREN,), (ROWS,), (CARRIED,), (OFFER,), EIGHT, NINE),
-    "Compared with an earlier row": m.Compared(11, 1, (), (), (), (), EIGHT, b"", 1),
-    "Fetch": m.Fetch(11, 2, SIXTEEN, b"\x01key"),
-    "Fetched": m.Fetched(11, 2, (CARRIED,), (OFFER,), 1, 99, b"\x01key"),
-    "Give": m.Give(11, 3, (CARRIED,), (OFFER,)),
-    "Give of a later entry": m.Give(11, 3, (CARRIED,), (), 1),
-    "Given": m.Given(11, 3, 2),
-    "Given beside another key": m.Given(11, 3, 0, EIGHT),
-    "ClockShare": m.ClockShare(11, 4, 0, b"clock", ROOT),
-    "ClockShared": m.ClockShared(11, 4, 1, b"clock", ROOT),
-    "ExchangeOver": m.ExchangeOver(11, is_busy=False),
-    "RootAsk": m.RootAsk(5),
-    "RootAnswer": m.RootAnswer(5, ROOT, 1_000, 13),
-    "WriterAsk": m.WriterAsk(StartNumber(3), R1),
-    "WriterAnswer": m.WriterAnswer(StartNumber(3), R1, 4, 5),
-    "ClockAsk": m.ClockAsk(7, ROOT),
-    "ClockTold": m.ClockTold(7, 5, 6, b"clock"),
-    "FrontierDraft": m.FrontierDraft(7, b"clock"),
-    "FrontierCovered": m.FrontierCovered(7),
-    "FrontierShare": m.FrontierShare(b"frontier"),
-    "RangeAsk": m.RangeAsk(9, Dot(R1, 4), 1_000, 2),
-    "WriteAsk": m.WriteAsk(9, Dot(R1, 4), 1_000),
-    "GatewayAsk": m.GatewayAsk("eu", 250),
-    "GatewayAnswer": m.GatewayAnswer("eu", m.GatewayOutcome.FAILED),
-    "RouteAsk": m.RouteAsk("eu"),
-    "RouteAnswer": m.RouteAnswer("eu", is_reachable=True),
-    "RumorPush to relay": m.RumorPush(7, (), (), relay_to=("eu",)),
-    "HandoverAsk": m.HandoverAsk(),
-    "HandoverTold": m.HandoverTold(Generation(3), stays=True, clock=b"c"),
-    "WriteTold": m.WriteTold(9, has_it=True),
-    "AggregatePush": m.AggregatePush(17, R1, 70_000, 6_250, MASS),
-    "AggregateAnswer": m.AggregateAnswer(17, R1, 70_000),
+    "Hello of a member": messages.Hello(
+        INFO,
+        INFO,
+        True,
+        INFO.start_number,
+        bytes(range(16)),
+        7,
+        True,
+        True,
+        messages.DiscoveryState.SETTLED,
+        True,
+        "n1",
+    ),
+    "Ping": messages.Ping(7, R2, 1_700_000_000_000),
+    "Ack": messages.Ack(7, 0xFEDC, 1_700_000_000_000),
+    "PingReq": messages.PingReq(7, R2),
+    "Nack": messages.Nack(7),
+    "MemberSyn": messages.MemberSyn((DIGEST,), True),
+    "MemberAck": messages.MemberAck((DIGEST,), (RECORD,), (CLAIM,), (R1,), True),
+    "MemberAck2": messages.MemberAck2((RECORD,), (CLAIM,)),
+    "MemberNews": messages.MemberNews((RECORD,), (CLAIM,)),
+    "RumorPush": messages.RumorPush(7, (ENTRY,), (OFFER,)),
+    "RumorPush from a log": messages.RumorPush(
+        9, (ENTRY,), (), (), messages.DeliveryConfirmation(0x0102030405060708, 3, 8, 200)
+    ),
+    "RumorAnswer": messages.RumorAnswer(7, b"\x01\x00"),
+    "RumorPull": messages.RumorPull(),
+    "ChunkAsk": messages.ChunkAsk(OFFER.key, OFFER.digest, 65_536),
+    "Chunk": messages.Chunk(OFFER.key, OFFER.digest, 65_536, b"chunk"),
+    "ExchangeOpen": messages.ExchangeOpen(11, 12, ROOT, 1_000, 13),
+    "ExchangeOpened": messages.ExchangeOpened(11, ROOT, 1_000, 13, EIGHT),
+    "Compare": messages.Compare(11, 1, (CHILDREN,), (ROWS,)),
+    "Compared": messages.Compared(11, 1, (CHILDREN,), (ROWS,), (ENTRY,), (OFFER,), EIGHT, NINE),
+    "Compared with an earlier row": messages.Compared(11, 1, (), (), (), (), EIGHT, b"", 1),
+    "Fetch": messages.Fetch(11, 2, SIXTEEN, b"\x01key"),
+    "Fetched": messages.Fetched(11, 2, (ENTRY,), (OFFER,), 1, 99, b"\x01key"),
+    "Give": messages.Give(11, 3, (ENTRY,), (OFFER,)),
+    "Give of a later entry": messages.Give(11, 3, (ENTRY,), (), 1),
+    "Given": messages.Given(11, 3, 2),
+    "Given beside another key": messages.Given(11, 3, 0, EIGHT),
+    "ClockShare": messages.ClockShare(11, 4, 0, b"clock", ROOT),
+    "ClockShared": messages.ClockShared(11, 4, 1, b"clock", ROOT),
+    "ExchangeOver": messages.ExchangeOver(11, is_busy=False),
+    "RootAsk": messages.RootAsk(5),
+    "RootAnswer": messages.RootAnswer(5, ROOT, 1_000, 13),
+    "WriterAsk": messages.WriterAsk(StartNumber(3), R1),
+    "WriterAnswer": messages.WriterAnswer(StartNumber(3), R1, 4, 5),
+    "ClockAsk": messages.ClockAsk(7, ROOT),
+    "ClockTold": messages.ClockTold(7, 5, 6, b"clock"),
+    "FrontierDraft": messages.FrontierDraft(7, b"clock"),
+    "FrontierCovered": messages.FrontierCovered(7),
+    "FrontierShare": messages.FrontierShare(b"frontier"),
+    "RangeAsk": messages.RangeAsk(9, Dot(R1, 4), 1_000, 2),
+    "WriteAsk": messages.WriteAsk(9, Dot(R1, 4), 1_000),
+    "GatewayAsk": messages.GatewayAsk("eu", 250),
+    "GatewayAnswer": messages.GatewayAnswer("eu", messages.GatewayOutcome.FAILED),
+    "RouteAsk": messages.RouteAsk("eu"),
+    "RouteAnswer": messages.RouteAnswer("eu", is_reachable=True),
+    "RumorPush to relay": messages.RumorPush(7, (), (), relay_to=("eu",)),
+    "HandoverAsk": messages.HandoverAsk(),
+    "HandoverTold": messages.HandoverTold(Generation(3), stays=True, clock=b"c"),
+    "WriteTold": messages.WriteTold(9, has_write=True),
+    "AggregatePush": messages.AggregatePush(17, R1, 70_000, 6_250, MASS),
+    "AggregateAnswer": messages.AggregateAnswer(17, R1, 70_000),
 }
 
 GOLDEN: dict[str, str] = {
@@ -198,7 +211,7 @@ def test_every_message_type_has_golden_bytes() -> None:
 
 
 @pytest.mark.parametrize("name", MESSAGES)
-def test_the_bytes_of_messages_stand_still(name: str) -> None:
+def test_message_encoding_is_stable(name: str) -> None:
     assert codec.encode(MESSAGES[name]).hex() == GOLDEN[name]
 
 
@@ -208,9 +221,9 @@ def test_golden_bytes_are_read(name: str) -> None:
     assert codec.decode(bytes.fromhex(GOLDEN[name])) == MESSAGES[name]
 
 
-def test_the_bytes_of_news_behind_a_message_stand_still() -> None:
-    message, news = MESSAGES["Nack"], MESSAGES["MemberNews"]
-    assert isinstance(news, m.MemberNews)
+def test_piggyback_encoding_is_stable() -> None:
+    message, updates = MESSAGES["Nack"], MESSAGES["MemberNews"]
+    assert isinstance(updates, messages.MemberNews)
     frame = bytes.fromhex(GOLDEN["Nack"] + GOLDEN["MemberNews"][2:])
-    assert codec.encode(message, news) == frame
-    assert codec.decode_frame(frame) == (message, news)
+    assert codec.encode(message, updates) == frame
+    assert codec.decode_frame(frame) == (message, updates)

@@ -5,23 +5,23 @@ from dataclasses import asdict
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, json_answer
+from kvgossip.api.http.response import BufferedResponse, json_response
 from kvgossip.model.aggregate import METRICS
 from kvgossip.runtime.node import Node
 
 PARAMETERS = ("metric",)
 
 
-async def get(node: Node, request: Request, query: Query) -> Answer:
+async def get(node: Node, request: Request, query: Query) -> BufferedResponse:
     """Answer with the last epoch that has ended here, without asking other nodes."""
     metric = query.get("metric")
     if metric not in METRICS:
         raise ProblemError(Problem.BAD_PARAMETER, f"metric must be one of {', '.join(METRICS)}")
-    found = node.replica.aggregate(metric, node.now())
-    if found is None:
+    estimate = node.replica.aggregate(metric, node.now())
+    if estimate is None:
         detail = (
             "no aggregation round has finished since this node started; rounds run about once a minute, so"
             " retry later"
         )
         raise ProblemError(Problem.NOT_READY, detail)
-    return json_answer(asdict(found))
+    return json_response(asdict(estimate))

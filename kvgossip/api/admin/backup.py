@@ -17,9 +17,9 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
-from kvgossip.api.streaming_response import Stream
+from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.errors import StoreError
-from kvgossip.runtime.backup import Backup
+from kvgossip.runtime.backup import BackupStream
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import Permit
 from kvgossip.service.caller import check_ready
@@ -31,18 +31,18 @@ GRACE_S = 60.0
 WRITE_BYTES = 64 << 10
 """The most that is written at a time. A part is as long as its longest row, and the connection is closed if
 the client does not take what was written in time."""
-MEDIA = "application/octet-stream"
+MEDIA_TYPE = "application/octet-stream"
 ALLOW_PARTIAL = "allow-partial"
 
 
 async def get(node: Node, request: Request, query: Query) -> Response:
     allows_partial = read_flag(query, ALLOW_PARTIAL)
     check_ready(node)
-    partial_because = node.why_incomplete or ""
-    if partial_because and not allows_partial:
+    partial_reason = node.why_incomplete or ""
+    if partial_reason and not allows_partial:
         raise ProblemError(
             Problem.NOT_READY,
-            f"the node {partial_because}; back up another node, or save the data that this one has with"
+            f"the node {partial_reason}; back up another node, or save the data that this one has with"
             f" `kvgossip backup --allow-partial` (?{ALLOW_PARTIAL})",
         )
     if node.backups.open_count >= BACKUPS_MAX:
@@ -50,16 +50,18 @@ async def get(node: Node, request: Request, query: Query) -> Response:
             Problem.TOO_MANY_BACKUPS,
             f"a node runs at most {BACKUPS_MAX} backups at a time; wait for one to finish",
         )
-    stream = Stream(node, 200, {"Content-Type": MEDIA, "Cache-Control": "no-store"})
+    stream = StreamingResponse(node, 200, {"Content-Type": MEDIA_TYPE, "Cache-Control": "no-store"})
     if request.method == "HEAD":
         await stream.prepare(request)
         return stream
     try:
-        async with node.backups.take(partial_because=partial_because) as backup:
-            first = backup.next_part()  # if this fails, the answer can still be a problem
-            assert first is not None
+        async with node.backups.take(partial_because=partial_reason) as backup:
+            first_part = backup.next_chunk()  # if this fails, the answer can still be a problem
+            assert first_part is not None
             await stream.prepare(request)
-            await _send(node, permit_of(request), backup, stream, first, is_partial=bool(partial_because))
+            await _send_parts(
+                node, permit_of(request), backup, stream, first_part, is_partial=bool(partial_reason)
+            )
     except TimeoutError:
         raise ProblemError(
             Problem.OVERLOADED,
@@ -71,33 +73,39 @@ async def get(node: Node, request: Request, query: Query) -> Response:
     return stream
 
 
-async def _send(
-    node: Node, permit: Permit, backup: Backup, stream: Stream, first: bytes, *, is_partial: bool
+async def _send_parts(
+    node: Node,
+    permit: Permit,
+    backup: BackupStream,
+    stream: StreamingResponse,
+    first_part: bytes,
+    *,
+    is_partial: bool,
 ) -> None:
     """Send all parts, or some and then the reason why there are no more."""
-    part: bytes | None = first
+    part: bytes | None = first_part
     loop = asyncio.get_running_loop()
     deadline_s, sent_bytes = loop.time() + GRACE_S, 0
     try:
         while part is not None:
-            for piece in _pieces(part):
-                sent_bytes += len(piece)
+            for chunk in _split_into_chunks(part):
+                sent_bytes += len(chunk)
                 async with asyncio.timeout_at(deadline_s + sent_bytes / BODY_BYTES_PER_S_MIN):
-                    await stream.write(piece)
+                    await stream.write(chunk)
             await asyncio.sleep(0)
             if node.why_incomplete is not None and not is_partial:
                 await stream.write(backup.fail(f"the node {node.why_incomplete}"))
             elif not node.is_ready:
                 await stream.write(backup.fail("the node was stopped"))
-            elif permit.is_lost:
+            elif permit.is_revoked:
                 await stream.write(backup.fail("the account's permission to take backups was revoked"))
-            part = backup.next_part()
+            part = backup.next_chunk()
     except TimeoutError:
         backup.fail(f"the client read fewer than {BODY_BYTES_PER_S_MIN} bytes per second")
     except StoreError as error:
         await stream.write(backup.fail(str(error)))
 
 
-def _pieces(part: bytes) -> Iterator[bytes]:
+def _split_into_chunks(part: bytes) -> Iterator[bytes]:
     for start in range(0, len(part), WRITE_BYTES):
         yield part[start : start + WRITE_BYTES]

@@ -11,22 +11,22 @@ PUT  tags              other tags for this node, until its next start
 
 import json
 
-from kvgossip.api.access import note_details
-from kvgossip.api.admin.gc import retirement_json
-from kvgossip.api.admin.member_json import NO_LINK, joined_json, statuses_json
+from kvgossip.api.access import record_audit_details
+from kvgossip.api.admin.gc import gc_status_json
+from kvgossip.api.admin.member_json import NO_LINK, join_status_json, statuses_json
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_seconds
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, json_answer
+from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import format_id
 from kvgossip.model.member import STOPPING
 from kvgossip.node.interface.status import MemberRoot
-from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_only_here
+from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_loopback_address
 from kvgossip.runtime.backlog import wait_for_backlog
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.transport.rejection_messages import leads_here
+from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.service.caller import check_ready
 
 TAGS_BYTES_MAX = 16 << 10
@@ -34,74 +34,80 @@ DRAIN = "drain"
 DRAIN_S_MAX = 86_400
 
 
-async def members(node: Node, request: Request) -> Answer:
-    return json_answer(statuses_json(node.replica.members(node.now()), node.round_trips_s(), node.links()))
+async def members(node: Node, request: Request) -> BufferedResponse:
+    return json_response(statuses_json(node.replica.members(node.now()), node.round_trips_s(), node.links()))
 
 
-async def check(node: Node, request: Request) -> Answer:
+async def check(node: Node, request: Request) -> BufferedResponse:
     """Ask all members for their roots. The answer is 200 whether they agree or not.
 
     A node that has seeds and has reached nobody cannot know, so it never counts as converged.
     """
-    checked = await node.check()
+    result = await node.check()
     now = node.now()
     statuses = {status.member.replica: status for status in node.replica.members(now)}
-    has_other_machines = any(not is_only_here(status.member.peer) for status in statuses.values())
+    has_remote_hosts = any(not is_loopback_address(status.member.peer) for status in statuses.values())
     uptime_ms = now.monotonic_ms - node.created_ms
     links = node.links()
 
-    def show(root: MemberRoot) -> Json:
+    def describe(root: MemberRoot) -> Json:
         status = statuses.get(root.replica)
         if status is None:
             return _root_json(root, (), "", 0)
         member = status.member
         silent_ms = uptime_ms if status.heard_ms_ago is None else status.heard_ms_ago
-        trouble = links.get(member.peer, NO_LINK).trouble
-        if root.root is None and has_other_machines and is_only_here(member.peer):
-            trouble = leads_here(member.peer)  # a link under that address may be another member's
-        return _root_json(root, member.troubles, trouble, 0 if root.root else silent_ms)
+        link_problem = links.get(member.peer, NO_LINK).last_error
+        if root.root is None and has_remote_hosts and is_loopback_address(member.peer):
+            link_problem = self_address_reason(
+                member.peer
+            )  # a link under that address may be another member's
+        return _root_json(root, member.troubles, link_problem, 0 if root.root else silent_ms)
 
-    shown: list[Json] = [show(root) for root in checked.members]
-    is_converged = checked.converged and node.has_joined
-    return json_answer(
+    members_json: list[Json] = [describe(root) for root in result.members]
+    is_converged = result.converged and node.has_joined
+    return json_response(
         {
             "converged": is_converged,
-            **joined_json(node),
-            "retirement": retirement_json(node),
-            "members": shown,
+            **join_status_json(node),
+            "retirement": gc_status_json(node),
+            "members": members_json,
         }
     )
 
 
-async def forget(node: Node, request: Request, name: str) -> Answer:
+async def forget(node: Node, request: Request, name: str) -> BufferedResponse:
     """Forget the members with this name or replica id that are gone.
 
     Several may have one name: if the directory of a node was wiped, its old replica is still a member.
     """
     check_ready(node)
-    meant = [
+    matches = [
         status
         for status in node.replica.members(node.now())
         if name in (status.member.name, format_id(status.member.replica))
     ]
-    if not meant:
+    if not matches:
         raise ProblemError(
             Problem.UNKNOWN_MEMBER,
             f"no known node has the name or replica ID {name!r}; list the nodes with `kvgossip members`"
             " (/v1/cluster/members)",
         )
-    forgotten = [s.member for s in meant if not s.is_self and node.forget(s.member.replica)]
+    forgotten = [s.member for s in matches if not s.is_self and node.forget(s.member.replica)]
     if not forgotten:
         raise ProblemError(
             Problem.MEMBER_PRESENT,
-            f"{name} is {meant[0].state}; only a node that is down or has left can be forgotten",
+            f"{name} is {matches[0].state}; only a node that is down or has left can be forgotten",
         )
-    shown: list[Json] = [{"name": member.name, "replica": format_id(member.replica)} for member in forgotten]
-    note_details(request, members=", ".join(member.name for member in forgotten), count=len(forgotten))
-    return json_answer({"forgotten": shown})
+    members_json: list[Json] = [
+        {"name": member.name, "replica": format_id(member.replica)} for member in forgotten
+    ]
+    record_audit_details(
+        request, members=", ".join(member.name for member in forgotten), count=len(forgotten)
+    )
+    return json_response({"forgotten": members_json})
 
 
-async def join(node: Node, request: Request, address: str) -> Answer:
+async def join(node: Node, request: Request, address: str) -> BufferedResponse:
     """Accepted: the two clusters become one as soon as the node at that peer address answers."""
     check_ready(node)
     try:
@@ -109,19 +115,19 @@ async def join(node: Node, request: Request, address: str) -> Answer:
     except EndpointError as error:
         raise ProblemError(Problem.BAD_PARAMETER, str(error)) from None
     node.join(endpoint.address)
-    return json_answer({"joining": endpoint.address}, status=202)
+    return json_response({"joining": endpoint.address}, status=202)
 
 
-async def declare_complete(node: Node, request: Request) -> Answer:
+async def declare_complete(node: Node, request: Request) -> BufferedResponse:
     """Accept the local copy as complete. A node that is still copying is not ready, and so refuses this."""
     check_ready(node)
     was_incomplete = node.replica.is_incomplete
-    if (refused := await node.declare_complete()) is not None:
-        raise ProblemError(Problem[refused.reason.name], refused.detail)
-    return json_answer({"node": node.settings.node, "was_incomplete": was_incomplete})
+    if (rejection := await node.declare_complete()) is not None:
+        raise ProblemError(Problem[rejection.reason.name], rejection.detail)
+    return json_response({"node": node.settings.node, "was_incomplete": was_incomplete})
 
 
-async def leave(node: Node, request: Request, query: Query) -> Answer:
+async def leave(node: Node, request: Request, query: Query) -> BufferedResponse:
     """Hand this node's writes over, and report how many are unreplicated. Its process ends afterwards."""
     drain_s = read_seconds(query, DRAIN, default=None, at_most=DRAIN_S_MAX)
     if drain_s is not None and (
@@ -132,19 +138,19 @@ async def leave(node: Node, request: Request, query: Query) -> Answer:
             f"{node.settings.node} keeps running with up to {count:,} of its writes unreplicated",
         )
     node.ask_to_stop()
-    answer: dict[str, Json] = {"leaving": node.settings.node}
+    document: dict[str, Json] = {"leaving": node.settings.node}
     if node.stops_when_asked:
         await node.drain()
-        answer["unreplicated"] = node.unreplicated_count
-        answer["has_data_dir"] = node.settings.data_dir is not None
-        answer["is_last"] = all(
+        document["unreplicated"] = node.unreplicated_count
+        document["has_data_dir"] = node.settings.data_dir is not None
+        document["is_last"] = all(
             status.is_self or status.state == "left" or STOPPING in status.member.troubles
             for status in node.replica.members(node.now())
         )
-    return json_answer(answer, status=202)
+    return json_response(document, status=202)
 
 
-async def tags(node: Node, request: Request) -> Answer:
+async def tags(node: Node, request: Request) -> BufferedResponse:
     """Replace the tags of this node."""
     check_ready(node)
     body = await read_body(
@@ -160,16 +166,16 @@ async def tags(node: Node, request: Request) -> Answer:
         node.set_tags(tuple(sorted(document.items())))
     except EncodingError as error:
         raise ProblemError(Problem.BAD_TAGS, str(error)) from None
-    return json_answer({"tags": document})
+    return json_response({"tags": document})
 
 
-def _root_json(root: MemberRoot, troubles: tuple[str, ...], link_trouble: str, silent_ms: int) -> Json:
+def _root_json(root: MemberRoot, health_problems: tuple[str, ...], link_problem: str, silent_ms: int) -> Json:
     return {
         "name": root.name,
         "replica": format_id(root.replica),
         "state": root.state,
-        "troubles": list(troubles),
-        "link_trouble": link_trouble,
+        "troubles": list(health_problems),
+        "link_trouble": link_problem,
         "silent_ms": silent_ms,
         "root": root.root,
         "entries": root.entry_count,

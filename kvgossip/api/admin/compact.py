@@ -5,28 +5,28 @@ ended, and what it has freed.
 """
 
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, json_answer
+from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready
 
 
-async def post(node: Node, request: Request) -> Answer:
+async def post(node: Node, request: Request) -> BufferedResponse:
     check_ready(node)
-    return json_answer({"number": node.compactor.ask()}, status=202)
+    return json_response({"number": node.compactor.request()}, status=202)
 
 
-async def get(node: Node, request: Request) -> Answer:
+async def get(node: Node, request: Request) -> BufferedResponse:
     check_ready(node)
     compactor, last = node.compactor, node.compactor.last
-    shown: Json = None
+    last_json: Json = None
     if last is not None:
-        shown = {
+        last_json = {
             "number": last.number,
             "freed_bytes": last.freed_bytes,
             "disk_bytes": last.disk_bytes,
             "duration_s": round(last.duration_s, 3),
             "error": last.error,
         }
-    return json_answer(
-        {"running": compactor.is_running, "garbage_bytes": compactor.garbage_bytes, "last": shown}
+    return json_response(
+        {"running": compactor.is_running, "garbage_bytes": compactor.garbage_bytes, "last": last_json}
     )

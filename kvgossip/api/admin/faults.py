@@ -15,53 +15,61 @@ from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, json_answer
-from kvgossip.api.keys.items import NAMES
-from kvgossip.model.ids import OF_CLIENTS, Address, collection_of, element_name, is_element, kind_of, name_of
+from kvgossip.api.http.response import BufferedResponse, Json, json_response
+from kvgossip.api.keys.items import ELEMENT_NOUNS
+from kvgossip.model.ids import (
+    CLIENT_KINDS,
+    Address,
+    collection_of,
+    element_name,
+    is_element,
+    kind_of,
+    name_of,
+)
 from kvgossip.runtime.arrival_recorder import Arrival, Laboratory
 from kvgossip.runtime.node import Node
 
 PARAMETERS = ("after",)
 RULES_BYTES_MAX = 64 << 10
 FOR_S_MAX = 86_400
-_LISTS = ("drop_to", "drop_from")
-_TIME = "for_s"
+_PEER_LIST_FIELDS = ("drop_to", "drop_from")
+_DURATION_FIELD = "for_s"
 
 
-async def get(node: Node, request: Request, query: Query) -> Answer:
-    laboratory = _allowed(node)
+async def get(node: Node, request: Request, query: Query) -> BufferedResponse:
+    injector = _require_fault_injection(node)
     if "after" not in query:
-        return json_answer(_rules_json(laboratory))
+        return json_response(_rules_json(injector))
     text = query["after"]
     if not (text.isascii() and text.isdigit() and len(text) < 16):
         raise ProblemError(Problem.BAD_PARAMETER, "after must be the sequence number of an arrival, or 0")
-    rights = permit_of(request).rights
+    permissions = permit_of(request).permissions
     arrivals = [
         _arrival_json(arrival)
-        for arrival in laboratory.arrivals_after(int(text))
-        if kind_of(arrival.key) in OF_CLIENTS and rights.may_read(name_of(arrival.key))
+        for arrival in injector.arrivals_after(int(text))
+        if kind_of(arrival.key) in CLIENT_KINDS and permissions.may_read(name_of(arrival.key))
     ]
-    return json_answer(_rules_json(laboratory) | _state_json(node) | {"arrivals": arrivals})
+    return json_response(_rules_json(injector) | _state_json(node) | {"arrivals": arrivals})
 
 
-async def post(node: Node, request: Request) -> Answer:
-    laboratory = _allowed(node)
+async def post(node: Node, request: Request) -> BufferedResponse:
+    injector = _require_fault_injection(node)
     body = await read_body(
         request, problem=Problem.BAD_FAULTS, limit="rules_bytes_max", bytes_max=RULES_BYTES_MAX
     )
-    to, from_, for_s = _parse(body)
+    to, from_, for_s = _parse_rules(body)
     by_name = _addresses_by_name(node)
-    laboratory.faults.replace(to=_resolve(to, by_name), from_=_resolve(from_, by_name), for_s=for_s)
-    return json_answer(_rules_json(laboratory))
+    injector.faults.replace(to=_resolve(to, by_name), from_=_resolve(from_, by_name), duration_s=for_s)
+    return json_response(_rules_json(injector))
 
 
-async def delete(node: Node, request: Request) -> Answer:
-    laboratory = _allowed(node)
-    laboratory.faults.replace(to=(), from_=())
-    return json_answer(_rules_json(laboratory))
+async def delete(node: Node, request: Request) -> BufferedResponse:
+    injector = _require_fault_injection(node)
+    injector.faults.replace(to=(), from_=())
+    return json_response(_rules_json(injector))
 
 
-def _allowed(node: Node) -> Laboratory:
+def _require_fault_injection(node: Node) -> Laboratory:
     if node.laboratory is None:
         raise ProblemError(
             Problem.UNKNOWN_PATH, "fault injection is disabled; start the node with --allow-faults"
@@ -69,8 +77,8 @@ def _allowed(node: Node) -> Laboratory:
     return node.laboratory
 
 
-def _rules_json(laboratory: Laboratory) -> dict[str, Json]:
-    faults = laboratory.faults
+def _rules_json(injector: Laboratory) -> dict[str, Json]:
+    faults = injector.faults
     heals_in_s = faults.heals_in_s
     return {
         "drop_to": sorted(faults.dropping_to),
@@ -98,37 +106,39 @@ def _state_json(node: Node) -> dict[str, Json]:
 
 def _arrival_json(arrival: Arrival) -> Json:
     key, kind = arrival.key, kind_of(arrival.key)
-    whole = collection_of(key) if is_element(key) else key
-    part = {NAMES[kind]: element_name(key).decode()} if is_element(key) else {}
+    top_level_key = collection_of(key) if is_element(key) else key
+    element_json = {ELEMENT_NOUNS[kind]: element_name(key).decode()} if is_element(key) else {}
     return {
-        "number": arrival.number,
+        "number": arrival.sequence,
         "at_ms": arrival.at_ms,
         "kind": kind.name.lower(),
-        "key": name_of(whole).decode(),
-        **part,
+        "key": name_of(top_level_key).decode(),
+        **element_json,
         "by": arrival.way.value,
         "from": arrival.sender or None,
     }
 
 
-def _parse(body: bytes) -> tuple[list[str], list[str], float | None]:
+def _parse_rules(body: bytes) -> tuple[list[str], list[str], float | None]:
     try:
         document = json.loads(body)
     except (ValueError, RecursionError):
         raise ProblemError(Problem.BAD_FAULTS, "the body is not valid JSON") from None
-    if not isinstance(document, dict) or not set(document) <= {*_LISTS, _TIME}:
+    if not isinstance(document, dict) or not set(document) <= {*_PEER_LIST_FIELDS, _DURATION_FIELD}:
         raise ProblemError(
             Problem.BAD_FAULTS,
             "the body must be a JSON object with no fields other than drop_to, drop_from and for_s",
         )
-    lists = [document.get(rule, []) for rule in _LISTS]
+    lists = [document.get(rule, []) for rule in _PEER_LIST_FIELDS]
     if not all(isinstance(names, list) and all(isinstance(name, str) for name in names) for names in lists):
         raise ProblemError(
             Problem.BAD_FAULTS, "drop_to and drop_from must be arrays of node names or addresses"
         )
-    for_s = document.get(_TIME)
-    is_time = isinstance(for_s, int | float) and not isinstance(for_s, bool) and 0 < for_s <= FOR_S_MAX
-    if for_s is not None and not is_time:
+    for_s = document.get(_DURATION_FIELD)
+    is_valid_duration = (
+        isinstance(for_s, int | float) and not isinstance(for_s, bool) and 0 < for_s <= FOR_S_MAX
+    )
+    if for_s is not None and not is_valid_duration:
         raise ProblemError(
             Problem.BAD_FAULTS, f"for_s must be a positive number of seconds, at most {FOR_S_MAX}"
         )

@@ -19,14 +19,14 @@ from kvgossip.api.admin.member_json import event_json
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Json, Response
-from kvgossip.api.streaming_response import EVENTS_MEDIA, RETRY, Stream, coming_back
-from kvgossip.runtime.member_feed import LISTENERS_MAX, EndReason, MemberEventKind
+from kvgossip.api.streaming_response import EVENT_STREAM_TYPE, SSE_RETRY, StreamingResponse, sse_retry_on_503
+from kvgossip.runtime.member_feed import SUBSCRIPTIONS_MAX, EndReason, MemberEventKind
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready
 
 KEEP_ALIVE_S = 15.0
 """Below the time-out of the usual proxies, and of the command line."""
-_NOTHING_NEW = b": nothing new\n\n"
+_HEARTBEAT = b": nothing new\n\n"
 
 
 class EventStream:
@@ -37,37 +37,39 @@ class EventStream:
 
     async def __call__(self, node: Node, request: Request) -> Response:
         feed = node.member_feed
-        with coming_back(request):
+        with sse_retry_on_503(request):
             check_ready(node)
             if feed.is_full:
                 raise ProblemError(
                     Problem.TOO_MANY_LISTENERS,
-                    f"the limit of {LISTENERS_MAX} event streams has been reached; close some, or try"
+                    f"the limit of {SUBSCRIPTIONS_MAX} event streams has been reached; close some, or try"
                     " another node",
                 )
-        stream = Stream(node, 200, {"Content-Type": EVENTS_MEDIA, "Cache-Control": "no-store"})
+        stream = StreamingResponse(
+            node, 200, {"Content-Type": EVENT_STREAM_TYPE, "Cache-Control": "no-store"}
+        )
         if request.method == "HEAD":
             await stream.prepare(request)
             return stream
-        listener = feed.listen(self._kinds)
-        permit_of(request).on_loss(partial(listener.end, EndReason.FORBIDDEN))
+        listener = feed.subscribe(self._kinds)
+        permit_of(request).on_revoked(partial(listener.end, EndReason.FORBIDDEN))
         try:
             stream.force_close()  # the connection ends with the stream
             await stream.prepare(request)
-            await stream.write(b": listening\n" + RETRY)
-            while not listener.is_over:
+            await stream.write(b": listening\n" + SSE_RETRY)
+            while not listener.is_finished:
                 event = await listener.next(KEEP_ALIVE_S)
                 if event is not None:
                     document = event_json(event)
                     assert isinstance(document, dict)
                     await stream.write(_encode(str(document["kind"]), document))
-                elif listener.ended is None:
-                    await stream.write(_NOTHING_NEW)
-            assert listener.ended is not None
-            await stream.write(_encode("end", {"kind": "end", "reason": listener.ended.value}))
+                elif listener.end_reason is None:
+                    await stream.write(_HEARTBEAT)
+            assert listener.end_reason is not None
+            await stream.write(_encode("end", {"kind": "end", "reason": listener.end_reason.value}))
             await stream.write_eof()
         finally:
-            feed.unlisten(listener)
+            feed.unsubscribe(listener)
         return stream
 
 
@@ -76,7 +78,7 @@ def _encode(kind: str, document: Json) -> bytes:
     return f"event: {kind}\ndata: {json.dumps(document)}\n\n".encode()
 
 
-every = EventStream(*MemberEventKind)
+all_events = EventStream(*MemberEventKind)
 on_join = EventStream(MemberEventKind.JOIN)
 on_alive = EventStream(MemberEventKind.ALIVE)
 on_dead = EventStream(MemberEventKind.DOWN)

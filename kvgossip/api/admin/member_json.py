@@ -32,21 +32,21 @@ def status_json(
         "link_round_trip_ms": None if link_round_trip_s is None else round(link_round_trip_s * 1_000, 3),
         "heard_ms_ago": status.heard_ms_ago,
         "is_linked": None if status.is_self else link.is_open,
-        "link_trouble": link.trouble,
+        "link_trouble": link.last_error,
         "link_compression": ("deflate" if link.is_compressed else "none") if link.is_open else None,
         "link_congestion_control": link.congestion_control,
-        "link_bbr_refused": link.bbr_refused,
+        "link_bbr_refused": link.bbr_error,
     }
 
 
 def statuses_json(
     statuses: list[MemberStatus], round_trips_s: dict[Address, float], links: dict[Address, LinkState]
 ) -> Json:
-    def shown(status: MemberStatus) -> Json:
+    def describe(status: MemberStatus) -> Json:
         peer = status.member.peer
         return status_json(status, round_trips_s.get(peer), links.get(peer, NO_LINK))
 
-    return {"members": [shown(status) for status in statuses]}
+    return {"members": [describe(status) for status in statuses]}
 
 
 def event_json(event: MemberEvent) -> Json:
@@ -82,12 +82,12 @@ def member_json(member: Member) -> dict[str, Json]:
 # MERGED: The JSON of the seeds: what they answered, and whether this node has joined others at all.
 
 
-def joined_json(node: Node) -> dict[str, Json]:
+def join_status_json(node: Node) -> dict[str, Json]:
     """``has_joined`` is false while there are seeds, and none takes this node in, or while most members
     refuse it: then ``refused_because`` says why.
     """
     seeds: list[Json] = [
-        {"seed": status.seed, "state": status.answer.state.value, "reason": status.answer.reason}
+        {"seed": status.seed, "state": status.result.state.value, "reason": status.result.reason}
         for status in node.seeds()
     ]
     return {

@@ -24,25 +24,25 @@ from prometheus_client.registry import Collector, CollectorRegistry
 
 from kvgossip.api.admin.lag import lag_gauges
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, STOPPING
 from kvgossip.node.health import CLOCK_WRONG
-from kvgossip.node.interface.results import Refusal
-from kvgossip.node.interface.status import MemberStatus, Status
+from kvgossip.node.interface.results import RejectReason
+from kvgossip.node.interface.status import MemberStatus, ReplicaStatus
 from kvgossip.node.traffic_stats import KINDS
 from kvgossip.runtime.addresses.seed_status import SeedState
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.telemetry.metrics import Histogram, Measures
+from kvgossip.runtime.telemetry.metrics import Histogram, RuntimeMetrics
 from kvgossip.runtime.telemetry.resource_usage import DISK_FULL, LOOP_STALLED, resident_bytes
 from kvgossip.security.auth.authenticator import Authenticator
-from kvgossip.security.auth.authenticator import Refusal as Refused
+from kvgossip.security.auth.authenticator import AuthFailure as Refused
 from kvgossip.store.rocks.limits import free_bytes
 
 PREFIX = "kvgossip_"
-PRESENT_STATES = ("alive", "suspect")
-MEMBER_STATES = (*PRESENT_STATES, "down", "left")
-TROUBLES = (
-    *(DISK_FULL, Refusal.DISK_FAILED.value, Refusal.READ_ONLY.value),
+LIVE_STATES = ("alive", "suspect")
+MEMBER_STATES = (*LIVE_STATES, "down", "left")
+HEALTH_PROBLEMS = (
+    *(DISK_FULL, RejectReason.DISK_FAILED.value, RejectReason.READ_ONLY.value),
     *(CLOCK_WRONG, LOOP_STALLED, STARTING, DATA_INCOMPLETE, STOPPING),
 )
 """Those that a node may have. Each has a series, so that an alert can ask for one."""
@@ -116,28 +116,28 @@ class NodeCollector(Collector):
         yield _gauge("read_cache_bytes", "Memory used by cached responses.", self._node.read_cache.size_bytes)
         yield from self._seeds()
         yield from self._members()
-        measures = self._node.measures
-        yield _writes(measures.writes)
-        yield _requests(measures.requests)
-        yield from _redis(measures)
-        yield _accounts_refused(self._node.guard)
+        metrics = self._node.measures
+        yield _writes(metrics.writes)
+        yield _requests(metrics.requests)
+        yield from _redis(metrics)
+        yield _authentication_failures(self._node.guard)
         yield _histogram(
             "replication_lag_seconds",
             "Time from a write's timestamp on another node until it is visible on this one.",
-            measures.replication_lag,
+            metrics.replication_lag,
         )
         yield _histogram(
             "commit_duration_seconds",
             "Time to append a batch to the write-ahead log and sync it to disk.",
-            measures.commit_duration,
+            metrics.commit_duration,
         )
         yield _histogram(
             "loop_lag_seconds",
             "Delay between a timer's deadline and the moment the event loop ran it.",
-            measures.loop_lag,
+            metrics.loop_lag,
         )
 
-    def _state(self, status: Status) -> Iterable[Metric]:
+    def _state(self, status: ReplicaStatus) -> Iterable[Metric]:
         node = self._node
         yield _gauge("ready", "1 if the node is ready to serve clients.", int(node.is_ready))
         is_read_only = status.read_only_because is not None
@@ -146,7 +146,7 @@ class NodeCollector(Collector):
             "1 if the node currently rejects all writes, or all writes except deletes.",
             int(is_read_only),
         )
-        yield _troubles(node.replica.troubles)
+        yield _health_problems(node.replica.troubles)
         yield _gauge(
             "last_backup_timestamp_seconds",
             "Unix time of the last successful backup from this node; 0 if there is none.",
@@ -157,8 +157,8 @@ class NodeCollector(Collector):
             "Stored entries, including history records, tombstones and expired values.",
             status.entry_count,
         )
-        if status.census is not None:
-            census = status.census
+        if status.entry_counts is not None:
+            census = status.entry_counts
             yield _gauge("keys", "Keys that have a value, as of the last background scan.", census.key_count)
             yield _gauge(
                 "tombstones",
@@ -170,17 +170,17 @@ class NodeCollector(Collector):
                 "Values in keys that have concurrent values, as of the last background scan.",
                 census.sibling_count,
             )
-        retirement = node.replica.retirement()
+        gc_status = node.replica.retirement()
         yield _gauge("forgets", "Always 1: tombstone garbage collection is enabled.", 1)
         yield _gauge(
             "tombstones_waiting",
             "Tombstones and expired values that are waiting for garbage collection.",
-            retirement.waiting_count,
+            gc_status.tombstone_count,
         )
         yield _gauge(
             "oldest_tombstone_timestamp_seconds",
             "Unix time of the oldest tombstone awaiting garbage collection; 0 if there is none.",
-            (retirement.oldest_ms or 0) / 1_000,
+            (gc_status.oldest_ms or 0) / 1_000,
         )
         yield _gauge(
             "root",
@@ -191,7 +191,7 @@ class NodeCollector(Collector):
         yield _gauge(
             "clock_holes",
             "Gaps in the node's version vector, caused by writes that it has not received yet.",
-            status.clock.hole_count(),
+            status.clock.gap_count(),
         )
         yield _gauge(
             "rumors_hot", "Updates that are currently being gossiped to peers.", status.hot_rumor_count
@@ -220,15 +220,17 @@ class NodeCollector(Collector):
             )
 
     def _certificates(self) -> Iterable[Metric]:
-        terms = self._node.certificate_terms()
-        remaining = [(port, ends_s - time.time()) for port, _, ends_s in terms]
+        validity_periods = self._node.certificate_terms()
+        remaining = [(port, not_after_s - time.time()) for port, _, not_after_s in validity_periods]
         yield _gauges(
             "certificate_remaining_seconds",
             "Time until the port's TLS certificate expires.",
             "port",
             remaining,
         )
-        lifetimes = [(port, ends_s - begins_s) for port, begins_s, ends_s in terms]
+        lifetimes = [
+            (port, not_after_s - not_before_s) for port, not_before_s, not_after_s in validity_periods
+        ]
         yield _gauges(
             "certificate_lifetime_seconds",
             "Total validity period of the port's TLS certificate.",
@@ -249,7 +251,7 @@ class NodeCollector(Collector):
             "1 unless the node has seeds and none has accepted it, or most peers reject it.",
             has_joined,
         )
-        by_state = Counter(seed.answer.state for seed in self._node.seeds())
+        by_state = Counter(seed.result.state for seed in self._node.seeds())
         counts = [(state, by_state[state]) for state in SeedState]
         yield _gauges("seeds", "Seeds by the result of the last connection attempt.", "state", counts)
 
@@ -258,9 +260,11 @@ class NodeCollector(Collector):
         by_state = Counter(member.state for member in members)
         counts = [(state, by_state[state]) for state in dict.fromkeys((*MEMBER_STATES, *sorted(by_state)))]
         yield _gauges("members", "Cluster members by state, including this node.", "state", counts)
-        unfit = sum(m.state in PRESENT_STATES and not m.member.is_fit for m in members)
-        yield _gauge("members_unfit", "Live members that are unable to serve, including this node.", unfit)
-        yield from _judged(members)
+        unhealthy = sum(m.state in LIVE_STATES and not m.member.is_fit for m in members)
+        yield _gauge(
+            "members_unfit", "Live members that are unable to serve, including this node.", unhealthy
+        )
+        yield from _failure_detector_metrics(members)
         offsets = [
             (member.member.peer, offset_ms / 1_000)
             for member in members
@@ -278,33 +282,33 @@ class NodeCollector(Collector):
         )
 
 
-def _judged(members: list[MemberStatus]) -> Iterable[Metric]:
+def _failure_detector_metrics(members: list[MemberStatus]) -> Iterable[Metric]:
     """What the failure detector has measured for the members that are alive or suspect."""
-    present = [status for status in members if status.state in PRESENT_STATES and not status.is_self]
+    live_peers = [status for status in members if status.state in LIVE_STATES and not status.is_self]
     yield _gauges(
         "peer_phi",
         "Phi accrual suspicion level; at 8, the peer's silence has a probability of 1e-8.",
         "peer",
-        [(status.member.peer, status.phi) for status in present],
+        [(status.member.peer, status.phi) for status in live_peers],
     )
-    probed = [(s.member.peer, s.round_trip_ms / 1_000) for s in present if s.round_trip_ms is not None]
+    probed = [(s.member.peer, s.round_trip_ms / 1_000) for s in live_peers if s.round_trip_ms is not None]
     yield _gauges("peer_probe_seconds", "Round-trip time of the last successful probe.", "peer", probed)
 
 
-async def get(node: Node, request: Request) -> Answer:
+async def get(node: Node, request: Request) -> BufferedResponse:
     """The metrics in the format that the client accepts: not every one reads the latest."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(NodeCollector(node))
     encode, content_type = choose_encoder(",".join(request.headers.getall("Accept", [])))
-    return Answer(200, {"Content-Type": content_type, "Vary": "Accept"}, encode(registry))
+    return BufferedResponse(200, {"Content-Type": content_type, "Vary": "Accept"}, encode(registry))
 
 
-def _troubles(present: Collection[str]) -> Metric:
-    states = [(trouble, trouble in present) for trouble in sorted({*TROUBLES, *present})]
+def _health_problems(active: Collection[str]) -> Metric:
+    states = [(problem, problem in active) for problem in sorted({*HEALTH_PROBLEMS, *active})]
     return _gauges("trouble", "1 for each health problem that the node currently has.", "kind", states)
 
 
-def _build_info(status: Status) -> Metric:
+def _build_info(status: ReplicaStatus) -> Metric:
     labels = {"version": status.software, "python": platform.python_version()}
     return InfoMetricFamily(
         PREFIX + "build", "The kvgossip version and the Python version of this node.", labels
@@ -331,14 +335,16 @@ def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
     )
 
 
-def _writes(ended: Counter[str]) -> Metric:
+def _writes(counts: Counter[str]) -> Metric:
     """Has every result from the start, so that the first refusal already counts as an increase."""
-    results = ("written", *(refusal.value for refusal in Refusal))
-    return _counters("writes", "Client writes by result.", "result", [(one, ended[one]) for one in results])
+    results = ("written", *(rejection.value for rejection in RejectReason))
+    return _counters(
+        "writes", "Client writes by result.", "result", [(result, counts[result]) for result in results]
+    )
 
 
-def _redis(measures: Measures) -> Iterable[Metric]:
-    connections = measures.redis_connections
+def _redis(metrics: RuntimeMetrics) -> Iterable[Metric]:
+    connections = metrics.redis_connections
     yield _gauge(
         "redis_connections",
         "Open connections to the Redis port.",
@@ -349,24 +355,26 @@ def _redis(measures: Measures) -> Iterable[Metric]:
         "Connections to the Redis port that were rejected because there were too many.",
         value=connections["rejected"],
     )
-    commands, errors = sorted(measures.redis_commands.items()), sorted(measures.redis_errors.items())
+    commands, errors = sorted(metrics.redis_commands.items()), sorted(metrics.redis_errors.items())
     yield _counters("redis_commands", "Commands of Redis clients by name.", "command", commands)
     yield _counters("redis_errors", "Error replies to Redis clients by code.", "code", errors)
 
 
-def _requests(ended: Counter[tuple[str, str, int]]) -> Metric:
+def _requests(counts: Counter[tuple[str, str, int]]) -> Metric:
     family = CounterMetricFamily(
         PREFIX + "requests",
         "Client requests by endpoint, method and status. The path label omits the key.",
         labels=["path", "method", "status"],
     )
-    for (path, method, status), count in sorted(ended.items()):
+    for (path, method, status), count in sorted(counts.items()):
         family.add_metric([path, method, str(status)], count)
     return family
 
 
-def _accounts_refused(guard: Authenticator | None) -> Metric:
-    counts = [(reason, 0 if guard is None else guard.refused[reason]) for reason in Refused]
+def _authentication_failures(authenticator: Authenticator | None) -> Metric:
+    counts = [
+        (reason, 0 if authenticator is None else authenticator.failure_counts[reason]) for reason in Refused
+    ]
     return _counters("accounts_refused", "Requests that failed authentication, by reason.", "kind", counts)
 
 
@@ -393,5 +401,5 @@ _gauges, _counters = partial(_by_label, GaugeMetricFamily), partial(_by_label, C
 
 def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:
     return HistogramMetricFamily(
-        PREFIX + name, help_text, buckets=histogram.cumulated(), sum_value=histogram.sum
+        PREFIX + name, help_text, buckets=histogram.cumulative_buckets(), sum_value=histogram.sum
     )

@@ -2,24 +2,24 @@
 
 from contextlib import suppress
 
-from kvgossip.api.admin.gc import retirement_json
+from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import lag_json
-from kvgossip.api.admin.member_json import joined_json
-from kvgossip.api.http.cors import READING
+from kvgossip.api.admin.member_json import join_status_json
+from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, json_answer
+from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key, Kind, format_id
 from kvgossip.runtime.node import Node
-from kvgossip.service.caller import why_not_ready
+from kvgossip.service.caller import not_ready_reason
 
 _DATA_PATHS = ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map", "/v1/keys", "/v1/batch")
 
 
-async def get(node: Node, request: Request) -> Answer:
+async def get(node: Node, request: Request) -> BufferedResponse:
     status = node.replica.status()
-    return json_answer(
+    return json_response(
         {
             "node": status.name,
             "cluster": status.cluster,
@@ -29,11 +29,11 @@ async def get(node: Node, request: Request) -> Answer:
             "generation": status.generation,
             "start_number": format_id(status.start_number),
             "is_ready": node.is_ready,
-            "not_ready_because": why_not_ready(node),
+            "not_ready_because": not_ready_reason(node),
             "troubles": list(node.replica.troubles),
             "read_only_because": status.read_only_because,
             "incomplete_because": node.why_incomplete,
-            **joined_json(node),
+            **join_status_json(node),
             "members": _members_json(node),
             "unencrypted_links": list(node.unencrypted_links()),
             "bbr_refused_because": node.why_bbr_refused(),
@@ -43,16 +43,16 @@ async def get(node: Node, request: Request) -> Answer:
             "staleness_ms": node.replica.staleness_ms(node.now()),
             "lag": lag_json(node.replica.lag(node.now())),
             "hot_rumors": status.hot_rumor_count,
-            "retirement": retirement_json(node),
+            "retirement": gc_status_json(node),
             "clock": _clock_json(status.clock),
-            "clock_holes": status.clock.hole_count(),
+            "clock_holes": status.clock.gap_count(),
             "clock_correction_ms": status.clock_correction_ms,
             "last_backup": _backup_json(node.replica.last_backup_ms),
             "certificates": [
-                {"port": port, "ends_ms": round(ends_s * 1_000)}
-                for port, _, ends_s in node.certificate_terms()
+                {"port": port, "ends_ms": round(not_after_s * 1_000)}
+                for port, _, not_after_s in node.certificate_terms()
             ],
-            **_place_json(node),
+            **_deployment_json(node),
             "requests": _requests_json(node),
             "counters": dict(sorted(node.counters().items())),
         }
@@ -63,20 +63,20 @@ def _key_count(node: Node, entry_count: int) -> int | None:
     """The number of kv and mv keys; None if there are other entries too, so that only a scan can tell."""
     with suppress(CorruptRowError, StoreError):
         if not node.replica.scan_bytes(Key(bytes([Kind.MV + 1])), Key(b"\xff"), rows_max=1, bytes_max=1):
-            return entry_count - node.replica.retirement().waiting_count
+            return entry_count - node.replica.retirement().tombstone_count
     return None
 
 
 def _members_json(node: Node) -> Json:
     """The members that have not left, by state. Earlier instances of live members are listed apart."""
-    awaited = [status for status in node.replica.members(node.now()) if status.state != "left"]
-    current = [status for status in awaited if status.replaced_by is None]
+    members = [status for status in node.replica.members(node.now()) if status.state != "left"]
+    current = [status for status in members if status.replaced_by is None]
     return {
         "count": len(current),
         "alive": sum(status.state == "alive" for status in current),
         "suspect": [status.member.name for status in current if status.state == "suspect"],
         "down": [status.member.name for status in current if status.state == "down"],
-        "replaced": [status.member.name for status in awaited if status.replaced_by is not None],
+        "replaced": [status.member.name for status in members if status.replaced_by is not None],
         "has_majority": node.replica.has_majority,
     }
 
@@ -86,8 +86,8 @@ def _requests_json(node: Node) -> Json:
     reads = writes = errors = 0
     for (path, method, status), count in node.measures.requests.items():
         if path.startswith(_DATA_PATHS):
-            reads += count if method in READING else 0
-            writes += 0 if method in READING else count
+            reads += count if method in SAFE_METHODS else 0
+            writes += 0 if method in SAFE_METHODS else count
             errors += count if status >= 500 else 0
     return {"reads": reads, "writes": writes, "errors": errors}
 
@@ -97,10 +97,10 @@ def _backup_json(taken_ms: int | None) -> Json:
     return None if taken_ms is None else {"taken_ms": taken_ms}
 
 
-def _place_json(node: Node) -> dict[str, Json]:
+def _deployment_json(node: Node) -> dict[str, Json]:
     """Where the node is, and what keeps strangers out: what `kvgossip invite` must know."""
     settings = node.settings
-    guards = (
+    protections = (
         ("secret", settings.secret_file),
         ("tls-ca", settings.tls_ca),
         ("accounts", settings.accounts),
@@ -110,7 +110,7 @@ def _place_json(node: Node) -> dict[str, Json]:
         "data_dir_inode": node.data_dir_inode,
         "peer": node.replica.members(node.now())[0].member.peer,
         "peer_listen": str(node.peer_bound),
-        "protected_by": [name for name, given in guards if given is not None],
+        "protected_by": [name for name, setting in protections if setting is not None],
     }
 
 

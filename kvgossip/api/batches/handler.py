@@ -8,10 +8,10 @@ bounded bookkeeping of an ``Idempotency-Key``.
 import asyncio
 from functools import partial
 
-from kvgossip.api.batches.line_parser import UNREADABLE, explain, is_session, read_operation
-from kvgossip.api.batches.operation import Get, change_of, context_of
-from kvgossip.api.batches.results import encode_answer, show_problem, show_view, show_written
-from kvgossip.api.http.body import answer_expectation, refuse_encoding
+from kvgossip.api.batches.line_parser import PARSE_ERRORS, diagnose_line, is_session_line, parse_operation
+from kvgossip.api.batches.operation import Get, parse_context, to_mutation
+from kvgossip.api.batches.results import encode_result, error_result, read_result, write_result
+from kvgossip.api.http.body import handle_expect_header, reject_encoded_body
 from kvgossip.api.http.body_lines import BLANK, read_lines
 from kvgossip.api.http.errors import drop_tracebacks, problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -19,92 +19,101 @@ from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
 from kvgossip.api.keys.counters_and_ttl import IDEMPOTENCY_HEADER
-from kvgossip.api.keys.json_lines import LINES_MEDIA
-from kvgossip.api.session import HELD_BYTES, HELD_S, SESSION
-from kvgossip.api.streaming_response import Stream
+from kvgossip.api.keys.json_lines import JSON_LINES_TYPE
+from kvgossip.api.session import HEADER_DELAY_BYTES, HEADER_DELAY_S, SESSION
+from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Key
-from kvgossip.model.permissions import Act
-from kvgossip.node.interface.results import Unneeded, Written
+from kvgossip.model.permissions import Action
+from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change
 from kvgossip.service.caller import Caller
-from kvgossip.service.idempotency import BatchReceipts
+from kvgossip.service.idempotency import BatchIdempotency
 from kvgossip.service.pipeline import Pipeline
 
 LINE_BYTES_MAX = 2 << 20
 """A value of 1 MiB in base64 takes 1.4 MB."""
-TURN_LINES = 16
-TURN_BYTES = 16 << 10
+YIELD_CHECK_LINES = 16
+YIELD_CHECK_BYTES = 16 << 10
 """After this many lines, and before a line of this size, a batch checks whether its time slice is used up."""
 
-_Parsed = tuple[str | None, Key | Change | Exception, VersionVector | None]
+_ParsedLine = tuple[str | None, Key | Change | Exception, VersionVector | None]
 """The key as the client wrote it, the operation or why there is none, and the context of a get."""
 
 
 async def post(caller: Caller, request: Request, _: Key, query: Query) -> Response:
-    refuse_encoding(request)
+    reject_encoded_body(request)
     if not request.content.is_eof():
-        answer_expectation(request)
-    caller.permit.use_keys()  # before the first wait, because a permission may be revoked during any
-    answer, session = Stream(caller.node, 200, {"Content-Type": LINES_MEDIA}), request.get(SESSION)
+        handle_expect_header(request)
+    caller.permit.track_key_permissions()  # before the first wait, because a permission may be revoked during any
+    response, session = (
+        StreamingResponse(caller.node, 200, {"Content-Type": JSON_LINES_TYPE}),
+        request.get(SESSION),
+    )
     pipeline = Pipeline[bytes](caller)
-    reader = asyncio.create_task(_read(caller, request, pipeline))
+    reader = asyncio.create_task(_submit_lines(caller, request, pipeline))
     try:
-        held = b"" if session is None else await _hold(pipeline)
-        await answer.prepare(request)
-        await answer.write(held)
+        buffered = b"" if session is None else await _buffer_first_results(pipeline)
+        await response.prepare(request)
+        await response.write(buffered)
         while (lines := await pipeline.take_results()) is not None:
-            await answer.write(b"".join(lines))
+            await response.write(b"".join(lines))
         await reader
     except ProblemError as error:  # the rest of the body cannot be split into lines
-        answer.force_close()
-        await answer.write(encode_answer(show_problem(error)))
+        response.force_close()
+        await response.write(encode_result(error_result(error)))
     finally:
         reader.cancel()
         (failure,) = await asyncio.gather(reader, return_exceptions=True)
         if isinstance(failure, ProblemError | ConnectionError | asyncio.CancelledError):
             drop_tracebacks(failure)  # that of a bug is still to be logged
     if session is not None:
-        await answer.write(session.last_line())
-    await answer.write_eof()
-    return answer
+        await response.write(session.last_line())
+    await response.write_eof()
+    return response
 
 
-async def _hold(pipeline: Pipeline[bytes]) -> bytes:
+async def _buffer_first_results(pipeline: Pipeline[bytes]) -> bytes:
     """Collect the first results. If these are all, the headers can have the final session token."""
-    held = bytearray()
+    buffered = bytearray()
     try:
-        async with asyncio.timeout(HELD_S):
-            while len(held) < HELD_BYTES and (lines := await pipeline.take_results()) is not None:
-                held += b"".join(lines)
+        async with asyncio.timeout(HEADER_DELAY_S):
+            while len(buffered) < HEADER_DELAY_BYTES and (lines := await pipeline.take_results()) is not None:
+                buffered += b"".join(lines)
     except TimeoutError:
         pass
-    return bytes(held)
+    return bytes(buffered)
 
 
-async def _read(caller: Caller, request: Request, pipeline: Pipeline[bytes]) -> None:
+async def _submit_lines(caller: Caller, request: Request, pipeline: Pipeline[bytes]) -> None:
     """Start one line after the other. Raises ``ProblemError`` if the body is malformed or too slow."""
-    name, node = request.headers.get(IDEMPOTENCY_HEADER), caller.node
-    receipts, number = BatchReceipts(name) if name else None, 0
+    idempotency_key, node = request.headers.get(IDEMPOTENCY_HEADER), caller.node
+    idempotency, line_number = BatchIdempotency(idempotency_key) if idempotency_key else None, 0
     try:
         async for lines in read_lines(request, bytes_max=LINE_BYTES_MAX):
             for raw in lines:
-                number += 1
-                if not number % TURN_LINES or (raw and len(raw) > TURN_BYTES):  # blank and bad ones too
-                    await node.streams.turns.take()
-                if raw != BLANK and (parsed := _parse(caller, receipts, raw)) is not None:
+                line_number += 1
+                if not line_number % YIELD_CHECK_LINES or (
+                    raw and len(raw) > YIELD_CHECK_BYTES
+                ):  # blank and bad ones too
+                    await node.streams.time_slices.take()
+                if raw != BLANK and (parsed := _parse_line(caller, idempotency, raw)) is not None:
                     await pipeline.add(
-                        parsed[1], partial(_encode, node.secret, number, parsed), len(raw or b"")
+                        parsed[1],
+                        partial(_encode_result_line, node.secret, line_number, parsed),
+                        len(raw or b""),
                     )
             await pipeline.flush()
     finally:
         pipeline.close()
 
 
-def _parse(caller: Caller, receipts: BatchReceipts | None, raw: bytes | None) -> _Parsed | None:
+def _parse_line(
+    caller: Caller, idempotency: BatchIdempotency | None, raw: bytes | None
+) -> _ParsedLine | None:
     """None if the line asks for nothing."""
     if raw is None:
         too_long = ProblemError(
@@ -116,36 +125,39 @@ def _parse(caller: Caller, receipts: BatchReceipts | None, raw: bytes | None) ->
         )
         return None, too_long, None
     try:
-        operation = read_operation(raw)
-    except UNREADABLE:
-        return None if is_session(raw) else (*explain(raw), None)
+        operation = parse_operation(raw)
+    except PARSE_ERRORS:
+        return None if is_session_line(raw) else (*diagnose_line(raw), None)
     try:
         key = operation.key()
-        if caller.permit.is_limited:  # a missing permission is reported before any other fault
-            caller.permit.demand_key(Act.READ if isinstance(operation, Get) else Act.WRITE, key)
+        if caller.permit.is_restricted:  # a missing permission is reported before any other fault
+            caller.permit.require_key(Action.READ if isinstance(operation, Get) else Action.WRITE, key)
         if isinstance(operation, Get):
-            return operation.name, key, context_of(caller.node.secret, operation, key)
-        change = change_of(caller, operation, key)
-        return operation.name, change if receipts is None else receipts.assign(change), None
+            return operation.name, key, parse_context(caller.node.secret, operation, key)
+        change = to_mutation(caller, operation, key)
+        return operation.name, change if idempotency is None else idempotency.assign(change), None
     except Exception as error:
         return operation.name, error, None
 
 
-def _encode(
-    secret: ClusterSecret, number: int, parsed: _Parsed, outcome: View | Written | Unneeded | Exception
+def _encode_result_line(
+    secret: ClusterSecret,
+    line_number: int,
+    parsed: _ParsedLine,
+    outcome: View | Written | NoChange | Exception,
 ) -> tuple[bytes, int]:
     name, operation, context = parsed
     try:
         if isinstance(outcome, Exception):
             raise outcome
         if isinstance(outcome, View):
-            answer = show_view(secret, outcome, context)
+            result = read_result(secret, outcome, context)
         else:
             assert not isinstance(operation, bytes | Exception)
-            answer = show_written(secret, operation, outcome)
+            result = write_result(secret, operation, outcome)
     except Exception as error:
-        answer = show_problem(problem_of(error, what="a line of a batch"))
+        result = error_result(problem_of(error, what="a line of a batch"))
         drop_tracebacks(error)
-    answer.name, answer.line = name if name is not None and len(name) <= KEY_BYTES_MAX else None, number
-    line = encode_answer(answer)
+    result.name, result.line = name if name is not None and len(name) <= KEY_BYTES_MAX else None, line_number
+    line = encode_result(result)
     return line, len(line)

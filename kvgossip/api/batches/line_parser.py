@@ -13,23 +13,23 @@ import msgspec
 
 from kvgossip.api.batches.operation import (
     Add,
-    Changing,
     Delete,
     Get,
     Put,
     Touch,
+    WriteOperation,
     checked_amount,
     checked_expiry,
     ttl_text,
 )
-from kvgossip.api.batches.shorthand_line import ReturnedLine, as_put
+from kvgossip.api.batches.shorthand_line import ShorthandLine, as_put
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.service.errors import OperationError
 from kvgossip.service.validation import parse_ttl_ms
 
-_decode: Callable[[bytes], Get | Changing] = msgspec.json.Decoder(Get | Changing).decode
-_decode_returned: Callable[[bytes], ReturnedLine] = msgspec.json.Decoder(ReturnedLine).decode
-UNREADABLE = (msgspec.MsgspecError, ValueError, RecursionError)
+_decode: Callable[[bytes], Get | WriteOperation] = msgspec.json.Decoder(Get | WriteOperation).decode
+_decode_shorthand: Callable[[bytes], ShorthandLine] = msgspec.json.Decoder(ShorthandLine).decode
+PARSE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
 _OPERATIONS = {"get": Get, "put": Put, "delete": Delete, "add": Add, "touch": Touch}
 _OPS = "put, get, delete, add or touch"
 _NO_OP = f"op is missing; it must be {_OPS}, and is optional only on a line with a value"
@@ -37,41 +37,41 @@ _SEVERAL_OBJECTS = (
     "the line contains several JSON objects; if you sent a file with curl -d, which strips newlines, use"
     " --data-binary @file instead"
 )
-_A_LIST = (
+_ARRAY_HINT = (
     "a batch must be JSON Lines, not a JSON array; put each object on its own line without commas, or use"
     " kvgossip import"
 )
-_OF_CONSUL = (
+_CONSUL_HINT = (
     "flags is a Consul field; remove it and rename Consul's base64-encoded value to value_base64, or load"
     " the output of consul kv export with kvgossip import"
 )
-_NO_OBJECT = "the line is not a UTF-8 encoded JSON object"
+_NOT_AN_OBJECT = "the line is not a UTF-8 encoded JSON object"
 _ELEMENTS_MAX = 50_000
 
 
-class _Single(msgspec.Struct):
+class _SingleValueLine(msgspec.Struct):
     """A returned line with at most one value. Its other fields are skipped."""
 
     values: tuple[msgspec.Raw] | None = None
     siblings: int | tuple[msgspec.Raw] | None = None
 
 
-_decode_single = msgspec.json.Decoder(_Single).decode
+_decode_single = msgspec.json.Decoder(_SingleValueLine).decode
 
 
-def read_operation(raw: bytes) -> Get | Changing:
+def parse_operation(raw: bytes) -> Get | WriteOperation:
     """Parse a line. Raises one of ``UNREADABLE``; ``explain`` then says why."""
     try:
         return _decode(raw)
     except msgspec.ValidationError:
-        if _is_intricate(raw):
+        if _is_costly_to_parse(raw):
             _decode_single(raw)  # raises at a second value, before the rest is parsed
-        return as_put(_decode_returned(raw))
+        return as_put(_decode_shorthand(raw))
 
 
-def is_session(raw: bytes) -> bool:
+def is_session_line(raw: bytes) -> bool:
     """True for what JSON lines end with that belong to a session: it is no operation."""
-    if _is_intricate(raw):
+    if _is_costly_to_parse(raw):
         return False
     try:
         fields = json.loads(raw)
@@ -80,18 +80,20 @@ def is_session(raw: bytes) -> bool:
     return isinstance(fields, dict) and fields.keys() == {"session"}
 
 
-def explain(raw: bytes) -> tuple[str | None, Exception]:
+def diagnose_line(raw: bytes) -> tuple[str | None, Exception]:
     """What is wrong with a line that is not an operation, and its key if it has one."""
-    if _is_intricate(raw):
-        return _find_name(raw), ProblemError(Problem.BAD_LINE, _explain_intricate(raw))
+    if _is_costly_to_parse(raw):
+        return _find_name(raw), ProblemError(Problem.BAD_LINE, _diagnose_costly_line(raw))
     try:
         fields = json.loads(raw.decode())
     except (ValueError, RecursionError):
-        return None, ProblemError(Problem.BAD_LINE, _explain_text(raw))
+        return None, ProblemError(Problem.BAD_LINE, _diagnose_invalid_json(raw))
     if not isinstance(fields, dict):
-        return None, ProblemError(Problem.BAD_LINE, _A_LIST if isinstance(fields, list) else _NO_OBJECT)
+        return None, ProblemError(
+            Problem.BAD_LINE, _ARRAY_HINT if isinstance(fields, list) else _NOT_AN_OBJECT
+        )
     name = fields.get("key")
-    name = name if isinstance(name, str) and _is_text(name) else None
+    name = name if isinstance(name, str) and _is_valid_unicode(name) else None
     try:
         if "op" not in fields:
             _check_values(fields)
@@ -107,36 +109,36 @@ def explain(raw: bytes) -> tuple[str | None, Exception]:
     return name, ProblemError(Problem.BAD_LINE, detail)
 
 
-def _is_intricate(raw: bytes) -> bool:
+def _is_costly_to_parse(raw: bytes) -> bool:
     """True if a line may have so many elements that parsing all of them would stall the node."""
     return len(raw) > _ELEMENTS_MAX and raw.count(b",") + raw.count(b"[") > _ELEMENTS_MAX
 
 
-class _Named(msgspec.Struct):
+class _KeyOnlyLine(msgspec.Struct):
     key: str | None = None
 
 
 def _find_name(raw: bytes) -> str | None:
     """The key of a line. Its other fields are skipped, which is cheap."""
     try:
-        return msgspec.json.decode(raw, type=_Named).key
-    except UNREADABLE:
+        return msgspec.json.decode(raw, type=_KeyOnlyLine).key
+    except PARSE_ERRORS:
         return None
 
 
-def _explain_intricate(raw: bytes) -> str:
+def _diagnose_costly_line(raw: bytes) -> str:
     """Why such a line is no operation, in the words of the parser that has stopped at its first fault."""
     if raw.lstrip().startswith(b"["):
-        return _A_LIST
+        return _ARRAY_HINT
     try:
         _decode(raw)
-    except UNREADABLE as error:
-        is_followed = "trailing characters" in str(error) or raw.count(b"}{") > 1
-        return _SEVERAL_OBJECTS if is_followed else f"the line is malformed ({str(error)[:200]})"
-    return _NO_OBJECT
+    except PARSE_ERRORS as error:
+        has_trailing_data = "trailing characters" in str(error) or raw.count(b"}{") > 1
+        return _SEVERAL_OBJECTS if has_trailing_data else f"the line is malformed ({str(error)[:200]})"
+    return _NOT_AN_OBJECT
 
 
-def _explain_text(raw: bytes) -> str:
+def _diagnose_invalid_json(raw: bytes) -> str:
     """Why a line is not JSON."""
     if b"\0" in raw:
         return "the line contains zero bytes and may be UTF-16; save the file as UTF-8"
@@ -147,7 +149,7 @@ def _explain_text(raw: bytes) -> str:
     rest = raw.decode(errors="replace").lstrip()[end:].lstrip() if end else ""
     if rest.startswith("{"):
         return _SEVERAL_OBJECTS
-    return _A_LIST if rest.startswith(",") or raw.lstrip().startswith(b"[") else _NO_OBJECT
+    return _ARRAY_HINT if rest.startswith(",") or raw.lstrip().startswith(b"[") else _NOT_AN_OBJECT
 
 
 def _check_values(fields: Mapping[str, object]) -> None:
@@ -170,17 +172,17 @@ def _check_fields(fields: Mapping[str, object]) -> None:
     if operation is None:
         raise ProblemError(Problem.BAD_LINE, f"op must be {_OPS}")
     known = ("op", *operation.__struct_encode_fields__)
-    without_meaning = () if "op" in fields else ReturnedLine.__struct_encode_fields__
+    ignored = () if "op" in fields else ShorthandLine.__struct_encode_fields__
     for name, field in fields.items():
         if name not in known:
-            if name in without_meaning:
+            if name in ignored:
                 continue
             if name == "flags":
-                raise ProblemError(Problem.BAD_LINE, _OF_CONSUL)
-            meant = get_close_matches(name[:100], known, 1)
-            hint = f"did you mean {meant[0]!r}?" if meant else f"the valid fields are {', '.join(known)}"
-            what = fields.get("op", "a line without op")
-            raise ProblemError(Problem.BAD_LINE, f"{what} has no field {name[:100]!r}; {hint}")
+                raise ProblemError(Problem.BAD_LINE, _CONSUL_HINT)
+            matches = get_close_matches(name[:100], known, 1)
+            hint = f"did you mean {matches[0]!r}?" if matches else f"the valid fields are {', '.join(known)}"
+            op_name = fields.get("op", "a line without op")
+            raise ProblemError(Problem.BAD_LINE, f"{op_name} has no field {name[:100]!r}; {hint}")
         if name == "ttl":
             if field != "never" or operation is not Touch:
                 parse_ttl_ms(ttl_text(field))
@@ -190,7 +192,7 @@ def _check_fields(fields: Mapping[str, object]) -> None:
             checked_expiry(field)
         elif not isinstance(field, str):
             raise ProblemError(Problem.BAD_LINE, f"{name} must be a string")
-        elif not _is_text(field):
+        elif not _is_valid_unicode(field):
             raise ProblemError(
                 Problem.BAD_LINE,
                 "the string contains an unpaired surrogate; send binary data as value_base64",
@@ -205,7 +207,7 @@ def _check_fields(fields: Mapping[str, object]) -> None:
         raise ProblemError(Problem.BAD_LINE, "value_base64 is not valid base64 (RFC 4648, section 4)")
 
 
-def _is_text(text: str) -> bool:
+def _is_valid_unicode(text: str) -> bool:
     try:
         text.encode()
     except UnicodeEncodeError:

@@ -23,7 +23,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from kvgossip.api.collections.element import element_key
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.keys.items import NAMES
+from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import ContextError
 from kvgossip.model.causality.version_vector import VersionVector
@@ -31,7 +31,7 @@ from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_key
 from kvgossip.model.tokens.causal_context import decode_context
 from kvgossip.node.write_path.operations import Change, Write
-from kvgossip.service import validation as changes
+from kvgossip.service import validation
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
 
@@ -39,7 +39,7 @@ KindName = Literal["kv", "mv", "set", "map"]
 _KINDS: dict[str, Kind] = {"kv": Kind.KV, "mv": Kind.MV, "set": Kind.SET, "map": Kind.MAP}
 
 
-class Operation(Struct, tag_field="op", forbid_unknown_fields=True, gc=False):
+class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=False):
     """The fields of every line. ``name`` is the key as the client wrote it."""
 
     name: str = msgspec.field(default="", name="key")
@@ -49,37 +49,38 @@ class Operation(Struct, tag_field="op", forbid_unknown_fields=True, gc=False):
 
     def key(self) -> Key:
         """Raises ``ProblemError``, ``KeyNameError`` or ``LimitError``."""
-        kind, named = _KINDS[self.kind], (self.member, self.map_field)
-        if named == (UNSET, UNSET) and kind not in NAMES:
+        kind, element_names = _KINDS[self.kind], (self.member, self.map_field)
+        if element_names == (UNSET, UNSET) and kind not in ELEMENT_NOUNS:
             return make_key(kind, self.name.encode())
-        if kind not in NAMES or named[kind is Kind.SET] is not UNSET:
+        if kind not in ELEMENT_NOUNS or element_names[kind is Kind.SET] is not UNSET:
             detail = "member is valid only with kind set, and field only with kind map"
             raise ProblemError(Problem.BAD_LINE, detail)
-        whole, element = make_collection_key(kind, self.name.encode()), named[kind is Kind.MAP]
+        collection, element = make_collection_key(kind, self.name.encode()), element_names[kind is Kind.MAP]
         if element is not UNSET:
             if isinstance(self, Touch):
                 detail = (
-                    f"a single {NAMES[kind]} cannot be touched; put it again with a new ttl, or touch the"
+                    f"a single {ELEMENT_NOUNS[kind]} cannot be touched; put it again with a new ttl, or touch the"
                     f" whole {self.kind}"
                 )
                 raise ProblemError(Problem.BAD_LINE, detail)
-            return element_key(whole, element)
+            return element_key(collection, element)
         if isinstance(self, Touch):
-            return whole
+            return collection
         raise ProblemError(
-            Problem.BAD_LINE, f"{NAMES[kind]} is missing; it is required for this operation on a {self.kind}"
+            Problem.BAD_LINE,
+            f"{ELEMENT_NOUNS[kind]} is missing; it is required for this operation on a {self.kind}",
         )
 
 
-class Get(Operation, tag="get"):
+class Get(BatchOperation, tag="get"):
     context: str | UnsetType = UNSET
 
 
-class Delete(Operation, tag="delete"):
+class Delete(BatchOperation, tag="delete"):
     context: str | UnsetType = UNSET
 
 
-class Put(Operation, tag="put"):
+class Put(BatchOperation, tag="put"):
     value: str | UnsetType = UNSET
     value_base64: bytes | UnsetType = UNSET
     type: str = ""
@@ -88,34 +89,34 @@ class Put(Operation, tag="put"):
     expires_ms: int | UnsetType = UNSET
 
 
-class Add(Operation, tag="add", kw_only=True):
+class Add(BatchOperation, tag="add", kw_only=True):
     amount: int = msgspec.field(name="add")
     ttl: int | float | UnsetType = UNSET
     expires_ms: int | UnsetType = UNSET
 
 
-class Touch(Operation, tag="touch"):
+class Touch(BatchOperation, tag="touch"):
     ttl: int | float | Literal["never"] | UnsetType = UNSET
     expires_ms: int | UnsetType = UNSET
 
 
-Changing = Put | Delete | Add | Touch
+WriteOperation = Put | Delete | Add | Touch
 
 
-def change_of(caller: Caller, operation: Changing, key: Key) -> Change:
+def to_mutation(caller: Caller, operation: WriteOperation, key: Key) -> Change:
     """Raises ``ProblemError`` or ``OperationError``."""
     if isinstance(operation, Delete):
-        return Write(key, None, context_of(caller.node.secret, operation, key))
+        return Write(key, None, parse_context(caller.node.secret, operation, key))
     now_ms = 0 if operation.ttl is UNSET else caller.wall_ms()
     if isinstance(operation, Put):
-        return write_of(operation, key, now_ms, context_of(caller.node.secret, operation, key))
+        return to_write(operation, key, now_ms, parse_context(caller.node.secret, operation, key))
     if operation.kind == "mv":
         raise ProblemError(Problem.BAD_LINE, "mv keys do not support add or touch; use put instead")
     if isinstance(operation, Add):
-        return changes.increment(key, checked_amount(operation.amount), _expiry_of(operation, now_ms))
+        return validation.increment(key, checked_amount(operation.amount), _expiry_of(operation, now_ms))
     if operation.ttl is UNSET and operation.expires_ms is UNSET:
         raise ProblemError(Problem.BAD_LINE, "a touch requires either ttl or expires_ms")
-    return changes.touch(key, _expiry_of(operation, now_ms))
+    return validation.touch(key, _expiry_of(operation, now_ms))
 
 
 def _expiry_of(operation: Put | Add | Touch, now_ms: int) -> int:
@@ -123,17 +124,17 @@ def _expiry_of(operation: Put | Add | Touch, now_ms: int) -> int:
         return checked_expiry(operation.expires_ms)
     if operation.ttl is UNSET or operation.ttl == "never":
         return 0
-    return changes.expiry_after(now_ms, ttl_text(operation.ttl))
+    return validation.expiry_after(now_ms, ttl_text(operation.ttl))
 
 
 def checked_amount(amount: object) -> int:
     try:
-        return changes.checked_amount(amount)
+        return validation.checked_amount(amount)
     except OperationError as error:
         raise ProblemError(Problem.BAD_LINE, str(error)) from None
 
 
-def context_of(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -> VersionVector | None:
+def parse_context(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -> VersionVector | None:
     """What the client has seen of the key; None without a context. Raises ``ProblemError``."""
     if operation.context is UNSET:
         return None
@@ -148,7 +149,7 @@ def context_of(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -
         raise ProblemError(Problem.BAD_CONTEXT, detail) from None
 
 
-def write_of(put: Put, key: Key, now_ms: int, context: VersionVector | None = None) -> Write:
+def to_write(put: Put, key: Key, now_ms: int, context: VersionVector | None = None) -> Write:
     """A ``ttl`` starts at ``now_ms``. Raises ``ProblemError`` or ``OperationError``."""
     if put.kind == "set" and put.value is UNSET and put.value_base64 is UNSET:
         put.value = ""  # a member has no value
@@ -160,7 +161,7 @@ def write_of(put: Put, key: Key, now_ms: int, context: VersionVector | None = No
         raise ProblemError(Problem.BAD_LINE, "a set member cannot have a value; use a map instead")
     if put.expires_ms is not UNSET and put.ttl is not UNSET:  # releases accept both in an add or a touch
         raise ProblemError(Problem.BAD_LINE, "a put can have ttl or expires_ms, but not both")
-    return changes.put(key, body, put.type, _expiry_of(put, now_ms), context)
+    return validation.put(key, body, put.type, _expiry_of(put, now_ms), context)
 
 
 def ttl_text(ttl: object) -> str:

@@ -7,7 +7,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.response import Json
-from kvgossip.api.keys.items import TOO_LARGE
+from kvgossip.api.keys.items import TOO_LARGE_DETAIL
 from kvgossip.api.keys.kv import NOT_FOUND_DETAIL
 from kvgossip.api.keys.siblings import sibling_json
 from kvgossip.config import ENTRY_BYTES_MAX
@@ -17,12 +17,12 @@ from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import Kind, element_name, is_element, kind_of
 from kvgossip.model.tokens.causal_context import encode_context
-from kvgossip.node.interface.results import Unneeded, Written
+from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change, Write
 
 
-class LineAnswer(Struct, gc=False, kw_only=True):
+class LineResult(Struct, gc=False, kw_only=True):
     """The fields of every answer. The last one of a batch that broke off belongs to no line."""
 
     name: str | UnsetType | None = msgspec.field(default=UNSET, name="key")
@@ -31,7 +31,7 @@ class LineAnswer(Struct, gc=False, kw_only=True):
     status: int
 
 
-class WrittenAnswer(LineAnswer, kw_only=True, gc=False):
+class WriteLineResult(LineResult, kw_only=True, gc=False):
     etag: str | UnsetType = UNSET
     """A set or map as a whole has none."""
     stamp: str
@@ -44,7 +44,7 @@ class WrittenAnswer(LineAnswer, kw_only=True, gc=False):
     """The write is missing from the history of its key."""
 
 
-class KvAnswer(LineAnswer, kw_only=True, gc=False):
+class KvLineResult(LineResult, kw_only=True, gc=False):
     etag: str
     stamp: str
     dot: str
@@ -57,14 +57,14 @@ class KvAnswer(LineAnswer, kw_only=True, gc=False):
     map_field: str | UnsetType = msgspec.field(default=UNSET, name="field")
 
 
-class MvAnswer(LineAnswer, kw_only=True, gc=False):
+class MvLineResult(LineResult, kw_only=True, gc=False):
     etag: str
     stamp: str
     context: str
     siblings: Sequence[Mapping[str, Json]]
 
 
-class ProblemAnswer(LineAnswer, kw_only=True, gc=False):
+class ErrorLineResult(LineResult, kw_only=True, gc=False):
     """Has the fields that are headers in the answer to a single request."""
 
     problem: Mapping[str, Json]
@@ -75,34 +75,40 @@ class ProblemAnswer(LineAnswer, kw_only=True, gc=False):
 _encode = msgspec.json.Encoder().encode
 
 
-def show_written(secret: ClusterSecret, write: Change, outcome: Written | Unneeded) -> LineAnswer:
+def write_result(secret: ClusterSecret, write: Change, outcome: Written | NoChange) -> LineResult:
     """Return the result of a change. Raises ``ProblemError`` (404) if there was nothing to touch."""
-    if isinstance(outcome, Unneeded):
+    if isinstance(outcome, NoChange):
         if isinstance(write, Write):
-            return LineAnswer(status=204)
+            return LineResult(status=204)
         raise ProblemError(Problem.NOT_FOUND, NOT_FOUND_DETAIL)
-    dot, stamp, etag, created, seen, number, expires_ms, is_unrecorded = outcome
+    dot, stamp, etag, created, context, counter_value, expires_ms, is_unrecorded = outcome
     is_put = isinstance(write, Write) and write.value is not None
-    return WrittenAnswer(
-        status=200 if number is not None else 201 if created and is_put else 204,
-        number=UNSET if number is None else number,
+    return WriteLineResult(
+        status=200 if counter_value is not None else 201 if created and is_put else 204,
+        number=UNSET if counter_value is None else counter_value,
         expires_ms=expires_ms or UNSET,
         unrecorded=is_unrecorded or UNSET,
         etag=f'"{etag}"' if etag else UNSET,
         stamp=format_stamp(stamp),
         dot=str(dot),
-        context=UNSET if seen is None else encode_context(secret, write.key, seen),
+        context=UNSET if context is None else encode_context(secret, write.key, context),
     )
 
 
-def show_view(secret: ClusterSecret, view: View, sent: VersionVector | None) -> LineAnswer:
+def read_result(secret: ClusterSecret, view: View, client_context: VersionVector | None) -> LineResult:
     """Return the result of a get, for a client that ``sent`` this context. Raises ``ProblemError``."""
-    key, value, cover = view.key, view.value, view.context
-    if cover is not None and view.size > ENTRY_BYTES_MAX:
-        headers = {} if sent is None else {"Kv-Context": encode_context(secret, key, sent)}
-        raise ProblemError(Problem.ENTRY_TOO_LARGE, TOO_LARGE, headers=headers)
+    key, value, version_vector = view.key, view.value, view.context
+    if version_vector is not None and view.size > ENTRY_BYTES_MAX:
+        headers = (
+            {} if client_context is None else {"Kv-Context": encode_context(secret, key, client_context)}
+        )
+        raise ProblemError(Problem.ENTRY_TOO_LARGE, TOO_LARGE_DETAIL, headers=headers)
     context = (
-        "" if cover is None else encode_context(secret, key, cover if sent is None else cover.join(sent))
+        ""
+        if version_vector is None
+        else encode_context(
+            secret, key, version_vector if client_context is None else version_vector.join(client_context)
+        )
     )
     if value is None:
         headers = {"Kv-Context": context} if context else {}
@@ -113,10 +119,10 @@ def show_view(secret: ClusterSecret, view: View, sent: VersionVector | None) -> 
     if context:
         status, siblings = (
             300 if len(view.siblings) > 1 else 200,
-            [sibling_json(one) for one in view.siblings],
+            [sibling_json(sibling) for sibling in view.siblings],
         )
-        return MvAnswer(status=status, etag=etag, stamp=stamp, context=context, siblings=siblings)
-    answer = KvAnswer(
+        return MvLineResult(status=status, etag=etag, stamp=stamp, context=context, siblings=siblings)
+    result = KvLineResult(
         status=200,
         etag=etag,
         stamp=stamp,
@@ -126,13 +132,13 @@ def show_view(secret: ClusterSecret, view: View, sent: VersionVector | None) -> 
         expires_ms=value.expires_ms or UNSET,
     )
     if is_element(key):
-        answer.kind, name = kind_of(key).name.lower(), element_name(key).decode()
-        answer.member, answer.map_field = (name, UNSET) if key[0] == Kind.SET else (UNSET, name)
-    return answer
+        result.kind, name = kind_of(key).name.lower(), element_name(key).decode()
+        result.member, result.map_field = (name, UNSET) if key[0] == Kind.SET else (UNSET, name)
+    return result
 
 
-def show_problem(error: ProblemError) -> LineAnswer:
-    return ProblemAnswer(
+def error_result(error: ProblemError) -> LineResult:
+    return ErrorLineResult(
         status=error.problem.status,
         problem=error.document,
         context=error.headers.get("Kv-Context", UNSET),
@@ -140,5 +146,5 @@ def show_problem(error: ProblemError) -> LineAnswer:
     )
 
 
-def encode_answer(answer: LineAnswer) -> bytes:
-    return _encode(answer) + b"\n"
+def encode_result(result: LineResult) -> bytes:
+    return _encode(result) + b"\n"

@@ -19,7 +19,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType, field
 from kvgossip.api.batches.operation import KindName, Put
 
 
-class ReturnedValue(Struct, forbid_unknown_fields=True, gc=False):
+class ShorthandSibling(Struct, forbid_unknown_fields=True, gc=False):
     """One of the values of an ``mv`` key."""
 
     value: str | UnsetType = UNSET
@@ -30,7 +30,7 @@ class ReturnedValue(Struct, forbid_unknown_fields=True, gc=False):
     stamp: Raw = Raw()
 
 
-class ReturnedLine(Struct, forbid_unknown_fields=True, gc=False):
+class ShorthandLine(Struct, forbid_unknown_fields=True, gc=False):
     """The fields of a put, those of the values of an ``mv`` key, and those without a meaning."""
 
     name: str = field(default="", name="key")
@@ -43,9 +43,9 @@ class ReturnedLine(Struct, forbid_unknown_fields=True, gc=False):
     context: str | UnsetType = UNSET
     ttl: int | float | UnsetType = UNSET
     expires_ms: int | UnsetType = UNSET
-    values: list[ReturnedValue] | UnsetType = UNSET
+    values: list[ShorthandSibling] | UnsetType = UNSET
     """As a listing shows them."""
-    siblings: int | list[ReturnedValue] | UnsetType = UNSET
+    siblings: int | list[ShorthandSibling] | UnsetType = UNSET
     """Their number in a listing. In an answer to a get the values themselves, whose ``value`` is base64."""
     etag: Raw = Raw()
     stamp: Raw = Raw()
@@ -55,36 +55,38 @@ class ReturnedLine(Struct, forbid_unknown_fields=True, gc=False):
     line: Raw = Raw()
 
 
-def as_put(line: ReturnedLine) -> Put:
+def as_put(line: ShorthandLine) -> Put:
     """Raises ``ValueError`` if the line does not have exactly one value."""
-    (one,) = _values_of(line)
-    default_kind: Literal["kv", "mv"] = "kv" if one is line else "mv"
+    (source,) = _values_of(line)
+    default_kind: Literal["kv", "mv"] = "kv" if source is line else "mv"
     return Put(
         name=line.name,
         kind=default_kind if line.kind is UNSET else line.kind,
         member=line.member,
         map_field=line.map_field,
-        value=one.value,
-        value_base64=one.value_base64,
-        type=one.type,
+        value=source.value,
+        value_base64=source.value_base64,
+        type=source.type,
         context=line.context,
         ttl=line.ttl,
-        expires_ms=one.expires_ms,
+        expires_ms=source.expires_ms,
     )
 
 
-def _values_of(line: ReturnedLine) -> Sequence[ReturnedLine | ReturnedValue]:
+def _values_of(line: ShorthandLine) -> Sequence[ShorthandLine | ShorthandSibling]:
     if line.values is not UNSET:
         return line.values
     if isinstance(line.siblings, list):
-        return [_decoded(value) for value in line.siblings[:2]]  # a second one is already too many
+        return [
+            _decode_base64_value(value) for value in line.siblings[:2]
+        ]  # a second one is already too many
     is_empty = line.value is UNSET and line.value_base64 is UNSET and line.member is UNSET
     return [] if is_empty else [line]
 
 
-def _decoded(sibling: ReturnedValue) -> ReturnedValue:
+def _decode_base64_value(sibling: ShorthandSibling) -> ShorthandSibling:
     """A value whose ``value`` is base64, as one that says so."""
     if sibling.value is UNSET:
         return sibling
     body = b64decode(sibling.value, validate=True)
-    return ReturnedValue(value_base64=body, type=sibling.type, expires_ms=sibling.expires_ms)
+    return ShorthandSibling(value_base64=body, type=sibling.type, expires_ms=sibling.expires_ms)

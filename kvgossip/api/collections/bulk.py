@@ -4,73 +4,73 @@ import asyncio
 from collections.abc import Collection
 
 from kvgossip.api.collections.element import element_key, from_json, read_json
-from kvgossip.api.collections.element_limit import names_more_than
+from kvgossip.api.collections.element_limit import exceeds_element_limit
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, json_line
-from kvgossip.api.keys import write_acks as copies
+from kvgossip.api.http.response import BufferedResponse, Json, compact_json_response
+from kvgossip.api.keys import write_acks
 from kvgossip.model.ids import Key, element_name
 from kvgossip.node.write_path.operations import Write
-from kvgossip.runtime.event_loop import without_collections
-from kvgossip.service import operations, ranges
-from kvgossip.service import validation as changes
+from kvgossip.runtime.event_loop import gc_disabled
+from kvgossip.service import operations, ranges, validation
 from kvgossip.service.caller import Caller
 
 CHANGES_MAX = 1_000
 LARGE_BODY_BYTES = 64 * 1024
-_OF_ONE = ("If-Match", "If-None-Match", "Idempotency-Key")
+_SINGLE_ELEMENT_HEADERS = ("If-Match", "If-None-Match", "Idempotency-Key")
 
 
-async def post_set(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
+async def post_set(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
     """Add and remove members: ``{"add": […], "remove": […]}``. Raises ``ProblemError``."""
-    _refuse_conditions(request, query)
+    _reject_single_element_options(request, query)
     fields = await _read_object(request, is_set=True)
     if not fields.keys() <= {"add", "remove"} or not fields:
         detail = (
             'the body must list the members to add, remove or both, as in {"add": ["ada"], "remove": ["bob"]}'
         )
         raise ProblemError(Problem.BAD_BODY, detail)
-    lists = {name: _texts(name, found) for name, found in fields.items()}
+    lists = {name: _parse_members(name, value) for name, value in fields.items()}
     if sum(map(len, lists.values())) > CHANGES_MAX:
-        raise _too_many()
-    added = {element_key(whole, name): None for name in lists.get("add", ())}
-    removed = {element_key(whole, name): None for name in lists.get("remove", ())}
+        raise _too_many_changes_error()
+    added = {element_key(collection, name): None for name in lists.get("add", ())}
+    removed = {element_key(collection, name): None for name in lists.get("remove", ())}
     both = added.keys() & removed.keys()
     if both:
         raise ProblemError(
-            Problem.BAD_BODY, f"{_name(both)} appears in both add and remove; list it in only one"
+            Problem.BAD_BODY,
+            f"{_first_element_name(both)} appears in both add and remove; list it in only one",
         )
-    writes = [*(changes.put(key, b"") for key in added), *(Write(key, None) for key in removed)]
+    writes = [*(validation.put(key, b"") for key in added), *(Write(key, None) for key in removed)]
     results = await operations.write_all(caller, writes)
     created = sum(written is not None and written.created for written in results[: len(added)])
-    return json_line(
+    return compact_json_response(
         {"added": created, "removed": sum(written is not None for written in results[len(added) :])}
     )
 
 
-async def patch_map(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
+async def patch_map(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
     """Store and remove fields by a JSON merge patch (RFC 7396). Raises ``ProblemError``."""
     fields = await _read_object(request, is_set=False)
     if len(fields) > CHANGES_MAX:
-        raise _too_many()
+        raise _too_many_changes_error()
     writes = [
-        Write(element_key(whole, name), None if value is None else from_json(value))
+        Write(element_key(collection, name), None if value is None else from_json(value))
         for name, value in fields.items()
     ]
-    _refuse_conditions(request, query)
+    _reject_single_element_options(request, query)
     await operations.write_all(caller, writes)
-    return Answer(204, {})
+    return BufferedResponse(204, {})
 
 
-async def delete_all(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
-    _refuse_conditions(request, query)
-    done = await ranges.delete_range(caller, ranges.scan_elements(caller, whole))
-    return json_line({"deleted": done.deleted, "kept": done.kept})
+async def delete_all(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
+    _reject_single_element_options(request, query)
+    result = await ranges.delete_range(caller, ranges.scan_elements(caller, collection))
+    return compact_json_response({"deleted": result.deleted, "kept": result.kept})
 
 
-def _too_many() -> ProblemError:
+def _too_many_changes_error() -> ProblemError:
     return ProblemError(
         Problem.TOO_MANY_CHANGES,
         f"one request can change at most {CHANGES_MAX} elements; split it into several requests",
@@ -79,11 +79,11 @@ def _too_many() -> ProblemError:
     )
 
 
-def _refuse_conditions(request: Request, query: Query) -> None:
-    if copies.PARAMETER in query:
+def _reject_single_element_options(request: Request, query: Query) -> None:
+    if write_acks.PARAMETER in query:
         detail = "copies applies only to a request for a single element; remove it"
         raise ProblemError(Problem.BAD_PARAMETER, detail)
-    for name in _OF_ONE:
+    for name in _SINGLE_ELEMENT_HEADERS:
         if name in request.headers:
             detail = f"{name} applies only to a request for a single element; remove the header"
             raise ProblemError(Problem.BAD_PRECONDITION, detail)
@@ -93,11 +93,11 @@ async def _read_object(request: Request, *, is_set: bool) -> dict[str, Json]:
     body = await read_body(request, problem=Problem.TOO_MANY_CHANGES, limit="value_bytes_max")
     try:
         text = body.decode("utf-8-sig")
-        with without_collections():
-            if names_more_than(text, CHANGES_MAX, is_set=is_set):
-                raise _too_many()
+        with gc_disabled():
+            if exceeds_element_limit(text, CHANGES_MAX, is_set=is_set):
+                raise _too_many_changes_error()
         await _yield_if_large(body)
-        with without_collections():
+        with gc_disabled():
             fields = read_json(text)
     except (ValueError, RecursionError):
         fields = None
@@ -113,14 +113,14 @@ async def _yield_if_large(body: bytes) -> None:
         await asyncio.sleep(0)
 
 
-def _name(keys: Collection[Key]) -> str:
+def _first_element_name(keys: Collection[Key]) -> str:
     return element_name(min(keys)).decode()
 
 
-def _texts(name: str, found: Json) -> Collection[str]:
+def _parse_members(name: str, value: Json) -> Collection[str]:
     """The members in a list, each once."""
-    if isinstance(found, str):
-        return (found,)
-    if not isinstance(found, list) or not all(isinstance(text, str) for text in found):
+    if isinstance(value, str):
+        return (value,)
+    if not isinstance(value, list) or not all(isinstance(text, str) for text in value):
         raise ProblemError(Problem.BAD_BODY, f"{name} must be an array of strings")
-    return dict.fromkeys(map(str, found))
+    return dict.fromkeys(map(str, value))

@@ -9,15 +9,21 @@ from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
 from math import isfinite
 
-from kvgossip.api.http.problem import Problem, ProblemError, encode_problem, problem_answer, problem_document
+from kvgossip.api.http.problem import (
+    Problem,
+    ProblemError,
+    encode_problem,
+    problem_document,
+    problem_response,
+)
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json
+from kvgossip.api.http.response import BufferedResponse, Json
 from kvgossip.api.keys import counters_and_ttl, kv, writes
-from kvgossip.api.keys.items import NAMES
+from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.api.keys.precondition import read_condition
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, kind_of, make_element
+from kvgossip.model.ids import Key, Kind, kind_of, make_element_key
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 
@@ -26,27 +32,31 @@ _NOT_FOUND_DETAIL = "the element was removed, has expired, or has not reached th
 _NOT_FOUND = encode_problem(problem_document(Problem.NOT_FOUND, _NOT_FOUND_DETAIL))
 
 
-async def get(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
+async def get(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
     """Return the value of a field, or 204 for a member that is present."""
-    view = operations.read(caller, key_of(whole, query))
+    view = operations.read(caller, key_from_query(collection, query))
     if view.value is None:
-        return problem_answer(Problem.NOT_FOUND, _NOT_FOUND, {})
-    answer = kv.show(view, read_condition(request.headers))
-    if whole[0] == Kind.SET and answer.status == 200:
-        return Answer(204, writes.version_lines(view.version, view.stamp, view.dot, view.value.expires_ms))
-    return answer
+        return problem_response(Problem.NOT_FOUND, _NOT_FOUND, {})
+    response = kv.build_get_response(view, read_condition(request.headers))
+    if collection[0] == Kind.SET and response.status == 200:
+        return BufferedResponse(
+            204, writes.version_lines(view.version, view.stamp, view.dot, view.value.expires_ms)
+        )
+    return response
 
 
-async def put(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
-    return await writes.put(caller, request, key_of(whole, query), query, read_condition(request.headers))
+async def put(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
+    return await writes.put(
+        caller, request, key_from_query(collection, query), query, read_condition(request.headers)
+    )
 
 
-async def delete(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
-    return await writes.delete(caller, key_of(whole, query), read_condition(request.headers))
+async def delete(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
+    return await writes.delete(caller, key_from_query(collection, query), read_condition(request.headers))
 
 
-async def add_to(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
-    return await counters_and_ttl.add(caller, request, key_of(whole, query), query)
+async def increment(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
+    return await counters_and_ttl.add(caller, request, key_from_query(collection, query), query)
 
 
 # -- JSON
@@ -54,17 +64,17 @@ async def add_to(caller: Caller, request: Request, whole: Key, query: Query) -> 
 
 def read_json(text: bytes | str) -> Json:
     """Raises ``ValueError`` or ``RecursionError``, also for what Python alone takes for JSON: ``NaN``."""
-    found: Json = json.loads(text, parse_constant=_refuse_number, parse_float=_finite)
-    return found
+    document: Json = json.loads(text, parse_constant=_reject_number, parse_float=_parse_finite_float)
+    return document
 
 
-def _refuse_number(text: str) -> float:
+def _reject_number(text: str) -> float:
     raise ValueError(f"{text} is not a valid JSON number")
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     number = float(text)
-    return number if isfinite(number) else _refuse_number(text)
+    return number if isfinite(number) else _reject_number(text)
 
 
 def to_json(value: Value) -> Json:
@@ -82,7 +92,7 @@ def to_json(value: Value) -> Json:
 def from_json(value: Json) -> Value:
     """The value to store for a JSON value. Raises ``ProblemError`` (400) for an object."""
     if isinstance(value, str):
-        return Value(_encoded(value), TEXT_TYPE)
+        return Value(_encode_utf8(value), TEXT_TYPE)
     if isinstance(value, dict):
         if value.keys() == {"base64"} and isinstance(value["base64"], str):
             try:
@@ -99,12 +109,12 @@ def from_json(value: Json) -> Value:
     return Value(json.dumps(value).encode(), JSON_TYPE)
 
 
-def element_key(whole: Key, name: str) -> Key:
+def element_key(collection: Key, name: str) -> Key:
     """Raises ``ProblemError``, ``KeyNameError`` or ``LimitError``."""
-    return make_element(whole, _encoded(name))
+    return make_element_key(collection, _encode_utf8(name))
 
 
-def _encoded(text: str) -> bytes:
+def _encode_utf8(text: str) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
@@ -113,5 +123,5 @@ def _encoded(text: str) -> bytes:
         ) from None
 
 
-def key_of(whole: Key, query: Query) -> Key:
-    return element_key(whole, query[NAMES[kind_of(whole)]])
+def key_from_query(collection: Key, query: Query) -> Key:
+    return element_key(collection, query[ELEMENT_NOUNS[kind_of(collection)]])

@@ -15,7 +15,7 @@ _COLON = re.compile(rf"{_SPACE}:{_SPACE}")
 _DECODER = json.JSONDecoder()
 
 
-def names_more_than(text: str, count_max: int, *, is_set: bool) -> bool:
+def exceeds_element_limit(text: str, count_max: int, *, is_set: bool) -> bool:
     """True if a POST of a set or a PATCH of a map certainly has more than ``count_max`` changes."""
     if text.count(",") < count_max or not text.lstrip().startswith("{"):
         return False
@@ -34,14 +34,14 @@ def _members(text: str) -> Iterator[str]:
     """The texts in the lists of an object."""
     position = 0
     for _ in ("add", "remove"):
-        _, position = _read_text(text, position)
+        _, position = _read_string(text, position)
         position = _skip(text, position)
         if not text.startswith("[", position):
             _, position = _DECODER.raw_decode(text, position)
             continue
         position += 1
         while "]" not in text[position : _skip(text, position)]:
-            member, position = _read_text(text, position)
+            member, position = _read_string(text, position)
             yield member
 
 
@@ -49,16 +49,16 @@ def _fields(text: str) -> Iterator[str]:
     """The names in an object."""
     position = 0
     while True:
-        name, position = _read_text(text, position)
+        name, position = _read_string(text, position)
         _, position = _DECODER.raw_decode(text, _skip(text, position, _COLON))
         yield name
 
 
-def _read_text(text: str, position: int) -> tuple[str, int]:
-    found, end = _DECODER.raw_decode(text, _skip(text, position))
-    if not isinstance(found, str):
+def _read_string(text: str, position: int) -> tuple[str, int]:
+    value, end = _DECODER.raw_decode(text, _skip(text, position))
+    if not isinstance(value, str):
         raise ValueError("not a text")
-    return found, end
+    return value, end
 
 
 def _skip(text: str, position: int, pattern: re.Pattern[str] = _SEPARATORS) -> int:

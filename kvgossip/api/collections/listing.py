@@ -5,7 +5,7 @@ from functools import partial
 from kvgossip.api.collections.element import to_json
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Json, Response, json_line
+from kvgossip.api.http.response import Json, Response, compact_json_response
 from kvgossip.api.keys import json_lines
 from kvgossip.api.keys.items import describe_with_values
 from kvgossip.api.keys.listing import read_limit
@@ -15,43 +15,43 @@ from kvgossip.service import ranges
 from kvgossip.service.caller import Caller
 
 
-async def get(caller: Caller, request: Request, whole: Key, query: Query) -> Response:
+async def get(caller: Caller, request: Request, collection: Key, query: Query) -> Response:
     scan = ranges.resume(
-        ranges.scan_elements(caller, whole, query.get("prefix", "").encode()), query.get("cursor")
+        ranges.scan_elements(caller, collection, query.get("prefix", "").encode()), query.get("cursor")
     )
     if read_flag(query, "count"):
-        return json_line({"count": await ranges.count(caller, scan)})
+        return compact_json_response({"count": await ranges.count(caller, scan)})
     if read_flag(query, "sum"):
         total, count = await ranges.sum_numbers(caller, scan)
-        return json_line({"sum": total, "count": count})
-    if json_lines.is_wanted(request):
+        return compact_json_response({"sum": total, "count": count})
+    if json_lines.is_requested(request):
         return await json_lines.stream(
             caller, request, scan, partial(describe_with_values, caller.node.secret)
         )
     pairs, cursor = await ranges.read_page(caller, scan, read_limit(query), _name_and_value, has_values=True)
     page: dict[str, Json] = (
-        {"members": list(dict(pairs))} if whole[0] == Kind.SET else {"fields": dict(pairs)}
+        {"members": list(dict(pairs))} if collection[0] == Kind.SET else {"fields": dict(pairs)}
     )
-    answer = json_line({**page, "cursor": cursor})
-    expires_ms = ranges.collection_expiry_ms(caller, whole) if pairs else 0
-    answer.add_headers({"Vary": "Accept"} | ({"Kv-Expires": str(expires_ms)} if expires_ms else {}))
-    return answer
+    response = compact_json_response({**page, "cursor": cursor})
+    expires_ms = ranges.collection_expiry_ms(caller, collection) if pairs else 0
+    response.add_headers({"Vary": "Accept"} | ({"Kv-Expires": str(expires_ms)} if expires_ms else {}))
+    return response
 
 
-async def names(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
+async def list_collections(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
     """The names of the sets or maps that have an element, or as JSON Lines all their elements."""
     caller.allows_partial = read_flag(query, "allow-partial")
-    is_stream = json_lines.is_wanted(request)
+    is_stream = json_lines.is_requested(request)
     scan = (ranges.scan_keys if is_stream else ranges.scan_names)(caller, kind_of(prefix), name_of(prefix))
     ranges.resume(scan, query.get("cursor"))
     if is_stream:
         return await json_lines.stream(
             caller, request, scan, partial(describe_with_values, caller.node.secret)
         )
-    found, cursor = await ranges.read_page(
+    collection_names, cursor = await ranges.read_page(
         caller, scan, read_limit(query), lambda view: name_of(collection_of(view.key)).decode()
     )
-    return json_line({"keys": found, "cursor": cursor})
+    return compact_json_response({"keys": collection_names, "cursor": cursor})
 
 
 def _name_and_value(view: View) -> tuple[str, Json]:

@@ -1,26 +1,28 @@
 """``GET /v1/history`` lists the policies, ``PUT /v1/history/KIND`` sets one, and ``DELETE`` purges a key."""
 
-from kvgossip.api.access import note_details
+from kvgossip.api.access import record_audit_details
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, json_line
+from kvgossip.api.http.response import BufferedResponse, Json, compact_json_response
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import policies
 
 PARAMETERS = ("prefix", "keep", "versions")
 
 
-async def get(caller: Caller, request: Request, _: Key, query: Query) -> Answer:
-    return json_line({"policies": [policy_json(one) for one in policies.list_policies(caller)]})
+async def get(caller: Caller, request: Request, _: Key, query: Query) -> BufferedResponse:
+    return compact_json_response(
+        {"policies": [policy_json(policy) for policy in policies.list_policies(caller)]}
+    )
 
 
-async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query) -> Answer:
-    caller.permit.demand((Act.OPERATE,))
+async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query) -> BufferedResponse:
+    caller.permit.require((Action.OPERATE,))
     if "prefix" not in query or "keep" not in query:
         detail = (
             "prefix and keep are required, as in ?prefix=config/&keep=30d; an empty prefix covers all keys"
@@ -28,15 +30,17 @@ async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query
         raise ProblemError(Problem.BAD_PARAMETER, detail)
     prefix = policies.prefix_key(kind, query["prefix"].encode())
     await policies.set_policy(caller, prefix, query["keep"], query.get("versions"))
-    note_details(request, **query)
-    return json_line({"policy": policy_json(policies.find_policy(caller, prefix))})
+    record_audit_details(request, **query)
+    return compact_json_response({"policy": policy_json(policies.find_policy(caller, prefix))})
 
 
-async def purge(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
+async def purge(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
     written = await policies.purge(caller, key)
-    answer = json_line({"key": name_of(key).decode(), "purged_until_ms": stamp_ms(written.stamp)})
-    answer.dot = written.dot
-    return answer
+    response = compact_json_response(
+        {"key": name_of(key).decode(), "purged_until_ms": stamp_ms(written.stamp)}
+    )
+    response.dot = written.dot
+    return response
 
 
 def policy_json(policy: Policy | None) -> Json:

@@ -8,8 +8,8 @@ from kvgossip.api.history.policies import policy_json
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json
-from kvgossip.api.keys.items import content_of
+from kvgossip.api.http.response import BufferedResponse, Json
+from kvgossip.api.keys.items import value_fields
 from kvgossip.api.keys.listing import read_limit
 from kvgossip.api.keys.writes import version_lines
 from kvgossip.model.causality.hlc import format_stamp, stamp_ms
@@ -17,72 +17,74 @@ from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
 from kvgossip.node.history.reader import INLINE_BYTES_MAX, Version
-from kvgossip.node.read_path.view import shown_type
+from kvgossip.node.read_path.view import response_content_type
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import policies, versions
 from kvgossip.service.history.parsing import format_time
 from kvgossip.service.ranges import PAGE_VALUES_BYTES_MAX
 
-OF_KEY = ("since", "conflicts", "version")
-OF_PREFIX = ("prefix", "since", "conflicts", "limit", "cursor")
-ENCODED_TOGETHER = 128
+KEY_PARAMETERS = ("since", "conflicts", "version")
+PREFIX_PARAMETERS = ("prefix", "since", "conflicts", "limit", "cursor")
+VERSIONS_PER_YIELD = 128
 
 
-async def get(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
+async def get(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
     selection = _read_selection(caller, key, query)
-    if "version" in query and selection != versions.Selection():
+    if "version" in query and selection != versions.VersionFilter():
         raise ProblemError(Problem.BAD_PARAMETER, "version selects one version; remove since and conflicts")
-    found = (await versions.read_history(caller, key)).versions
+    history = (await versions.read_history(caller, key)).versions
     if "version" not in query:
-        return await _page(caller, key, [(key, one) for one in selection.apply(found)], selection, None)
-    version = versions.find_version(found, query["version"])
+        return await _page_response(
+            caller, key, [(key, item) for item in selection.apply(history)], selection, None
+        )
+    version = versions.find_version(history, query["version"])
     value, (stamp, dot) = versions.value_of(caller, key, version), version.record.id
     lines = version_lines("", stamp, dot, value.expires_ms)
-    return Answer(200, f"{lines}Content-Type: {shown_type(value)}\r\n", value.body)
+    return BufferedResponse(200, f"{lines}Content-Type: {response_content_type(value)}\r\n", value.body)
 
 
-async def get_many(caller: Caller, request: Request, prefix: Key, query: Query) -> Answer:
+async def get_many(caller: Caller, request: Request, prefix: Key, query: Query) -> BufferedResponse:
     selection = _read_selection(caller, prefix, query)
-    found, cursor = await versions.read_page(
+    items, cursor = await versions.read_page(
         caller, prefix, selection, query.get("cursor"), read_limit(query)
     )
-    return await _page(caller, prefix, found, selection, cursor)
+    return await _page_response(caller, prefix, items, selection, cursor)
 
 
-def _read_selection(caller: Caller, key: Key, query: Query) -> versions.Selection:
+def _read_selection(caller: Caller, key: Key, query: Query) -> versions.VersionFilter:
     only_conflicts = read_flag(query, "conflicts")
     if only_conflicts and kind_of(key) is Kind.MV:
         detail = "an mv key loses no write; /v1/mv?conflicts lists the keys that have concurrent values"
         raise ProblemError(Problem.BAD_PARAMETER, detail)
-    return versions.select(caller, query.get("since"), only_conflicts=only_conflicts)
+    return versions.parse_filter(caller, query.get("since"), only_conflicts=only_conflicts)
 
 
-async def _page(
+async def _page_response(
     caller: Caller,
     key: Key,
-    found: Sequence[tuple[Key, Version]],
-    selection: versions.Selection,
+    items: Sequence[tuple[Key, Version]],
+    selection: versions.VersionFilter,
     cursor: str | None,
-) -> Answer:
+) -> BufferedResponse:
     """The versions are encoded in parts, because one key may have thousands."""
     encoded, values_bytes = [], 0
-    for index, (one_key, version) in enumerate(found, start=1):
+    for index, (item_key, version) in enumerate(items, start=1):
         has_value = version.size <= INLINE_BYTES_MAX and values_bytes < PAGE_VALUES_BYTES_MAX
         values_bytes += version.size * has_value
-        encoded.append(json.dumps(_describe(one_key, version, has_value=has_value)))
-        if index % ENCODED_TOGETHER == 0:
+        encoded.append(json.dumps(_version_json(item_key, version, has_value=has_value)))
+        if index % VERSIONS_PER_YIELD == 0:
             await asyncio.sleep(0)
     since = format_time(selection.since_ms) if selection.since_ms else None
     rest = json.dumps(
         {"policy": policy_json(policies.find_policy(caller, key)), "since": since, "cursor": cursor}
     )
     body = f'{{"versions": [{", ".join(encoded)}], {rest[1:]}\n'
-    return Answer(200, {"Content-Type": "application/json"}, body.encode())
+    return BufferedResponse(200, {"Content-Type": "application/json"}, body.encode())
 
 
-def _describe(key: Key, version: Version, *, has_value: bool) -> Json:
+def _version_json(key: Key, version: Version, *, has_value: bool) -> Json:
     record, value = version.record, version.record.value
-    is_by_write = record.source is Source.WRITE
+    is_client_write = record.source is Source.WRITE
     item: dict[str, Json] = {
         "key": name_of(key).decode(),
         "version": str(record.id.dot),
@@ -90,7 +92,7 @@ def _describe(key: Key, version: Version, *, has_value: bool) -> Json:
         "stamp": format_stamp(record.id.stamp),
         "state": version.state.value,
         "source": record.source.name.lower(),
-        "node": record.node if is_by_write else None,
+        "node": record.node if is_client_write else None,
         "account": record.account or None,
         "parents": [str(parent.id.dot) for parent in record.parents],
         "deleted": value is None,
@@ -103,4 +105,4 @@ def _describe(key: Key, version: Version, *, has_value: bool) -> Json:
     expiry = {"expires_ms": value.expires_ms} if value.expires_ms else {}
     if record.is_purged:
         return {**item, "purged": True, **expiry}
-    return {**item, "size": version.size, **(content_of(value) if has_value else expiry)}
+    return {**item, "size": version.size, **(value_fields(value) if has_value else expiry)}

@@ -12,7 +12,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.origin import Host
 from kvgossip.runtime.node import Node
 
-_REMEMBERED_MAX = 256
+_CACHE_SIZE_MAX = 256
 
 
 class AllowedHosts:
@@ -23,7 +23,7 @@ class AllowedHosts:
         settings = node.settings
         endpoints = [settings.listen, *([settings.advertise_api] if settings.advertise_api else [])]
         self._names = {
-            _plain(name)
+            _normalize(name)
             for name in (
                 gethostname(),
                 *(Endpoint.parse(text).host for text in endpoints),
@@ -31,43 +31,47 @@ class AllowedHosts:
                 *(origin.name for origin in settings.allowed_origins),
             )
         }
-        self._certified: Collection[str] = ()
-        self._judged: dict[str, bool] = {}
+        self._certificate_names: Collection[str] = ()
+        self._cache: dict[str, bool] = {}
         """What was found of the latest values of ``Host``."""
 
     @property
-    def are_checked(self) -> bool:
+    def is_enforced(self) -> bool:
         """True if a request by another name is refused, although it only reads."""
         return self._node.guard is not None or self._node.settings.tls_cert is not None
 
-    def has(self, authority: str) -> bool:
+    def allows(self, authority: str) -> bool:
         """True if ``authority``, a host with or without a port, names this node."""
-        certified = self._read_certificate()
-        if certified != self._certified:
-            self._certified = certified
-            self._judged.clear()
-        is_own = self._judged.get(authority)
-        if is_own is None:
-            if len(self._judged) >= _REMEMBERED_MAX:
-                self._judged.clear()
-            is_own = self._judged[authority] = self._judge(authority)
-        return is_own
+        certificate_names = self._current_certificate_names()
+        if certificate_names != self._certificate_names:
+            self._certificate_names = certificate_names
+            self._cache.clear()
+        is_allowed = self._cache.get(authority)
+        if is_allowed is None:
+            if len(self._cache) >= _CACHE_SIZE_MAX:
+                self._cache.clear()
+            is_allowed = self._cache[authority] = self._matches(authority)
+        return is_allowed
 
-    def _judge(self, authority: str) -> bool:
+    def _matches(self, authority: str) -> bool:
         if authority.startswith("["):
             return True  # an IPv6 address, perhaps with a zone
         host = Host.parse(authority)
         if host is None:
             return False
-        _, _, behind = host.name.partition(".")
-        certified = {_plain(name) for name in self._certified}
-        return host.is_fixed or host.name in self._names | certified or f"*.{behind}" in certified
+        _, _, parent_domain = host.name.partition(".")
+        certificate_names = {_normalize(name) for name in self._certificate_names}
+        return (
+            host.is_rebinding_safe
+            or host.name in self._names | certificate_names
+            or f"*.{parent_domain}" in certificate_names
+        )
 
-    def _read_certificate(self) -> Collection[str]:
+    def _current_certificate_names(self) -> Collection[str]:
         """The names in the certificate that is in use now."""
         tls = self._node.client_tls
         return () if tls is None else tls.names
 
 
-def _plain(name: str) -> str:
+def _normalize(name: str) -> str:
     return name.lower().removesuffix(".")

@@ -8,10 +8,10 @@ have come. So a slow link is served, and one that trickles is not.
 import asyncio
 from functools import partial
 
-from kvgossip.api.http.body_stream import BodyError, CutOffError
+from kvgossip.api.http.body_stream import BodyError, TruncatedBodyError
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.config import VALUE_BYTES_MAX
 
 BODY_TIMEOUT_S = 10.0
@@ -19,7 +19,7 @@ BODY_BYTES_PER_S_MIN = 16 << 10
 """A value of 1 MiB over the slowest link that we serve takes 64 s."""
 
 
-def refuse_encoding(request: Request) -> None:
+def reject_encoded_body(request: Request) -> None:
     """Raise ``ProblemError`` for a body that is compressed: 501 if only for the transfer, 415 otherwise.
 
     The connection takes chunks apart and leaves everything else as it came. It has refused a body whose last
@@ -48,8 +48,8 @@ async def read_body(
     request: Request, *, problem: Problem, limit: str, bytes_max: int = VALUE_BYTES_MAX
 ) -> bytes:
     """The whole body, if it has at most ``bytes_max`` bytes; otherwise ``problem`` is raised."""
-    refuse_encoding(request)
-    _refuse_part(request)
+    reject_encoded_body(request)
+    _reject_content_range(request)
     too_large = partial(
         ProblemError,
         problem,
@@ -63,19 +63,19 @@ async def read_body(
         raise too_large()
     content = request.content
     if not content.is_eof():
-        answer_expectation(request)
+        handle_expect_header(request)
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + BODY_TIMEOUT_S
-    parts: list[bytes] = []
+    chunks: list[bytes] = []
     size = 0
     try:
         while not content.at_eof():
             async with asyncio.timeout_at(deadline_s + size / BODY_BYTES_PER_S_MIN):
-                part = await content.readany()
-            size += len(part)
+                chunk = await content.readany()
+            size += len(chunk)
             if size > bytes_max:
                 raise too_large()
-            parts.append(part)
+            chunks.append(chunk)
     except TimeoutError:
         raise ProblemError(
             Problem.REQUEST_TIMEOUT,
@@ -83,7 +83,7 @@ async def read_body(
             f" {BODY_TIMEOUT_S:.0f} s and must average at least {BODY_BYTES_PER_S_MIN} bytes per second",
             must_close=True,
         ) from None
-    except CutOffError:
+    except TruncatedBodyError:
         raise ProblemError(
             Problem.BAD_REQUEST,
             "the request ended before its body was complete; send as many bytes as Content-Length declares,"
@@ -94,10 +94,10 @@ async def read_body(
         raise ProblemError(
             Problem.BAD_REQUEST, "the chunked encoding of the body is invalid", must_close=True
         ) from None
-    return parts[0] if len(parts) == 1 else b"".join(parts)
+    return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
-def _refuse_part(request: Request) -> None:
+def _reject_content_range(request: Request) -> None:
     """Raise ``ProblemError`` (400) for a part of a value, which would be stored as the whole.
 
     ``curl -C`` sends one. Source: RFC 9110, section 14.5.
@@ -111,7 +111,7 @@ def _refuse_part(request: Request) -> None:
         )
 
 
-def answer_expectation(request: Request) -> None:
+def handle_expect_header(request: Request) -> None:
     """Send ``100 Continue`` if the client waits for it before it sends the body. Raises ``ProblemError``.
 
     A client of HTTP/1.0 knows no such answer, so its ``Expect`` is ignored (RFC 9110, section 10.1.1).
@@ -128,15 +128,15 @@ def answer_expectation(request: Request) -> None:
 
 # MERGED: A hint for whoever uploads a file with ``curl -F``: the whole form is stored, boundaries included.
 
-_HINT = "the whole multipart form was stored; to store only the file, use curl -T FILE instead of -F"
+_FORM_HINT = "the whole multipart form was stored; to store only the file, use curl -T FILE instead of -F"
 
 
 def is_form(content_type: str) -> bool:
     return content_type.lower().startswith("multipart/form-data")
 
 
-def add_form_hint(request: Request, answer: Answer) -> Answer:
+def add_form_hint(request: Request, response: BufferedResponse) -> BufferedResponse:
     """Return the answer to a PUT that has stored its body, with ``Kv-Hint`` if that was a form."""
     if is_form(request.headers.get("Content-Type", "")):
-        answer.add_headers({"Kv-Hint": _HINT})
-    return answer
+        response.add_headers({"Kv-Hint": _FORM_HINT})
+    return response

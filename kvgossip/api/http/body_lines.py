@@ -22,58 +22,58 @@ async def read_lines(request: Request, *, bytes_max: int) -> AsyncIterator[list[
     None stands for a line with more than ``bytes_max`` bytes. Raises ``ProblemError`` if the client is too
     slow, or the body is garbled or UTF-16.
     """
-    line, is_too_long, is_first = bytearray(), False, True
-    async for part in _read_parts(request):
-        *ends, rest = part.split(b"\n")
-        found: list[bytes | None] = []
-        for end in ends:
-            whole = bytes(line) + end if line else end
+    buffer, is_too_long, is_first = bytearray(), False, True
+    async for chunk in _read_chunks(request):
+        *segments, rest = chunk.split(b"\n")
+        lines: list[bytes | None] = []
+        for segment in segments:
+            full_line = bytes(buffer) + segment if buffer else segment
             if is_first:
-                whole, is_first = _without_mark(whole), False
-            if is_too_long or len(whole) > bytes_max:
-                found.append(None)
+                full_line, is_first = _strip_bom(full_line), False
+            if is_too_long or len(full_line) > bytes_max:
+                lines.append(None)
             else:
-                found.append(BLANK if whole.isspace() else whole)
-            line.clear()
+                lines.append(BLANK if full_line.isspace() else full_line)
+            buffer.clear()
             is_too_long = False
-        if found:
-            yield found
-        is_too_long = is_too_long or len(line) + len(rest) > bytes_max
+        if lines:
+            yield lines
+        is_too_long = is_too_long or len(buffer) + len(rest) > bytes_max
         if is_too_long:
-            line.clear()
+            buffer.clear()
         else:
-            line += rest
-    if is_too_long or line:
-        whole = _without_mark(bytes(line)) if is_first else bytes(line)
-        yield [None if is_too_long else BLANK if whole.isspace() else whole]
+            buffer += rest
+    if is_too_long or buffer:
+        full_line = _strip_bom(bytes(buffer)) if is_first else bytes(buffer)
+        yield [None if is_too_long else BLANK if full_line.isspace() else full_line]
 
 
-def _without_mark(first: bytes) -> bytes:
+def _strip_bom(first_line: bytes) -> bytes:
     """The first line without the byte-order mark that some editors put there.
 
     Raises ``ProblemError`` (400) if the mark is that of UTF-16, whose lines end otherwise.
     """
-    if first.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+    if first_line.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         raise ProblemError(
             Problem.BAD_LINE, "the body is encoded as UTF-16; save the file as UTF-8", must_close=True
         )
-    return first.removeprefix(BOM_UTF8)
+    return first_line.removeprefix(BOM_UTF8)
 
 
-async def _read_parts(request: Request) -> AsyncIterator[bytes]:
+async def _read_chunks(request: Request) -> AsyncIterator[bytes]:
     content = request.content
     waited_s, size = 0.0, 0
     loop = asyncio.get_running_loop()
     try:
         while not content.at_eof():
-            began_s = loop.time()
+            started_s = loop.time()
             async with asyncio.timeout(BODY_TIMEOUT_S + size / BODY_BYTES_PER_S_MIN - waited_s):
-                part = await content.readany()
-            waited_s += loop.time() - began_s
-            size += len(part)
-            if b"\n" in part:
+                chunk = await content.readany()
+            waited_s += loop.time() - started_s
+            size += len(chunk)
+            if b"\n" in chunk:
                 waited_s, size = 0.0, 0
-            yield part
+            yield chunk
     except TimeoutError:
         raise ProblemError(
             Problem.REQUEST_TIMEOUT,

@@ -34,11 +34,11 @@ from multidict import MultiMapping
 from kvgossip.api.http.allowed_hosts import AllowedHosts
 from kvgossip.api.http.host import check_host
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.http.target import split_authority
 from kvgossip.runtime.addresses.origin import Host, Origin, OriginError
 
-READING = frozenset({"GET", "HEAD", "OPTIONS"})
+SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 """Methods that change nothing, on any path."""
 METHODS = ("GET", "HEAD", "PUT", "POST", "PATCH", "DELETE")
 REQUEST_HEADERS = (
@@ -52,7 +52,7 @@ REQUEST_HEADERS = (
     "Last-Event-ID",
 )
 """The headers that an allowed page may send, besides those that every page may."""
-ANSWER_HEADERS = (
+EXPOSED_HEADERS = (
     "ETag",
     "Kv-Context",
     "Kv-Stamp",
@@ -71,104 +71,108 @@ ANSWER_HEADERS = (
     "Date",
 )
 """The headers of an answer that an allowed page may see, besides those that every page may."""
-PREFLIGHT_S = 7_200
+PREFLIGHT_MAX_AGE_S = 7_200
 """How long a browser remembers the answer; some accept no more. Every request is checked all the same."""
 
-_SEEN_CHARS_MAX = 100
+_QUOTED_CHARS_MAX = 100
 
 
-def check_name(raw_target: str, headers: MultiMapping[str], names: AllowedHosts) -> None:
+def check_allowed_host(raw_target: str, headers: MultiMapping[str], allowed_hosts: AllowedHosts) -> None:
     """Raise ``ProblemError`` (421) if the client calls this node by a name that is not one of ``names``."""
     authority = split_authority(raw_target)
-    called = headers.get("Host", "") if authority is None else authority
-    if called and not names.has(called):
-        host = Host.parse(called)
+    requested = headers.get("Host", "") if authority is None else authority
+    if requested and not allowed_hosts.allows(requested):
+        host = Host.parse(requested)
         raise ProblemError(
             Problem.UNKNOWN_HOST,
-            f"the request is addressed to {called[:_SEEN_CHARS_MAX]!r}; use the node's IP address, or start"
+            f"the request is addressed to {requested[:_QUOTED_CHARS_MAX]!r}; use the node's IP address, or start"
             f" the node with --allow-host {quote(host.name) if host else 'NAME'}",
         )
 
 
-def check_page(
+def check_origin(
     method: str,
     raw_target: str,
     headers: MultiMapping[str],
     allowed: Collection[Origin],
-    names: AllowedHosts | None = None,
+    allowed_hosts: AllowedHosts | None = None,
 ) -> None:
     """Raise ``ProblemError``: 400 for an invalid ``Host``, 403 for a change that a foreign page asks for.
 
     ``names`` are those of the node, if it answers to no others.
     """
     check_host(headers)
-    if method in READING:
+    if method in SAFE_METHODS:
         return
     sites, origins = headers.getall("Sec-Fetch-Site", []), headers.getall("Origin", [])
     if not sites and not origins:
         return
-    pages = [_read_origin(text) for text in origins]
-    if _are_allowed(pages, allowed):
+    parsed_origins = [_parse_origin(text) for text in origins]
+    if _are_allowed(parsed_origins, allowed):
         return
-    host = _asked_host(raw_target, headers)
+    host = _requested_host(raw_target, headers)
     if sites:
-        is_own = all(site.lower() in ("same-origin", "none") for site in sites)
+        is_same_origin = all(site.lower() in ("same-origin", "none") for site in sites)
     else:
-        is_own = all(page is not None and host is not None and page.is_at(host) for page in pages)
-    if not is_own:
+        is_same_origin = all(
+            origin is not None and host is not None and origin.matches_host(host) for origin in parsed_origins
+        )
+    if not is_same_origin:
         reason, remedy = "the request comes from a web page of another origin", "to allow it,"
-    elif pages and not (host and _is_ours(host, allowed, names)):
+    elif parsed_origins and not (host and _is_trusted_host(host, allowed, allowed_hosts)):
         reason, remedy = (
             "the request comes from a web page whose host name could be spoofed by DNS rebinding",
             "use an IP address, or",
         )
     else:
         return
-    page = quote(str(pages[0])) if pages and pages[0] else "ORIGIN"
+    origin = quote(str(parsed_origins[0])) if parsed_origins and parsed_origins[0] else "ORIGIN"
     raise ProblemError(
         Problem.FOREIGN_PAGE,
-        f"{reason} ({_describe(headers)}); {remedy} start the node with --allow-origin {page}",
+        f"{reason} ({_describe(headers)}); {remedy} start the node with --allow-origin {origin}",
         must_close=True,
     )
 
 
-def page_headers(headers: MultiMapping[str] | None, allowed: Collection[Origin]) -> Mapping[str, str]:
+def cors_headers(headers: MultiMapping[str] | None, allowed: Collection[Origin]) -> Mapping[str, str]:
     """The headers of an answer for web pages. ``headers``: of the request; None if it names no page."""
     if not allowed:
         return {}
     origins = headers.getall("Origin", []) if headers is not None else []
-    if not _are_allowed([_read_origin(text) for text in origins], allowed):
+    if not _are_allowed([_parse_origin(text) for text in origins], allowed):
         return {"Vary": "Origin"}
     return {
         "Vary": "Origin",
         "Access-Control-Allow-Origin": origins[0],
-        "Access-Control-Expose-Headers": ", ".join(ANSWER_HEADERS),
+        "Access-Control-Expose-Headers": ", ".join(EXPOSED_HEADERS),
     }
 
 
-def answer_preflight(method: str, headers: MultiMapping[str], allowed: Collection[Origin]) -> Answer | None:
+def preflight_response(
+    method: str, headers: MultiMapping[str], allowed: Collection[Origin]
+) -> BufferedResponse | None:
     """The answer to the preflight of an allowed page; None for any other request."""
     if method != "OPTIONS" or "Access-Control-Request-Method" not in headers:
         return None
-    if not _are_allowed([_read_origin(text) for text in headers.getall("Origin", [])], allowed):
+    if not _are_allowed([_parse_origin(text) for text in headers.getall("Origin", [])], allowed):
         return None
-    return Answer(
+    return BufferedResponse(
         204,
         {
             "Access-Control-Allow-Methods": ", ".join(METHODS),
             "Access-Control-Allow-Headers": ", ".join(REQUEST_HEADERS),
-            "Access-Control-Max-Age": str(PREFLIGHT_S),
+            "Access-Control-Max-Age": str(PREFLIGHT_MAX_AGE_S),
         },
     )
 
 
-def _is_ours(host: Host, allowed: Collection[Origin], names: AllowedHosts | None) -> bool:
+def _is_trusted_host(host: Host, allowed: Collection[Origin], allowed_hosts: AllowedHosts | None) -> bool:
     """True if no foreign page can take the name of ``host``."""
-    is_known = names is not None and names.has(host.name)
-    return is_known or host.is_fixed or host.name in {origin.name for origin in allowed}
+    is_known = allowed_hosts is not None and allowed_hosts.allows(host.name)
+    return is_known or host.is_rebinding_safe or host.name in {origin.name for origin in allowed}
 
 
-def _read_origin(text: str) -> Origin | None:
+def _parse_origin(text: str) -> Origin | None:
     """None for ``null``, and for text that no browser sends."""
     try:
         return Origin.parse(text)
@@ -176,11 +180,11 @@ def _read_origin(text: str) -> Origin | None:
         return None
 
 
-def _are_allowed(pages: list[Origin | None], allowed: Collection[Origin]) -> bool:
-    return bool(pages) and all(page in allowed for page in pages)
+def _are_allowed(parsed_origins: list[Origin | None], allowed: Collection[Origin]) -> bool:
+    return bool(parsed_origins) and all(origin in allowed for origin in parsed_origins)
 
 
-def _asked_host(raw_target: str, headers: MultiMapping[str]) -> Host | None:
+def _requested_host(raw_target: str, headers: MultiMapping[str]) -> Host | None:
     """The host of the target if that is a whole URL (RFC 9112, section 3.2.2), else of ``Host``.
 
     None if there is none, or more than one.
@@ -191,7 +195,7 @@ def _asked_host(raw_target: str, headers: MultiMapping[str]) -> Host | None:
 
 
 def _describe(headers: MultiMapping[str]) -> str:
-    named = ("Sec-Fetch-Site", "Origin", "Host")
+    header_names = ("Sec-Fetch-Site", "Origin", "Host")
     return ", ".join(
-        f"{name}: {text[:_SEEN_CHARS_MAX]}" for name in named for text in headers.getall(name, [])
+        f"{name}: {text[:_QUOTED_CHARS_MAX]}" for name in header_names for text in headers.getall(name, [])
     )

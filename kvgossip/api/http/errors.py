@@ -3,7 +3,7 @@
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.service.errors import Reason, classify
 
-_CLOSING = (Reason.NOT_READY, Reason.BAD_CONTENT_TYPE)
+_CLOSE_CONNECTION_REASONS = (Reason.NOT_READY, Reason.BAD_CONTENT_TYPE)
 """These occur before the body is read."""
 
 
@@ -21,7 +21,7 @@ def problem_of(error: Exception, *, what: str = "a request") -> ProblemError:
         headers=headers,
         limit=cause.limit,
         limit_value=cause.limit_value,
-        must_close=cause.reason in _CLOSING,
+        must_close=cause.reason in _CLOSE_CONNECTION_REASONS,
     )
 
 

@@ -2,16 +2,16 @@
 
 from multidict import MultiMapping
 
-from kvgossip.api.http.cors import page_headers
-from kvgossip.api.http.response import Answer, Response
+from kvgossip.api.http.cors import cors_headers
+from kvgossip.api.http.response import BufferedResponse, Response
 from kvgossip.runtime.node import Node
 
 
-def end_request(
+def finalize_request(
     node: Node,
     path_label: str,
     method: str,
-    answer: Response,
+    response: Response,
     request_headers: MultiMapping[str] | None = None,
 ) -> None:
     """Count a request, and add the headers that depend on the node or the web page, not on what was asked.
@@ -19,9 +19,9 @@ def end_request(
     ``path_label`` is the path without the key. ``request_headers`` is None if the request names no web page.
     A stream has sent its headers by itself, these among them (``api/streaming_response.py``).
     """
-    node.measures.requests[path_label, method, answer.status] += 1
+    node.measures.requests[path_label, method, response.status] += 1
     correction_ms = node.replica.clock_correction_ms
-    if correction_ms and isinstance(answer, Answer):
-        answer.add_headers({"Kv-Clock-Correction": str(correction_ms)})
-    if node.allowed_origins and isinstance(answer, Answer):
-        answer.add_headers(page_headers(request_headers, node.allowed_origins))
+    if correction_ms and isinstance(response, BufferedResponse):
+        response.add_headers({"Kv-Clock-Correction": str(correction_ms)})
+    if node.allowed_origins and isinstance(response, BufferedResponse):
+        response.add_headers(cors_headers(request_headers, node.allowed_origins))

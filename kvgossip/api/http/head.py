@@ -7,17 +7,17 @@ from multidict import CIMultiDictProxy
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 
 
-class Version(NamedTuple):
+class HttpVersion(NamedTuple):
     """A version of HTTP."""
 
     major: int
     minor: int
 
 
-HTTP_1_1 = Version(1, 1)
+HTTP_1_1 = HttpVersion(1, 1)
 
 
-class PlainHead(NamedTuple):
+class SimpleHeaders(NamedTuple):
     """Headers that name only who asks whom, what the client has seen, and the type of the value.
 
     A header that is missing is empty here.
@@ -31,14 +31,14 @@ class PlainHead(NamedTuple):
     context: str = ""
 
 
-class Head(NamedTuple):
+class RequestHead(NamedTuple):
     """The headers of a request, and what follows from them. Requests with the same headers share one."""
 
     headers: CIMultiDictProxy[str]
-    version: Version
+    version: HttpVersion
     content_length: int | None
     is_chunked: bool
     has_body: bool
     keep_alive: bool
-    plain: PlainHead | None
+    simple: SimpleHeaders | None
     """None if there are other headers, so that only a handler can tell what they ask for."""

@@ -16,21 +16,21 @@ from kvgossip.api.http.problem import Problem, ProblemError
 _HOST = re.compile(
     r"(?:\[[0-9A-Fa-f:.]+(?:%[\w.~%-]+)?\]|(?:[\w.~!$&'()*+,;=-]|%[0-9A-Fa-f]{2})*)(?::[0-9]*)?", re.ASCII
 )
-_SHOWN_CHARS_MAX = 100
+_QUOTED_CHARS_MAX = 100
 
 
-def is_host(text: str) -> bool:
+def is_valid_host(text: str) -> bool:
     return _HOST.fullmatch(text) is not None
 
 
 def check_host(headers: MultiMapping[str]) -> None:
     """Raise ``ProblemError`` (400) for an invalid ``Host``. The connection has refused several."""
     text = headers.get("Host", "")
-    if not is_host(text):
-        shown = text[:_SHOWN_CHARS_MAX].encode("ascii", "backslashreplace").decode()
+    if not is_valid_host(text):
+        excerpt = text[:_QUOTED_CHARS_MAX].encode("ascii", "backslashreplace").decode()
         raise ProblemError(
             Problem.BAD_REQUEST,
-            f"the Host header '{shown}' is invalid; it must be a host name or IP address with an optional"
+            f"the Host header '{excerpt}' is invalid; it must be a host name or IP address with an optional"
             " port",
             must_close=True,
         )

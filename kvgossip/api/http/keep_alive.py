@@ -13,15 +13,15 @@ from functools import cache
 GRACE_S = 3.0
 
 
-def closing_time_s(idle_ms: int) -> float:
+def enforced_idle_timeout_s(idle_ms: int) -> float:
     """How long a connection must be idle until the node closes it, if answers announce ``idle_ms``."""
     return idle_ms / 1_000 + GRACE_S
 
 
 @cache
-def keep_alive_lines(closes_after_s: float) -> str:
+def keep_alive_lines(idle_timeout_s: float) -> str:
     """The header lines of an answer. ``closes_after_s``: a closing time.
 
     A node has one, so the cache holds one text.
     """
-    return f"Connection: keep-alive\r\nKeep-Alive: timeout={int(closes_after_s - GRACE_S)}\r\n"
+    return f"Connection: keep-alive\r\nKeep-Alive: timeout={int(idle_timeout_s - GRACE_S)}\r\n"

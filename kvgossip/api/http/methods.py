@@ -11,7 +11,7 @@ import re
 from kvgossip.api.http.problem import Problem, ProblemError
 
 _METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"})
-_BEGINNING = re.compile(rb"[\w!#$%&'*+.^`|~-]+ /")
+_REQUEST_START = re.compile(rb"[\w!#$%&'*+.^`|~-]+ /")
 """How a request begins, whatever its method."""
 _DETAIL = "use GET to read a key, PUT to write it and DELETE to delete it; method names must be uppercase"
 
@@ -22,8 +22,8 @@ def check_method(method: str) -> None:
         raise ProblemError(Problem.UNKNOWN_METHOD, _DETAIL)
 
 
-def refuse_method(head: bytes) -> ProblemError | None:
+def unknown_method_error(head: bytes) -> ProblemError | None:
     """The answer to ``head``, which the parser refused for its method; None if it is no request at all."""
-    if _BEGINNING.match(head):
+    if _REQUEST_START.match(head):
         return ProblemError(Problem.UNKNOWN_METHOD, _DETAIL, must_close=True)
     return None

@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from enum import Enum
 
-from kvgossip.api.http.response import FOR_BROWSERS, Answer, Json
+from kvgossip.api.http.response import SECURITY_HEADERS, BufferedResponse, Json
 
 
 class Problem(Enum):
@@ -98,7 +98,7 @@ class Problem(Enum):
 
 RETRY_AFTER_S = 1
 _CHALLENGES = ('Basic realm="kvgossip", charset="UTF-8"', 'Bearer realm="kvgossip"')
-_RETRIED = frozenset(
+_RETRYABLE = frozenset(
     {
         Problem.NOT_READY,
         Problem.INCOMPLETE,
@@ -132,12 +132,12 @@ class ProblemError(Exception):
         self.headers = headers or {}
         self.must_close = must_close
 
-    def answer(self) -> Answer:
+    def to_response(self) -> BufferedResponse:
         body = encode_problem(self.document)
-        answer = problem_answer(self.problem, body, self.headers, must_close=self.must_close)
+        response = problem_response(self.problem, body, self.headers, must_close=self.must_close)
         for challenge in _CHALLENGES if self.problem is Problem.UNKNOWN_ACCOUNT else ():
-            answer.add_headers({"WWW-Authenticate": challenge})  # some clients read only one per line
-        return answer
+            response.add_headers({"WWW-Authenticate": challenge})  # some clients read only one per line
+        return response
 
 
 def problem_document(
@@ -158,22 +158,27 @@ def encode_problem(document: Mapping[str, Json]) -> bytes:
     return json.dumps(document).encode() + b"\n"
 
 
-def problem_answer(
+def problem_response(
     problem: Problem, body: bytes, headers: Mapping[str, str], *, must_close: bool = False
-) -> Answer:
-    return Answer(problem.status, {**_headers(problem), **headers}, body, must_close=must_close)
+) -> BufferedResponse:
+    return BufferedResponse(problem.status, {**_headers(problem), **headers}, body, must_close=must_close)
 
 
 def raw_problem(problem: Problem, detail: str) -> bytes:
     """A whole answer as bytes, for a connection that has no request yet and is closed afterwards."""
     body = encode_problem(problem_document(problem, detail))
-    headers = {**FOR_BROWSERS, **_headers(problem), "Content-Length": str(len(body)), "Connection": "close"}
+    headers = {
+        **SECURITY_HEADERS,
+        **_headers(problem),
+        "Content-Length": str(len(body)),
+        "Connection": "close",
+    }
     lines = [f"HTTP/1.1 {problem.status} {problem.title}", *(f"{k}: {v}" for k, v in headers.items())]
     return "\r\n".join([*lines, "", ""]).encode() + body
 
 
 def _headers(problem: Problem) -> dict[str, str]:
     headers = {"Content-Type": "application/problem+json"}
-    if problem in _RETRIED:
+    if problem in _RETRYABLE:
         headers["Retry-After"] = str(RETRY_AFTER_S)
     return headers

@@ -9,7 +9,7 @@ from difflib import get_close_matches
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.target import decode_percent
-from kvgossip.service.caller import WAIT_S, parse_seconds
+from kvgossip.service.caller import DEFAULT_WAIT_S, parse_seconds
 
 Query = Mapping[str, str]
 
@@ -22,13 +22,13 @@ def parse_query(
     known: Collection[str],
     *,
     ignored: Collection[str] = (),
-    advise: Callable[[str], str | None] = lambda name: None,
+    hint_for: Callable[[str], str | None] = lambda name: None,
 ) -> Query:
     """Values by name. Raises ``ProblemError`` (400).
 
     ``ignored`` are names that change nothing. ``advise`` may know what to send instead of an unknown one.
     """
-    found: dict[str, str] = {}
+    parameters: dict[str, str] = {}
     for part in text.split("&") if text else ():
         if not part:
             continue
@@ -37,11 +37,11 @@ def parse_query(
         if name not in known:
             if name in ignored:
                 continue
-            raise ProblemError(Problem.UNKNOWN_PARAMETER, _explain_unknown(name, known, advise(name)))
-        if name in found:
+            raise ProblemError(Problem.UNKNOWN_PARAMETER, _explain_unknown(name, known, hint_for(name)))
+        if name in parameters:
             raise ProblemError(Problem.BAD_PARAMETER, f"{name} is given more than once")
-        found[name] = _decode(encoded)
-    return found
+        parameters[name] = _decode(encoded)
+    return parameters
 
 
 def read_flag(query: Query, name: str) -> bool:
@@ -63,25 +63,27 @@ def _decode(encoded: str) -> str:
         raise ProblemError(Problem.BAD_PARAMETER, detail) from None
 
 
-def _explain_unknown(name: str, known: Collection[str], advice: str | None) -> str:
-    if advice is not None:
-        return f"{name!r} is not supported; {advice}"
-    meant = get_close_matches(name[:100], known, 1)
-    if meant:
-        return f"{name[:100]!r} is not supported; did you mean {meant[0]!r}?"
-    taken = f"this endpoint accepts {', '.join(known)}" if known else "this endpoint accepts no parameters"
-    return f"{name[:100]!r} is not supported; {taken}. If the '?' is part of the key, encode it as %3F"
+def _explain_unknown(name: str, known: Collection[str], hint: str | None) -> str:
+    if hint is not None:
+        return f"{name!r} is not supported; {hint}"
+    matches = get_close_matches(name[:100], known, 1)
+    if matches:
+        return f"{name[:100]!r} is not supported; did you mean {matches[0]!r}?"
+    supported = (
+        f"this endpoint accepts {', '.join(known)}" if known else "this endpoint accepts no parameters"
+    )
+    return f"{name[:100]!r} is not supported; {supported}. If the '?' is part of the key, encode it as %3F"
 
 
 # MERGED: ``max-wait``: how long a request may wait until the node can do what it asks for.
 
-PARAMETER = "max-wait"
+MAX_WAIT_PARAMETER = "max-wait"
 WAIT_S_MAX = 60.0
 
 
 def read_max_wait(query: Query) -> float:
     """In seconds. Raises ``ProblemError`` (400)."""
-    wait_s = read_seconds(query, PARAMETER, default=WAIT_S, at_most=WAIT_S_MAX)
+    wait_s = read_seconds(query, MAX_WAIT_PARAMETER, default=DEFAULT_WAIT_S, at_most=WAIT_S_MAX)
     assert wait_s is not None
     return wait_s
 

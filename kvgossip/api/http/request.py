@@ -5,20 +5,20 @@ from typing import Any, Generic, Protocol, TypeVar, cast, overload
 
 from multidict import CIMultiDictProxy
 
-from kvgossip.api.http.body_stream import Content, Source
-from kvgossip.api.http.head import Head, Version
+from kvgossip.api.http.body_stream import BodySource, BodyStream
+from kvgossip.api.http.head import HttpVersion, RequestHead
 from kvgossip.model.ids import Key
 
 T = TypeVar("T")
 D = TypeVar("D")
 
 
-class Carrier(Source, Protocol):
+class ClientConnection(BodySource, Protocol):
     """The connection of a request, as far as handlers use it (``api/http_server/connection.py``)."""
 
     client: str
     """The address of the client; empty if it is not known."""
-    closes_after_s: float
+    idle_timeout_s: float
     """How long the connection may be idle."""
 
     @property
@@ -34,14 +34,14 @@ class Carrier(Source, Protocol):
         """Wait while the client is slow to read. Raises ``ConnectionResetError`` if it has gone."""
         ...
 
-    def end_with_client(self) -> None: ...
+    def close_on_client_eof(self) -> None: ...
 
-    def stop_with_client(self) -> None: ...
+    def cancel_on_client_eof(self) -> None: ...
 
     @property
     def watches_max(self) -> int: ...
 
-    def begin_watch(self, end: Callable[[], None]) -> bool: ...
+    def begin_watch(self, on_disconnect: Callable[[], None]) -> bool: ...
 
     def end_watch(self) -> None: ...
 
@@ -60,17 +60,27 @@ class RequestKey(Generic[T]):
 class Request:
     """What a client asks for. Handlers may note things in it, each with a ``RequestKey``."""
 
-    __slots__ = ("_content", "_notes", "body", "connection", "has_answer", "head", "key", "method", "target")
+    __slots__ = (
+        "_attributes",
+        "_content",
+        "body",
+        "connection",
+        "head",
+        "is_response_started",
+        "key",
+        "method",
+        "target",
+    )
 
     def __init__(
         self,
-        connection: Carrier,
+        connection: ClientConnection,
         method: str,
         target: bytes,
-        head: Head,
+        head: RequestHead,
         key: Key | None = None,
         body: bytes | None = None,
-        content: Content | None = None,
+        content: BodyStream | None = None,
     ) -> None:
         """``key``: what the target names, if that needs no decoding. ``body``: all of it, if it came with
         the head; otherwise it comes as ``content``."""
@@ -80,10 +90,10 @@ class Request:
         self.head = head
         self.key = key
         self.body = body
-        self.has_answer = False
+        self.is_response_started = False
         """True once some of the answer was sent."""
         self._content = content
-        self._notes: dict[RequestKey[Any], object] | None = None
+        self._attributes: dict[RequestKey[Any], object] | None = None
 
     @property
     def raw_path(self) -> str:
@@ -95,7 +105,7 @@ class Request:
         return self.head.headers
 
     @property
-    def version(self) -> Version:
+    def version(self) -> HttpVersion:
         return self.head.version
 
     @property
@@ -108,23 +118,23 @@ class Request:
         return self.connection.client
 
     @property
-    def content(self) -> Content:
+    def content(self) -> BodyStream:
         if self._content is None:
-            self._content = Content(self.connection, self.body or b"")
+            self._content = BodyStream(self.connection, self.body or b"")
         return self._content
 
     def __contains__(self, key: RequestKey[Any]) -> bool:
-        return self._notes is not None and key in self._notes
+        return self._attributes is not None and key in self._attributes
 
     def __getitem__(self, key: RequestKey[T]) -> T:
-        if self._notes is None:
+        if self._attributes is None:
             raise KeyError(key.name)
-        return cast(T, self._notes[key])
+        return cast(T, self._attributes[key])
 
-    def __setitem__(self, key: RequestKey[T], note: T) -> None:
-        if self._notes is None:
-            self._notes = {}
-        self._notes[key] = note
+    def __setitem__(self, key: RequestKey[T], value: T) -> None:
+        if self._attributes is None:
+            self._attributes = {}
+        self._attributes[key] = value
 
     @overload
     def get(self, key: RequestKey[T]) -> T | None: ...
@@ -133,4 +143,4 @@ class Request:
     def get(self, key: RequestKey[T], default: D) -> T | D: ...
 
     def get(self, key: RequestKey[T], default: D | None = None) -> T | D | None:
-        return default if self._notes is None else cast(T | D | None, self._notes.get(key, default))
+        return default if self._attributes is None else cast(T | D | None, self._attributes.get(key, default))

@@ -18,13 +18,13 @@ from kvgossip.model.causality.dot import Dot
 
 Json = Mapping[str, "Json"] | Sequence["Json"] | str | int | float | bool | None
 
-FOR_BROWSERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
+SECURITY_HEADERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
 """Headers of every answer. A browser shows a stored page without running its scripts: they would have the
 rights of whoever opens it."""
-REVALIDATED = {"Cache-Control": "no-cache"}
+NO_CACHE_HEADERS = {"Cache-Control": "no-cache"}
 """A cache asks the node each time whether what it keeps is still right. Every answer says so, unless it says
 something else: without it, caches decide by themselves for how long they keep an answer."""
-_WITHOUT_LENGTH = (204, 304)
+_BODYLESS_STATUSES = (204, 304)
 CONNECTION_CLOSE = "Connection: close\r\n"
 
 
@@ -46,7 +46,7 @@ class Response(ABC):
         """Send what was not sent yet. Raises ``ConnectionResetError`` if the client has gone."""
 
 
-class Answer(Response):
+class BufferedResponse(Response):
     """Status, headers and the whole body.
 
     ``headers`` may also be finished header lines, which is faster: the most frequent answers have them.
@@ -66,17 +66,17 @@ class Answer(Response):
 
     def add_headers(self, headers: Mapping[str, str]) -> None:
         """A name that is there already gets a second line."""
-        self._headers = self._lines() + lines_of(headers)
+        self._headers = self._lines() + format_headers(headers)
 
-    def accept(self) -> None:
+    def mark_accepted(self) -> None:
         """Make this a 202: it was begun, and is not done."""
         self.status = 202
 
     async def finish(self, request: Request) -> None:
         connection, lines = request.connection, CONNECTION_CLOSE
         if request.head.keep_alive and not self.must_close:
-            lines = keep_alive_lines(connection.closes_after_s)
-        request.has_answer = True
+            lines = keep_alive_lines(connection.idle_timeout_s)
+        request.is_response_started = True
         connection.write(self.encode(is_head=request.method == "HEAD", connection=lines))
         await connection.drain()
 
@@ -85,49 +85,49 @@ class Answer(Response):
         status, body = self.status, self._body
         lines = self._headers if type(self._headers) is str else self._lines()
         if "\nCache-Control:" not in lines:
-            lines += _REVALIDATED_LINE
-        if status in _WITHOUT_LENGTH:
-            return f"{STARTS[status]}{lines}{connection}Date: {date()}\r\n\r\n".encode()
-        head = f"{STARTS[status]}{lines}Content-Length: {len(body)}\r\n{connection}Date: {date()}\r\n\r\n"
+            lines += _NO_CACHE_LINE
+        if status in _BODYLESS_STATUSES:
+            return f"{RESPONSE_PREFIXES[status]}{lines}{connection}Date: {http_date()}\r\n\r\n".encode()
+        head = f"{RESPONSE_PREFIXES[status]}{lines}Content-Length: {len(body)}\r\n{connection}Date: {http_date()}\r\n\r\n"
         return head.encode() if is_head else head.encode() + body
 
     def _lines(self) -> str:
         headers = self._headers
-        return headers if isinstance(headers, str) else lines_of(headers)
+        return headers if isinstance(headers, str) else format_headers(headers)
 
 
-def lines_of(headers: Mapping[str, str]) -> str:
+def format_headers(headers: Mapping[str, str]) -> str:
     return "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
 
 
-STARTS = {
-    status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n{lines_of(FOR_BROWSERS)}"
+RESPONSE_PREFIXES = {
+    status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n{format_headers(SECURITY_HEADERS)}"
     for status in HTTPStatus
 }
 """How an answer begins, by its status."""
-_REVALIDATED_LINE = lines_of(REVALIDATED)
+_NO_CACHE_LINE = format_headers(NO_CACHE_HEADERS)
 
 
-def json_answer(document: Json, *, status: int = 200) -> Answer:
-    return Answer(
+def json_response(document: Json, *, status: int = 200) -> BufferedResponse:
+    return BufferedResponse(
         status, {"Content-Type": "application/json"}, json.dumps(document, indent=2).encode() + b"\n"
     )
 
 
-def json_line(document: Json) -> Answer:
-    return Answer(200, {"Content-Type": "application/json"}, json.dumps(document).encode() + b"\n")
+def compact_json_response(document: Json) -> BufferedResponse:
+    return BufferedResponse(200, {"Content-Type": "application/json"}, json.dumps(document).encode() + b"\n")
 
 
-class _Date:
+class _DateCache:
     """The text of the current second, made once."""
 
     second = 0.0
     text = ""
 
 
-def date() -> str:
+def http_date() -> str:
     """The value of ``Date``."""
-    if not 0.0 <= time() - _Date.second < 1.0:
-        _Date.second = time() // 1
-        _Date.text = formatdate(_Date.second, usegmt=True)
-    return _Date.text
+    if not 0.0 <= time() - _DateCache.second < 1.0:
+        _DateCache.second = time() // 1
+        _DateCache.text = formatdate(_DateCache.second, usegmt=True)
+    return _DateCache.text

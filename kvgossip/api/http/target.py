@@ -50,9 +50,9 @@ def decode_percent(encoded: str, problem: Problem) -> bytes:
     for part in rest:
         byte = _BYTES.get(part[:2])
         if byte is None:
-            shown = part[:2].decode("ascii", "backslashreplace")
+            excerpt = part[:2].decode("ascii", "backslashreplace")
             raise ProblemError(
-                problem, f"'%{shown}' is not valid percent-encoding; encode a literal '%' as %25"
+                problem, f"'%{excerpt}' is not valid percent-encoding; encode a literal '%' as %25"
             )
         parts += (byte, part[2:])
     return b"".join(parts)

@@ -24,29 +24,28 @@ from typing import cast
 from kvgossip.api.http.errors import drop_tracebacks, problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.http_server.interfaces import Listener, refusal, respond
-from kvgossip.api.http_server.request_reader import Reader
+from kvgossip.api.http_server.interfaces import Listener, encode_rejection, respond
+from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.api.http_server.states import (
-    ANSWER,
     CLOSING,
-    DROPPING,
+    DISCARDING,
     HEAD,
     IDLE,
     LOST,
-    NEXT,
+    RESPONDING,
     STREAM,
-    State,
+    TRANSITIONS,
+    ConnectionState,
 )
-from kvgossip.api.http_server.write_timeout import Unread, limit_unsent
-from kvgossip.runtime.listeners.lingering_close import Closing, has_unread
-from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX as CONNECTIONS_MAX
-from kvgossip.runtime.listeners.listener import HEAD_TIMEOUT_S, LINGER_S
+from kvgossip.api.http_server.write_timeout import WriteTimeout, limit_send_buffers
+from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
+from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX, HEAD_TIMEOUT_S, LINGER_S
 
-ANSWER_TIMEOUT_S = 60.0
+WRITE_TIMEOUT_S = 60.0
 """The largest value over the slowest link that we serve (``api/http/body.py``)."""
 FIRST_REQUEST_S = 0.2
 """How long the first request of a client may be on its way, when the node stops."""
-WAITING_BYTES_MAX = 64 << 10
+PIPELINED_BYTES_MAX = 64 << 10
 """With more than this behind the request that is being answered, the node reads no further."""
 _G = ord("G")
 
@@ -56,35 +55,35 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, listener: "Listener[Connection]") -> None:
         self._listener = listener
-        self._short_path = listener.short_path
+        self._fast_path = listener.fast_path
         self._find_cached = listener.node.read_cache.find
-        self._answer_cached = listener.short_path.answer_cached
+        self._respond_from_cache = listener.fast_path.respond_from_cache
         self._loop = asyncio.get_running_loop()
         self.client = ""
-        self.closes_after_s = listener.closes_after_s
+        self.idle_timeout_s = listener.idle_timeout_s
         self._transport: asyncio.Transport | None = None
         """None once the connection is lost."""
-        self._reader = Reader(listener.heads)
+        self._reader = RequestReader(listener.head_cache)
         self._is_reading = True
-        self._is_body_full = False
+        self._is_body_buffer_full = False
         """Somebody has yet to read what has come of a body."""
-        self._client_has_ended = False
+        self._has_received_eof = False
         """The client has closed its sending side."""
-        self._ends_with_client = False
+        self._closes_on_eof = False
         self._state = IDLE
         self.free_since_s = self._loop.time()
         """When the last answer was sent, or the connection made, by the clock of the event loop."""
         self._is_new = True
         """True until the first answer."""
-        self._deadline_s = self.free_since_s + self.closes_after_s
+        self._deadline_s = self.free_since_s + self.idle_timeout_s
         """When the state must have ended."""
-        self._unread = Unread()
+        self._write_timeout = WriteTimeout()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = inf
         self._task: asyncio.Task[None] | None = None
         """Answers a request. The event loop alone would not keep it."""
-        self._end_watch: Callable[[], None] | None = None
-        self._closing: Closing | None = None
+        self._on_watch_disconnect: Callable[[], None] | None = None
+        self._closing: LingeringClose | None = None
 
     # -- what the event loop calls
 
@@ -92,9 +91,9 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)  # that of uvloop is no subclass
         peer = transport.get_extra_info("peername")
         self.client = str(peer[0]) if peer else ""
-        self._look_by(self._deadline_s)
-        if not self._listener.note_open(self):
-            self._refuse(
+        self._arm_timer(self._deadline_s)
+        if not self._listener.on_opened(self):
+            self._reject(
                 ProblemError(
                     Problem.TOO_MANY_CONNECTIONS,
                     f"the limit of {CONNECTIONS_MAX} connections has been reached; close some, or try"
@@ -106,63 +105,70 @@ class Connection(asyncio.Protocol):
         self._transport = None
         self._enter(LOST, inf)
         self._stop_timer()
-        self._listener.note_closed(self)
+        self._listener.on_closed(self)
         if self._closing is not None:
             self._closing.stop()
-        if self._end_watch is not None:
-            self._end_watch()
-        self._reader.cut_off(ConnectionResetError("the client has disconnected"))
-        self._unread.end()
+        if self._on_watch_disconnect is not None:
+            self._on_watch_disconnect()
+        self._reader.on_eof(ConnectionResetError("the client has disconnected"))
+        self._write_timeout.clear()
 
     def data_received(self, data: bytes) -> None:
         state, reader = self._state, self._reader
         if data[0] == _G:
             line, _, rest = data.partition(b"\r\n")
             cached = self._find_cached(line)
-            if cached is not None and state is IDLE and not reader.waiting and self._unread.until_s == inf:
-                response = self._answer_cached(cached, rest, self.client)
+            if (
+                cached is not None
+                and state is IDLE
+                and not reader.buffer
+                and self._write_timeout.deadline_s == inf
+            ):
+                response = self._respond_from_cache(cached, rest, self.client)
                 if response is not None and self._transport is not None:
                     self._transport.write(response)
                     self.free_since_s = now_s = self._loop.time()
-                    self._is_new, self._deadline_s = False, now_s + self.closes_after_s
+                    self._is_new, self._deadline_s = False, now_s + self.idle_timeout_s
                     return
         if state is CLOSING:
             return
         reader.receive(data)
         if state is IDLE or state is HEAD:
-            self._go_on()
-            if reader.waiting and reader.waiting_bytes > WAITING_BYTES_MAX:
-                self._regulate()
-        elif state is DROPPING:
-            self._drop()
-        elif reader.waiting_bytes > WAITING_BYTES_MAX:
-            self._regulate()
+            self._start_next_request()
+            if reader.buffer and reader.buffered_bytes > PIPELINED_BYTES_MAX:
+                self._update_flow_control()
+        elif state is DISCARDING:
+            self._check_discarded_body()
+        elif reader.buffered_bytes > PIPELINED_BYTES_MAX:
+            self._update_flow_control()
 
     def eof_received(self) -> bool:
         """The client has closed its sending side. True: the connection stays open for its answers.
 
         With TLS it ends at once: the transports of asyncio and uvloop cannot do otherwise.
         """
-        self._client_has_ended = True
+        self._has_received_eof = True
         is_tls = self._transport is None or not self._transport.can_write_eof()
-        has_answers = self._state in (ANSWER, STREAM) or (self._state is IDLE and self._reader.waiting)
-        if is_tls or self._ends_with_client or not has_answers:
+        has_pending_responses = self._state in (RESPONDING, STREAM) or (
+            self._state is IDLE and self._reader.buffer
+        )
+        if is_tls or self._closes_on_eof or not has_pending_responses:
             return False
-        self._reader.cut_off()
+        self._reader.on_eof()
         return True
 
     def pause_writing(self) -> None:
         """The client is slow to read. A handshake of TLS may say so before there is a connection."""
         if self._transport is None:
             return
-        until_s = self._loop.time() + ANSWER_TIMEOUT_S
-        self._unread.begin(self._transport.get_write_buffer_size(), until_s)
-        self._look_by(until_s)
+        deadline_s = self._loop.time() + WRITE_TIMEOUT_S
+        self._write_timeout.start(self._transport.get_write_buffer_size(), deadline_s)
+        self._arm_timer(deadline_s)
 
     def resume_writing(self) -> None:
-        self._unread.end()
+        self._write_timeout.clear()
         if self._state is IDLE:
-            self._go_on()
+            self._start_next_request()
 
     # -- what a request does with its connection
 
@@ -179,60 +185,60 @@ class Connection(asyncio.Protocol):
 
     async def drain(self) -> None:
         """Wait while the client is slow to read. Raises ``ConnectionResetError`` if it has gone."""
-        while self._unread.until_s < inf and not self.is_lost:
-            await self._unread.wait()
+        while self._write_timeout.deadline_s < inf and not self.is_lost:
+            await self._write_timeout.wait()
         if self.is_lost:
             raise ConnectionResetError("the client has disconnected")
 
     def pause_reading(self) -> None:
-        self._is_body_full = True
-        self._regulate()
+        self._is_body_buffer_full = True
+        self._update_flow_control()
 
     def resume_reading(self) -> None:
-        self._is_body_full = False
-        self._regulate()
+        self._is_body_buffer_full = False
+        self._update_flow_control()
 
-    def end_with_client(self) -> None:
+    def close_on_client_eof(self) -> None:
         """The answer never ends by itself, so it ends when the client closes its sending side.
 
         If that has happened already, the client gets what is written in this turn of the loop.
         """
-        self._ends_with_client = True
-        if self._client_has_ended and self._transport is not None:
+        self._closes_on_eof = True
+        if self._has_received_eof and self._transport is not None:
             self._loop.call_soon(self._transport.close)
 
-    def stop_with_client(self) -> None:
+    def cancel_on_client_eof(self) -> None:
         """End the connection when the client closes its sending side: the request must not go on for nobody.
 
         A client that did so before gets its answer.
         """
-        self._ends_with_client = True
+        self._closes_on_eof = True
 
     @property
     def watches_max(self) -> int:
         """How many connections may watch."""
         return self._listener.watches_max
 
-    def begin_watch(self, end: Callable[[], None]) -> bool:
+    def begin_watch(self, on_disconnect: Callable[[], None]) -> bool:
         """The answer is a stream without an end. False if there are too many of them.
 
         It does not take the place of a client that asks for something, and its client may read slowly.
         ``end`` is called when the client has gone.
         """
-        if self.is_lost or not self._listener.note_watching(self):
+        if self.is_lost or not self._listener.on_watch_started(self):
             return False
         assert self._transport is not None
-        limit_unsent(self._transport)
+        limit_send_buffers(self._transport)
         self._enter(STREAM, inf)
-        self._end_watch = end
-        self._ends_with_client = True
+        self._on_watch_disconnect = on_disconnect
+        self._closes_on_eof = True
         return True
 
     def end_watch(self) -> None:
-        self._end_watch = None
-        self._listener.note_watched(self)
+        self._on_watch_disconnect = None
+        self._listener.on_watch_ended(self)
         if self._state is STREAM:
-            self._enter(ANSWER, inf)
+            self._enter(RESPONDING, inf)
 
     # -- the end
 
@@ -245,18 +251,18 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        may_linger = self._listener.part_with(self)
-        self._closing = Closing(transport, linger_s=LINGER_S if may_linger else 0.0)
-        self._unread.end()
+        may_linger = self._listener.on_closing(self)
+        self._closing = LingeringClose(transport, linger_s=LINGER_S if may_linger else 0.0)
+        self._write_timeout.clear()
 
     def abort(self) -> None:
         """Drop the connection at once, with what the client has not read."""
         if self._transport is not None:
             self._transport.abort()
 
-    def end_if_idle(self) -> bool:
+    def close_if_idle(self) -> bool:
         """Close the connection, unless a request is being answered or is coming. True if that was done."""
-        if self._state is not IDLE or self._has_come:
+        if self._state is not IDLE or self._has_pending_input:
             return False
         self.force_close()
         return True
@@ -278,70 +284,70 @@ class Connection(asyncio.Protocol):
 
     # -- from one state to the next
 
-    def _enter(self, state: State, deadline_s: float) -> None:
-        assert state in NEXT[self._state], f"{state.name} behind {self._state.name}"
+    def _enter(self, state: ConnectionState, deadline_s: float) -> None:
+        assert state in TRANSITIONS[self._state], f"{state.name} behind {self._state.name}"
         self._state = state
         self._deadline_s = deadline_s
         if deadline_s < self._timer_s:
-            self._look_by(deadline_s)
+            self._arm_timer(deadline_s)
 
-    def _go_on(self) -> None:
+    def _start_next_request(self) -> None:
         """Begin with the next request, if its head has come."""
         state, reader = self._state, self._reader
         if state is not IDLE and state is not HEAD:
             return
-        if self._unread.until_s < inf:
-            self._regulate()
+        if self._write_timeout.deadline_s < inf:
+            self._update_flow_control()
             return
         try:
             request = reader.next(self)
         except ProblemError as error:
-            self._refuse(error)
+            self._reject(error)
             return
         except Exception as error:
             self._fail(error)
             return
         if request is not None:
-            self._enter(ANSWER, inf)
+            self._enter(RESPONDING, inf)
             try:
-                is_plain = self._short_path.begin(request, self)
+                is_fast_path = self._fast_path.begin(request, self)
             except Exception as error:
                 self._fail(error)
                 return
-            if not is_plain:
-                self.answer_by_router(request)
-        elif self._client_has_ended:
+            if not is_fast_path:
+                self.dispatch_to_router(request)
+        elif self._has_received_eof:
             self.force_close()
-        elif state is IDLE and reader.waiting:
+        elif state is IDLE and reader.buffer:
             self._enter(HEAD, self._loop.time() + HEAD_TIMEOUT_S)
         if not self._is_reading:
-            self._regulate()
+            self._update_flow_control()
 
-    def answer_plain(self, answer: bytes, *, is_last: bool) -> None:
+    def send_fast_response(self, response: bytes, *, is_last: bool) -> None:
         """The short path has the answer to a request. ``is_last``: the connection ends with it."""
-        if self._state is not ANSWER:
+        if self._state is not RESPONDING:
             return  # the client has gone
         assert self._transport is not None
         try:
-            self._transport.write(answer)
+            self._transport.write(response)
         finally:
-            self._end_answer(is_last=is_last)
+            self._on_response_sent(is_last=is_last)
 
-    def answer_by_router(self, request: Request) -> None:
+    def dispatch_to_router(self, request: Request) -> None:
         """Answer a request by a task of its own."""
-        if self._state is not ANSWER:
+        if self._state is not RESPONDING:
             return  # the client has gone
-        answering = self._answer(request)
+        coroutine = self._route_and_respond(request)
         if sys.version_info >= (3, 12):  # it begins now, and not in the next turn of the loop
-            self._task = asyncio.Task(answering, loop=self._loop, eager_start=True)
+            self._task = asyncio.Task(coroutine, loop=self._loop, eager_start=True)
         else:
-            self._task = self._loop.create_task(answering)
+            self._task = self._loop.create_task(coroutine)
 
-    async def _answer(self, request: Request) -> None:
+    async def _route_and_respond(self, request: Request) -> None:
         """Let the router answer, and send that."""
         try:
             response = await respond(self._listener, request)
-            if self._listener.is_ending:
+            if self._listener.is_shutting_down:
                 response.force_close()
             await response.finish(request)
             is_last = response.must_close or not request.head.keep_alive
@@ -349,40 +355,42 @@ class Connection(asyncio.Protocol):
             drop_tracebacks(error)
             is_last = True
         if not self.is_lost:
-            self._end_answer(is_last=is_last, request=request)
+            self._on_response_sent(is_last=is_last, request=request)
 
-    def _end_answer(self, *, is_last: bool, request: Request | None = None) -> None:
+    def _on_response_sent(self, *, is_last: bool, request: Request | None = None) -> None:
         """An answer was sent. ``request``: the one whose body may still be coming."""
-        self._is_new = self._ends_with_client = False
+        self._is_new = self._closes_on_eof = False
         self.free_since_s = now_s = self._loop.time()
-        if is_last or self._listener.is_ending:
+        if is_last or self._listener.is_shutting_down:
             self.force_close()
         elif request is not None and self._reader.is_in_body:
-            self._enter(DROPPING, now_s + LINGER_S)
-            request.content.drop()
-            self._drop()
+            self._enter(DISCARDING, now_s + LINGER_S)
+            request.content.discard()
+            self._check_discarded_body()
         else:
             self._await_request(now_s)
 
-    def _drop(self) -> None:
+    def _check_discarded_body(self) -> None:
         """Go on once the body that nobody reads has ended."""
-        if self._client_has_ended or self._reader.has_failed:
+        if self._has_received_eof or self._reader.has_failed:
             self.force_close()
         elif not self._reader.is_in_body:
             self._await_request(self.free_since_s)
 
     def _await_request(self, since_s: float) -> None:
-        self._enter(IDLE, since_s + self.closes_after_s)
-        if self._reader.waiting or self._client_has_ended:
-            self._loop.call_soon(self._go_on)  # later, so that other clients have their turn
+        self._enter(IDLE, since_s + self.idle_timeout_s)
+        if self._reader.buffer or self._has_received_eof:
+            self._loop.call_soon(self._start_next_request)  # later, so that other clients have their turn
         elif not self._is_reading:
-            self._regulate()
+            self._update_flow_control()
 
-    def _regulate(self) -> None:
+    def _update_flow_control(self) -> None:
         """Read from the client, unless more than enough has come that waits for something else."""
-        is_busy = self._unread.until_s < inf or self._state in (ANSWER, STREAM, DROPPING)
-        is_busy |= self._state is IDLE and bool(self._reader.waiting)  # other clients have their turn first
-        is_reading = not (self._is_body_full or (is_busy and self._reader.waiting_bytes > WAITING_BYTES_MAX))
+        is_busy = self._write_timeout.deadline_s < inf or self._state in (RESPONDING, STREAM, DISCARDING)
+        is_busy |= self._state is IDLE and bool(self._reader.buffer)  # other clients have their turn first
+        is_reading = not (
+            self._is_body_buffer_full or (is_busy and self._reader.buffered_bytes > PIPELINED_BYTES_MAX)
+        )
         if is_reading is self._is_reading or self._transport is None or self._transport.is_closing():
             return
         self._is_reading = is_reading
@@ -391,53 +399,53 @@ class Connection(asyncio.Protocol):
         else:
             self._transport.pause_reading()
 
-    def _refuse(self, error: ProblemError) -> None:
+    def _reject(self, error: ProblemError) -> None:
         """Answer what is no request, or a connection too many. Nothing else can come on it."""
         assert self._transport is not None
-        self._transport.write(refusal(self._listener, error))
+        self._transport.write(encode_rejection(self._listener, error))
         self.force_close()
 
     def _fail(self, error: Exception) -> None:
         """A bug has struck before the router had the request. The client gets a response all the same."""
-        self._refuse(problem_of(error))
+        self._reject(problem_of(error))
 
     # -- deadlines
 
     @property
-    def _has_come(self) -> bool:
+    def _has_pending_input(self) -> bool:
         """True if something of a request has come, even if the event loop has not read it yet."""
-        return bool(self._reader.waiting) or (self._transport is not None and has_unread(self._transport))
+        return bool(self._reader.buffer) or (self._transport is not None and has_unread(self._transport))
 
-    def _look_by(self, at_s: float) -> None:
+    def _arm_timer(self, at_s: float) -> None:
         """Look what is due at ``at_s``, or earlier if that was asked for."""
         if at_s < self._timer_s:
             self._stop_timer()
-            self._timer, self._timer_s = self._loop.call_at(at_s, self._look), at_s
+            self._timer, self._timer_s = self._loop.call_at(at_s, self._on_timer), at_s
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_s = None, inf
 
-    def _look(self) -> None:
+    def _on_timer(self) -> None:
         """End what has taken too long, and look again when something else can be due."""
         self._timer, self._timer_s = None, inf
         now_s = self._loop.time()
-        if now_s >= self._unread.until_s:
-            self._give_up_reader(now_s)
+        if now_s >= self._write_timeout.deadline_s:
+            self._on_write_timeout(now_s)
         if now_s >= self._deadline_s:
-            if self._state is IDLE and self._has_come:
+            if self._state is IDLE and self._has_pending_input:
                 self._deadline_s = now_s + HEAD_TIMEOUT_S
             else:
                 self.force_close()
         if not self.is_lost:
-            self._look_by(min(self._deadline_s, self._unread.until_s))
+            self._arm_timer(min(self._deadline_s, self._write_timeout.deadline_s))
 
-    def _give_up_reader(self, now_s: float) -> None:
+    def _on_write_timeout(self, now_s: float) -> None:
         """Drop the connection, unless its client follows keys, and has read something."""
         unsent_bytes = 0 if self._transport is None else self._transport.get_write_buffer_size()
-        if self._state is STREAM and self._unread.has_shrunk(unsent_bytes):
-            self._unread.until_s = now_s + ANSWER_TIMEOUT_S
+        if self._state is STREAM and self._write_timeout.has_progressed(unsent_bytes):
+            self._write_timeout.deadline_s = now_s + WRITE_TIMEOUT_S
         else:
-            self._unread.until_s = inf
+            self._write_timeout.deadline_s = inf
             self.abort()

@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 from httptools import HttpParserError, HttpParserInvalidMethodError, HttpParserUpgrade, HttpRequestParser
 
-from kvgossip.api.http.head import HTTP_1_1, Head, Version
-from kvgossip.api.http.methods import refuse_method
+from kvgossip.api.http.head import HTTP_1_1, HttpVersion, RequestHead
+from kvgossip.api.http.methods import unknown_method_error
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http_server.header_validation import UNCLEAR_LENGTH, malformed, read_head
+from kvgossip.api.http_server.header_validation import AMBIGUOUS_LENGTH, malformed, parse_headers
 from kvgossip.model.tokens.causal_context import CONTEXT_CHARS_MAX
 
 TARGET_BYTES_MAX = 8 << 10
@@ -28,15 +28,15 @@ HEADER_BYTES_MAX = CONTEXT_CHARS_MAX + 1_024
 HEAD_BYTES_MAX = 2 * HEADER_BYTES_MAX
 """The request line and all headers together."""
 HEADERS_MAX = 100
-END = b"\r\n\r\n"
+HEAD_TERMINATOR = b"\r\n\r\n"
 """What a head ends with."""
 
-_LINE = re.compile(rb"([A-Z-]+) ([!-~]+)(?: HTTP/([0-9]\.[0-9]))?\r\n")
-_BESIDES_TARGET_BYTES = 32
+_REQUEST_LINE = re.compile(rb"([A-Z-]+) ([!-~]+)(?: HTTP/([0-9]\.[0-9]))?\r\n")
+_REQUEST_LINE_OVERHEAD_BYTES = 32
 """What a request line has besides its target, at most."""
-_NOBODY = object()
+_NO_CALLBACKS = object()
 """Who is told what the parser finds."""
-_NO_REQUEST = "the request is not valid HTTP/1.1"
+_INVALID_REQUEST = "the request is not valid HTTP/1.1"
 
 
 class ParsedHead(NamedTuple):
@@ -44,18 +44,18 @@ class ParsedHead(NamedTuple):
 
     method: str
     target: bytes
-    head: Head
-    headers_at: int
+    head: RequestHead
+    headers_offset: int
 
 
 class HeadParser:
     """Reads one head."""
 
-    __slots__ = ("_parser", "_seen_bytes")
+    __slots__ = ("_parsed_bytes", "_parser")
 
     def __init__(self) -> None:
-        self._parser = HttpRequestParser(_NOBODY)
-        self._seen_bytes = 0
+        self._parser = HttpRequestParser(_NO_CALLBACKS)
+        self._parsed_bytes = 0
 
     def parse(self, data: bytes) -> ParsedHead | None:
         """The head, once it is whole. ``data``: all that has come of it, and nothing behind its end.
@@ -63,35 +63,35 @@ class HeadParser:
         Raises ``ProblemError``: 400, 414, 431, 501.
         """
         try:
-            self._parser.feed_data(data[self._seen_bytes :])
+            self._parser.feed_data(data[self._parsed_bytes :])
         except HttpParserUpgrade:
             pass  # the head is whole, and its client may have another protocol; what follows is HTTP
         except HttpParserError as error:
-            raise _explain(error, data) from None
-        self._seen_bytes = len(data)
+            raise _to_problem(error, data) from None
+        self._parsed_bytes = len(data)
         _check_size(data)
-        if not data.endswith(END):
+        if not data.endswith(HEAD_TERMINATOR):
             return None
-        line = _LINE.match(data)
+        line = _REQUEST_LINE.match(data)
         if line is None:
-            raise malformed(_NO_REQUEST)
+            raise malformed(_INVALID_REQUEST)
         method, target = line[1].decode(), line[2]
         version = HTTP_1_1 if line[3] == b"1.1" else _version_of(line[3])
-        headers_at = line.end()
-        head = read_head(data[headers_at : -len(END)], version, method)
-        return ParsedHead(method, target, head, headers_at)
+        headers_offset = line.end()
+        head = parse_headers(data[headers_offset : -len(HEAD_TERMINATOR)], version, method)
+        return ParsedHead(method, target, head, headers_offset)
 
 
-def _version_of(text: bytes | None) -> Version:
+def _version_of(text: bytes | None) -> HttpVersion:
     """A request without a version is one of HTTP/0.9."""
-    return Version(0, 9) if text is None else Version(*map(int, text.split(b".")))
+    return HttpVersion(0, 9) if text is None else HttpVersion(*map(int, text.split(b".")))
 
 
-def _explain(error: HttpParserError, data: bytes) -> ProblemError:
+def _to_problem(error: HttpParserError, data: bytes) -> ProblemError:
     if isinstance(error, HttpParserInvalidMethodError):
-        return refuse_method(data) or malformed(_NO_REQUEST)
+        return unknown_method_error(data) or malformed(_INVALID_REQUEST)
     is_about_length = "Content-Length" in str(error) or "Transfer-Encoding" in str(error)
-    return malformed(UNCLEAR_LENGTH if is_about_length else _NO_REQUEST)
+    return malformed(AMBIGUOUS_LENGTH if is_about_length else _INVALID_REQUEST)
 
 
 def _check_size(head: bytes) -> None:
@@ -100,8 +100,11 @@ def _check_size(head: bytes) -> None:
         raise _too_large(f"the request has more than {HEADERS_MAX} headers")
     if len(head) <= TARGET_BYTES_MAX:
         return
-    first, *others = head.split(b"\r\n")
-    if len(first) > TARGET_BYTES_MAX + _BESIDES_TARGET_BYTES or _target_bytes(first) > TARGET_BYTES_MAX:
+    request_line, *header_lines = head.split(b"\r\n")
+    if (
+        len(request_line) > TARGET_BYTES_MAX + _REQUEST_LINE_OVERHEAD_BYTES
+        or _target_bytes(request_line) > TARGET_BYTES_MAX
+    ):
         raise ProblemError(
             Problem.TARGET_TOO_LONG,
             f"the path and query are longer than {TARGET_BYTES_MAX} bytes",
@@ -109,7 +112,7 @@ def _check_size(head: bytes) -> None:
             limit_value=TARGET_BYTES_MAX,
             must_close=True,
         )
-    if max(map(len, others), default=0) > HEADER_BYTES_MAX:
+    if max(map(len, header_lines), default=0) > HEADER_BYTES_MAX:
         raise _too_large(f"a header is longer than {HEADER_BYTES_MAX} bytes")
     if len(head) > HEAD_BYTES_MAX:
         raise _too_large(f"the headers total more than {HEAD_BYTES_MAX} bytes")

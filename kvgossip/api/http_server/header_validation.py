@@ -18,30 +18,30 @@ persists).
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from kvgossip.api.http.body import is_form
-from kvgossip.api.http.head import HTTP_1_1, Head, PlainHead, Version
-from kvgossip.api.http.host import is_host
+from kvgossip.api.http.head import HTTP_1_1, HttpVersion, RequestHead, SimpleHeaders
+from kvgossip.api.http.host import is_valid_host
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.keys.precondition import read_condition
 from kvgossip.service.errors import OperationError
 from kvgossip.service.validation import checked_content_type
 
-HEADS_KEPT_MAX = 512
+CACHED_HEADS_MAX = 512
 """About 1 MB. A client that changes its headers each time gains nothing, and costs little."""
-KEPT_BYTES_MAX = 1_024
+CACHED_HEAD_BYTES_MAX = 1_024
 """Longer headers are not remembered."""
-UNCLEAR_LENGTH = (
+AMBIGUOUS_LENGTH = (
     "the length of the body is ambiguous; send either Content-Length or Transfer-Encoding: chunked"
 )
 
 _NOT_ONE_HOST = "the request must have exactly one Host header"
-_SINGLE = frozenset(
+_SINGLETON_HEADERS = frozenset(
     {
         *("content-length", "content-location", "content-range", "content-type", "host", "max-forwards"),
         *("transfer-encoding", "user-agent"),
     }
 )
 """Headers that have one value, and that a request has once."""
-_PLAIN = frozenset(
+_FAST_PATH_HEADERS = frozenset(
     {
         *("host", "connection", "content-length", "content-type", "authorization", "kv-session"),
         *("if-match", "if-none-match", "kv-context"),
@@ -51,51 +51,51 @@ _PLAIN = frozenset(
 """Headers that a plain request may have."""
 
 
-def read_head(raw: bytes, version: Version, method: str) -> Head:
+def parse_headers(raw: bytes, version: HttpVersion, method: str) -> RequestHead:
     """What headers say that the parser has accepted, without the last line end.
 
     Raises ``ProblemError`` (400).
     """
     lines = raw.decode("utf-8", "surrogateescape").split("\r\n") if raw else []
     fields = [(name, text.strip(" \t")) for name, _, text in [line.partition(":") for line in lines]]
-    found = {name.lower(): text for name, text in fields}
-    if len(found) < len(fields):
-        _refuse_doubles([name.lower() for name, _ in fields])
-    if version == HTTP_1_1 and "host" not in found:
+    by_name = {name.lower(): text for name, text in fields}
+    if len(by_name) < len(fields):
+        _reject_duplicates([name.lower() for name, _ in fields])
+    if version == HTTP_1_1 and "host" not in by_name:
         raise malformed(_NOT_ONE_HOST)
-    codings, length = found.get("transfer-encoding"), found.get("content-length")
+    codings, length = by_name.get("transfer-encoding"), by_name.get("content-length")
     if codings is not None:
         last = codings.rpartition(",")[2].strip(" \t").lower()
         if last != "chunked" or length is not None or version < HTTP_1_1:
-            raise malformed(UNCLEAR_LENGTH)
+            raise malformed(AMBIGUOUS_LENGTH)
     headers = CIMultiDictProxy(CIMultiDict(fields))
-    is_simple = version == HTTP_1_1 and len(found) == len(fields) and raw.isascii()
-    return Head(
+    is_simple = version == HTTP_1_1 and len(by_name) == len(fields) and raw.isascii()
+    return RequestHead(
         headers=headers,
         version=version,
         content_length=None if length is None else int(length.lstrip("0") or "0"),
         is_chunked=codings is not None,
         has_body=codings is not None or bool(length),
         keep_alive=_keeps_alive(headers, version, method),
-        plain=_read_plain(found, headers) if is_simple else None,
+        simple=_parse_simple_headers(by_name, headers) if is_simple else None,
     )
 
 
-class Heads:
+class HeadCache:
     """The headers that the clients of one node have sent lately."""
 
     def __init__(self) -> None:
-        self._known: dict[bytes, Head] = {}
-        self.find = self._known.get
+        self._heads: dict[bytes, RequestHead] = {}
+        self.find = self._heads.get
         """The headers that have these bytes; None if they are not known."""
 
-    def keep(self, raw: bytes, head: Head) -> None:
-        if len(self._known) >= HEADS_KEPT_MAX:
-            self._known.clear()
-        self._known[raw] = head
+    def store(self, raw: bytes, head: RequestHead) -> None:
+        if len(self._heads) >= CACHED_HEADS_MAX:
+            self._heads.clear()
+        self._heads[raw] = head
 
     def __len__(self) -> int:
-        return len(self._known)
+        return len(self._heads)
 
 
 def malformed(detail: str) -> ProblemError:
@@ -103,18 +103,18 @@ def malformed(detail: str) -> ProblemError:
     return ProblemError(Problem.BAD_REQUEST, detail, must_close=True)
 
 
-def _refuse_doubles(names: list[str]) -> None:
+def _reject_duplicates(names: list[str]) -> None:
     """Raise ``ProblemError`` (400) if a header comes twice that has one value."""
     for name in names:
-        if name in _SINGLE and names.count(name) > 1:
+        if name in _SINGLETON_HEADERS and names.count(name) > 1:
             if name == "host":
                 raise malformed(_NOT_ONE_HOST)
             if name in ("content-length", "transfer-encoding"):
-                raise malformed(UNCLEAR_LENGTH)
+                raise malformed(AMBIGUOUS_LENGTH)
             raise malformed(f"the request has several {name.title()} headers; send only one")
 
 
-def _keeps_alive(headers: CIMultiDictProxy[str], version: Version, method: str) -> bool:
+def _keeps_alive(headers: CIMultiDictProxy[str], version: HttpVersion, method: str) -> bool:
     if method == "CONNECT":
         return False  # what follows is another protocol
     if "Connection" not in headers:
@@ -125,15 +125,15 @@ def _keeps_alive(headers: CIMultiDictProxy[str], version: Version, method: str) 
     return "close" not in options and (version >= HTTP_1_1 or "keep-alive" in options)
 
 
-def _read_plain(fields: dict[str, str], headers: CIMultiDictProxy[str]) -> PlainHead | None:
+def _parse_simple_headers(fields: dict[str, str], headers: CIMultiDictProxy[str]) -> SimpleHeaders | None:
     """None if there is a header that only a handler understands, or a value that it may refuse.
 
     ``fields`` are the values by the lowered names, and each has come once.
     """
-    if not fields.keys() <= _PLAIN or "" in fields.values():
+    if not fields.keys() <= _FAST_PATH_HEADERS or "" in fields.values():
         return None
     host = fields["host"]
-    if not is_host(host) or fields.get("connection", "keep-alive").lower() != "keep-alive":
+    if not is_valid_host(host) or fields.get("connection", "keep-alive").lower() != "keep-alive":
         return None
     get = fields.get
     try:
@@ -143,7 +143,7 @@ def _read_plain(fields: dict[str, str], headers: CIMultiDictProxy[str]) -> Plain
         return None
     if is_form(content_type):
         return None  # the handler adds a hint
-    return PlainHead(
+    return SimpleHeaders(
         host,
         content_type,
         get("authorization", ""),

@@ -4,13 +4,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar
 
-from kvgossip.api.http.cors import page_headers
+from kvgossip.api.http.cors import cors_headers
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import CONNECTION_CLOSE, Response
-from kvgossip.api.http_server.header_validation import Heads
+from kvgossip.api.http_server.header_validation import HeadCache
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.read_cache import Cached
+from kvgossip.runtime.read_cache import CachedResponse
 from kvgossip.service.errors import BUG_DETAIL
 
 C = TypeVar("C", contravariant=True)
@@ -19,51 +19,51 @@ C = TypeVar("C", contravariant=True)
 _log = logging.getLogger("kvgossip.api")
 
 
-class Asker(Protocol):
+class FastPathResponder(Protocol):
     """The connection of a plain request. One of the two is called, once."""
 
-    def answer_plain(self, answer: bytes, *, is_last: bool) -> None:
+    def send_fast_response(self, response: bytes, *, is_last: bool) -> None:
         """Send a whole answer. ``is_last``: the connection ends with it."""
         ...
 
-    def answer_by_router(self, request: Request) -> None:
+    def dispatch_to_router(self, request: Request) -> None:
         """Let the request take the long path after all."""
         ...
 
 
-class PlainAnswers(Protocol):
+class FastPathHandler(Protocol):
     """What answers plain requests: the short path."""
 
     @property
-    def answer_cached(self) -> Callable[[Cached, bytes, str], bytes | None]: ...
+    def respond_from_cache(self) -> Callable[[CachedResponse, bytes, str], bytes | None]: ...
 
-    def begin(self, request: Request, asker: Asker) -> bool: ...
+    def begin(self, request: Request, responder: FastPathResponder) -> bool: ...
 
 
 class Listener(Protocol[C]):
     """Its node, its limits, and who answers. It counts its connections by what they do."""
 
     node: Node
-    heads: Heads
-    closes_after_s: float
-    is_ending: bool
+    head_cache: HeadCache
+    idle_timeout_s: float
+    is_shutting_down: bool
     watches_max: int
 
     @property
-    def short_path(self) -> PlainAnswers: ...
+    def fast_path(self) -> FastPathHandler: ...
 
     @property
     def handle(self) -> Callable[[Request], Awaitable[Response]]: ...
 
-    def note_open(self, opened: C) -> bool: ...
+    def on_opened(self, conn: C) -> bool: ...
 
-    def note_watching(self, watching: C) -> bool: ...
+    def on_watch_started(self, conn: C) -> bool: ...
 
-    def note_watched(self, watched: C) -> None: ...
+    def on_watch_ended(self, conn: C) -> None: ...
 
-    def part_with(self, closed: C) -> bool: ...
+    def on_closing(self, conn: C) -> bool: ...
 
-    def note_closed(self, closed: C) -> None: ...
+    def on_closed(self, conn: C) -> None: ...
 
 
 async def respond(listener: Listener[Any], request: Request) -> Response:
@@ -77,15 +77,15 @@ async def respond(listener: Listener[Any], request: Request) -> Response:
         raise
     except Exception as error:
         _log.error("a request failed: %s %s", request.method, request.raw_path, exc_info=error)
-        if request.has_answer:
+        if request.is_response_started:
             raise ConnectionAbortedError("the response was only partly sent") from None
-        answer = ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL, must_close=True).answer()
-        answer.add_headers(page_headers(request.headers, listener.node.allowed_origins))
-        return answer
+        response = ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL, must_close=True).to_response()
+        response.add_headers(cors_headers(request.headers, listener.node.allowed_origins))
+        return response
 
 
-def refusal(listener: Listener[Any], error: ProblemError) -> bytes:
+def encode_rejection(listener: Listener[Any], error: ProblemError) -> bytes:
     """The last answer on a connection, to what is no request."""
-    answer = error.answer()
-    answer.add_headers(page_headers(None, listener.node.allowed_origins))
-    return answer.encode(is_head=False, connection=CONNECTION_CLOSE)
+    response = error.to_response()
+    response.add_headers(cors_headers(None, listener.node.allowed_origins))
+    return response.encode(is_head=False, connection=CONNECTION_CLOSE)

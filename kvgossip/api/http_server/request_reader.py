@@ -15,16 +15,16 @@ Sources: RFC 9112, sections 2.2 (empty lines before a request), 6 (bodies) and 1
 
 import re
 
-from kvgossip.api.http.body_stream import Content, CutOffError
-from kvgossip.api.http.head import HTTP_1_1, Head
-from kvgossip.api.http.request import Carrier, Request
-from kvgossip.api.http_server.chunked_body import Chunks
-from kvgossip.api.http_server.head_parser import END, TARGET_BYTES_MAX, HeadParser
-from kvgossip.api.http_server.header_validation import KEPT_BYTES_MAX, Heads
+from kvgossip.api.http.body_stream import BodyStream, TruncatedBodyError
+from kvgossip.api.http.head import HTTP_1_1, RequestHead
+from kvgossip.api.http.request import ClientConnection, Request
+from kvgossip.api.http_server.chunked_body import ChunkedDecoder
+from kvgossip.api.http_server.head_parser import HEAD_TERMINATOR, TARGET_BYTES_MAX, HeadParser
+from kvgossip.api.http_server.header_validation import CACHED_HEAD_BYTES_MAX, HeadCache
 from kvgossip.model.ids import Key, Kind
 
 _NAME = rb"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}"
-_USUAL_LINE = re.compile(
+_COMMON_REQUEST_LINE = re.compile(
     rb"(GET|HEAD|PUT|DELETE|POST) (/v1/(kv|mv)/(%b)|/[!-\"$-~]{0,%d}) HTTP/1\.1\r\n"
     % (_NAME, TARGET_BYTES_MAX - 1)
 )
@@ -34,35 +34,35 @@ _NO_LINE_END = re.compile(rb"[^\r\n]")
 _METHODS = {method.encode(): method for method in ("GET", "HEAD", "PUT", "DELETE", "POST")}
 
 
-class Reader:
+class RequestReader:
     """The requests that come on one connection. ``heads`` is the memory of its node."""
 
     __slots__ = (
-        "_at",
-        "_chunks",
         "_content",
-        "_heads",
-        "_left_bytes",
+        "_decoder",
+        "_head_cache",
+        "_offset",
         "_parser",
-        "waiting",
+        "_remaining_bytes",
+        "buffer",
     )
 
-    def __init__(self, heads: Heads) -> None:
-        self._heads = heads
-        self.waiting = b""
+    def __init__(self, head_cache: HeadCache) -> None:
+        self._head_cache = head_cache
+        self.buffer = b""
         """What came behind the last request and its body, from ``_at`` on. Empty if that is nothing."""
-        self._at = 0
+        self._offset = 0
         self._parser: HeadParser | None = None
         """That of the next head, if half of it has come."""
-        self._content: Content | None = None
+        self._content: BodyStream | None = None
         """The body that is coming, in ``_chunks`` or until none of ``_left_bytes`` are left."""
-        self._chunks: Chunks | None = None
-        self._left_bytes = 0
+        self._decoder: ChunkedDecoder | None = None
+        self._remaining_bytes = 0
 
     @property
-    def waiting_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """How much is ``waiting``."""
-        return len(self.waiting) - self._at
+        return len(self.buffer) - self._offset
 
     @property
     def is_in_body(self) -> bool:
@@ -72,95 +72,103 @@ class Reader:
     @property
     def has_failed(self) -> bool:
         """True if a body is garbled, so that nothing can be found behind it."""
-        return self._chunks is not None and self._chunks.has_failed
+        return self._decoder is not None and self._decoder.has_failed
 
     def receive(self, data: bytes) -> None:
         """Take what has come."""
         content = self._content
         if content is None:
-            self.waiting = self.waiting[self._at :] + data if self.waiting else data
-            self._at = 0
-        elif self._chunks is not None:
-            self.waiting = self._chunks.feed(data)
+            self.buffer = self.buffer[self._offset :] + data if self.buffer else data
+            self._offset = 0
+        elif self._decoder is not None:
+            self.buffer = self._decoder.feed(data)
             if content.is_eof():
-                self._content = self._chunks = None
+                self._content = self._decoder = None
         else:
-            body, self.waiting = data[: self._left_bytes], data[self._left_bytes :]
-            self._left_bytes -= len(body)
+            body, self.buffer = data[: self._remaining_bytes], data[self._remaining_bytes :]
+            self._remaining_bytes -= len(body)
             content.feed(body)
-            if not self._left_bytes:
+            if not self._remaining_bytes:
                 self._content = None
-                content.end()
+                content.feed_eof()
 
-    def cut_off(self, error: Exception | None = None) -> None:
+    def on_eof(self, error: Exception | None = None) -> None:
         """Nothing more will come. Whoever reads a body that is not whole gets ``error``."""
         if self._content is not None:
-            self._content.set_exception(error or CutOffError("the client has closed its sending side"))
+            self._content.set_exception(error or TruncatedBodyError("the client has closed its sending side"))
 
-    def next(self, connection: Carrier) -> Request | None:
+    def next(self, connection: ClientConnection) -> Request | None:
         """The next request, once its head is whole. Its body may still be coming.
 
         ``connection``: the one that it came on.
 
         Raises ``ProblemError`` if there is none: nothing can be found behind that.
         """
-        data = self.waiting
-        line = _USUAL_LINE.match(data, self._at)
+        data = self.buffer
+        line = _COMMON_REQUEST_LINE.match(data, self._offset)
         if line is None:
             return self._parse(connection, None) if data else None
-        headers_at = line.end()
-        end = data.find(END, headers_at, headers_at + KEPT_BYTES_MAX)
-        head = self._heads.find(data[headers_at:end]) if end > 0 else None
+        headers_offset = line.end()
+        end = data.find(HEAD_TERMINATOR, headers_offset, headers_offset + CACHED_HEAD_BYTES_MAX)
+        head = self._head_cache.find(data[headers_offset:end]) if end > 0 else None
         if head is None:
             return self._parse(connection, line)
         self._parser = None
         method, target, kind, name = line.groups()
         key = None if name is None else Key(_KINDS[kind] + name)
-        if end + len(END) == len(data) and not head.has_body:
-            self.waiting, self._at = b"", 0
+        if end + len(HEAD_TERMINATOR) == len(data) and not head.has_body:
+            self.buffer, self._offset = b"", 0
             return Request(connection, _METHODS[method], target, head, key, b"")
-        return self._take(connection, _METHODS[method], target, head, key, end + len(END))
+        return self._build_request(
+            connection, _METHODS[method], target, head, key, end + len(HEAD_TERMINATOR)
+        )
 
-    def _parse(self, connection: Carrier, line: re.Match[bytes] | None) -> Request | None:
+    def _parse(self, connection: ClientConnection, line: re.Match[bytes] | None) -> Request | None:
         """The next request, if its headers are not in the memory. ``line``: the first one, if usual."""
-        data = self.waiting
+        data = self.buffer
         if self._parser is None:
-            if data[self._at] in b"\r\n":  # old clients send an empty line behind a body
-                first = _NO_LINE_END.search(data, self._at)
+            if data[self._offset] in b"\r\n":  # old clients send an empty line behind a body
+                first = _NO_LINE_END.search(data, self._offset)
                 if first is None:
-                    self.waiting, self._at = b"", 0
+                    self.buffer, self._offset = b"", 0
                     return None
-                self._at = first.start()
+                self._offset = first.start()
             self._parser = HeadParser()
-        end = data.find(END, self._at) + len(END)
-        raw = data[self._at : end] if end >= len(END) else data[self._at :]
-        found = self._parser.parse(raw)
-        if found is None:
+        end = data.find(HEAD_TERMINATOR, self._offset) + len(HEAD_TERMINATOR)
+        raw = data[self._offset : end] if end >= len(HEAD_TERMINATOR) else data[self._offset :]
+        parsed = self._parser.parse(raw)
+        if parsed is None:
             return None
         self._parser = None
-        method, target, head, headers_at = found
-        headers = raw[headers_at : -len(END)]
-        if head.version == HTTP_1_1 and method != "CONNECT" and len(headers) <= KEPT_BYTES_MAX:
-            self._heads.keep(headers, head)
+        method, target, head, headers_offset = parsed
+        headers = raw[headers_offset : -len(HEAD_TERMINATOR)]
+        if head.version == HTTP_1_1 and method != "CONNECT" and len(headers) <= CACHED_HEAD_BYTES_MAX:
+            self._head_cache.store(headers, head)
         key = None if line is None or line[4] is None else Key(_KINDS[line[3]] + line[4])
-        return self._take(connection, method, target, head, key, end)
+        return self._build_request(connection, method, target, head, key, end)
 
-    def _take(
-        self, connection: Carrier, method: str, target: bytes, head: Head, key: Key | None, body_at: int
+    def _build_request(
+        self,
+        connection: ClientConnection,
+        method: str,
+        target: bytes,
+        head: RequestHead,
+        key: Key | None,
+        body_offset: int,
     ) -> Request:
         """Make the request, and take what has come of its body."""
-        data = self.waiting
+        data = self.buffer
         length = head.content_length or 0
-        end = body_at + length
+        end = body_offset + length
         if end <= len(data) and not head.is_chunked:
             if end == len(data):
-                self.waiting, self._at = b"", 0
+                self.buffer, self._offset = b"", 0
             else:
-                self._at = end
-            return Request(connection, method, target, head, key, data[body_at:end])
-        self._content = content = Content(connection)
-        self._chunks = Chunks(content) if head.is_chunked else None
-        self.waiting, self._at, self._left_bytes = b"", 0, length
-        if body_at < len(data):
-            self.receive(data[body_at:])
+                self._offset = end
+            return Request(connection, method, target, head, key, data[body_offset:end])
+        self._content = content = BodyStream(connection)
+        self._decoder = ChunkedDecoder(content) if head.is_chunked else None
+        self.buffer, self._offset, self._remaining_bytes = b"", 0, length
+        if body_offset < len(data):
+            self.receive(data[body_offset:])
         return Request(connection, method, target, head, key, content=content)

@@ -17,27 +17,27 @@ from collections.abc import Mapping
 from enum import IntEnum, auto
 
 
-class State(IntEnum):
+class ConnectionState(IntEnum):
     """What a connection does now."""
 
     IDLE = auto()
     HEAD = auto()
-    ANSWER = auto()
+    RESPONDING = auto()
     STREAM = auto()
-    DROPPING = auto()
+    DISCARDING = auto()
     CLOSING = auto()
     LOST = auto()
 
 
-IDLE, HEAD, ANSWER, STREAM, DROPPING, CLOSING, LOST = State
+IDLE, HEAD, RESPONDING, STREAM, DISCARDING, CLOSING, LOST = ConnectionState
 """The states by their names, which are found several times as fast as the members of a class."""
 
-NEXT: Mapping[State, frozenset[State]] = {
-    IDLE: frozenset({HEAD, ANSWER, CLOSING, LOST}),
-    HEAD: frozenset({ANSWER, CLOSING, LOST}),
-    ANSWER: frozenset({IDLE, STREAM, DROPPING, CLOSING, LOST}),
-    STREAM: frozenset({ANSWER, CLOSING, LOST}),
-    DROPPING: frozenset({IDLE, CLOSING, LOST}),
+TRANSITIONS: Mapping[ConnectionState, frozenset[ConnectionState]] = {
+    IDLE: frozenset({HEAD, RESPONDING, CLOSING, LOST}),
+    HEAD: frozenset({RESPONDING, CLOSING, LOST}),
+    RESPONDING: frozenset({IDLE, STREAM, DISCARDING, CLOSING, LOST}),
+    STREAM: frozenset({RESPONDING, CLOSING, LOST}),
+    DISCARDING: frozenset({IDLE, CLOSING, LOST}),
     CLOSING: frozenset({LOST}),
     LOST: frozenset(),
 }

@@ -19,27 +19,28 @@ MULTIPART = "multipart/mixed"
 _QUALITY = re.compile(r"0(\.[0-9]{0,3})?|1(\.0{0,3})?")
 
 
-class Form(Enum):
+class Representation(Enum):
     """In a tie, the greatest wins."""
 
-    AS_IT_IS = 1
+    RAW = 1
     MULTIPART = 2
     JSON = 3
 
 
-def choose_form(request: Request, content_types: list[str]) -> Form:
+def choose_representation(request: Request, content_types: list[str]) -> Representation:
     """``content_types``: those of the live values. Raises ``ProblemError`` (406)."""
     is_single = len(content_types) == 1
-    default = Form.AS_IT_IS if is_single else Form.JSON
+    default = Representation.RAW if is_single else Representation.JSON
     lines = request.headers.getall("Accept", [])
     if not lines or lines == ["*/*"]:
         return default
-    offers = {Form.JSON: JSON, Form.MULTIPART: MULTIPART}
+    offers = {Representation.JSON: JSON, Representation.MULTIPART: MULTIPART}
     if is_single:
-        offers[Form.AS_IT_IS] = content_types[0].partition(";")[0].strip().lower()
-    ranges = dict(_parse(",".join(lines)))
+        offers[Representation.RAW] = content_types[0].partition(";")[0].strip().lower()
+    ranges = dict(_parse_accept(",".join(lines)))
     ranked = [
-        (*_rate(ranges, offer, is_default=form is default), form.value) for form, offer in offers.items()
+        (*_score(ranges, offer, is_default=representation is default), representation.value)
+        for representation, offer in offers.items()
     ]
     quality, _, chosen = max(ranked)
     if quality == 0:
@@ -48,25 +49,25 @@ def choose_form(request: Request, content_types: list[str]) -> Form:
             f"the Accept header must allow one of {', '.join(sorted(set(offers.values())))}, or be */*",
             headers={"Vary": "Accept"},
         )
-    return Form(chosen)
+    return Representation(chosen)
 
 
-def _rate(ranges: dict[str, float], offer: str, *, is_default: bool) -> tuple[float, int]:
+def _score(ranges: dict[str, float], offer: str, *, is_default: bool) -> tuple[float, int]:
     """The quality of a form, and how clearly ``Accept`` names it.
 
     2: by its own type. 1: by a wildcard, and it is the default. 0: by a wildcard, or not at all.
     """
-    for wanted, named in (
+    for media_range, specificity in (
         (offer, 2),
         (offer.partition("/")[0] + "/*", int(is_default)),
         ("*/*", int(is_default)),
     ):
-        if wanted in ranges:
-            return ranges[wanted], named
+        if media_range in ranges:
+            return ranges[media_range], specificity
     return 0.0, 0
 
 
-def _parse(text: str) -> Iterator[tuple[str, float]]:
+def _parse_accept(text: str) -> Iterator[tuple[str, float]]:
     """Media ranges with their qualities; one that is malformed covers nothing."""
     for member in text.split(","):
         media, *parameters = (part.strip().lower() for part in member.split(";"))

@@ -9,40 +9,40 @@ A demand for a version (``If-Match``, and either header of a write) takes the ET
 Source: RFC 9110, section 8.8.3.
 """
 
-from kvgossip.api.keys.content_negotiation import Form
+from kvgossip.api.keys.content_negotiation import Representation
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 
-_SUFFIXES = {Form.AS_IT_IS: "", Form.JSON: "-json", Form.MULTIPART: "-multipart"}
+_SUFFIXES = {Representation.RAW: "", Representation.JSON: "-json", Representation.MULTIPART: "-multipart"}
 
 
-def tag_of(version: str, form: Form, *, is_single: bool) -> str:
+def etag_of(version: str, representation: Representation, *, is_single: bool) -> str:
     """The ETag of a form, without quotes. ``is_single``: the key has one value."""
-    is_default = form is (Form.AS_IT_IS if is_single else Form.JSON)
-    return version if is_default else version + _SUFFIXES[form]
+    is_default = representation is (Representation.RAW if is_single else Representation.JSON)
+    return version if is_default else version + _SUFFIXES[representation]
 
 
-def demand_of_write(condition: Condition) -> Condition:
+def write_condition(condition: Condition) -> Condition:
     """The condition of a write, with versions in the place of ETags."""
     if condition is NO_CONDITION:
         return condition
-    return Condition(_versions(condition.if_match), _versions(condition.if_none_match))
+    return Condition(_strip_suffixes(condition.if_match), _strip_suffixes(condition.if_none_match))
 
 
-def demand_of_read(condition: Condition, version: str, tag: str) -> Condition:
+def read_condition_for_etag(condition: Condition, version: str, tag: str) -> Condition:
     """The condition of a read, with versions in the place of ETags. ``tag``: that of the form asked for."""
     if condition is NO_CONDITION:
         return condition
-    known = condition.if_none_match
-    if known is not None and known != ("*",):
-        known = (version,) if tag in known else ()
-    return Condition(_versions(condition.if_match), known)
+    cached = condition.if_none_match
+    if cached is not None and cached != ("*",):
+        cached = (version,) if tag in cached else ()
+    return Condition(_strip_suffixes(condition.if_match), cached)
 
 
-def _versions(tags: tuple[str, ...] | None) -> tuple[str, ...] | None:
-    return None if tags is None else tuple(_version(tag) for tag in tags)
+def _strip_suffixes(tags: tuple[str, ...] | None) -> tuple[str, ...] | None:
+    return None if tags is None else tuple(_strip_suffix(tag) for tag in tags)
 
 
-def _version(tag: str) -> str:
+def _strip_suffix(tag: str) -> str:
     for suffix in _SUFFIXES.values():
         if suffix and tag.endswith(suffix):
             return tag.removesuffix(suffix)

@@ -11,16 +11,19 @@ from kvgossip.model.ids import Key, Kind, collection_of, element_name, is_elemen
 from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.read_path.view import View
 
-NAMES = {Kind.SET: "member", Kind.MAP: "field"}
+ELEMENT_NOUNS = {Kind.SET: "member", Kind.MAP: "field"}
 """What an element is called."""
-TOO_LARGE = (
+TOO_LARGE_DETAIL = (
     f"the siblings of this key total more than {ENTRY_BYTES_MAX} bytes; read it with a separate GET request"
 )
 
 
-def names_of(key: Key) -> dict[str, Json]:
+def name_fields(key: Key) -> dict[str, Json]:
     if is_element(key):
-        return {"key": name_of(collection_of(key)).decode(), NAMES[kind_of(key)]: element_name(key).decode()}
+        return {
+            "key": name_of(collection_of(key)).decode(),
+            ELEMENT_NOUNS[kind_of(key)]: element_name(key).decode(),
+        }
     return {"key": name_of(key).decode()}
 
 
@@ -41,33 +44,33 @@ def describe_with_values(secret: ClusterSecret, view: View) -> dict[str, Json]:
     key, value, context = view.key, view.value, view.context
     assert value is not None
     if is_element(key):
-        item = {"kind": kind_of(key).name.lower(), **names_of(key)}
+        item = {"kind": kind_of(key).name.lower(), **name_fields(key)}
         if key[0] == Kind.SET:
-            return item | _expiry_of(value)
-        return item | ({"type": value.content_type} if value.content_type else {}) | content_of(value)
+            return item | _expiry_fields(value)
+        return item | ({"type": value.content_type} if value.content_type else {}) | value_fields(value)
     item = describe(view)
     if context is None:
-        return item | content_of(value)
+        return item | value_fields(value)
     if view.size > ENTRY_BYTES_MAX:
-        return item | {"problem": problem_document(Problem.ENTRY_TOO_LARGE, TOO_LARGE)}
+        return item | {"problem": problem_document(Problem.ENTRY_TOO_LARGE, TOO_LARGE_DETAIL)}
     item["values"] = [
         {
-            "type": one.value.content_type or DEFAULT_CONTENT_TYPE,
-            "dot": str(one.dot),
-            **content_of(one.value),
+            "type": sibling.value.content_type or DEFAULT_CONTENT_TYPE,
+            "dot": str(sibling.dot),
+            **value_fields(sibling.value),
         }
-        for one in sorted(view.siblings, key=lambda sibling: sibling.stamp)
-        if one.value is not None
+        for sibling in sorted(view.siblings, key=lambda sibling: sibling.stamp)
+        if sibling.value is not None
     ]
     return item | {"context": encode_context(secret, key, context)}
 
 
-def content_of(value: Value) -> dict[str, Json]:
+def value_fields(value: Value) -> dict[str, Json]:
     try:
-        return {"value": value.body.decode(), **_expiry_of(value)}
+        return {"value": value.body.decode(), **_expiry_fields(value)}
     except UnicodeDecodeError:
-        return {"value_base64": b64encode(value.body).decode(), **_expiry_of(value)}
+        return {"value_base64": b64encode(value.body).decode(), **_expiry_fields(value)}
 
 
-def _expiry_of(value: Value) -> dict[str, Json]:
+def _expiry_fields(value: Value) -> dict[str, Json]:
     return {"expires_ms": value.expires_ms} if value.expires_ms else {}

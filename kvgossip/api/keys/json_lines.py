@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Json, Response
-from kvgossip.api.session import HELD_BYTES, HELD_S, SESSION
-from kvgossip.api.streaming_response import Stream
+from kvgossip.api.session import HEADER_DELAY_BYTES, HEADER_DELAY_S, SESSION
+from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.errors import KvGossipError
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import View
@@ -20,49 +20,49 @@ from kvgossip.service import ranges
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.completeness import check_complete
 
-LINES_MEDIA = "application/x-ndjson"
+JSON_LINES_TYPE = "application/x-ndjson"
 WRITE_BYTES = 64 << 10
 """Lines are written together up to about this size."""
 
 
-def is_wanted(request: Request) -> bool:
+def is_requested(request: Request) -> bool:
     """True if the client names JSON Lines in ``Accept``."""
     accepted = ",".join(request.headers.getall("Accept", ()))
-    return any(part.partition(";")[0].strip().lower() == LINES_MEDIA for part in accepted.split(","))
+    return any(part.partition(";")[0].strip().lower() == JSON_LINES_TYPE for part in accepted.split(","))
 
 
 async def stream(caller: Caller, request: Request, scan: Scan, describe: Callable[[View], Json]) -> Response:
     check_complete(caller)  # before the status is sent, so that clients fail over
-    node, session, parts = caller.node, request.get(SESSION), _encode(caller, scan, describe)
-    answer = Stream(node, 200, {"Content-Type": LINES_MEDIA, "Vary": "Accept"})
-    held = bytearray()
+    node, session, chunks = caller.node, request.get(SESSION), _encode(caller, scan, describe)
+    response = StreamingResponse(node, 200, {"Content-Type": JSON_LINES_TYPE, "Vary": "Accept"})
+    buffered = bytearray()
     if session is not None:
         loop = asyncio.get_running_loop()
-        until_s = loop.time() + HELD_S
-        for lines in parts:
-            held += lines
-            if len(held) >= HELD_BYTES or loop.time() >= until_s:
+        deadline_s = loop.time() + HEADER_DELAY_S
+        for lines in chunks:
+            buffered += lines
+            if len(buffered) >= HEADER_DELAY_BYTES or loop.time() >= deadline_s:
                 break
             await asyncio.sleep(0)
-    await answer.prepare(request)
+    await response.prepare(request)
     if request.method == "HEAD":
-        return answer
+        return response
     try:
-        await answer.write(bytes(held))
+        await response.write(bytes(buffered))
         await node.streams.admit()
-        for lines in parts:
-            await answer.write(lines)
+        for lines in chunks:
+            await response.write(lines)
             await asyncio.sleep(0)
             await node.streams.admit()
             check_ready(node)
     except KvGossipError as error:
         problem = problem_of(error, what="a listing").document
-        await answer.write(json.dumps({"problem": problem}).encode() + b"\n")
+        await response.write(json.dumps({"problem": problem}).encode() + b"\n")
         raise ConnectionAbortedError("the listing was aborted") from None
     if session is not None:
-        await answer.write(session.last_line())
-    await answer.write_eof()
-    return answer
+        await response.write(session.last_line())
+    await response.write_eof()
+    return response
 
 
 def _encode(caller: Caller, scan: Scan, describe: Callable[[View], Json]) -> Iterator[bytes]:

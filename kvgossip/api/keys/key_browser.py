@@ -3,35 +3,37 @@
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, json_line
+from kvgossip.api.http.response import BufferedResponse, compact_json_response
 from kvgossip.api.keys.listing import read_limit
-from kvgossip.model.ids import OF_CLIENTS, Key, Kind
-from kvgossip.model.permissions import Act
+from kvgossip.model.ids import CLIENT_KINDS, Key, Kind
+from kvgossip.model.permissions import Action
 from kvgossip.service.caller import Caller
-from kvgossip.service.key_browser import COUNTER, Filter, browse
+from kvgossip.service.key_browser import COUNTER, KeyFilter, browse
 
 PARAMETERS = ("prefix", "search", "kind", "conflicts", "separator", "separators", "limit", "cursor")
 SEPARATORS_MAX = 8
-KINDS = {**{kind.name.lower(): kind for kind in OF_CLIENTS}, COUNTER: Kind.KV}
+KINDS = {**{kind.name.lower(): kind for kind in CLIENT_KINDS}, COUNTER: Kind.KV}
 """The values of ``kind``, and where such keys are stored."""
 
 
-async def get(caller: Caller, request: Request, _: Key, query: Query) -> Answer:
+async def get(caller: Caller, request: Request, _: Key, query: Query) -> BufferedResponse:
     prefix = query.get("prefix", "").encode()
-    caller.permit.demand_range((Act.READ,), prefix)
+    caller.permit.require_range((Action.READ,), prefix)
     kind, only_conflicts = query.get("kind"), read_flag(query, "conflicts")
     if kind is not None and kind not in KINDS:
         raise ProblemError(Problem.BAD_PARAMETER, f"kind must be one of {', '.join(KINDS)}")
-    kinds = OF_CLIENTS if kind is None else (KINDS[kind],)
-    wanted = Filter(
-        kinds=tuple(one for one in kinds if one is Kind.MV or not only_conflicts),
+    kinds = CLIENT_KINDS if kind is None else (KINDS[kind],)
+    key_filter = KeyFilter(
+        kinds=tuple(candidate for candidate in kinds if candidate is Kind.MV or not only_conflicts),
         prefix=prefix,
         search=query.get("search", "").casefold(),
         separators=_read_separators(query),
         only_counters=kind == COUNTER,
         only_conflicts=only_conflicts,
     )
-    return json_line((await browse(caller, wanted, read_limit(query), query.get("cursor")))._asdict())
+    return compact_json_response(
+        (await browse(caller, key_filter, read_limit(query), query.get("cursor")))._asdict()
+    )
 
 
 def _read_separators(query: Query) -> tuple[bytes, ...]:
@@ -40,4 +42,4 @@ def _read_separators(query: Query) -> tuple[bytes, ...]:
     if len(characters) > SEPARATORS_MAX:
         detail = f"separators takes at most {SEPARATORS_MAX} characters, as in separators=/:"
         raise ProblemError(Problem.BAD_PARAMETER, detail)
-    return tuple(one.encode() for one in (query.get("separator", ""), *characters) if one)
+    return tuple(separator.encode() for separator in (query.get("separator", ""), *characters) if separator)

@@ -3,12 +3,12 @@
 from kvgossip.api.http.problem import Problem, ProblemError, encode_problem, problem_document
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.keys import writes
-from kvgossip.api.keys.precondition import is_known, read_condition
+from kvgossip.api.keys.precondition import is_not_modified, read_condition
 from kvgossip.api.keys.writes import version_lines
 from kvgossip.model.ids import Key
-from kvgossip.node.read_path.view import View, shown_type
+from kvgossip.node.read_path.view import View, response_content_type
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
@@ -17,40 +17,40 @@ NOT_FOUND_DETAIL = "it was never written, was deleted, has expired, or has not r
 _NOT_FOUND_BODY = encode_problem(problem_document(Problem.NOT_FOUND, NOT_FOUND_DETAIL))
 
 
-async def get(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
-    return show(operations.read(caller, key), read_condition(request.headers))
+async def get(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
+    return build_get_response(operations.read(caller, key), read_condition(request.headers))
 
 
-def show(view: View, condition: Condition) -> Answer:
+def build_get_response(view: View, condition: Condition) -> BufferedResponse:
     """Return the response to a GET or HEAD. Raises ``ProblemError`` (412)."""
     _, value, version, stamp, dot, _, _, _ = view
     if value is None:
         return not_found(view)
     lines = version_lines(version, stamp, dot, value.expires_ms)
-    if condition is not NO_CONDITION and is_known(condition, version):
-        return Answer(304, lines)
-    return Answer(200, f"{lines}Content-Type: {shown_type(value)}\r\n", value.body)
+    if condition is not NO_CONDITION and is_not_modified(condition, version):
+        return BufferedResponse(304, lines)
+    return BufferedResponse(200, f"{lines}Content-Type: {response_content_type(value)}\r\n", value.body)
 
 
-def not_found(view: View, lines: str = "") -> Answer:
+def not_found(view: View, lines: str = "") -> BufferedResponse:
     """Return the 404 for a key without a value, with the version of its tombstone and these header lines."""
     lines += version_lines(view.version, view.stamp, view.dot)
     if view.is_deleted:
         lines += "Kv-Deleted: true\r\n"
-    return Answer(404, f"Content-Type: application/problem+json\r\n{lines}", _NOT_FOUND_BODY)
+    return BufferedResponse(404, f"Content-Type: application/problem+json\r\n{lines}", _NOT_FOUND_BODY)
 
 
-async def put(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
-    _refuse_context(request)
+async def put(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
+    _reject_context(request)
     return await writes.put(caller, request, key, query, read_condition(request.headers))
 
 
-async def delete(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
-    _refuse_context(request)
+async def delete(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
+    _reject_context(request)
     return await writes.delete(caller, key, read_condition(request.headers))
 
 
-def _refuse_context(request: Request) -> None:
+def _reject_context(request: Request) -> None:
     if "Kv-Context" in request.headers:
         raise ProblemError(
             Problem.BAD_CONTEXT,

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, Response, json_line
+from kvgossip.api.http.response import BufferedResponse, Json, Response, compact_json_response
 from kvgossip.api.keys import items, json_lines
 from kvgossip.model.ids import Key, kind_of, name_of
 from kvgossip.node.read_path.view import View
@@ -25,11 +25,11 @@ PAGE_HEADERS = {"Content-Type": "application/json", "Vary": "Accept"}
 
 async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
     caller.allows_partial = read_flag(query, "allow-partial")
-    is_count, is_stream = read_flag(query, "count"), json_lines.is_wanted(request)
+    is_count, is_stream = read_flag(query, "count"), json_lines.is_requested(request)
     if is_count:
-        _refuse(query, ("limit", "separator"), "count")
+        _reject_parameters(query, ("limit", "separator"), "count")
     elif is_stream:
-        _refuse(query, ("limit",), json_lines.LINES_MEDIA)
+        _reject_parameters(query, ("limit",), json_lines.JSON_LINES_TYPE)
     keys_only, has_values = _read_format(query)
     scan = ranges.scan_keys(
         caller,
@@ -49,15 +49,15 @@ async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Re
         return items.describe_with_values(caller.node.secret, view) if has_values else items.describe(view)
 
     if is_count:
-        return json_line({"count": await ranges.count(caller, scan)})
+        return compact_json_response({"count": await ranges.count(caller, scan)})
     if is_stream:
         return await json_lines.stream(caller, request, scan, describe)
     # Each item is encoded by itself, because a whole page of values would delay other requests.
-    found, cursor = await ranges.read_page(
+    encoded_items, cursor = await ranges.read_page(
         caller, scan, read_limit(query), lambda view: json.dumps(describe(view)), has_values=has_values
     )
-    body = f'{{"{"keys" if keys_only else "items"}": [{", ".join(found)}], "cursor": {json.dumps(cursor)}}}\n'
-    return Answer(200, PAGE_HEADERS, body.encode())
+    body = f'{{"{"keys" if keys_only else "items"}": [{", ".join(encoded_items)}], "cursor": {json.dumps(cursor)}}}\n'
+    return BufferedResponse(200, PAGE_HEADERS, body.encode())
 
 
 def read_limit(query: Query) -> int:
@@ -84,9 +84,9 @@ def _read_format(query: Query) -> tuple[bool, bool]:
     return keys_only, has_values
 
 
-def _refuse(query: Query, names: Collection[str], answer: str) -> None:
+def _reject_parameters(query: Query, names: Collection[str], mode: str) -> None:
     """Reject a parameter that would be ignored."""
     for name in names:
         if name in query:
-            detail = f"{name} applies only to paginated listings, but {answer} covers all keys; remove {name}"
+            detail = f"{name} applies only to paginated listings, but {mode} covers all keys; remove {name}"
             raise ProblemError(Problem.BAD_PARAMETER, detail)

@@ -18,7 +18,7 @@ from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service.conditions import parse_condition
 from kvgossip.service.errors import OperationError
 
-_WEAK = (
+_WEAK_ETAG_HINT = (
     "a weak ETag (one that starts with W/) never satisfies If-Match; send the ETag without W/, or if nginx"
     " weakened it by compressing the response, set gzip off for kvgossip"
 )
@@ -34,7 +34,7 @@ def read_condition(headers: MultiMapping[str]) -> Condition:
         raise ProblemError(Problem.BAD_PRECONDITION, str(error), must_close=True) from None
 
 
-def is_known(condition: Condition, etag: str) -> bool:
+def is_not_modified(condition: Condition, etag: str) -> bool:
     """True if the client has this version already, which is a 304. Raises ``ProblemError`` (412).
 
     The key has a live value: without one, the answer is 404 whatever the condition.
@@ -54,17 +54,17 @@ def explain_failure(request: Request, view: View) -> str:
     The client may have sent the very version that the key has here: a deleted key and an expired value have
     one too, and a weak ETag differs in nothing but its prefix.
     """
-    sent = ",".join(request.headers.getall("If-Match", ()))
-    if 'W/"' in sent:
-        return _WEAK
-    if sent.strip() == '"*"':
+    if_match = ",".join(request.headers.getall("If-Match", ()))
+    if 'W/"' in if_match:
+        return _WEAK_ETAG_HINT
+    if if_match.strip() == '"*"':
         return (
             "a quoted asterisk is treated as an ETag and matches no key; send If-Match: * without the quotes"
         )
     if view.value is not None:
         return f"the key already has a value, at version {view.version}; read it again before you retry"
-    why = "the key was deleted" if view.is_deleted else "the value has expired"
+    reason = "the key was deleted" if view.is_deleted else "the value has expired"
     if view.entry is None:
-        why = "the key has no value on this node"
+        reason = "the key has no value on this node"
     remedy = "; to create the key, send If-None-Match: *" if request.method == "PUT" else ""
-    return f"{why}, so no ETag matches{remedy}"
+    return f"{reason}, so no ETag matches{remedy}"

@@ -3,7 +3,7 @@
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, json_line
+from kvgossip.api.http.response import BufferedResponse, compact_json_response
 from kvgossip.model.ids import Key, kind_of, name_of
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller
@@ -11,7 +11,7 @@ from kvgossip.service.caller import Caller
 PARAMETERS = ("prefix",)
 
 
-async def delete(caller: Caller, request: Request, prefix: Key, query: Query) -> Answer:
+async def delete(caller: Caller, request: Request, prefix: Key, query: Query) -> BufferedResponse:
     kind = kind_of(prefix)
     if not name_of(prefix):
         path = f"/v1/{kind.name.lower()}"
@@ -24,7 +24,7 @@ async def delete(caller: Caller, request: Request, prefix: Key, query: Query) ->
         if name in request.headers:
             detail = f"{name} applies only to a single key, so nothing was deleted; remove the header"
             raise ProblemError(Problem.BAD_PRECONDITION, detail)
-    request.connection.stop_with_client()
-    done = await ranges.delete_range(caller, ranges.scan_keys(caller, kind, name_of(prefix)))
-    unrecorded = {"unrecorded": done.unrecorded} if done.unrecorded else {}
-    return json_line({"deleted": done.deleted, "kept": done.kept, **unrecorded})
+    request.connection.cancel_on_client_eof()
+    result = await ranges.delete_range(caller, ranges.scan_keys(caller, kind, name_of(prefix)))
+    unrecorded = {"unrecorded": result.unrecorded} if result.unrecorded else {}
+    return compact_json_response({"deleted": result.deleted, "kept": result.kept, **unrecorded})

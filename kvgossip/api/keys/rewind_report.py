@@ -10,19 +10,19 @@ from kvgossip.api.access import permit_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.config import KEY_BYTES_MAX
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.runtime.node import Node
 
 PARAMETERS = ("prefix", "put", "deleted", "incomplete")
 _COUNT = re.compile(r"[0-9]{1,18}")
 
 
-async def post(node: Node, request: Request, query: Query) -> Answer:
+async def post(node: Node, request: Request, query: Query) -> BufferedResponse:
     """Log ``keys-rewound``. Raises ``ProblemError``: 400, or 403 if the account can write no key at all."""
     permit = permit_of(request)
-    permit.demand_range((Act.WRITE,), b"")
+    permit.require_range((Action.WRITE,), b"")
     put, deleted = _read_count(query, "put"), _read_count(query, "deleted")
     node.note_bulk_change(
         "keys-rewound",
@@ -33,7 +33,7 @@ async def post(node: Node, request: Request, query: Query) -> Answer:
         put=put,
         deleted=deleted,
     )
-    return Answer(204, {})
+    return BufferedResponse(204, {})
 
 
 def _read_count(query: Query, name: str) -> int:

@@ -10,19 +10,19 @@ from secrets import token_hex
 from typing import NamedTuple
 
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, Response
-from kvgossip.api.keys.content_negotiation import JSON, MULTIPART, Form
-from kvgossip.api.streaming_response import Stream
+from kvgossip.api.http.response import BufferedResponse, Json, Response
+from kvgossip.api.keys.content_negotiation import JSON, MULTIPART, Representation
+from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.model.causality.hlc import format_stamp
 from kvgossip.model.crdt.mv_register import Sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.runtime.node import Node
 
-WHOLE_BYTES_MAX = 64 << 10
+BUFFERED_BYTES_MAX = 64 << 10
 """Values of so many bytes together make one answer. More of them make a stream."""
 
 
-class Parts(NamedTuple):
+class StreamedSiblings(NamedTuple):
     """An answer that is too large to be made in one piece."""
 
     status: int
@@ -30,28 +30,30 @@ class Parts(NamedTuple):
     body: Iterator[bytes]
 
 
-def show_siblings(live: tuple[Sibling, ...], form: Form, headers: Mapping[str, str]) -> Answer | Parts:
+def siblings_response(
+    siblings: tuple[Sibling, ...], representation: Representation, headers: Mapping[str, str]
+) -> BufferedResponse | StreamedSiblings:
     """200 for one value, 300 for several."""
-    status = 300 if len(live) > 1 else 200
-    if form is Form.JSON:
-        content_type, body = JSON, _json_list(live)
+    status = 300 if len(siblings) > 1 else 200
+    if representation is Representation.JSON:
+        content_type, body = JSON, _encode_json_array(siblings)
     else:
         boundary = token_hex(16)  # unpredictable, so no value can contain it
-        content_type, body = f"{MULTIPART}; boundary={boundary}", _parts(live, boundary)
+        content_type, body = f"{MULTIPART}; boundary={boundary}", _encode_multipart(siblings, boundary)
     headers = {**headers, "Content-Type": content_type}
-    if sum(len(_value_of(sibling).body) for sibling in live) > WHOLE_BYTES_MAX:
-        return Parts(status, headers, body)
-    return Answer(status, headers, b"".join(body))
+    if sum(len(_value_of(sibling).body) for sibling in siblings) > BUFFERED_BYTES_MAX:
+        return StreamedSiblings(status, headers, body)
+    return BufferedResponse(status, headers, b"".join(body))
 
 
-async def send_parts(node: Node, request: Request, parts: Parts) -> Response:
-    answer = Stream(node, parts.status, parts.headers)
-    await answer.prepare(request)
+async def stream_siblings(node: Node, request: Request, streamed: StreamedSiblings) -> Response:
+    response = StreamingResponse(node, streamed.status, streamed.headers)
+    await response.prepare(request)
     if request.method != "HEAD":
-        for part in parts.body:
-            await answer.write(part)
-        await answer.write_eof()
-    return answer
+        for chunk in streamed.body:
+            await response.write(chunk)
+        await response.write_eof()
+    return response
 
 
 def sibling_json(sibling: Sibling) -> dict[str, Json]:
@@ -65,16 +67,16 @@ def sibling_json(sibling: Sibling) -> dict[str, Json]:
     return document | ({"expires_ms": value.expires_ms} if value.expires_ms else {})
 
 
-def _json_list(live: tuple[Sibling, ...]) -> Iterator[bytes]:
+def _encode_json_array(siblings: tuple[Sibling, ...]) -> Iterator[bytes]:
     opening = b"[\n"
-    for sibling in live:
+    for sibling in siblings:
         yield opening + json.dumps(sibling_json(sibling)).encode()
         opening = b",\n"
     yield b"\n]\n"
 
 
-def _parts(live: tuple[Sibling, ...], boundary: str) -> Iterator[bytes]:
-    for sibling in live:
+def _encode_multipart(siblings: tuple[Sibling, ...], boundary: str) -> Iterator[bytes]:
+    for sibling in siblings:
         value = _value_of(sibling)
         headers = {
             "Content-Type": value.content_type or DEFAULT_CONTENT_TYPE,

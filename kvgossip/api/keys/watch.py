@@ -33,57 +33,63 @@ from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag, read_seconds
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, Response
-from kvgossip.api.keys.items import NAMES, describe_with_values, names_of
-from kvgossip.api.keys.json_lines import LINES_MEDIA
-from kvgossip.api.streaming_response import EVENTS_MEDIA, RETRY, Stream, coming_back, wants_events
+from kvgossip.api.http.response import BufferedResponse, Json, Response
+from kvgossip.api.keys.items import ELEMENT_NOUNS, describe_with_values, name_fields
+from kvgossip.api.keys.json_lines import JSON_LINES_TYPE
+from kvgossip.api.streaming_response import (
+    EVENT_STREAM_TYPE,
+    SSE_RETRY,
+    StreamingResponse,
+    accepts_event_stream,
+    sse_retry_on_503,
+)
 from kvgossip.errors import StoreError, TokenError
 from kvgossip.model.causality.hlc import format_stamp
-from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_element, name_of
-from kvgossip.node.watches.cursor import Target
+from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_element_key, name_of
+from kvgossip.node.watches.cursor import WatchTarget
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.runtime.node import Node
-from kvgossip.service import watch as watching
+from kvgossip.service import watch
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
-from kvgossip.service.watch import Event, Watcher
+from kvgossip.service.watch import Watcher, WatchEvent
 
 PARAMETERS = ("watch", "wait", "token", "only-new", "keys")
 """Those that a single key takes. Many keys take a prefix, too."""
 WAIT_S_MAX = 300
 PAGE_BYTES_MAX = 4 << 20
 """An answer to a client that waits ends once it has this many bytes."""
-WHOLE_PAGE_BYTES_MAX = 64 << 10
+BUFFERED_PAGE_BYTES_MAX = 64 << 10
 """A larger one is sent in chunks."""
 SHARED_BYTES_MIN = 4 << 10
 """The event of a smaller value is cheaper to encode than to share."""
-PIECE_BYTES = 16 << 10
+CHUNK_BYTES = 16 << 10
 """The most that one watch copies for its own connection."""
-_BEGINNING = b'{"event": "'
+_EVENT_PREFIX = b'{"event": "'
 _PAGE_HEADERS = {"Content-Type": "application/json", "Cache-Control": "no-store"}
 
 
-class _Event(NamedTuple):
+class _EncodedEvent(NamedTuple):
     """``fields`` is its JSON object without the token and the closing brace. Other watches may share it."""
 
     fields: bytes
     token: str | None
 
     @staticmethod
-    def of(fields: dict[str, Json], token: str | None) -> "_Event":
-        return _Event(_encode_fields(fields), token)
+    def from_fields(fields: dict[str, Json], token: str | None) -> "_EncodedEvent":
+        return _EncodedEvent(_encode_fields(fields), token)
 
     @property
     def name(self) -> bytes:
         """The value of ``event``, which is the first field."""
-        return self.fields[len(_BEGINNING) : self.fields.index(b'"', len(_BEGINNING))]
+        return self.fields[len(_EVENT_PREFIX) : self.fields.index(b'"', len(_EVENT_PREFIX))]
 
-    def as_json(self, end: bytes = b"") -> tuple[bytes, bytes]:
+    def as_json(self, terminator: bytes = b"") -> tuple[bytes, bytes]:
         token = b"" if self.token is None else b', "token": %b' % json.dumps(self.token).encode()
-        return self.fields, b"%b}%b" % (token, end)
+        return self.fields, b"%b}%b" % (token, terminator)
 
 
-class _Source:
+class _EventSource:
     """Encodes the events of one watch."""
 
     def __init__(self, node: Node, watcher: Watcher, *, keys_only: bool) -> None:
@@ -91,11 +97,13 @@ class _Source:
         self.watcher = watcher
         self._keys_only = keys_only
 
-    async def next(self, timeout_s: float) -> list[_Event] | None:
+    async def next(self, timeout_s: float) -> list[_EncodedEvent] | None:
         events = await self.watcher.next_events(timeout_s)
-        return None if events is None else [_Event(self._encode(event), event.token) for event in events]
+        return (
+            None if events is None else [_EncodedEvent(self._encode(event), event.token) for event in events]
+        )
 
-    def _encode(self, event: Event) -> bytes:
+    def _encode(self, event: WatchEvent) -> bytes:
         def encode() -> bytes:
             return _encode_fields(self._describe(event))
 
@@ -103,9 +111,11 @@ class _Source:
         if self._keys_only or view is None or view.size < SHARED_BYTES_MIN:
             return encode()
         expiries = tuple(value.expires_ms for value in view.values)  # a version does not cover a reset TTL
-        return self.node.streams.share((view.key, view.version, event.stamp, view.end, expiries), encode)
+        return self.node.streams.share(
+            (view.key, view.version, event.stamp, view.collection_expiry, expiries), encode
+        )
 
-    def _describe(self, event: Event) -> dict[str, Json]:
+    def _describe(self, event: WatchEvent) -> dict[str, Json]:
         fields: dict[str, Json] = {"event": event.name}
         view = event.view
         if view is None:
@@ -113,20 +123,20 @@ class _Source:
         if view.value is not None and not self._keys_only:
             fields |= describe_with_values(self.node.secret, view)
         else:
-            fields |= names_of(view.key)
+            fields |= name_fields(view.key)
             if view.entry is not None and view.key[0] not in COLLECTIONS:
                 fields["etag"] = f'"{view.version}"'
         return fields if event.stamp is None else fields | {"stamp": format_stamp(event.stamp)}
 
 
-def is_wanted(query: Query, also: Collection[str] = ()) -> bool:
+def is_requested(query: Query, extra_parameters: Collection[str] = ()) -> bool:
     """True if the client wants to follow keys.
 
     ``also``: what the query may have besides. Raises ``ProblemError`` (400) for a parameter that would be
     ignored.
     """
     if read_flag(query, "watch"):
-        unused = [name for name in query if name not in (*PARAMETERS, "prefix", "values", *also)]
+        unused = [name for name in query if name not in (*PARAMETERS, "prefix", "values", *extra_parameters)]
         if unused:
             detail = (
                 f"{unused[0]} applies only to listings; a watch accepts prefix, keys, only-new, wait and"
@@ -141,46 +151,46 @@ def is_wanted(query: Query, also: Collection[str] = ()) -> bool:
     return False
 
 
-async def answer(caller: Caller, request: Request, key: Key, query: Query, is_prefix: bool) -> Response:
+async def handle_watch(caller: Caller, request: Request, key: Key, query: Query, is_prefix: bool) -> Response:
     """Watch a key, a set or a map, or the keys that start with ``key``.
 
     Raises 503 if the node is not ready or has too many watches, and ``TokenError``.
     """
-    await caller.node.streams.turns.take()  # after a restart, all watchers come back at once
+    await caller.node.streams.time_slices.take()  # after a restart, all watchers come back at once
     wait_s, keys_only = (
         read_seconds(query, "wait", default=None, at_most=WAIT_S_MAX),
         read_flag(query, "keys"),
     )
     connection = request.connection
-    with coming_back(request):
-        watcher = _open(caller, request, _read_target(caller, key, query, is_prefix), query)
+    with sse_retry_on_503(request):
+        watcher = _open_watcher(caller, request, _read_target(caller, key, query, is_prefix), query)
     try:
-        with coming_back(request):
+        with sse_retry_on_503(request):
             if not connection.begin_watch(partial(watcher.end, EndReason.GONE)):
                 raise ProblemError(
                     Problem.TOO_MANY_WATCHES,
                     f"the limit of {connection.watches_max} watches has been reached; try another node, or"
                     " raise this node's open file limit",
                 )
-        source = _Source(caller.node, watcher, keys_only=keys_only)
-        return await (_stream(request, source) if wait_s is None else _wait(request, source, wait_s))
+        source = _EventSource(caller.node, watcher, keys_only=keys_only)
+        return await (_stream(request, source) if wait_s is None else _long_poll(request, source, wait_s))
     finally:
         watcher.close()
         connection.end_watch()
 
 
-def _read_target(caller: Caller, key: Key, query: Query, is_prefix: bool) -> Target:
+def _read_target(caller: Caller, key: Key, query: Query, is_prefix: bool) -> WatchTarget:
     kind = kind_of(key)
     if is_prefix:
-        return watching.keys_target(caller, (kind,), name_of(key))
+        return watch.keys_target(caller, (kind,), name_of(key))
     if kind in (Kind.KV, Kind.MV):
-        return watching.key_target(caller, key)
-    if NAMES[kind] in query:
-        return watching.key_target(caller, make_element(key, query[NAMES[kind]].encode()), key)
-    return watching.elements_target(caller, key, query.get("prefix", "").encode())
+        return watch.key_target(caller, key)
+    if ELEMENT_NOUNS[kind] in query:
+        return watch.key_target(caller, make_element_key(key, query[ELEMENT_NOUNS[kind]].encode()), key)
+    return watch.elements_target(caller, key, query.get("prefix", "").encode())
 
 
-def _open(caller: Caller, request: Request, target: Target, query: Query) -> Watcher:
+def _open_watcher(caller: Caller, request: Request, target: WatchTarget, query: Query) -> Watcher:
     token = request.headers.get("Last-Event-ID") or query.get("token", "")
     try:
         return Watcher(caller, target, token=token, only_new=read_flag(query, "only-new"))
@@ -190,66 +200,70 @@ def _open(caller: Caller, request: Request, target: Target, query: Query) -> Wat
         return Watcher(caller, target, must_reset=True)  # a browser would send it again and again
 
 
-async def _stream(request: Request, source: _Source) -> Response:
+async def _stream(request: Request, source: _EventSource) -> Response:
     """Everything, until the client goes."""
-    is_lines = not wants_events(request)
+    is_json_lines = not accepts_event_stream(request)
     headers = {
-        "Content-Type": LINES_MEDIA if is_lines else EVENTS_MEDIA,
+        "Content-Type": JSON_LINES_TYPE if is_json_lines else EVENT_STREAM_TYPE,
         "Cache-Control": "no-store",
         "Vary": "Accept",
     }
-    encode: Callable[[_Event], tuple[bytes, ...]] = _encode_line if is_lines else _EventEncoder().encode
-    watcher, stream = source.watcher, Stream(source.node, 200, headers)
+    encode: Callable[[_EncodedEvent], tuple[bytes, ...]] = (
+        _encode_line if is_json_lines else _SseEncoder().encode
+    )
+    watcher, stream = source.watcher, StreamingResponse(source.node, 200, headers)
     stream.force_close()  # the connection ends with the stream
     await stream.prepare(request)
     if request.method == "HEAD":
         return stream
-    if not is_lines:
-        await stream.write(b": watching\n" + RETRY)
+    if not is_json_lines:
+        await stream.write(b": watching\n" + SSE_RETRY)
 
-    async def send(events: list[_Event]) -> None:
-        await stream.write_buffers([buffer for event in events for buffer in encode(event)], PIECE_BYTES)
+    async def send(events: list[_EncodedEvent]) -> None:
+        await stream.write_buffers([buffer for event in events for buffer in encode(event)], CHUNK_BYTES)
 
     try:
-        while watcher.ended is None:
-            events = await source.next(watching.HEARTBEAT_S)
+        while watcher.end_reason is None:
+            events = await source.next(watch.HEARTBEAT_S)
             if events is not None:
                 await send(events)
                 events.clear()  # or an idle watch would keep its last value
-            elif watcher.ended is None:
-                await send([_Event.of({"event": "mark"}, watcher.heartbeat().token)])
+            elif watcher.end_reason is None:
+                await send([_EncodedEvent.from_fields({"event": "mark"}, watcher.heartbeat().token)])
     except (StoreError, OperationError) as error:
         problem = problem_of(error, what="a watch").document
-        await send([_Event.of({"event": "end", "problem": problem}, watcher.token)])
+        await send([_EncodedEvent.from_fields({"event": "end", "problem": problem}, watcher.token)])
     else:
-        await send([_Event.of({"event": "end", "reason": watcher.ended.value}, watcher.token)])
+        await send(
+            [_EncodedEvent.from_fields({"event": "end", "reason": watcher.end_reason.value}, watcher.token)]
+        )
     await stream.write_eof()
     return stream
 
 
-async def _wait(request: Request, source: _Source, wait_s: float) -> Response:
+async def _long_poll(request: Request, source: _EventSource, wait_s: float) -> Response:
     """What is new, as soon as something is. At first that is whatever is there, unless the client has it."""
-    until_s = asyncio.get_running_loop().time() + wait_s
-    watcher, page = source.watcher, _Page(source.node, request)
-    has_news = not (watcher.token or watcher.only_new)
-    while page.size < PAGE_BYTES_MAX and not (has_news and watcher.is_present):
-        left_s = 0.0 if has_news else until_s - asyncio.get_running_loop().time()
+    deadline_s = asyncio.get_running_loop().time() + wait_s
+    watcher, page = source.watcher, _LongPollResponse(source.node, request)
+    has_updates = not (watcher.token or watcher.only_new)
+    while page.size < PAGE_BYTES_MAX and not (has_updates and watcher.is_caught_up):
+        remaining_s = 0.0 if has_updates else deadline_s - asyncio.get_running_loop().time()
         try:
-            events = await source.next(max(left_s, 0.0))
+            events = await source.next(max(remaining_s, 0.0))
         except (StoreError, OperationError):
-            if not request.has_answer:
+            if not request.is_response_started:
                 raise
-            watcher.is_present = False  # the page ends here, and the next request meets the error
+            watcher.is_caught_up = False  # the page ends here, and the next request meets the error
             break
         if events is None:
             break
         await page.add(events)
         events.clear()
-        has_news = has_news or bool(page.size)
-    return await page.end({"token": watcher.heartbeat().token, "present": watcher.is_present})
+        has_updates = has_updates or bool(page.size)
+    return await page.finish({"token": watcher.heartbeat().token, "present": watcher.is_caught_up})
 
 
-class _Page:
+class _LongPollResponse:
     """The response to a long poll. It becomes a stream once it is large, so that it can share its values."""
 
     def __init__(self, node: Node, request: Request) -> None:
@@ -257,26 +271,28 @@ class _Page:
         self._node = node
         self._request = request
         self._buffers: list[bytes] = []
-        self._stream: Stream | None = None
+        self._stream: StreamingResponse | None = None
 
-    async def add(self, events: list[_Event]) -> None:
+    async def add(self, events: list[_EncodedEvent]) -> None:
         for event in events:
             if event.name != b"present":
-                fields, end = event.as_json()
-                self._buffers += (b", " if self.size else b"", fields, end)
-                self.size += len(fields) + len(end)
-        if self.size > WHOLE_PAGE_BYTES_MAX:
+                fields, suffix = event.as_json()
+                self._buffers += (b", " if self.size else b"", fields, suffix)
+                self.size += len(fields) + len(suffix)
+        if self.size > BUFFERED_PAGE_BYTES_MAX:
             if self._stream is None:
-                self._stream = Stream(self._node, 200, _PAGE_HEADERS)
+                self._stream = StreamingResponse(self._node, 200, _PAGE_HEADERS)
                 self._buffers.insert(0, b'{"events": [')
                 await self._stream.prepare(self._request)
-            await self._stream.write_buffers(self._buffers, PIECE_BYTES)
+            await self._stream.write_buffers(self._buffers, CHUNK_BYTES)
             self._buffers = []
 
-    async def end(self, summary: dict[str, Json]) -> Response:
+    async def finish(self, summary: dict[str, Json]) -> Response:
         fields = json.dumps(summary).encode()[1:-1]
         if self._stream is None:
-            return Answer(200, _PAGE_HEADERS, b'{%b, "events": [%b]}\n' % (fields, b"".join(self._buffers)))
+            return BufferedResponse(
+                200, _PAGE_HEADERS, b'{%b, "events": [%b]}\n' % (fields, b"".join(self._buffers))
+            )
         await self._stream.write(b"], %b}\n" % fields)
         await self._stream.write_eof()
         return self._stream
@@ -286,17 +302,17 @@ def _encode_fields(fields: dict[str, Json]) -> bytes:
     return json.dumps({"event": fields["event"], **fields})[:-1].encode()
 
 
-def _encode_line(event: _Event) -> tuple[bytes, ...]:
+def _encode_line(event: _EncodedEvent) -> tuple[bytes, ...]:
     return event.as_json(b"\n")
 
 
-class _EventEncoder:
+class _SseEncoder:
     """Server-sent events. A client keeps the last id, so only another one is sent."""
 
     def __init__(self) -> None:
         self._token = ""
 
-    def encode(self, event: _Event) -> tuple[bytes, ...]:
+    def encode(self, event: _EncodedEvent) -> tuple[bytes, ...]:
         """The JSON is one line: line breaks occur only in strings, where they are escaped."""
         token = event.token or ""
         id_ = b"" if token == self._token else b"id: %b\n" % token.encode()

@@ -10,12 +10,12 @@ answer is 202, and the write goes on spreading.
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer, Json, Response, json_answer
+from kvgossip.api.http.response import BufferedResponse, Json, Response, json_response
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import parse_dot
 from kvgossip.model.ids import format_id
-from kvgossip.node.interface.status import MemberCopy
-from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.interface.status import MemberAckStatus
+from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready
 from kvgossip.service.validation import parse_copies
@@ -24,38 +24,38 @@ PARAMETER = "copies"
 HEADER = "Kv-Copies"
 
 
-def read_goal(query: Query) -> Goal | None:
+def read_ack_goal(query: Query) -> AckGoal | None:
     return parse_copies(query[PARAMETER]) if PARAMETER in query else None
 
 
-async def wait_for_copies(node: Node, answer: Response, goal: Goal, wait_s: float) -> None:
+async def wait_for_acks(node: Node, response: Response, goal: AckGoal, wait_s: float) -> None:
     """Say in the answer to a write how many nodes have it, once ``goal`` is reached or the time is up."""
-    if not isinstance(answer, Answer) or answer.dot is None:
+    if not isinstance(response, BufferedResponse) or response.dot is None:
         return
-    copies = await node.find_copies(answer.dot, goal=goal, wait_ms=int(wait_s * 1_000))
-    if copies.members:  # none, if the node stops meanwhile
-        answer.add_headers({HEADER: f"{copies.count}/{len(copies.members)}"})
-    if not copies.is_reached:
-        answer.accept()
+    acks = await node.find_copies(response.dot, goal=goal, wait_ms=int(wait_s * 1_000))
+    if acks.members:  # none, if the node stops meanwhile
+        response.add_headers({HEADER: f"{acks.count}/{len(acks.members)}"})
+    if not acks.is_goal_reached:
+        response.mark_accepted()
 
 
-async def get(node: Node, request: Request, name: str) -> Answer:
+async def get(node: Node, request: Request, name: str) -> BufferedResponse:
     """Which members have a write, as they say now."""
     check_ready(node)
     try:
         dot = parse_dot(name)
     except EncodingError as error:
         raise ProblemError(Problem.BAD_DOT, str(error)) from None
-    copies = await node.find_copies(dot)
-    shown: list[Json] = [_copy_json(copy) for copy in copies.members]
-    return json_answer({"dot": str(dot), "copies": copies.count, "members": shown})
+    acks = await node.find_copies(dot)
+    members: list[Json] = [_ack_json(ack) for ack in acks.members]
+    return json_response({"dot": str(dot), "copies": acks.count, "members": members})
 
 
-def _copy_json(copy: MemberCopy) -> Json:
+def _ack_json(ack: MemberAckStatus) -> Json:
     return {
-        "name": copy.name,
-        "replica": format_id(copy.replica),
-        "zone": copy.zone,
-        "state": copy.state,
-        "has_it": copy.has_it,
+        "name": ack.name,
+        "replica": format_id(ack.replica),
+        "zone": ack.zone,
+        "state": ack.state,
+        "has_it": ack.has_write,
     }

@@ -8,7 +8,7 @@ from kvgossip.api.http.body import add_form_hint, read_body
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp, format_stamp
 from kvgossip.model.causality.version_vector import VersionVector
@@ -16,8 +16,7 @@ from kvgossip.model.ids import Key
 from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.interface.results import Written
 from kvgossip.node.write_path.operations import Condition, Write
-from kvgossip.service import operations
-from kvgossip.service import validation as changes
+from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller
 
 
@@ -28,36 +27,38 @@ async def put(
     query: Query,
     condition: Condition,
     context: VersionVector | None = None,
-) -> Answer:
+) -> BufferedResponse:
     """Store the body of a request. A TTL starts when the body has arrived."""
     ttl = query.get("ttl")
-    changes.expiry_after(0, ttl)  # bad parameters are rejected before the body is read
-    content_type = changes.checked_content_type(request.headers.get("Content-Type", ""))
+    validation.expiry_after(0, ttl)  # bad parameters are rejected before the body is read
+    content_type = validation.checked_content_type(request.headers.get("Content-Type", ""))
     body = await read_body(request, problem=Problem.VALUE_TOO_LARGE, limit="value_bytes_max")
-    write = changes.put(
-        key, body, content_type, changes.expiry_after(caller.wall_ms(), ttl), context, condition
+    write = validation.put(
+        key, body, content_type, validation.expiry_after(caller.wall_ms(), ttl), context, condition
     )
     written = await operations.write(caller, write)
     assert written is not None  # a PUT always writes
-    return add_form_hint(request, answer_write(caller, key, written, 201 if written.created else 204))
+    return add_form_hint(request, build_write_response(caller, key, written, 201 if written.created else 204))
 
 
 async def delete(
     caller: Caller, key: Key, condition: Condition, context: VersionVector | None = None
-) -> Answer:
+) -> BufferedResponse:
     written = await operations.write(caller, Write(key, None, context, condition))
-    return Answer(204, {}) if written is None else answer_write(caller, key, written, 204)
+    return BufferedResponse(204, {}) if written is None else build_write_response(caller, key, written, 204)
 
 
-def answer_write(caller: Caller, key: Key, written: Written, status: int, body: bytes = b"") -> Answer:
+def build_write_response(
+    caller: Caller, key: Key, written: Written, status: int, body: bytes = b""
+) -> BufferedResponse:
     lines = version_lines(written.etag, written.stamp, written.dot, written.expires_ms)
     if written.context is not None:
         lines += f"Kv-Context: {encode_context(caller.node.secret, key, written.context)}\r\n"
     if written.is_unrecorded:
         lines += "Kv-Unrecorded: true\r\n"
-    answer = Answer(status, lines, body)
-    answer.dot = written.dot
-    return answer
+    response = BufferedResponse(status, lines, body)
+    response.dot = written.dot
+    return response
 
 
 def version_lines(etag: str, stamp: Stamp, dot: Dot | None, expires_ms: int = 0) -> str:

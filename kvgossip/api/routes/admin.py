@@ -7,44 +7,49 @@ from kvgossip.api.admin import (
     cluster,
     compact,
     faults,
+    gc,
     member_events,
     metrics,
+    peer_sampling,
     status,
 )
-from kvgossip.api.admin import gc as retirement
-from kvgossip.api.admin import peer_sampling as gossip
 from kvgossip.api.http import health
 from kvgossip.api.http.problem import Problem
-from kvgossip.api.keys import write_acks as copies
-from kvgossip.api.routes.adapters import Handler, named, plain, with_query
-from kvgossip.api.routes.route import ANY_ACCOUNT, NOBODY_ASKS, OBSERVE, OPERATE, Good, Route, reading
-from kvgossip.api.streaming_response import EVENTS_MEDIA
-from kvgossip.model.permissions import Act
+from kvgossip.api.keys import write_acks
+from kvgossip.api.routes.adapters import (
+    Handler,
+    admin_endpoint,
+    admin_endpoint_with_name,
+    admin_endpoint_with_query,
+)
+from kvgossip.api.routes.route import ANY_ACCOUNT, OBSERVE, OPERATE, PUBLIC, ResponseSpec, Route, get_and_head
+from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
+from kvgossip.model.permissions import Action
 
-_BODY = (Problem.REQUEST_TIMEOUT, Problem.UNKNOWN_EXPECTATION)
-
-
-def _json(status_code: int, description: str, schema: str = "Object") -> Good:
-    return Good(status_code, description, schema=schema)
-
-
-def _text(description: str) -> Good:
-    return Good(200, description, (), "text/plain", "")
+_BODY_PROBLEMS = (Problem.REQUEST_TIMEOUT, Problem.UNKNOWN_EXPECTATION)
 
 
-def _events(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
-    stream = Good(200, "A stream of server-sent events", (), EVENTS_MEDIA, "")
+def _json_spec(status_code: int, description: str, schema: str = "Object") -> ResponseSpec:
+    return ResponseSpec(status_code, description, schema=schema)
+
+
+def _text_spec(description: str) -> ResponseSpec:
+    return ResponseSpec(200, description, (), "text/plain", "")
+
+
+def _event_stream_routes(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
+    stream = ResponseSpec(200, "A stream of server-sent events", (), EVENT_STREAM_TYPE, "")
     problems = (Problem.TOO_MANY_LISTENERS, Problem.NOT_READY)
-    return reading(path, plain(handler), OBSERVE, summary, stream, problems=problems)
+    return get_and_head(path, admin_endpoint(handler), OBSERVE, summary, stream, problems=problems)
 
 
-OF_OPERATORS: tuple[Route, ...] = (
-    *reading(
+ADMIN_ROUTES: tuple[Route, ...] = (
+    *get_and_head(
         "/v1/backup",
-        with_query(backup.get),
-        (Act.OPERATE, Act.READ),
+        admin_endpoint_with_query(backup.get),
+        (Action.OPERATE, Action.READ),
         "Stream a point-in-time backup of this node",
-        Good(
+        ResponseSpec(
             200,
             "A backup in the format that `kvgossip restore` reads",
             (),
@@ -60,116 +65,116 @@ OF_OPERATORS: tuple[Route, ...] = (
         ),
         query=(backup.ALLOW_PARTIAL,),
     ),
-    *reading(
+    *get_and_head(
         "/livez",
-        plain(health.livez),
-        NOBODY_ASKS,
+        admin_endpoint(health.livez),
+        PUBLIC,
         "Check liveness",
-        _text("The process is working"),
+        _text_spec("The process is working"),
         problems=(Problem.NOT_READY,),
     ),
-    *reading(
+    *get_and_head(
         "/readyz",
-        plain(health.readyz),
-        NOBODY_ASKS,
+        admin_endpoint(health.readyz),
+        PUBLIC,
         "Check readiness",
-        _text("The node is ready to serve clients"),
+        _text_spec("The node is ready to serve clients"),
         problems=(Problem.NOT_READY,),
     ),
-    *reading(
+    *get_and_head(
         "/metrics",
-        plain(metrics.get),
+        admin_endpoint(metrics.get),
         OBSERVE,
         "Get Prometheus metrics",
-        _text("The metrics"),
-        Good(200, "The metrics", (), "application/openmetrics-text", ""),
+        _text_spec("The metrics"),
+        ResponseSpec(200, "The metrics", (), "application/openmetrics-text", ""),
     ),
-    *reading(
+    *get_and_head(
         "/v1/account",
-        plain(account.get),
+        admin_endpoint(account.get),
         ANY_ACCOUNT,
         "Get the caller's account name and permissions",
-        _json(200, "The account name and permissions"),
+        _json_spec(200, "The account name and permissions"),
     ),
-    *reading(
+    *get_and_head(
         "/v1/status",
-        plain(status.get),
+        admin_endpoint(status.get),
         OBSERVE,
         "Get the status of this node",
-        _json(200, "The status of this node", "Status"),
+        _json_spec(200, "The status of this node", "Status"),
     ),
-    *reading(
+    *get_and_head(
         "/v1/writes/{dot}",
-        named(copies.get),
+        admin_endpoint_with_name(write_acks.get),
         OBSERVE,
         "Check which nodes have a write",
-        _json(200, "The result for each node", "Copies"),
+        _json_spec(200, "The result for each node", "Copies"),
         problems=(Problem.BAD_DOT, Problem.NOT_READY),
     ),
-    *reading(
+    *get_and_head(
         "/v1/cluster/members",
-        plain(cluster.members),
+        admin_endpoint(cluster.members),
         OBSERVE,
         "List the nodes of the cluster",
-        _json(200, "The list of nodes", "Members"),
+        _json_spec(200, "The list of nodes", "Members"),
     ),
-    *reading(
+    *get_and_head(
         "/v1/cluster/aggregate",
-        with_query(aggregate.get),
+        admin_endpoint_with_query(aggregate.get),
         OBSERVE,
         "Get the cluster-wide sum, average, minimum and maximum of a metric",
-        _json(200, "The latest estimate", "Aggregate"),
+        _json_spec(200, "The latest estimate", "Aggregate"),
         problems=(Problem.BAD_PARAMETER, Problem.NOT_READY),
         query=aggregate.PARAMETERS,
     ),
-    *reading(
+    *get_and_head(
         "/v1/cluster/check",
-        plain(cluster.check),
+        admin_endpoint(cluster.check),
         OBSERVE,
         "Check whether all nodes hold the same data",
-        _json(200, "Whether the cluster has converged, and the root hash of each node"),
+        _json_spec(200, "Whether the cluster has converged, and the root hash of each node"),
     ),
-    *reading(
+    *get_and_head(
         "/v1/cluster/retirement",
-        plain(retirement.get),
+        admin_endpoint(gc.get),
         OBSERVE,
         "Get the status of tombstone garbage collection",
-        _json(200, "The remaining tombstones, and the nodes that block their removal"),
+        _json_spec(200, "The remaining tombstones, and the nodes that block their removal"),
     ),
     Route(
         "POST",
         "/v1/cluster/retirement",
-        plain(retirement.get),
+        admin_endpoint(gc.get),
         OPERATE,
         "Get the status of tombstone garbage collection (same as GET; collection is automatic)",
-        (_json(200, "The remaining tombstones, and the nodes that block their removal"),),
+        (_json_spec(200, "The remaining tombstones, and the nodes that block their removal"),),
     ),
-    *_events("/v1/cluster/events", member_events.every, "Stream membership events"),
+    *_event_stream_routes("/v1/cluster/events", member_events.all_events, "Stream membership events"),
     Route(
         "POST",
         "/v1/cluster/forget/{node}",
-        named(cluster.forget),
+        admin_endpoint_with_name(cluster.forget),
         OPERATE,
         "Remove a node that is down or has left from the cluster",
-        (_json(200, "The nodes that were removed"),),
+        (_json_spec(200, "The nodes that were removed"),),
         (Problem.UNKNOWN_MEMBER, Problem.MEMBER_PRESENT, Problem.NOT_READY),
     ),
     Route(
         "POST",
         "/v1/cluster/join/{node}",
-        named(cluster.join),
+        admin_endpoint_with_name(cluster.join),
         OPERATE,
         "Merge this cluster with the cluster of another node",
-        (_json(202, "This node will contact the other node"),),
+        (_json_spec(202, "This node will contact the other node"),),
         (Problem.BAD_PARAMETER, Problem.NOT_READY),
     ),
     Route(
         "POST",
         "/v1/cluster/declare-complete",
-        plain(cluster.declare_complete),
+        admin_endpoint(cluster.declare_complete),
         OPERATE,
         "Accept this node's incomplete copy of the data as complete",
-        (_json(200, "The copy counts as complete. `was_incomplete` tells whether that is a change"),),
+        (_json_spec(200, "The copy counts as complete. `was_incomplete` tells whether that is a change"),),
         (
             Problem.NOT_READY,
             Problem.READ_ONLY,
@@ -181,11 +186,11 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/cluster/leave",
-        with_query(cluster.leave),
+        admin_endpoint_with_query(cluster.leave),
         OPERATE,
         "Make this node leave the cluster and shut down",
         (
-            _json(
+            _json_spec(
                 202,
                 "The node has left and will exit. `unreplicated` counts the writes that no peer acknowledged",
             ),
@@ -193,82 +198,84 @@ OF_OPERATORS: tuple[Route, ...] = (
         (Problem.BAD_PARAMETER, Problem.NOT_DRAINED),
         query=(cluster.DRAIN,),
     ),
-    *reading(
+    *get_and_head(
         "/v1/compact",
-        plain(compact.get),
+        admin_endpoint(compact.get),
         OBSERVE,
         "Get the compaction status and an estimate of the reclaimable space",
-        _json(200, "The compaction status"),
+        _json_spec(200, "The compaction status"),
         problems=(Problem.NOT_READY,),
     ),
     Route(
         "POST",
         "/v1/compact",
-        plain(compact.post),
+        admin_endpoint(compact.post),
         OPERATE,
         "Start a compaction to reclaim the disk space of deleted and overwritten values",
-        (_json(202, "The sequence number of the scheduled compaction"),),
+        (_json_spec(202, "The sequence number of the scheduled compaction"),),
         (Problem.NOT_READY,),
     ),
     Route(
         "PUT",
         "/v1/cluster/tags",
-        plain(cluster.tags),
+        admin_endpoint(cluster.tags),
         OPERATE,
         "Replace the tags of this node",
-        (_json(200, "The new tags"),),
-        (Problem.BAD_TAGS, *_BODY, Problem.NOT_READY),
+        (_json_spec(200, "The new tags"),),
+        (Problem.BAD_TAGS, *_BODY_PROBLEMS, Problem.NOT_READY),
         body=("application/json", "Tags"),
     ),
-    *reading(
+    *get_and_head(
         "/gossip/init",
-        plain(gossip.init),
+        admin_endpoint(peer_sampling.init),
         OBSERVE,
         "List the nodes that this node knew at startup",
-        _json(200, "The list of nodes", "Members"),
+        _json_spec(200, "The list of nodes", "Members"),
         problems=(Problem.NOT_READY,),
     ),
-    *reading(
+    *get_and_head(
         "/gossip/get-peer",
-        plain(gossip.get_peer),
+        admin_endpoint(peer_sampling.get_peer),
         OBSERVE,
         "Get a random healthy peer",
-        _json(200, "The selected peer", "Sample"),
+        _json_spec(200, "The selected peer", "Sample"),
         problems=(Problem.NO_PEER, Problem.NOT_READY),
     ),
-    *_events("/gossip/on-join", member_events.on_join, "Stream events for nodes that join"),
-    *_events("/gossip/on-alive", member_events.on_alive, "Stream events for nodes that become alive"),
-    *_events("/gossip/on-dead", member_events.on_dead, "Stream events for nodes that go down"),
-    *_events(
+    *_event_stream_routes("/gossip/on-join", member_events.on_join, "Stream events for nodes that join"),
+    *_event_stream_routes(
+        "/gossip/on-alive", member_events.on_alive, "Stream events for nodes that become alive"
+    ),
+    *_event_stream_routes("/gossip/on-dead", member_events.on_dead, "Stream events for nodes that go down"),
+    *_event_stream_routes(
         "/gossip/on-change",
         member_events.on_change,
         "Stream events for nodes whose metadata changes",
     ),
-    *reading(
+    *get_and_head(
         "/v1/faults",
-        with_query(faults.get),
+        admin_endpoint_with_query(faults.get),
         OBSERVE,
         "Get the fault injection rules and recent updates (requires --allow-faults)",
-        _json(200, "The current fault injection rules"),
+        _json_spec(200, "The current fault injection rules"),
         problems=(Problem.BAD_PARAMETER,),
         query=faults.PARAMETERS,
     ),
     Route(
         "POST",
         "/v1/faults",
-        plain(faults.post),
+        admin_endpoint(faults.post),
         OPERATE,
         "Replace the fault injection rules (requires --allow-faults)",
-        (_json(200, "The current fault injection rules"),),
-        (Problem.BAD_FAULTS, *_BODY),
+        (_json_spec(200, "The current fault injection rules"),),
+        (Problem.BAD_FAULTS, *_BODY_PROBLEMS),
         body=("application/json", "Rules"),
     ),
     Route(
         "DELETE",
         "/v1/faults",
-        plain(faults.delete),
+        admin_endpoint(faults.delete),
         OPERATE,
         "Remove all fault injection rules (requires --allow-faults)",
-        (_json(200, "The current fault injection rules"),),
+        (_json_spec(200, "The current fault injection rules"),),
     ),
 )

@@ -3,101 +3,101 @@
 from functools import partial
 
 from kvgossip.api.history import policies, revert, versions
-from kvgossip.api.http import query as max_wait
+from kvgossip.api.http import query
 from kvgossip.api.http.problem import Problem
-from kvgossip.api.keys import write_acks as copies
-from kvgossip.api.routes.adapters import OF_READS, Data, Scope
-from kvgossip.api.routes.keys import SPREADING
-from kvgossip.api.routes.problems import OF_KEY, OF_MV_WRITE, OF_WRITE
-from kvgossip.api.routes.route import ANY_ACCOUNT, OPERATE, READ, WRITE, Good, Route, reading
-from kvgossip.api.session import HEADER
+from kvgossip.api.keys import write_acks
+from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, DataAdapter, TargetScope
+from kvgossip.api.routes.keys import ACKS_PENDING
+from kvgossip.api.routes.problems import KEY_PROBLEMS, MV_WRITE_PROBLEMS, WRITE_PROBLEMS
+from kvgossip.api.routes.route import ANY_ACCOUNT, OPERATE, READ, WRITE, ResponseSpec, Route, get_and_head
+from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Kind
 
-_OF_READ = (*OF_KEY, Problem.ROW_UNREADABLE, Problem.STALE)
-_OF_VERSION = (Problem.UNKNOWN_VERSION, Problem.NO_VERSION_VALUE)
-_OF_REVERT = (*OF_MV_WRITE, Problem.NO_HISTORY)
+_READ_PROBLEMS = (*KEY_PROBLEMS, Problem.ROW_UNREADABLE, Problem.STALE)
+_VERSION_PROBLEMS = (Problem.UNKNOWN_VERSION, Problem.NO_VERSION_VALUE)
+_REVERT_PROBLEMS = (*MV_WRITE_PROBLEMS, Problem.NO_HISTORY)
 
 
-def _routes(kind: Kind, what: str) -> tuple[Route, ...]:
+def _routes(kind: Kind, type_name: str) -> tuple[Route, ...]:
     name = kind.name.lower()
     history, reverts = f"/v1/history/{name}", f"/v1/revert/{name}"
     return (
-        *reading(
+        *get_and_head(
             history + "/{key}",
-            Data(versions.get, Scope.KEY, kind, can_watch=False),
+            DataAdapter(versions.get, TargetScope.KEY, kind, can_watch=False),
             READ,
-            f"List the versions of a {what} key, or read the value of one",
-            Good(200, "The versions, newest first", schema="Versions"),
-            Good(200, "With `version`, its value", ("Kv-Stamp", "Kv-Dot", "Kv-Expires"), "*/*", ""),
-            problems=(*_OF_READ, *_OF_VERSION),
-            query=(*versions.OF_KEY, *OF_READS),
-            headers=(HEADER,),
+            f"List the versions of a {type_name} key, or read the value of one",
+            ResponseSpec(200, "The versions, newest first", schema="Versions"),
+            ResponseSpec(200, "With `version`, its value", ("Kv-Stamp", "Kv-Dot", "Kv-Expires"), "*/*", ""),
+            problems=(*_READ_PROBLEMS, *_VERSION_PROBLEMS),
+            query=(*versions.KEY_PARAMETERS, *FRESHNESS_PARAMETERS),
+            headers=(SESSION_HEADER,),
         ),
         Route(
             "DELETE",
             history + "/{key}",
-            Data(policies.purge, Scope.KEY, kind),
+            DataAdapter(policies.purge, TargetScope.KEY, kind),
             OPERATE,
-            f"Purge the values in the history of a {what} key; the current value is not changed",
+            f"Purge the values in the history of a {type_name} key; the current value is not changed",
             (
-                Good(200, "The values were purged", ("Kv-Copies",), schema="Purged"),
-                Good(202, SPREADING, ("Kv-Copies",), schema="Purged"),
+                ResponseSpec(200, "The values were purged", ("Kv-Copies",), schema="Purged"),
+                ResponseSpec(202, ACKS_PENDING, ("Kv-Copies",), schema="Purged"),
             ),
-            (*OF_WRITE, Problem.OLD_MEMBER),
-            query=(copies.PARAMETER, max_wait.PARAMETER),
+            (*WRITE_PROBLEMS, Problem.OLD_MEMBER),
+            query=(write_acks.PARAMETER, query.MAX_WAIT_PARAMETER),
         ),
-        *reading(
+        *get_and_head(
             history,
-            Data(versions.get_many, Scope.PREFIX, kind, can_watch=False),
+            DataAdapter(versions.get_many, TargetScope.PREFIX, kind, can_watch=False),
             READ,
-            f"List the versions of {what} keys by prefix",
-            Good(200, "One page of versions, grouped by key", schema="Versions"),
-            problems=(*_OF_READ, Problem.BAD_CURSOR),
-            query=(*versions.OF_PREFIX, *OF_READS),
-            headers=(HEADER,),
+            f"List the versions of {type_name} keys by prefix",
+            ResponseSpec(200, "One page of versions, grouped by key", schema="Versions"),
+            problems=(*_READ_PROBLEMS, Problem.BAD_CURSOR),
+            query=(*versions.PREFIX_PARAMETERS, *FRESHNESS_PARAMETERS),
+            headers=(SESSION_HEADER,),
         ),
         Route(
             "PUT",
             history,
-            Data(partial(policies.put, kind)),
+            DataAdapter(partial(policies.put, kind)),
             OPERATE,
-            f"Switch history on or off for the {what} keys with a prefix, in the whole cluster",
-            (Good(200, "The policy that now applies to the prefix", schema="PolicySet"),),
-            (*OF_WRITE, Problem.OLD_MEMBER),
+            f"Switch history on or off for the {type_name} keys with a prefix, in the whole cluster",
+            (ResponseSpec(200, "The policy that now applies to the prefix", schema="PolicySet"),),
+            (*WRITE_PROBLEMS, Problem.OLD_MEMBER),
             query=policies.PARAMETERS,
         ),
         Route(
             "POST",
             reverts + "/{key}",
-            Data(revert.post, Scope.KEY, kind),
+            DataAdapter(revert.post, TargetScope.KEY, kind),
             WRITE,
-            f"Revert a {what} key to a version or a time",
-            (Good(200, "What was done or, with `dry-run`, would be done", schema="Reverted"),),
-            (*_OF_REVERT, *_OF_VERSION, Problem.VERSION_EXPIRED, Problem.BAD_TTL),
-            query=(*revert.OF_KEY, max_wait.PARAMETER),
-            headers=(HEADER,),
+            f"Revert a {type_name} key to a version or a time",
+            (ResponseSpec(200, "What was done or, with `dry-run`, would be done", schema="Reverted"),),
+            (*_REVERT_PROBLEMS, *_VERSION_PROBLEMS, Problem.VERSION_EXPIRED, Problem.BAD_TTL),
+            query=(*revert.KEY_PARAMETERS, query.MAX_WAIT_PARAMETER),
+            headers=(SESSION_HEADER,),
         ),
         Route(
             "POST",
             reverts,
-            Data(revert.post_many, Scope.PREFIX, kind),
+            DataAdapter(revert.post_many, TargetScope.PREFIX, kind),
             WRITE,
-            f"Revert the {what} keys with a prefix to a time, one page per request",
-            (Good(200, "What was done or, with `dry-run`, would be done", schema="Reverted"),),
-            (*_OF_REVERT, Problem.BAD_CURSOR),
-            query=(*revert.OF_PREFIX, max_wait.PARAMETER),
-            headers=(HEADER,),
+            f"Revert the {type_name} keys with a prefix to a time, one page per request",
+            (ResponseSpec(200, "What was done or, with `dry-run`, would be done", schema="Reverted"),),
+            (*_REVERT_PROBLEMS, Problem.BAD_CURSOR),
+            query=(*revert.PREFIX_PARAMETERS, query.MAX_WAIT_PARAMETER),
+            headers=(SESSION_HEADER,),
         ),
     )
 
 
-OF_HISTORY: tuple[Route, ...] = (
-    *reading(
+HISTORY_ROUTES: tuple[Route, ...] = (
+    *get_and_head(
         "/v1/history",
-        Data(policies.get),
+        DataAdapter(policies.get),
         ANY_ACCOUNT,
         "List the history policies that concern keys which the account may read",
-        Good(200, "The policies", schema="Policies"),
+        ResponseSpec(200, "The policies", schema="Policies"),
         problems=(Problem.NOT_READY, Problem.INCOMPLETE),
     ),
     *_routes(Kind.KV, "last-write-wins"),

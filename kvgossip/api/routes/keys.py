@@ -1,73 +1,99 @@
 """The routes of applications: single keys, many keys, and batches."""
 
-from kvgossip.api.batches import handler as batch
-from kvgossip.api.http import query as max_wait
+from kvgossip.api.batches import handler
+from kvgossip.api.http import query
 from kvgossip.api.http.problem import Problem
-from kvgossip.api.keys import counters_and_ttl, kv, listing, mv, prefix_delete, rewind_report, watch
-from kvgossip.api.keys import key_browser as browsing
-from kvgossip.api.keys import write_acks as copies
-from kvgossip.api.keys.json_lines import LINES_MEDIA
-from kvgossip.api.routes.adapters import OF_READS, Data, Scope, with_query
-from kvgossip.api.routes.problems import OF_BODY, OF_CHANGE, OF_LIST, OF_MV_WRITE, OF_PUT, OF_READ, OF_WRITE
-from kvgossip.api.routes.route import ANY_ACCOUNT, READ, WRITE, Good, Route, reading
-from kvgossip.api.session import HEADER
+from kvgossip.api.keys import (
+    counters_and_ttl,
+    key_browser,
+    kv,
+    listing,
+    mv,
+    prefix_delete,
+    rewind_report,
+    watch,
+    write_acks,
+)
+from kvgossip.api.keys.json_lines import JSON_LINES_TYPE
+from kvgossip.api.routes.adapters import (
+    FRESHNESS_PARAMETERS,
+    DataAdapter,
+    TargetScope,
+    admin_endpoint_with_query,
+)
+from kvgossip.api.routes.problems import (
+    BODY_PROBLEMS,
+    LIST_PROBLEMS,
+    MV_WRITE_PROBLEMS,
+    PUT_PROBLEMS,
+    READ_PROBLEMS,
+    UPDATE_PROBLEMS,
+    WRITE_PROBLEMS,
+)
+from kvgossip.api.routes.route import ANY_ACCOUNT, READ, WRITE, ResponseSpec, Route, get_and_head
+from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Kind
 
-VERSION = ("ETag", "Kv-Stamp", "Kv-Dot")
-_CONTEXT = (*VERSION, "Kv-Context")
-_CHANGED = (*VERSION, "Kv-Expires", "Kv-Copies")
-WRITTEN = (*VERSION, "Kv-Copies", "Kv-Hint", "Kv-Unrecorded")
-_MV_WRITTEN = (*WRITTEN, "Kv-Context")
-_SHOWN_MV = (*_CONTEXT, "Kv-Expires")
+VERSION_HEADERS = ("ETag", "Kv-Stamp", "Kv-Dot")
+_CONTEXT_HEADERS = (*VERSION_HEADERS, "Kv-Context")
+_UPDATE_HEADERS = (*VERSION_HEADERS, "Kv-Expires", "Kv-Copies")
+WRITE_HEADERS = (*VERSION_HEADERS, "Kv-Copies", "Kv-Hint", "Kv-Unrecorded")
+_MV_WRITE_HEADERS = (*WRITE_HEADERS, "Kv-Context")
+_MV_READ_HEADERS = (*_CONTEXT_HEADERS, "Kv-Expires")
 
-_CONDITIONS = ("If-Match", "If-None-Match")
-HEADERS, _MV_HEADERS = (*_CONDITIONS, HEADER), (*_CONDITIONS, "Kv-Context", HEADER)
-_OF_READ = (*watch.PARAMETERS, *OF_READS)
-_OF_PUT = ("ttl", copies.PARAMETER, max_wait.PARAMETER)
-_OF_DELETE = (copies.PARAMETER, max_wait.PARAMETER)
-
-SPREADING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
-_WATCHED = Good(
-    200, "With `watch`, a stream of the current values and subsequent changes", (), LINES_MEDIA, ""
+_CONDITION_HEADERS = ("If-Match", "If-None-Match")
+REQUEST_HEADERS, _MV_REQUEST_HEADERS = (
+    (*_CONDITION_HEADERS, SESSION_HEADER),
+    (*_CONDITION_HEADERS, "Kv-Context", SESSION_HEADER),
 )
-_VALUE = ("application/octet-stream", "Bytes")
+_READ_PARAMETERS = (*watch.PARAMETERS, *FRESHNESS_PARAMETERS)
+_PUT_PARAMETERS = ("ttl", write_acks.PARAMETER, query.MAX_WAIT_PARAMETER)
+_DELETE_PARAMETERS = (write_acks.PARAMETER, query.MAX_WAIT_PARAMETER)
+
+ACKS_PENDING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
+_WATCH_RESPONSE = ResponseSpec(
+    200, "With `watch`, a stream of the current values and subsequent changes", (), JSON_LINES_TYPE, ""
+)
+_VALUE_BODY = ("application/octet-stream", "Bytes")
 
 
-def _many(path: str, kind: Kind, what: str, also: tuple[str, ...] = ()) -> tuple[Route, ...]:
+def _range_routes(
+    path: str, kind: Kind, noun: str, extra_parameters: tuple[str, ...] = ()
+) -> tuple[Route, ...]:
     """The routes of a path that stands for many keys."""
     return (
-        *reading(
+        *get_and_head(
             path,
-            Data(listing.get, Scope.PREFIX, kind),
+            DataAdapter(listing.get, TargetScope.PREFIX, kind),
             READ,
-            f"List, count or watch {what}",
-            Good(
+            f"List, count or watch {noun}",
+            ResponseSpec(
                 200,
                 "One page of keys or, with `count`, the number of keys",
                 (),
                 "application/json",
                 "PageOrCount",
             ),
-            Good(
+            ResponseSpec(
                 200,
                 "As JSON Lines, one line per key, followed by the session token if there is one",
                 (),
-                LINES_MEDIA,
+                JSON_LINES_TYPE,
                 "",
             ),
-            _WATCHED,
-            problems=OF_LIST,
-            query=(*listing.PARAMETERS, *also, *OF_READS),
-            headers=(HEADER,),
+            _WATCH_RESPONSE,
+            problems=LIST_PROBLEMS,
+            query=(*listing.PARAMETERS, *extra_parameters, *FRESHNESS_PARAMETERS),
+            headers=(SESSION_HEADER,),
         ),
         Route(
             "DELETE",
             path,
-            Data(prefix_delete.delete, Scope.PREFIX, kind),
+            DataAdapter(prefix_delete.delete, TargetScope.PREFIX, kind),
             WRITE,
-            f"Delete {what} by prefix",
+            f"Delete {noun} by prefix",
             (
-                Good(
+                ResponseSpec(
                     200,
                     "The number of keys that were deleted, and the number that were kept because they were"
                     " written later",
@@ -75,133 +101,149 @@ def _many(path: str, kind: Kind, what: str, also: tuple[str, ...] = ()) -> tuple
                     schema="Deleted",
                 ),
             ),
-            (*OF_WRITE, Problem.BAD_PARAMETER),
-            query=(*prefix_delete.PARAMETERS, max_wait.PARAMETER),
-            headers=(HEADER,),
+            (*WRITE_PROBLEMS, Problem.BAD_PARAMETER),
+            query=(*prefix_delete.PARAMETERS, query.MAX_WAIT_PARAMETER),
+            headers=(SESSION_HEADER,),
         ),
     )
 
 
-OF_KEYS: tuple[Route, ...] = (
-    *reading(
+KEY_ROUTES: tuple[Route, ...] = (
+    *get_and_head(
         "/v1/kv/{key}",
-        Data(kv.get, Scope.KEY, Kind.KV),
+        DataAdapter(kv.get, TargetScope.KEY, Kind.KV),
         READ,
         "Read or watch a last-write-wins key",
-        Good(200, "The stored value", (*VERSION, "Kv-Expires"), "*/*", ""),
-        _WATCHED,
-        Good(304, "The version matches `If-None-Match`", (*VERSION, "Kv-Expires")),
-        Good(
+        ResponseSpec(200, "The stored value", (*VERSION_HEADERS, "Kv-Expires"), "*/*", ""),
+        _WATCH_RESPONSE,
+        ResponseSpec(304, "The version matches `If-None-Match`", (*VERSION_HEADERS, "Kv-Expires")),
+        ResponseSpec(
             404,
             "The key has no value on this node. `Kv-Deleted` is set if it was deleted",
-            (*VERSION, "Kv-Deleted"),
+            (*VERSION_HEADERS, "Kv-Deleted"),
         ),
-        problems=OF_READ,
-        query=_OF_READ,
-        headers=HEADERS,
+        problems=READ_PROBLEMS,
+        query=_READ_PARAMETERS,
+        headers=REQUEST_HEADERS,
     ),
     Route(
         "PUT",
         "/v1/kv/{key}",
-        Data(kv.put, Scope.KEY, Kind.KV),
+        DataAdapter(kv.put, TargetScope.KEY, Kind.KV),
         WRITE,
         "Write a last-write-wins key",
         (
-            Good(201, "The key was created", WRITTEN),
-            Good(202, SPREADING, WRITTEN),
-            Good(204, "The value was replaced", WRITTEN),
+            ResponseSpec(201, "The key was created", WRITE_HEADERS),
+            ResponseSpec(202, ACKS_PENDING, WRITE_HEADERS),
+            ResponseSpec(204, "The value was replaced", WRITE_HEADERS),
         ),
-        (*OF_WRITE, *OF_PUT),
-        query=_OF_PUT,
-        headers=HEADERS,
-        body=_VALUE,
+        (*WRITE_PROBLEMS, *PUT_PROBLEMS),
+        query=_PUT_PARAMETERS,
+        headers=REQUEST_HEADERS,
+        body=_VALUE_BODY,
     ),
     Route(
         "DELETE",
         "/v1/kv/{key}",
-        Data(kv.delete, Scope.KEY, Kind.KV),
+        DataAdapter(kv.delete, TargetScope.KEY, Kind.KV),
         WRITE,
         "Delete a last-write-wins key",
-        (Good(202, SPREADING, WRITTEN), Good(204, "The key was deleted, or did not exist", WRITTEN)),
-        OF_WRITE,
-        query=_OF_DELETE,
-        headers=HEADERS,
+        (
+            ResponseSpec(202, ACKS_PENDING, WRITE_HEADERS),
+            ResponseSpec(204, "The key was deleted, or did not exist", WRITE_HEADERS),
+        ),
+        WRITE_PROBLEMS,
+        query=_DELETE_PARAMETERS,
+        headers=REQUEST_HEADERS,
     ),
     Route(
         "POST",
         "/v1/kv/{key}",
-        Data(counters_and_ttl.post, Scope.KEY, Kind.KV),
+        DataAdapter(counters_and_ttl.post, TargetScope.KEY, Kind.KV),
         WRITE,
         "Increment a counter, or reset the TTL of a key",
         (
-            Good(200, "With `add`, the new value of the counter on this node", _CHANGED, "text/plain", ""),
-            Good(202, SPREADING, _CHANGED),
-            Good(204, "With only `ttl`, the TTL was reset and the value is unchanged", _CHANGED),
+            ResponseSpec(
+                200,
+                "With `add`, the new value of the counter on this node",
+                _UPDATE_HEADERS,
+                "text/plain",
+                "",
+            ),
+            ResponseSpec(202, ACKS_PENDING, _UPDATE_HEADERS),
+            ResponseSpec(
+                204, "With only `ttl`, the TTL was reset and the value is unchanged", _UPDATE_HEADERS
+            ),
         ),
-        (*OF_CHANGE, *OF_BODY, Problem.BAD_TTL, Problem.NOT_FOUND, Problem.METHOD_NOT_ALLOWED),
-        query=("add", *_OF_PUT),
-        headers=(*HEADERS, counters_and_ttl.IDEMPOTENCY_HEADER),
+        (*UPDATE_PROBLEMS, *BODY_PROBLEMS, Problem.BAD_TTL, Problem.NOT_FOUND, Problem.METHOD_NOT_ALLOWED),
+        query=("add", *_PUT_PARAMETERS),
+        headers=(*REQUEST_HEADERS, counters_and_ttl.IDEMPOTENCY_HEADER),
     ),
-    *reading(
+    *get_and_head(
         "/v1/mv/{key}",
-        Data(mv.get, Scope.KEY, Kind.MV),
+        DataAdapter(mv.get, TargetScope.KEY, Kind.MV),
         READ,
         "Read or watch a multi-value key",
-        Good(
+        ResponseSpec(
             200,
             "The key has one value, which is returned in the format that `Accept` selects",
-            _SHOWN_MV,
+            _MV_READ_HEADERS,
             "*/*",
             "",
         ),
-        _WATCHED,
-        Good(300, "The key has several concurrent values", _SHOWN_MV, "application/json", "Siblings"),
-        Good(300, "The key has several concurrent values", _SHOWN_MV, "multipart/mixed", ""),
-        Good(304, "The version matches `If-None-Match`", _SHOWN_MV),
-        Good(
+        _WATCH_RESPONSE,
+        ResponseSpec(
+            300, "The key has several concurrent values", _MV_READ_HEADERS, "application/json", "Siblings"
+        ),
+        ResponseSpec(300, "The key has several concurrent values", _MV_READ_HEADERS, "multipart/mixed", ""),
+        ResponseSpec(304, "The version matches `If-None-Match`", _MV_READ_HEADERS),
+        ResponseSpec(
             404,
             "The key has no value on this node. `Kv-Deleted` is set if it was deleted",
-            (*_CONTEXT, "Kv-Deleted"),
+            (*_CONTEXT_HEADERS, "Kv-Deleted"),
         ),
-        problems=(*OF_READ, Problem.BAD_CONTEXT, Problem.NOT_ACCEPTABLE),
-        query=_OF_READ,
-        headers=("Accept", *_MV_HEADERS),
+        problems=(*READ_PROBLEMS, Problem.BAD_CONTEXT, Problem.NOT_ACCEPTABLE),
+        query=_READ_PARAMETERS,
+        headers=("Accept", *_MV_REQUEST_HEADERS),
     ),
     Route(
         "PUT",
         "/v1/mv/{key}",
-        Data(mv.put, Scope.KEY, Kind.MV),
+        DataAdapter(mv.put, TargetScope.KEY, Kind.MV),
         WRITE,
         "Write a multi-value key",
         (
-            Good(201, "The key was created", _MV_WRITTEN),
-            Good(202, SPREADING, _MV_WRITTEN),
-            Good(204, "The key already had a value", _MV_WRITTEN),
+            ResponseSpec(201, "The key was created", _MV_WRITE_HEADERS),
+            ResponseSpec(202, ACKS_PENDING, _MV_WRITE_HEADERS),
+            ResponseSpec(204, "The key already had a value", _MV_WRITE_HEADERS),
         ),
-        (*OF_MV_WRITE, *OF_PUT),
-        query=_OF_PUT,
-        headers=_MV_HEADERS,
-        body=_VALUE,
+        (*MV_WRITE_PROBLEMS, *PUT_PROBLEMS),
+        query=_PUT_PARAMETERS,
+        headers=_MV_REQUEST_HEADERS,
+        body=_VALUE_BODY,
     ),
     Route(
         "DELETE",
         "/v1/mv/{key}",
-        Data(mv.delete, Scope.KEY, Kind.MV),
+        DataAdapter(mv.delete, TargetScope.KEY, Kind.MV),
         WRITE,
         "Delete the values of a multi-value key that the context covers, or without one, all on this node",
-        (Good(202, SPREADING, _MV_WRITTEN), Good(204, "The values were deleted", _MV_WRITTEN)),
-        OF_MV_WRITE,
-        query=_OF_DELETE,
-        headers=_MV_HEADERS,
+        (
+            ResponseSpec(202, ACKS_PENDING, _MV_WRITE_HEADERS),
+            ResponseSpec(204, "The values were deleted", _MV_WRITE_HEADERS),
+        ),
+        MV_WRITE_PROBLEMS,
+        query=_DELETE_PARAMETERS,
+        headers=_MV_REQUEST_HEADERS,
     ),
-    *_many("/v1/kv", Kind.KV, "last-write-wins keys"),
-    *_many("/v1/mv", Kind.MV, "multi-value keys", ("conflicts",)),
-    *reading(
+    *_range_routes("/v1/kv", Kind.KV, "last-write-wins keys"),
+    *_range_routes("/v1/mv", Kind.MV, "multi-value keys", ("conflicts",)),
+    *get_and_head(
         "/v1/keys",
-        Data(browsing.get),
+        DataAdapter(key_browser.get),
         READ,
         "List or search the keys of all data types, with size and expiry time",
-        Good(200, "One page of keys", schema="KeyPage"),
+        ResponseSpec(200, "One page of keys", schema="KeyPage"),
         problems=(
             Problem.BAD_PARAMETER,
             Problem.BAD_CURSOR,
@@ -209,35 +251,35 @@ OF_KEYS: tuple[Route, ...] = (
             Problem.INCOMPLETE,
             Problem.ROW_UNREADABLE,
         ),
-        query=browsing.PARAMETERS,
+        query=key_browser.PARAMETERS,
     ),
     Route(
         "POST",
         "/v1/batch",
-        Data(batch.post),
+        DataAdapter(handler.post),
         ANY_ACCOUNT,
         "Run a batch of operations, one per JSON line; permissions are checked for each operation",
         (
-            Good(
+            ResponseSpec(
                 200,
                 "One result per line, in request order, followed by the session token if there is one",
                 (),
-                LINES_MEDIA,
+                JSON_LINES_TYPE,
                 "",
             ),
         ),
-        (*OF_BODY, Problem.NOT_READY, Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.BEHIND),
-        query=(max_wait.PARAMETER,),
-        headers=(HEADER, counters_and_ttl.IDEMPOTENCY_HEADER),
-        body=(LINES_MEDIA, "Lines"),
+        (*BODY_PROBLEMS, Problem.NOT_READY, Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.BEHIND),
+        query=(query.MAX_WAIT_PARAMETER,),
+        headers=(SESSION_HEADER, counters_and_ttl.IDEMPOTENCY_HEADER),
+        body=(JSON_LINES_TYPE, "Lines"),
     ),
     Route(
         "POST",
         "/v1/rewinds",
-        with_query(rewind_report.post),
+        admin_endpoint_with_query(rewind_report.post),
         ANY_ACCOUNT,
         "Record a rewind in the node's log; requires write permission on at least one prefix",
-        (Good(204, "The rewind was logged"),),
+        (ResponseSpec(204, "The rewind was logged"),),
         (Problem.BAD_PARAMETER, Problem.MISSING_RIGHT),
         query=rewind_report.PARAMETERS,
     ),

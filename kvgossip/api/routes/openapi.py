@@ -9,14 +9,14 @@ import re
 from collections.abc import Iterable, Mapping
 
 import kvgossip
-from kvgossip.api.http.cors import READING
+from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.response import Json
 from kvgossip.api.routes.openapi_components import HEADERS, PARAMETERS, SCHEMAS, SECURITY_SCHEMES
 from kvgossip.api.routes.route import Route
-from kvgossip.api.session import HEADER
+from kvgossip.api.session import SESSION_HEADER
 
-_ALWAYS = (
+_COMMON_HEADERS = (
     "Cache-Control",
     "X-Content-Type-Options",
     "Content-Security-Policy",
@@ -27,9 +27,9 @@ _ALWAYS = (
     "Access-Control-Allow-Origin",
     "Access-Control-Expose-Headers",
 )
-_ON_PROBLEM = {"Kv-Context", "Retry-After", "Allow", "Accept-Encoding", "WWW-Authenticate"}
+_PROBLEM_HEADERS = {"Kv-Context", "Retry-After", "Allow", "Accept-Encoding", "WWW-Authenticate"}
 
-_CONNECTION = (
+_COMMON_PROBLEMS = (
     Problem.BAD_REQUEST,
     Problem.BAD_TARGET,
     Problem.UNKNOWN_PARAMETER,
@@ -42,10 +42,10 @@ _CONNECTION = (
     Problem.HTTP_VERSION,
 )
 """The problems that any request may be answered with."""
-_OF_ACCOUNTS = (Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST)
-_IN_PATH = re.compile(r"{(\w+)}")
-_IS_OF_KEYS = re.compile(r"/v1/(kv|mv|set|map|keys|batch|history|revert)\b")
-_OF_MANY = {"GET": "list", "HEAD": "headOfList", "DELETE": "deleteMany"}
+_AUTH_PROBLEMS = (Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST)
+_PATH_PARAMETER = re.compile(r"{(\w+)}")
+_DATA_PATH = re.compile(r"/v1/(kv|mv|set|map|keys|batch|history|revert)\b")
+_RANGE_VERBS = {"GET": "list", "HEAD": "headOfList", "DELETE": "deleteMany"}
 """What the methods do with ``/v1/kv`` and its like."""
 
 
@@ -72,66 +72,70 @@ def encode(routes: Iterable[Route]) -> bytes:
     return json.dumps(document(routes), separators=(",", ":")).encode() + b"\n"
 
 
-def name_of(route: Route) -> str:
+def operation_id(route: Route) -> str:
     """What generated clients call it: ``getKv``, ``listKv``, ``postClusterForget``."""
-    words = re.findall(r"[a-z]+", _IN_PATH.sub("", route.path.removeprefix("/v1")))
-    is_of_many = route.path in ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map")
-    method = _OF_MANY[route.method] if is_of_many else route.method.lower()
+    words = re.findall(r"[a-z]+", _PATH_PARAMETER.sub("", route.path.removeprefix("/v1")))
+    is_range = route.path in ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map")
+    method = _RANGE_VERBS[route.method] if is_range else route.method.lower()
     if re.fullmatch(r"/v1/(history|revert)/[km]v", route.path):
         words.append("prefix")
     return method + "".join(word.capitalize() for word in words)
 
 
 def _operation(route: Route) -> Json:
-    names = (*_IN_PATH.findall(route.path), *route.headers, *route.query)
-    shown: dict[str, Json] = {
+    names = (*_PATH_PARAMETER.findall(route.path), *route.headers, *route.query)
+    operation: dict[str, Json] = {
         "summary": route.summary,
-        "operationId": name_of(route),
-        "tags": ["keys" if _IS_OF_KEYS.match(route.path) else "operators"],
+        "operationId": operation_id(route),
+        "tags": ["keys" if _DATA_PATH.match(route.path) else "operators"],
         "security": _security(route),
         "parameters": [PARAMETERS[name] for name in names],
         "responses": _responses(route),
     }
     if route.body is not None:
         media, schema = route.body
-        shown["requestBody"] = {"required": True, "content": {media: _schema(schema)}}
-    return shown
+        operation["requestBody"] = {"required": True, "content": {media: _schema(schema)}}
+    return operation
 
 
 def _security(route: Route) -> Json:
     """Any of the schemes, each with the rights that are needed. Without a list, nobody asks."""
-    if route.rights is None:
+    if route.permissions is None:
         return []
-    return [{scheme: [act.value for act in route.rights]} for scheme in SECURITY_SCHEMES]
+    return [{scheme: [action.value for action in route.permissions]} for scheme in SECURITY_SCHEMES]
 
 
 def _responses(route: Route) -> Json:
-    texts: dict[int, list[str]] = {}
+    descriptions: dict[int, list[str]] = {}
     headers: dict[int, set[str]] = {}
     content: dict[int, dict[str, Json]] = {}
-    for good in route.good:
-        texts.setdefault(good.status, []).append(good.description)
-        headers.setdefault(good.status, set()).update(good.headers)
-        if good.schema is not None:
-            content.setdefault(good.status, {})[good.media] = _schema(good.schema)
-    refusals = [] if route.method in READING else [Problem.FOREIGN_PAGE]
-    if route.rights is not None:
-        refusals += _OF_ACCOUNTS
-    if route.rights:
-        refusals.append(Problem.MISSING_RIGHT)
-    for problem in (*_CONNECTION, *refusals, *route.problems):
-        texts.setdefault(problem.status, []).append(problem.type)
-        headers.setdefault(problem.status, set()).update(_ON_PROBLEM)
+    for spec in route.responses:
+        descriptions.setdefault(spec.status, []).append(spec.description)
+        headers.setdefault(spec.status, set()).update(spec.headers)
+        if spec.schema is not None:
+            content.setdefault(spec.status, {})[spec.media] = _schema(spec.schema)
+    access_problems = [] if route.method in SAFE_METHODS else [Problem.FOREIGN_PAGE]
+    if route.permissions is not None:
+        access_problems += _AUTH_PROBLEMS
+    if route.permissions:
+        access_problems.append(Problem.MISSING_RIGHT)
+    for problem in (*_COMMON_PROBLEMS, *access_problems, *route.problems):
+        descriptions.setdefault(problem.status, []).append(problem.type)
+        headers.setdefault(problem.status, set()).update(_PROBLEM_HEADERS)
         if route.method != "HEAD":
             content.setdefault(problem.status, {})["application/problem+json"] = _schema("Problem")
-    in_all = {*_ALWAYS, HEADER, "Set-Cookie"} if HEADER in route.headers else _ALWAYS
+    common_headers = (
+        {*_COMMON_HEADERS, SESSION_HEADER, "Set-Cookie"}
+        if SESSION_HEADER in route.headers
+        else _COMMON_HEADERS
+    )
     return {
         str(status): {
-            "description": "\n\n".join(dict.fromkeys(texts[status])),
-            "headers": {name: _header(name) for name in sorted({*headers[status], *in_all})},
+            "description": "\n\n".join(dict.fromkeys(descriptions[status])),
+            "headers": {name: _header(name) for name in sorted({*headers[status], *common_headers})},
             **({"content": content[status]} if status in content else {}),
         }
-        for status in sorted(texts)
+        for status in sorted(descriptions)
     }
 
 

@@ -13,10 +13,10 @@ from kvgossip.model.aggregate import METRICS
 from kvgossip.model.history.policy import VERSIONS_DEFAULT, VERSIONS_MAX
 from kvgossip.model.history.record import Source
 from kvgossip.model.member import NODE_NAME_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX
-from kvgossip.node.history.reader import State
+from kvgossip.node.history.reader import VersionState
 from kvgossip.node.interface.status import LagReason
 from kvgossip.service.caller import STALENESS_S_MAX
-from kvgossip.service.history.revert_plan import Action
+from kvgossip.service.history.revert_plan import RevertAction
 from kvgossip.service.key_browser import FOLDER
 from kvgossip.service.validation import TTL_S_MAX
 
@@ -78,7 +78,7 @@ def _query(name: str, description: str, schema: Json) -> Json:
     return {"name": name, "in": "query", "description": description, "schema": schema}
 
 
-def _in_path(name: str, description: str, schema: Json) -> Json:
+def _path_parameter(name: str, description: str, schema: Json) -> Json:
     return {"name": name, "in": "path", "required": True, "description": description, "schema": schema}
 
 
@@ -87,12 +87,12 @@ def _request_header(name: str, description: str) -> Json:
 
 
 PARAMETERS: Mapping[str, Json] = {
-    "key": _in_path(
+    "key": _path_parameter(
         "key",
         f"1 to {KEY_BYTES_MAX} bytes of UTF-8, percent-encoded. A '/' need not be encoded",
         {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
     ),
-    "node": _in_path(
+    "node": _path_parameter(
         "node",
         "The name or replica ID of a node or, for a join, its peer address as host:port",
         {"type": "string", "minLength": 1, "maxLength": NODE_NAME_CHARS_MAX},
@@ -116,7 +116,7 @@ PARAMETERS: Mapping[str, Json] = {
         {"type": "number", "exclusiveMinimum": 0, "maximum": TTL_S_MAX},
     ),
     "add": _query("add", "The amount of the increment, which may be negative", {"type": "integer"}),
-    "name": _in_path(
+    "name": _path_parameter(
         "name",
         "The name of the set or map, percent-encoded. A '/' need not be encoded",
         {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX, "pattern": "^[^\\u0000]+$"},
@@ -218,7 +218,7 @@ PARAMETERS: Mapping[str, Json] = {
         "Select only keys of this data type; `kv` includes counters",
         {"type": "string", "enum": list(KINDS)},
     ),
-    "dot": _in_path(
+    "dot": _path_parameter(
         "dot",
         "The ID of a write, from the Kv-Dot header",
         {"type": "string", "pattern": "^[0-9a-f]{16}-[1-9][0-9]{0,18}$"},
@@ -253,10 +253,10 @@ _CURSOR: Json = {"type": ["string", "null"]}
 _OPTIONAL_STRING = _CURSOR
 _POLICY: Json = {"anyOf": [{"$ref": "#/components/schemas/Policy"}, {"type": "null"}]}
 _NUMBER: Json = {"type": "number"}
-_MEASURED: Json = {"type": ["number", "null"]}
+_OPTIONAL_NUMBER: Json = {"type": ["number", "null"]}
 """A number that this node may not have measured."""
-_ESTIMATED: Json = {"type": ["integer", "null"]}
-_CONTENT: dict[str, Json] = {"value": _STRING, "value_base64": _STRING, "expires_ms": _INTEGER}
+_OPTIONAL_INTEGER: Json = {"type": ["integer", "null"]}
+_VALUE_FIELDS: dict[str, Json] = {"value": _STRING, "value_base64": _STRING, "expires_ms": _INTEGER}
 """The fields of a value: one of the first two, and the third if it expires."""
 SCHEMAS: Mapping[str, Json] = {
     "Bytes": {
@@ -291,8 +291,8 @@ SCHEMAS: Mapping[str, Json] = {
     "Item": _object(
         {"key": _STRING, "etag": _STRING, "size": _INTEGER, "type": _STRING},
         siblings=_INTEGER,
-        **_CONTENT,
-        values={"type": "array", "items": _object({"type": _STRING, "dot": _STRING}, **_CONTENT)},
+        **_VALUE_FIELDS,
+        values={"type": "array", "items": _object({"type": _STRING, "dot": _STRING}, **_VALUE_FIELDS)},
         context=_STRING,
         problem={"$ref": "#/components/schemas/Problem"},
     ),
@@ -340,7 +340,7 @@ SCHEMAS: Mapping[str, Json] = {
         {
             **dict.fromkeys(("key", "version", "stamp"), _STRING),
             "time_ms": _INTEGER,
-            "state": {"enum": [state.value for state in State]},
+            "state": {"enum": [state.value for state in VersionState]},
             "source": {"enum": [source.name.lower() for source in Source]},
             "node": _OPTIONAL_STRING,
             "account": _OPTIONAL_STRING,
@@ -351,7 +351,7 @@ SCHEMAS: Mapping[str, Json] = {
         type=_STRING,
         size=_INTEGER,
         purged=_FLAG,
-        **_CONTENT,
+        **_VALUE_FIELDS,
     ),
     "Reverted": _object(
         {
@@ -359,7 +359,11 @@ SCHEMAS: Mapping[str, Json] = {
             "keys": {
                 "type": "array",
                 "items": _object(
-                    {"key": _STRING, "action": {"enum": [one.value for one in Action]}, "versions": _STRINGS},
+                    {
+                        "key": _STRING,
+                        "action": {"enum": [action.value for action in RevertAction]},
+                        "versions": _STRINGS,
+                    },
                     unrecorded=_FLAG,
                 ),
             },
@@ -380,20 +384,20 @@ SCHEMAS: Mapping[str, Json] = {
             "troubles": _STRINGS,
             "root": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
             "entries": _INTEGER,
-            "staleness_ms": _MEASURED,
+            "staleness_ms": _OPTIONAL_NUMBER,
             "lag": {"anyOf": [{"$ref": "#/components/schemas/Lag"}, {"type": "null"}]},
         }
     ),
     "Lag": _object(
         {
             "reason": {"enum": [reason.value for reason in LagReason]},
-            "missing_entries": _ESTIMATED,
-            "missing_bytes": _ESTIMATED,
+            "missing_entries": _OPTIONAL_INTEGER,
+            "missing_bytes": _OPTIONAL_INTEGER,
             "received_entries": _INTEGER,
             "received_bytes": _INTEGER,
             "entries_per_s": _NUMBER,
             "bytes_per_s": _INTEGER,
-            "remaining_ms": _ESTIMATED,
+            "remaining_ms": _OPTIONAL_INTEGER,
             "stalled_ms": _INTEGER,
         }
     ),
@@ -411,9 +415,9 @@ SCHEMAS: Mapping[str, Json] = {
             "is_fit": _FLAG,
             "troubles": {"type": "array", "items": _STRING},
             "phi": {"type": "number"},
-            "round_trip_ms": _MEASURED,
-            "link_round_trip_ms": _MEASURED,
-            "heard_ms_ago": _MEASURED,
+            "round_trip_ms": _OPTIONAL_NUMBER,
+            "link_round_trip_ms": _OPTIONAL_NUMBER,
+            "heard_ms_ago": _OPTIONAL_NUMBER,
             "is_linked": {"type": ["boolean", "null"]},
             "link_trouble": _STRING,
             "link_compression": {"enum": ["deflate", "none", None]},

@@ -2,7 +2,7 @@
 
 from kvgossip.api.http.problem import Problem
 
-OF_KEY = (
+KEY_PROBLEMS = (
     Problem.BAD_KEY,
     Problem.NOT_READY,
     Problem.INCOMPLETE,
@@ -12,11 +12,11 @@ OF_KEY = (
     Problem.BAD_PARAMETER,
     Problem.BEHIND,
 )
-OF_WATCH = (Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.TOO_MANY_WATCHES)
-OF_READ = (*OF_KEY, Problem.NOT_FOUND, Problem.ROW_UNREADABLE, Problem.STALE, *OF_WATCH)
-OF_BODY = (Problem.REQUEST_TIMEOUT, Problem.UNKNOWN_EXPECTATION, Problem.CONTENT_ENCODING)
-OF_WRITE = (
-    *OF_KEY,
+WATCH_PROBLEMS = (Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.TOO_MANY_WATCHES)
+READ_PROBLEMS = (*KEY_PROBLEMS, Problem.NOT_FOUND, Problem.ROW_UNREADABLE, Problem.STALE, *WATCH_PROBLEMS)
+BODY_PROBLEMS = (Problem.REQUEST_TIMEOUT, Problem.UNKNOWN_EXPECTATION, Problem.CONTENT_ENCODING)
+WRITE_PROBLEMS = (
+    *KEY_PROBLEMS,
     Problem.BAD_CONTEXT,
     Problem.STAMPS_EXHAUSTED,
     Problem.OVERLOADED,
@@ -26,9 +26,15 @@ OF_WRITE = (
     Problem.OUTCOME_UNKNOWN,
     Problem.ROW_UNREADABLE,
 )
-OF_MV_WRITE = (*OF_WRITE, Problem.TOO_MANY_SIBLINGS, Problem.ENTRY_TOO_LARGE)
-OF_PUT = (*OF_BODY, Problem.BAD_PARAMETER, Problem.BAD_TTL, Problem.VALUE_TOO_LARGE, Problem.BAD_CONTENT_TYPE)
-OF_LIST = (
+MV_WRITE_PROBLEMS = (*WRITE_PROBLEMS, Problem.TOO_MANY_SIBLINGS, Problem.ENTRY_TOO_LARGE)
+PUT_PROBLEMS = (
+    *BODY_PROBLEMS,
+    Problem.BAD_PARAMETER,
+    Problem.BAD_TTL,
+    Problem.VALUE_TOO_LARGE,
+    Problem.BAD_CONTENT_TYPE,
+)
+LIST_PROBLEMS = (
     Problem.BAD_PARAMETER,
     Problem.BAD_CURSOR,
     Problem.INCOMPLETE,
@@ -36,6 +42,12 @@ OF_LIST = (
     Problem.ROW_UNREADABLE,
     Problem.STALE,
     Problem.BEHIND,
-    *OF_WATCH,
+    *WATCH_PROBLEMS,
 )
-OF_CHANGE = (*OF_WRITE, Problem.NOT_A_NUMBER, Problem.OUT_OF_RANGE, Problem.KEY_REUSED, Problem.OLD_MEMBER)
+UPDATE_PROBLEMS = (
+    *WRITE_PROBLEMS,
+    Problem.NOT_A_NUMBER,
+    Problem.OUT_OF_RANGE,
+    Problem.KEY_REUSED,
+    Problem.OLD_MEMBER,
+)

@@ -9,20 +9,20 @@ from typing import Protocol
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.service.service import Service
 
-READ, WRITE, OBSERVE, OPERATE = (Act.READ,), (Act.WRITE,), (Act.OBSERVE,), (Act.OPERATE,)
-ANY_ACCOUNT: tuple[Act, ...] = ()
-NOBODY_ASKS = None
+READ, WRITE, OBSERVE, OPERATE = (Action.READ,), (Action.WRITE,), (Action.OBSERVE,), (Action.OPERATE,)
+ANY_ACCOUNT: tuple[Action, ...] = ()
+PUBLIC = None
 """For what everybody may see, under whatever name they call the node."""
 
 
 class Adapter(Protocol):
     """How a request reaches its handler (``api/routes/adapters.py``)."""
 
-    async def answer(
-        self, service: Service, route: "Route", request: Request, rest: str, text: str
+    async def dispatch(
+        self, service: Service, route: "Route", request: Request, path_suffix: str, raw_query: str
     ) -> Response:
         """``rest`` is what follows the prefix of the path, and ``text`` the query; both as they were sent.
 
@@ -32,7 +32,7 @@ class Adapter(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Good:
+class ResponseSpec:
     """An answer that is not a problem. ``schema`` is None without a body, and empty for any bytes."""
 
     status: int
@@ -50,10 +50,10 @@ class Route:
     path: str
     """With a name in braces where the path of a request has that of a key, a member or a write."""
     adapter: Adapter
-    rights: tuple[Act, ...] | None
+    permissions: tuple[Action, ...] | None
     """What an account needs for it: all of these, for the key or the prefix that the request names."""
     summary: str
-    good: tuple[Good, ...]
+    responses: tuple[ResponseSpec, ...]
     problems: tuple[Problem, ...] = ()
     """Those that only some routes have. ``api/routes/openapi.py`` adds the others."""
     query: tuple[str, ...] = ()
@@ -69,19 +69,29 @@ class Route:
         return self.path.partition("{")[0]
 
 
-def reading(
+def get_and_head(
     path: str,
     adapter: Adapter,
-    rights: tuple[Act, ...] | None,
+    permissions: tuple[Action, ...] | None,
     summary: str,
-    *good: Good,
+    *responses: ResponseSpec,
     problems: tuple[Problem, ...] = (),
     query: tuple[str, ...] = (),
     headers: tuple[str, ...] = (),
 ) -> tuple[Route, Route]:
     """GET, and HEAD with the same answer but no body."""
-    bare = tuple(Good(g.status, g.description, g.headers) for g in good)
+    without_body = tuple(ResponseSpec(spec.status, spec.description, spec.headers) for spec in responses)
     return (
-        Route("GET", path, adapter, rights, summary, good, problems, query, headers),
-        Route("HEAD", path, adapter, rights, f"{summary} (headers only)", bare, problems, query, headers),
+        Route("GET", path, adapter, permissions, summary, responses, problems, query, headers),
+        Route(
+            "HEAD",
+            path,
+            adapter,
+            permissions,
+            f"{summary} (headers only)",
+            without_body,
+            problems,
+            query,
+            headers,
+        ),
     )

@@ -9,20 +9,20 @@ from dataclasses import dataclass
 from functools import cache
 
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import Answer
+from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.routes import openapi
-from kvgossip.api.routes.adapters import plain
-from kvgossip.api.routes.admin import OF_OPERATORS
-from kvgossip.api.routes.collections import OF_COLLECTIONS
-from kvgossip.api.routes.history import OF_HISTORY
-from kvgossip.api.routes.keys import OF_KEYS
-from kvgossip.api.routes.route import ANY_ACCOUNT, Good, Route, reading
-from kvgossip.api.routes.ui import OF_PAGES
+from kvgossip.api.routes.adapters import admin_endpoint
+from kvgossip.api.routes.admin import ADMIN_ROUTES
+from kvgossip.api.routes.collections import COLLECTION_ROUTES
+from kvgossip.api.routes.history import HISTORY_ROUTES
+from kvgossip.api.routes.keys import KEY_ROUTES
+from kvgossip.api.routes.route import ANY_ACCOUNT, ResponseSpec, Route, get_and_head
+from kvgossip.api.routes.ui import UI_ROUTES
 from kvgossip.runtime.node import Node
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Resource:
     """A path, or a prefix that a name follows, with the route of each method."""
 
     label: str
@@ -30,51 +30,51 @@ class Place:
     routes: Mapping[str, Route]
 
 
-async def _describe(node: Node, request: Request) -> Answer:
-    return Answer(200, {"Content-Type": "application/json"}, _description())
+async def _get_openapi(node: Node, request: Request) -> BufferedResponse:
+    return BufferedResponse(200, {"Content-Type": "application/json"}, _encoded_openapi())
 
 
 @cache
-def _description() -> bytes:
-    return openapi.encode(TABLE)
+def _encoded_openapi() -> bytes:
+    return openapi.encode(ROUTES)
 
 
-TABLE: tuple[Route, ...] = (
-    *OF_KEYS,
-    *OF_COLLECTIONS,
-    *OF_HISTORY,
-    *OF_OPERATORS,
-    *OF_PAGES,
-    *reading(
+ROUTES: tuple[Route, ...] = (
+    *KEY_ROUTES,
+    *COLLECTION_ROUTES,
+    *HISTORY_ROUTES,
+    *ADMIN_ROUTES,
+    *UI_ROUTES,
+    *get_and_head(
         "/openapi.json",
-        plain(_describe),
+        admin_endpoint(_get_openapi),
         ANY_ACCOUNT,
         "Get this OpenAPI document",
-        Good(200, "The OpenAPI document", schema="Object"),
+        ResponseSpec(200, "The OpenAPI document", schema="Object"),
     ),
 )
 
 
-def _places(routes: Iterable[Route]) -> dict[str, Place]:
-    found: dict[str, dict[str, Route]] = {}
+def _group_by_path(routes: Iterable[Route]) -> dict[str, Resource]:
+    by_path: dict[str, dict[str, Route]] = {}
     for route in routes:
-        found.setdefault(route.prefix, {})[route.method] = route
-    return {label: Place(label, methods) for label, methods in found.items()}
+        by_path.setdefault(route.prefix, {})[route.method] = route
+    return {label: Resource(label, methods) for label, methods in by_path.items()}
 
 
-EXACT = _places(route for route in TABLE if route.path == route.prefix)
-NAMED = _places(route for route in TABLE if route.path != route.prefix)
-METHODS = frozenset(route.method for route in TABLE)
-NOWHERE = Place("other", {})
+BY_EXACT_PATH = _group_by_path(route for route in ROUTES if route.path == route.prefix)
+BY_PREFIX = _group_by_path(route for route in ROUTES if route.path != route.prefix)
+METHODS = frozenset(route.method for route in ROUTES)
+UNKNOWN_RESOURCE = Resource("other", {})
 """For unknown paths. Clients cannot invent labels."""
 
 
-def find_place(path: str) -> Place:
+def find_resource(path: str) -> Resource:
     """What ``path`` means, which has no query; ``NOWHERE`` if there is nothing."""
-    place = EXACT.get(path)
-    if place is not None:
-        return place
-    for prefix, named in NAMED.items():
+    resource = BY_EXACT_PATH.get(path)
+    if resource is not None:
+        return resource
+    for prefix, candidate in BY_PREFIX.items():
         if path.startswith(prefix):
-            return named
-    return NOWHERE
+            return candidate
+    return UNKNOWN_RESOURCE

@@ -1,28 +1,28 @@
 """The routes of the pages for people with a browser. They hold nothing, so everybody may have them."""
 
-from kvgossip.api.routes.adapters import Handler, plain
-from kvgossip.api.routes.route import NOBODY_ASKS, Good, Route, reading
-from kvgossip.api.ui import handlers as pages
+from kvgossip.api.routes.adapters import Handler, admin_endpoint
+from kvgossip.api.routes.route import PUBLIC, ResponseSpec, Route, get_and_head
+from kvgossip.api.ui import handlers
 
 _HEADERS = ("ETag", "Referrer-Policy")
 
 
-def _page(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
-    shown = Good(200, "The HTML page", _HEADERS, "text/html", "")
-    same = Good(304, "The cached page is still current", _HEADERS)
-    return reading(path, plain(handler), NOBODY_ASKS, summary, shown, same)
+def _page_routes(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
+    ok = ResponseSpec(200, "The HTML page", _HEADERS, "text/html", "")
+    not_modified = ResponseSpec(304, "The cached page is still current", _HEADERS)
+    return get_and_head(path, admin_endpoint(handler), PUBLIC, summary, ok, not_modified)
 
 
-OF_PAGES: tuple[Route, ...] = (
-    *reading(
+UI_ROUTES: tuple[Route, ...] = (
+    *get_and_head(
         "/",
-        plain(pages.home),
-        NOBODY_ASKS,
+        admin_endpoint(handlers.home),
+        PUBLIC,
         "Redirect to the web UI",
-        Good(303, "A redirect to /ui", ("Location",), "text/plain", ""),
+        ResponseSpec(303, "A redirect to /ui", ("Location",), "text/plain", ""),
     ),
-    *_page("/ui", pages.operators, "Serve the web UI"),
-    *_page(
-        "/ui/lab", pages.laboratory, "Serve the lab, which visualizes replication (requires --allow-faults)"
+    *_page_routes("/ui", handlers.dashboard, "Serve the web UI"),
+    *_page_routes(
+        "/ui/lab", handlers.lab, "Serve the lab, which visualizes replication (requires --allow-faults)"
     ),
 )

@@ -15,10 +15,10 @@ from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
-FOLDER = Path(__file__).parent
-_PART = re.compile(r'<script src="([\w.]+)"></script>|<link rel="stylesheet" href="([\w.]+)">')
+ASSET_DIRECTORY = Path(__file__).parent
+_ASSET_TAG = re.compile(r'<script src="([\w.]+)"></script>|<link rel="stylesheet" href="([\w.]+)">')
 _INLINE = re.compile(r"<(script|style)>(.*?)</\1>", re.DOTALL)
-_POLICY = (
+_CSP_TEMPLATE = (
     "default-src 'none'; script-src {script}; style-src {style}; connect-src {asked}; img-src data:;"
     " base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
     " require-trusted-types-for 'script'; trusted-types 'none'"
@@ -35,20 +35,22 @@ class Document:
 
 
 @cache
-def read_document(name: str, *, asked: str, facts: tuple[str, ...] = ()) -> Document:
+def build_document(name: str, *, connect_src: str, features: tuple[str, ...] = ()) -> Document:
     """Put a page together. ``asked``: the origins that its scripts may talk to, as a policy names them.
 
     ``facts`` of this node are set for its scripts: ``accounts``, ``laboratory``.
     """
-    text = _PART.sub(_read_part, (FOLDER / name).read_text("utf-8"))
-    marks = "".join(f' data-{fact}="1"' for fact in facts)
-    text = text.replace('<html lang="en">', f'<html lang="en"{marks}>', 1)
+    text = _ASSET_TAG.sub(_inline_asset, (ASSET_DIRECTORY / name).read_text("utf-8"))
+    attributes = "".join(f' data-{feature}="1"' for feature in features)
+    text = text.replace('<html lang="en">', f'<html lang="en"{attributes}>', 1)
     hashes: dict[str, list[str]] = {"script": [], "style": []}
     for tag, code in _INLINE.findall(text):
         hashes[tag].append(f"'sha256-{b64encode(sha256(code.encode()).digest()).decode()}'")
     body = text.encode()
     etag = f'"{sha256(body).hexdigest()[:32]}"'
-    policy = _POLICY.format(asked=asked, **{tag: " ".join(found) for tag, found in hashes.items()})
+    policy = _CSP_TEMPLATE.format(
+        asked=connect_src, **{tag: " ".join(sources) for tag, sources in hashes.items()}
+    )
     headers = {
         "Content-Type": "text/html; charset=utf-8",
         "Content-Security-Policy": policy,
@@ -58,7 +60,7 @@ def read_document(name: str, *, asked: str, facts: tuple[str, ...] = ()) -> Docu
     return Document(body, etag, headers)
 
 
-def _read_part(found: re.Match[str]) -> str:
-    script, style = found.groups()
+def _inline_asset(match: re.Match[str]) -> str:
+    script, style = match.groups()
     tag = "script" if script else "style"
-    return f"<{tag}>\n{(FOLDER / (script or style)).read_text('utf-8')}</{tag}>"
+    return f"<{tag}>\n{(ASSET_DIRECTORY / (script or style)).read_text('utf-8')}</{tag}>"

@@ -6,46 +6,51 @@ their reader.
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import FOR_BROWSERS, Answer, lines_of
-from kvgossip.api.ui.document import Document, read_document
+from kvgossip.api.http.response import SECURITY_HEADERS, BufferedResponse, format_headers
+from kvgossip.api.ui.document import Document, build_document
 from kvgossip.runtime.node import Node
 
-_SANDBOX = "Content-Security-Policy"
-_SANDBOX_LINE = lines_of({_SANDBOX: FOR_BROWSERS[_SANDBOX]}).encode()
-_WHERE = b"The page of this node is at /ui, and its API is described at /openapi.json.\n"
+_CSP_HEADER = "Content-Security-Policy"
+_SANDBOX_LINE = format_headers({_CSP_HEADER: SECURITY_HEADERS[_CSP_HEADER]}).encode()
+_REDIRECT_BODY = b"The page of this node is at /ui, and its API is described at /openapi.json.\n"
 
 
-class _OwnPage(Answer):
+class _UnsandboxedResponse(BufferedResponse):
     """It runs its own scripts, which no stored value may."""
 
     def encode(self, *, is_head: bool, connection: str) -> bytes:
         return super().encode(is_head=is_head, connection=connection).replace(_SANDBOX_LINE, b"", 1)
 
 
-async def home(node: Node, request: Request) -> Answer:
+async def home(node: Node, request: Request) -> BufferedResponse:
     """The address is relative, so it is right behind a proxy that adds a prefix."""
-    return Answer(303, {"Location": "ui", "Content-Type": "text/plain"}, _WHERE)
+    return BufferedResponse(303, {"Location": "ui", "Content-Type": "text/plain"}, _REDIRECT_BODY)
 
 
-async def operators(node: Node, request: Request) -> Answer:
-    return _answer(request, read_document("operators.html", asked="'self'", facts=_facts(node)))
+async def dashboard(node: Node, request: Request) -> BufferedResponse:
+    return _page_response(
+        request, build_document("operators.html", connect_src="'self'", features=_enabled_features(node))
+    )
 
 
-async def laboratory(node: Node, request: Request) -> Answer:
+async def lab(node: Node, request: Request) -> BufferedResponse:
     """It asks each node by itself, because in a cut nobody sees the other side."""
     if node.laboratory is None:
         raise ProblemError(
             Problem.UNKNOWN_PATH, "the lab is available only on nodes started with --allow-faults"
         )
-    return _answer(request, read_document("lab.html", asked="'self' http: https:", facts=_facts(node)))
+    return _page_response(
+        request,
+        build_document("lab.html", connect_src="'self' http: https:", features=_enabled_features(node)),
+    )
 
 
-def _facts(node: Node) -> tuple[str, ...]:
-    given = (("accounts", node.guard), ("laboratory", node.laboratory))
-    return tuple(name for name, part in given if part is not None)
+def _enabled_features(node: Node) -> tuple[str, ...]:
+    features = (("accounts", node.guard), ("laboratory", node.laboratory))
+    return tuple(name for name, component in features if component is not None)
 
 
-def _answer(request: Request, page: Document) -> Answer:
+def _page_response(request: Request, page: Document) -> BufferedResponse:
     if page.etag in request.headers.get("If-None-Match", ""):
-        return _OwnPage(304, page.headers)
-    return _OwnPage(200, page.headers, page.body)
+        return _UnsandboxedResponse(304, page.headers)
+    return _UnsandboxedResponse(200, page.headers, page.body)

@@ -20,7 +20,9 @@ def chart_lines(points: Sequence[tuple[float, float]], width: int, *, is_ascii: 
     columns = max(COLUMNS_MIN, min(COLUMNS_MAX, width - _MARGIN - 2))
     times = [at_s for at_s, _ in points]
     end_s = times[-1]
-    shares = [points[bisect_right(times, end_s * (at + 0.5) / columns) - 1][1] for at in range(columns)]
+    shares = [
+        points[bisect_right(times, end_s * (column + 0.5) / columns) - 1][1] for column in range(columns)
+    ]
     eighths = [ceil(share * HEIGHT * 8) for share in shares]  # a small remainder stays visible
     lines = []
     for row in range(HEIGHT, 0, -1):

@@ -24,7 +24,7 @@ PARTITION_S, PARTITION_S_MAX = 10.0, 3_600
 RTT_MS_MAX = 1_000
 LOSS_PERCENT_MAX = 10
 BYTES_PER_S_MIN = 8_000
-PATIENCE_S = 300.0
+CONVERGENCE_TIMEOUT_S = 300.0
 BYTES_PER_KEY_MAX = 1_000
 """A generous estimate of the traffic for one key, from which the time limit on a slow link follows."""
 KEYS_PER_S_MIN = 1_000
@@ -52,7 +52,7 @@ def add_command(commands: Commands) -> None:
         " even after Ctrl-C.",
         epilog=_EXAMPLES,
     )
-    _add_size(parser)
+    _add_size_options(parser)
     parser.add_argument(
         "--conflicts",
         dest="reports_conflicts",
@@ -68,7 +68,7 @@ def add_command(commands: Commands) -> None:
         type=Path,
         help="also save a plot as a .png, .svg or .pdf file; needs kvgossip[plots]",
     )
-    _add_link(parser)
+    _add_link_options(parser)
     connection = parser.add_argument_group("connection")
     connection.add_argument(
         "--url",
@@ -98,22 +98,22 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.loss and not arguments.rtt_ms:
         arguments.parser.error("--loss needs --rtt, because a lost segment is resent one round trip later")
 
-    from kvgossip.cli.bench.experiment import Plan
+    from kvgossip.cli.bench.experiment import ExperimentPlan
     from kvgossip.cli.bench.link import LinkShape
-    from kvgossip.cli.bench.partition import Local, run_partition
+    from kvgossip.cli.bench.partition import LocalTarget, run_partition
 
-    patience_s = PATIENCE_S + arguments.key_count / KEYS_PER_S_MIN
+    convergence_timeout_s = CONVERGENCE_TIMEOUT_S + arguments.key_count / KEYS_PER_S_MIN
     if arguments.link_bytes_per_s is not None:
-        patience_s += difference_count * BYTES_PER_KEY_MAX / arguments.link_bytes_per_s
+        convergence_timeout_s += difference_count * BYTES_PER_KEY_MAX / arguments.link_bytes_per_s
     rtt_s = (arguments.rtt_ms or 0) / 1_000
     shape = LinkShape(rtt_s, arguments.link_bytes_per_s, arguments.loss) if has_link else None
     return run_partition(
-        arguments.explicit_url or Local(arguments.node_count or NODES, shape, arguments.timeout),
-        Plan(
+        arguments.explicit_url or LocalTarget(arguments.node_count or NODES, shape, arguments.timeout),
+        ExperimentPlan(
             arguments.key_count,
             difference_count,
             arguments.partition_s,
-            patience_s,
+            convergence_timeout_s,
             reports_conflicts=arguments.reports_conflicts,
         ),
         run_count=arguments.run_count,
@@ -122,8 +122,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     )
 
 
-def _add_size(parser: argparse.ArgumentParser) -> None:
-    for flag, dest, least, most, default, text in (
+def _add_size_options(parser: argparse.ArgumentParser) -> None:
+    for flag, dest, minimum, maximum, default, text in (
         ("--nodes", "node_count", 2, NODES_MAX, None, f"the number of local nodes (default: {NODES})"),
         ("--keys", "key_count", 1, KEYS_MAX, KEYS, f"the number of keys to load (default: {KEYS})"),
         (
@@ -133,7 +133,7 @@ def _add_size(parser: argparse.ArgumentParser) -> None:
         ("--runs", "run_count", 1, RUNS_MAX, 1, "repeat the benchmark, and report medians (default: 1)"),
     ):
         parser.add_argument(
-            flag, dest=dest, metavar="N", type=_count(least, most), default=default, help=text
+            flag, dest=dest, metavar="N", type=_count_between(minimum, maximum), default=default, help=text
         )
     parser.add_argument(
         "--duration",
@@ -145,7 +145,7 @@ def _add_size(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _add_link(parser: argparse.ArgumentParser) -> None:
+def _add_link_options(parser: argparse.ArgumentParser) -> None:
     link = parser.add_argument_group("emulated link between the two sides (local nodes on Linux)")
     link.add_argument(
         "--rtt", dest="rtt_ms", metavar="DURATION", type=_rtt_ms, help="the round-trip time, such as 150ms"
@@ -167,10 +167,10 @@ def _add_link(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _count(least: int, most: int) -> Callable[[str], int]:
+def _count_between(minimum: int, maximum: int) -> Callable[[str], int]:
     def count(text: str) -> int:
-        if not least <= positive_count(text) <= most:
-            raise argparse.ArgumentTypeError(f"{text!r} must be between {least} and {most:,}")
+        if not minimum <= positive_count(text) <= maximum:
+            raise argparse.ArgumentTypeError(f"{text!r} must be between {minimum} and {maximum:,}")
         return int(text)
 
     return count

@@ -8,12 +8,12 @@ from typing import Any
 from kvgossip.cli.bench.node_client import BATCH_LINES, NodeClient
 from kvgossip.cli.bench.tasks import gather_all
 from kvgossip.cli.bench.verification import EXAMPLES_MAX
-from kvgossip.cli.bench.workload import Loss, Name, Workload, digests_of
+from kvgossip.cli.bench.workload import LostWrite, TypedKey, Workload, digests_of
 from kvgossip.client.http.urls import FLAG, query_of, target_of
 from kvgossip.model.ids import Kind
 
-SHOWN_MAX = 3
-INCLUDES_RECORDS = "History was on, so the times and the bytes sent include its records."
+LOSS_EXAMPLES_MAX = 3
+HISTORY_OVERHEAD_NOTE = "History was on, so the times and the bytes sent include its records."
 
 Version = dict[str, Any]
 """One version in a response of ``/v1/history``."""
@@ -35,7 +35,7 @@ async def read_conflicts(nodes: Sequence[NodeClient], prefix: str, workload: Wor
     """Ask every node which writes have lost. Keys with a failed write are counted, but not checked."""
     result, expected, wrong = Conflicts(), workload.losses(), set[str]()
 
-    def complain(key: str, node: NodeClient, problem: str) -> None:
+    def record_problem(key: str, node: NodeClient, problem: str) -> None:
         if key not in wrong and len(result.problems) < EXAMPLES_MAX:
             result.problems.append(f"the history of {key} on {node.url} {problem}")
         wrong.add(key)
@@ -45,16 +45,16 @@ async def read_conflicts(nodes: Sequence[NodeClient], prefix: str, workload: Wor
         async for version in _lost_versions(node, prefix):
             key = version["key"]
             if node is nodes[0]:
-                await _count(result, node, version)
-            if Name(Kind.KV, key) in workload.uncertain:
+                await _record_loss(result, node, version)
+            if TypedKey(Kind.KV, key) in workload.uncertain:
                 continue
             if key not in unreported or expected[key].version != version["version"]:
-                complain(key, node, f"says that {version['version']} lost, but it did not")
+                record_problem(key, node, f"says that {version['version']} lost, but it did not")
             elif expected[key] != _loss_of(version):
-                complain(key, node, f"has the wrong value or winner for {version['version']}")
+                record_problem(key, node, f"has the wrong value or winner for {version['version']}")
             unreported.discard(key)
         for key in sorted(unreported):
-            complain(key, node, f"does not say that {expected[key].version} lost")
+            record_problem(key, node, f"does not say that {expected[key].version} lost")
 
     await gather_all(map(check, nodes))
     result.wrong_count = len(wrong)
@@ -72,15 +72,15 @@ async def _lost_versions(node: NodeClient, prefix: str) -> AsyncIterator[Version
         query["cursor"] = page["cursor"]
 
 
-async def _count(result: Conflicts, node: NodeClient, lost: Version) -> None:
+async def _record_loss(result: Conflicts, node: NodeClient, lost: Version) -> None:
     result.lost_count += 1
     result.lost_delete_count += lost["deleted"]
-    if len(result.examples) < SHOWN_MAX:
+    if len(result.examples) < LOSS_EXAMPLES_MAX:
         versions = (await node.json("GET", target_of("history/kv", lost["key"])))["versions"]
-        winner = next((one for one in versions if one["version"] == lost["lost_to"]), None)
+        winner = next((version for version in versions if version["version"] == lost["lost_to"]), None)
         result.examples.append((lost, winner))
 
 
-def _loss_of(version: Mapping[str, Any]) -> Loss:
+def _loss_of(version: Mapping[str, Any]) -> LostWrite:
     body = version["value"].encode() if "value" in version else b64decode(version.get("value_base64", ""))
-    return Loss(version["version"], version["lost_to"], digests_of([] if version["deleted"] else [body]))
+    return LostWrite(version["version"], version["lost_to"], digests_of([] if version["deleted"] else [body]))

@@ -16,16 +16,16 @@ from kvgossip.cli.bench.faults import LEASE_S, InjectedPartition
 from kvgossip.cli.bench.history_policy import HistoryPolicy
 from kvgossip.cli.bench.node_client import NodeClient
 from kvgossip.cli.bench.progress import Progress
-from kvgossip.cli.bench.tasks import finish, gather_all
+from kvgossip.cli.bench.tasks import gather_all, run_shielded
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 PREFIX = "kvgossip-bench/"
-SPREAD_S = 3.0
+REPLICATION_WAIT_S = 3.0
 """How long the deletes of one node get to replicate, so that the next node need not repeat them."""
 DELETE_PASSES_MAX = 5
 
 
-async def check_whole_cluster(nodes: Sequence[NodeClient]) -> None:
+async def check_urls_cover_cluster(nodes: Sequence[NodeClient]) -> None:
     """Raise ``CommandError`` unless the URLs lead to every member of one cluster, each exactly once."""
     listed: dict[str, NodeClient] = {}
     for node, status in zip(nodes, await gather_all(node.status() for node in nodes), strict=True):
@@ -42,7 +42,9 @@ async def check_whole_cluster(nodes: Sequence[NodeClient]) -> None:
         reason = f"the benchmark needs a healthy cluster, but these members are down: {', '.join(down)}"
         raise CommandError(reason, ExitCode.UNHEALTHY)
     if unlisted := [member for member in members if member["replica"] not in listed]:
-        names = ", ".join(f"{one['name']} ({one['api']})" if one["api"] else one["name"] for one in unlisted)
+        names = ", ".join(
+            f"{member['name']} ({member['api']})" if member["api"] else member["name"] for member in unlisted
+        )
         reason = f"--url must list every node of the cluster, separated by commas; add {names}"
         raise CommandError(reason, ExitCode.USAGE)
     if len(nodes) < 2:
@@ -75,7 +77,7 @@ async def running_nodes(
     try:
         yield Cluster(nodes, side, partition, prefix, history=history)
     finally:
-        await finish(_clean_up(nodes, partition, history, prefix, progress, problems))
+        await run_shielded(_clean_up(nodes, partition, history, prefix, progress, problems))
     if problems:
         raise CommandError("the cleanup is incomplete")
 
@@ -129,7 +131,7 @@ async def _delete_everywhere(nodes: Sequence[NodeClient], prefix: str) -> None:
                 continue
             found += count
             if count:
-                await _let_spread(reachable)
+                await _wait_for_replication(reachable)
         if not found:
             break
     else:
@@ -138,8 +140,8 @@ async def _delete_everywhere(nodes: Sequence[NodeClient], prefix: str) -> None:
         raise failure
 
 
-async def _let_spread(nodes: Sequence[NodeClient]) -> None:
+async def _wait_for_replication(nodes: Sequence[NodeClient]) -> None:
     with suppress(CommandError, TimeoutError):
-        async with asyncio.timeout(SPREAD_S):
+        async with asyncio.timeout(REPLICATION_WAIT_S):
             while len({status.root for status in await gather_all(node.status() for node in nodes)}) > 1:
                 await asyncio.sleep(POLL_S)

@@ -17,15 +17,15 @@ from kvgossip.cli.bench.conflicts import Conflicts, read_conflicts
 from kvgossip.cli.bench.history_policy import HistoryPolicy
 from kvgossip.cli.bench.host_load import HostLoad, HostLoadMeter
 from kvgossip.cli.bench.link import EmulatedLink
-from kvgossip.cli.bench.load import Requests
-from kvgossip.cli.bench.node_client import NodeClient, Status
+from kvgossip.cli.bench.load import RequestStats
+from kvgossip.cli.bench.node_client import NodeClient, NodeStatus
 from kvgossip.cli.bench.progress import Progress
-from kvgossip.cli.bench.tasks import finish, gather_all
+from kvgossip.cli.bench.tasks import gather_all, run_shielded
 from kvgossip.cli.bench.verification import MissingSample, Verification, batches, verify
-from kvgossip.cli.bench.workload import Operation, Workload, json_record
+from kvgossip.cli.bench.workload import PlannedWrite, Workload, json_record
 from kvgossip.cli.client.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 
 READS_HZ = 100.0
 WRITES_HZ_MAX = 1_000.0
@@ -65,12 +65,12 @@ class Cluster:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class ExperimentPlan:
     key_count: int
     difference_count: int
     partition_s: float
     """The minimum duration of the partition. It lasts longer if the writes need more time."""
-    patience_s: float = 300.0
+    convergence_timeout_s: float = 300.0
     """How long to wait for the nodes to agree."""
     margin_s: float = 0.0
     """How long to keep measuring before the partition and after convergence."""
@@ -83,7 +83,9 @@ class Plan:
     @property
     def history_keep_s(self) -> int:
         """A retention period that outlasts the partition, the heal and the reading of the conflicts."""
-        return round(self.partition_s + self.patience_s + self.difference_count / RECORDED_KEYS_PER_S_MIN)
+        return round(
+            self.partition_s + self.convergence_timeout_s + self.difference_count / RECORDED_KEYS_PER_S_MIN
+        )
 
 
 class TrafficSample(NamedTuple):
@@ -95,13 +97,13 @@ class TrafficSample(NamedTuple):
 
 
 @dataclass(slots=True)
-class Outcome:
+class RunMeasurements:
     """What a run measured. Times named ``at_s`` are monotonic, and durations start at the heal."""
 
     workload: Workload
     sides: tuple[list[int], list[int]]
     names: list[str] = field(default_factory=list)
-    cut_at_s: float = 0.0
+    partitioned_at_s: float = 0.0
     healed_at_s: float = 0.0
     converged_s: float = 0.0
     members_alive_s: float = 0.0
@@ -117,8 +119,8 @@ class Outcome:
     missing: list[tuple[float, float]] = field(default_factory=list)
     """Seconds since the heal, and the share of the differences that had not been replicated by then."""
     traffic: list[TrafficSample] = field(default_factory=list)
-    reads: Requests = field(default_factory=Requests)
-    writes: Requests = field(default_factory=Requests)
+    reads: RequestStats = field(default_factory=RequestStats)
+    writes: RequestStats = field(default_factory=RequestStats)
     verification: Verification = field(default_factory=Verification)
     conflicts: Conflicts | None = None
 
@@ -132,7 +134,7 @@ class Outcome:
         return _bytes_in(self.sent)
 
     @property
-    def lacked_bytes(self) -> int:
+    def missing_bytes(self) -> int:
         """The size of the entries that the nodes lacked, counted once for each node that lacked them."""
         return sum(len(nodes) * self.workload.missing_bytes(side) for side, nodes in enumerate(self.sides))
 
@@ -144,13 +146,15 @@ class Outcome:
         return " | ".join(" ".join(self.names[node] for node in side) for side in self.sides)
 
 
-async def run_experiment(cluster: Cluster, plan: Plan, rng: Random, progress: Progress) -> Outcome:
+async def run_experiment(
+    cluster: Cluster, plan: ExperimentPlan, rng: Random, progress: Progress
+) -> RunMeasurements:
     """Raises ``CommandError``, and may then leave the cluster partitioned. Wrong keys are no error here."""
     return await _Experiment(cluster, plan, rng, progress).run()
 
 
 class _Experiment:
-    def __init__(self, cluster: Cluster, plan: Plan, rng: Random, progress: Progress) -> None:
+    def __init__(self, cluster: Cluster, plan: ExperimentPlan, rng: Random, progress: Progress) -> None:
         self._cluster = cluster
         self._nodes = cluster.nodes
         self._plan = plan
@@ -158,21 +162,21 @@ class _Experiment:
         self._workload = Workload(cluster.prefix, plan.key_count, rng, plan.make_value)
         self._rng = Random(rng.random())  # how much is drawn from it depends on timing
         others = [index for index in range(len(cluster.nodes)) if index not in cluster.side]
-        self._outcome = Outcome(self._workload, (sorted(cluster.side), others))
+        self._outcome = RunMeasurements(self._workload, (sorted(cluster.side), others))
         self._sides = [[cluster.nodes[index] for index in side] for side in self._outcome.sides]
         self._replicas: set[str] = set()
         self._is_measuring = True
         self._history = cluster.history if plan.reports_conflicts else None
         assert self._history or not plan.reports_conflicts
 
-    async def run(self) -> Outcome:
+    async def run(self) -> RunMeasurements:
         plan, partition, outcome = self._plan, self._cluster.partition, self._outcome
         if self._history is not None:
             await self._history.check_possible(plan.history_keep_s)
-        await self._fill()
+        await self._load_keys()
         if self._history is not None:
             self._progress.begin("Switching history on; the times will include its records")
-            await finish(self._history.switch_on(plan.history_keep_s))
+            await run_shielded(self._history.switch_on(plan.history_keep_s))
             await self._wait_for_agreement(self._nodes, "the history policy did not reach every node")
         operations = self._workload.draw_operations(
             plan.difference_count, must_conflict=plan.reports_conflicts
@@ -183,8 +187,8 @@ class _Experiment:
             group.create_task(outcome.reads.send(self._keys_to_read(), READS_HZ, self._read))
             group.create_task(self._sample_traffic())
             await asyncio.sleep(plan.margin_s)
-            outcome.cut_at_s = time.monotonic()
-            await finish(partition.cut(self._cluster.side))  # or a rule could arrive after the cleanup
+            outcome.partitioned_at_s = time.monotonic()
+            await run_shielded(partition.cut(self._cluster.side))  # or a rule could arrive after the cleanup
             holding = group.create_task(partition.hold())
             await self._diverge(operations)
             await self._heal()
@@ -200,26 +204,26 @@ class _Experiment:
         )
         return outcome
 
-    async def _fill(self) -> None:
-        self._progress.begin(f"Loading {counted(self._plan.key_count, 'key')}")
+    async def _load_keys(self) -> None:
+        self._progress.begin(f"Loading {pluralize(self._plan.key_count, 'key')}")
         statuses = await _statuses(self._nodes)
         self._outcome.names = [status.name for status in statuses]
         self._replicas = {status.replica for status in statuses}
         await self._wait(self._are_all_alive, "the nodes did not see each other as alive")
         loaded = 0
         for batch in batches(self._workload.initial_values()):
-            await finish(self._nodes[0].put_all(batch))
+            await run_shielded(self._nodes[0].put_all(batch))
             loaded += len(batch)
             self._progress.advance(loaded / self._plan.key_count)
         await self._wait_for_agreement(self._nodes, "the loaded keys did not reach every node")
 
-    async def _diverge(self, operations: list[Operation]) -> None:
+    async def _diverge(self, operations: list[PlannedWrite]) -> None:
         sizes = "+".join(str(len(side)) for side in self._sides)
-        changed = counted(self._plan.difference_count, "key")
+        changed = pluralize(self._plan.difference_count, "key")
         self._progress.begin(f"Changing {changed} during a {sizes} partition")
         sent_count = 0
 
-        async def write(operation: Operation) -> None:
+        async def write(operation: PlannedWrite) -> None:
             nonlocal sent_count
             sent_count += 1
             self._progress.advance(sent_count / len(operations))
@@ -230,12 +234,12 @@ class _Experiment:
                 raise
             self._workload.record(operation, dot, stamp)
 
-        ends_s = time.monotonic() + self._plan.partition_s
+        deadline_s = time.monotonic() + self._plan.partition_s
         rate_hz = len(operations) / max(self._plan.partition_s, len(operations) / WRITES_HZ_MAX)
         await self._outcome.writes.send(operations, rate_hz, write)
         if not self._workload.differing_count:
             raise CommandError(f"every write failed: {next(iter(self._outcome.writes.errors))}")
-        await asyncio.sleep(max(0.0, ends_s - time.monotonic()))
+        await asyncio.sleep(max(0.0, deadline_s - time.monotonic()))
         for side in self._sides:
             await self._wait_for_agreement(side, "the nodes on one side of the partition did not agree")
 
@@ -258,13 +262,13 @@ class _Experiment:
             outcome.host_load = meter.read()
             sampling.cancel()
             outcome.missing.append((outcome.converged_s, 0.0))
-            outcome.sent = _sent(after) - _sent(before)
+            outcome.sent = _sent_totals(after) - _sent_totals(before)
             outcome.frame_bytes = _frame_bytes(after) - _frame_bytes(before)
             if self._cluster.link is not None:
                 outcome.link_bytes = self._link_bytes() - link_bytes
                 outcome.lost_segment_count = self._lost_segment_count() - lost_segment_count
             if not self._plan.margin_s:  # or the periodic samples go on
-                self._note_traffic(after)
+                self._record_traffic(after)
 
     async def _time_membership(self) -> None:
         await self._wait(self._are_all_alive, "the nodes did not see each other as alive after the heal")
@@ -279,11 +283,11 @@ class _Experiment:
 
     async def _sample_traffic(self) -> None:
         while self._is_measuring:
-            self._note_traffic(await _statuses(self._nodes))
+            self._record_traffic(await _statuses(self._nodes))
             await asyncio.sleep(TRAFFIC_S)
 
-    def _note_traffic(self, statuses: Sequence[Status]) -> None:
-        sample = TrafficSample(time.monotonic(), _bytes_in(_sent(statuses)), self._link_bytes())
+    def _record_traffic(self, statuses: Sequence[NodeStatus]) -> None:
+        sample = TrafficSample(time.monotonic(), _bytes_in(_sent_totals(statuses)), self._link_bytes())
         self._outcome.traffic.append(sample)
 
     def _keys_to_read(self) -> Iterator[int]:
@@ -294,10 +298,10 @@ class _Experiment:
         await self._rng.choice(self._nodes).read(self._workload.name_at(index))
 
     async def _wait_for_agreement(
-        self, nodes: Sequence[NodeClient], failure: str, earlier: Sequence[Status] = ()
-    ) -> list[Status]:
+        self, nodes: Sequence[NodeClient], failure: str, earlier: Sequence[NodeStatus] = ()
+    ) -> list[NodeStatus]:
         """Wait until all ``nodes`` hold what any of them held ``earlier``, or else holds now."""
-        latest: list[Status] = []
+        latest: list[NodeStatus] = []
 
         async def agree() -> bool:
             nonlocal earlier, latest
@@ -315,10 +319,12 @@ class _Experiment:
         )
 
     async def _wait(self, is_done: Callable[[], Awaitable[bool]], failure: str) -> None:
-        deadline_s = time.monotonic() + self._plan.patience_s
+        deadline_s = time.monotonic() + self._plan.convergence_timeout_s
         while not await is_done():
             if time.monotonic() > deadline_s:
-                raise CommandError(f"{failure} within {self._plan.patience_s:.0f} s", ExitCode.UNHEALTHY)
+                raise CommandError(
+                    f"{failure} within {self._plan.convergence_timeout_s:.0f} s", ExitCode.UNHEALTHY
+                )
             await asyncio.sleep(POLL_S)
 
     def _link_bytes(self) -> int:
@@ -331,17 +337,17 @@ class _Experiment:
         return time.monotonic() - self._outcome.healed_at_s
 
 
-async def _statuses(nodes: Sequence[NodeClient]) -> list[Status]:
+async def _statuses(nodes: Sequence[NodeClient]) -> list[NodeStatus]:
     return await gather_all(node.status() for node in nodes)
 
 
-def _agree(statuses: Sequence[Status], earlier: Sequence[Status]) -> bool:
+def _agree(statuses: Sequence[NodeStatus], earlier: Sequence[NodeStatus]) -> bool:
     if len({status.root for status in statuses}) == 1:
         return True
     return all(status.clock.includes(old.clock) for status in statuses for old in earlier)
 
 
-def _sent(statuses: Sequence[Status]) -> Counter[tuple[str, str]]:
+def _sent_totals(statuses: Sequence[NodeStatus]) -> Counter[tuple[str, str]]:
     sent: Counter[tuple[str, str]] = Counter()
     for status in statuses:
         for name, count in status.counters.items():
@@ -352,7 +358,7 @@ def _sent(statuses: Sequence[Status]) -> Counter[tuple[str, str]]:
     return sent
 
 
-def _frame_bytes(statuses: Sequence[Status]) -> int:
+def _frame_bytes(statuses: Sequence[NodeStatus]) -> int:
     return sum(status.counters["frame_bytes_sent"] for status in statuses)
 
 

@@ -82,8 +82,8 @@ class InjectedPartition:
     async def _check_unused(self, node: NodeClient) -> None:
         rules = await _rules(node)
         if rules["drop_to"] or rules["drop_from"]:
-            left_s = rules["heals_in_s"]
-            expiry = "" if left_s is None else f"wait {left_s:.0f} s for them to expire, or "
+            remaining_s = rules["heals_in_s"]
+            expiry = "" if remaining_s is None else f"wait {remaining_s:.0f} s for them to expire, or "
             raise CommandError(
                 f"{node.url} already has fault rules, which this command will not replace;"
                 f" {expiry}remove them with DELETE {_PATH}",

@@ -148,18 +148,18 @@ class EmulatedLink:
         host, _, port = target.rpartition(":")
         with suppress(OSError), _small_socket() as sock:
             await asyncio.get_running_loop().sock_connect(sock, (host, int(port)))
-            far_reader, far_writer = await asyncio.open_connection(
+            target_reader, target_writer = await asyncio.open_connection(
                 sock=sock.dup(), limit=RECEIVE_BUFFER_BYTES
             )
             try:
                 async with task_group() as group:
-                    group.create_task(_carry(reader, far_writer, outward))
-                    group.create_task(_carry(far_reader, writer, back))
+                    group.create_task(_forward(reader, target_writer, outward))
+                    group.create_task(_forward(target_reader, writer, back))
             finally:
-                far_writer.close()
+                target_writer.close()
 
 
-async def _carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, lane: Lane) -> None:
+async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, lane: Lane) -> None:
     """Copy one direction of a connection through ``lane``. The end of the stream is delayed like data."""
     in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(CHUNKS_IN_FLIGHT_MAX)
 
@@ -190,9 +190,9 @@ async def _carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, lan
             await _sleep_until(transmitted_s - BACKLOG_S)
 
 
-async def _sleep_until(moment_s: float) -> None:
-    while (left_s := moment_s - time.monotonic()) > 0:
-        await asyncio.sleep(max(left_s, 0.001))  # uvloop rounds shorter sleeps to zero
+async def _sleep_until(deadline_s: float) -> None:
+    while (remaining_s := deadline_s - time.monotonic()) > 0:
+        await asyncio.sleep(max(remaining_s, 0.001))  # uvloop rounds shorter sleeps to zero
 
 
 def _small_socket() -> socket.socket:

@@ -20,7 +20,7 @@ Item = TypeVar("Item")
 
 
 @dataclass(slots=True)
-class Requests:
+class RequestStats:
     """The latencies of the requests that succeeded, and the number of failures by message."""
 
     latencies_ms: list[float] = field(default_factory=list)
@@ -37,7 +37,7 @@ class Requests:
         self, items: Iterable[Item], rate_hz: float, request: Callable[[Item], Awaitable[None]]
     ) -> None:
         """Start a request for each item at its scheduled time, and wait for all of them."""
-        places = asyncio.Semaphore(IN_FLIGHT_MAX)
+        slots = asyncio.Semaphore(IN_FLIGHT_MAX)
 
         async def timed(item: Item, started_s: float) -> None:
             try:
@@ -49,14 +49,14 @@ class Requests:
                 self.latencies_ms.append((time.monotonic() - started_s) * 1_000)
                 self.started_at_s.append(started_s)
             finally:
-                places.release()
+                slots.release()
 
         first_s = time.monotonic()
         async with task_group() as group:
             for index, item in enumerate(items):
                 await asyncio.sleep(max(0.0, first_s + index / rate_hz - time.monotonic()))
                 started_s = time.monotonic()
-                await places.acquire()
+                await slots.acquire()
                 group.create_task(timed(item, started_s))
 
 

@@ -55,7 +55,7 @@ async def _link_sides(
     sides = [(node, int(index not in side)) for index, node in enumerate(processes.nodes)]
     link = EmulatedLink(shape)
     cleanup.push_async_callback(link.close)
-    processes.advertise([await link.add_relay(node.peer, at) for node, at in sides])
-    for node, at in sides:
-        node.command = [*bound_command(node.command, SOURCE_HOSTS[at]), "--zone", ZONES[at]]
+    processes.advertise([await link.add_relay(node.peer, side_index) for node, side_index in sides])
+    for node, side_index in sides:
+        node.command = [*bound_command(node.command, SOURCE_HOSTS[side_index]), "--zone", ZONES[side_index]]
     return link

@@ -6,17 +6,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kvgossip.cli.bench.workload import Digests, Name, Operation, digests_of
-from kvgossip.cli.client.batches import encode, refusal_in
+from kvgossip.cli.bench.workload import Digests, PlannedWrite, TypedKey, digests_of
+from kvgossip.cli.client.batches import encode_operation, error_from_result
 from kvgossip.cli.client.single_node import SingleNodeClient
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client.http.request import Request
 from kvgossip.client.http.urls import FLAG, prefix_target, target_of
-from kvgossip.client.nodes.credentials import Access
+from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.model.causality.dot import Dot, parse_dot
-from kvgossip.model.causality.hlc import LOGIC_BITS, Stamp
+from kvgossip.model.causality.hlc import LOGICAL_BITS, Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import ReplicaId
 
@@ -26,7 +26,7 @@ DELETE_TIMEOUT_S = 3_600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class NodeStatus:
     """The part of ``/v1/status`` that a benchmark uses."""
 
     name: str
@@ -40,41 +40,42 @@ class Status:
 class NodeClient(SingleNodeClient):
     """One node. Every request raises ``CommandError`` if it fails."""
 
-    def __init__(self, url: NodeUrl, access: Access, timeout_s: float) -> None:
+    def __init__(self, url: NodeUrl, access: ClientCredentials, timeout_s: float) -> None:
         super().__init__(url, access, timeout_s)
         self._delete_client = SingleNodeClient(url, access, DELETE_TIMEOUT_S)
 
-    async def status(self) -> Status:
+    async def status(self) -> NodeStatus:
         status = await self.json("GET", "/v1/status")
         ranges = {
-            ReplicaId(int(replica, 16)): tuple(map(tuple, runs)) for replica, runs in status["clock"].items()
+            ReplicaId(int(replica, 16)): tuple(map(tuple, intervals))
+            for replica, intervals in status["clock"].items()
         }
         name, replica, peer, root = (status[field] for field in ("node", "replica", "peer", "root"))
-        return Status(name, replica, peer, root, NodeClock(ranges), status["counters"])
+        return NodeStatus(name, replica, peer, root, NodeClock(ranges), status["counters"])
 
     async def members(self) -> list[dict[str, Any]]:
         """The members that have neither left nor been replaced, as this node sees them."""
         members = (await self.json("GET", "/v1/cluster/members"))["members"]
         return [member for member in members if member["state"] != "left" and not member.get("replaced_by")]
 
-    async def read(self, name: Name) -> None:
+    async def read(self, name: TypedKey) -> None:
         await self.send(Request("GET", _target(name)), 200, 404)
 
-    async def write(self, operation: Operation) -> tuple[Dot, Stamp]:
+    async def write(self, operation: PlannedWrite) -> tuple[Dot, Stamp]:
         method = "DELETE" if operation.body is None else "PUT"
         reply = await self.send(Request(method, _target(operation.name), operation.body), 201, 204)
         if "Kv-Dot" not in reply.headers:
             raise CommandError(f"{self.url} did not report a dot for its write of {operation.name.key}")
         ms, _, logic = reply.headers["Kv-Stamp"].partition(".")
-        return parse_dot(reply.headers["Kv-Dot"]), Stamp(int(ms) << LOGIC_BITS | int(logic))
+        return parse_dot(reply.headers["Kv-Dot"]), Stamp(int(ms) << LOGICAL_BITS | int(logic))
 
-    async def put_all(self, values: Sequence[tuple[Name, bytes]]) -> None:
+    async def put_all(self, values: Sequence[tuple[TypedKey, bytes]]) -> None:
         lines = [
             {"op": "put", "key": name.key, "value_base64": b64encode(body).decode()} for name, body in values
         ]
         await self._batch(lines, (201, 204))
 
-    async def read_all(self, names: Sequence[Name]) -> list[Digests]:
+    async def read_all(self, names: Sequence[TypedKey]) -> list[Digests]:
         lines = [{"op": "get", "kind": kind.name.lower(), "key": key} for kind, key in names]
         return [digests_of(_values(result)) for result in await self._batch(lines, (200, 300, 404))]
 
@@ -102,11 +103,13 @@ class NodeClient(SingleNodeClient):
         if not lines:
             return []
         headers = {"Content-Type": "application/x-ndjson"}
-        reply = await self.send(Request("POST", "/v1/batch", None, headers, map(encode, lines)), 200)
+        reply = await self.send(
+            Request("POST", "/v1/batch", None, headers, map(encode_operation, lines)), 200
+        )
         results = [json.loads(line) for line in reply.body.splitlines()]
         for result in results:
             if result["status"] not in statuses:
-                raise self._named(refusal_in(result))
+                raise self._with_url(error_from_result(result))
         if len(results) != len(lines):
             raise CommandError(f"{self.url} returned {len(results)} results for a batch of {len(lines)}")
         return results
@@ -114,7 +117,7 @@ class NodeClient(SingleNodeClient):
 
 def clients_of(nodes: Nodes) -> list[NodeClient]:
     """A client for each URL, in the order given. Raises ``SettingError`` for an invalid URL."""
-    return [NodeClient(url, nodes.access, nodes.timeout_s) for url in nodes.turn.order()]
+    return [NodeClient(url, nodes.access, nodes.timeout_s) for url in nodes.node_order.order()]
 
 
 def close_all(clients: Iterable[NodeClient]) -> None:
@@ -122,7 +125,7 @@ def close_all(clients: Iterable[NodeClient]) -> None:
         client.close()
 
 
-def _target(name: Name) -> str:
+def _target(name: TypedKey) -> str:
     return target_of(name.kind.name.lower(), name.key)
 
 

@@ -6,23 +6,23 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from kvgossip.cli.bench.existing_cluster import check_whole_cluster, choose_side, running_nodes
-from kvgossip.cli.bench.experiment import Cluster, Outcome, Plan, run_experiment
+from kvgossip.cli.bench.existing_cluster import check_urls_cover_cluster, choose_side, running_nodes
+from kvgossip.cli.bench.experiment import Cluster, ExperimentPlan, RunMeasurements, run_experiment
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.local_nodes import local_nodes
 from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
 from kvgossip.cli.bench.plot import check_can_plot, save_plot
-from kvgossip.cli.bench.progress import Progress, shown_progress
+from kvgossip.cli.bench.progress import Progress, progress_display
 from kvgossip.cli.bench.report import report_lines, saturation_warning
-from kvgossip.cli.bench.result import Result, figures_of
+from kvgossip.cli.bench.result import BenchmarkResult, figures_of
 from kvgossip.cli.bench.tasks import run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import note, print_json, print_rows, terminal_width
+from kvgossip.cli.terminal.output import print_json, print_note, print_rows, terminal_width
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class LocalTarget:
     """Nodes to start on this host."""
 
     node_count: int
@@ -31,31 +31,35 @@ class Local:
 
 
 def run_partition(
-    target: Local | Nodes, plan: Plan, *, run_count: int, output: str, plot: Path | None
+    target: LocalTarget | Nodes, plan: ExperimentPlan, *, run_count: int, output: str, plot: Path | None
 ) -> ExitCode:
     """Raises ``CommandError``, or ``KeyboardInterrupt`` after it has cleaned up."""
-    shape = target.shape if isinstance(target, Local) else None
+    shape = target.shape if isinstance(target, LocalTarget) else None
     if shape is not None and sys.platform != "linux":
         reason = "--rtt, --bandwidth and --loss work only on Linux; use a Linux container, or omit them"
         raise CommandError(reason, ExitCode.USAGE)
     if plot is not None:
         check_can_plot(plot)
-    with shown_progress() as progress:
+    with progress_display() as progress:
         outcomes = run_interruptibly(_measure(target, plan, run_count, progress))
-    result = Result(plan, shape, isinstance(target, Local), outcomes, list(map(figures_of, outcomes)))
+    result = BenchmarkResult(
+        plan, shape, isinstance(target, LocalTarget), outcomes, list(map(figures_of, outcomes))
+    )
     _print_result(result, output)
     if plot is not None:
         save_plot(result, plot)
-        note(f"saved the plot as {plot}")
+        print_note(f"saved the plot as {plot}")
     last = outcomes[-1]
     for example in (*last.verification.examples, *(last.conflicts.problems if last.conflicts else ())):
-        note(example)
+        print_note(example)
     return ExitCode.OK if last.is_correct else ExitCode.FAILURE
 
 
-async def _measure(target: Local | Nodes, plan: Plan, run_count: int, progress: Progress) -> list[Outcome]:
+async def _measure(
+    target: LocalTarget | Nodes, plan: ExperimentPlan, run_count: int, progress: Progress
+) -> list[RunMeasurements]:
     """Each run gets new local nodes or a new prefix. A run that fails its verification is the last."""
-    nodes = [] if isinstance(target, Local) else clients_of(target)
+    nodes = [] if isinstance(target, LocalTarget) else clients_of(target)
     outcomes = []
     try:
         for number in range(1, run_count + 1):
@@ -70,15 +74,15 @@ async def _measure(target: Local | Nodes, plan: Plan, run_count: int, progress: 
 
 
 async def _prepare(
-    target: Local | Nodes, nodes: list[NodeClient], progress: Progress
+    target: LocalTarget | Nodes, nodes: list[NodeClient], progress: Progress
 ) -> AbstractAsyncContextManager[Cluster]:
-    if isinstance(target, Local):
+    if isinstance(target, LocalTarget):
         return local_nodes(target.node_count, target.shape, target.timeout_s, progress)
-    await check_whole_cluster(nodes)
+    await check_urls_cover_cluster(nodes)
     return running_nodes(nodes, await choose_side(nodes), progress)
 
 
-def _print_result(result: Result, output: str) -> None:
+def _print_result(result: BenchmarkResult, output: str) -> None:
     if output == "json":
         print_json(result.document())
     elif output == "plain":
@@ -89,4 +93,4 @@ def _print_result(result: Result, output: str) -> None:
         is_ascii = not sys.stdout.encoding.lower().startswith("utf")
         print("\n".join(report_lines(result, terminal_width(), is_ascii=is_ascii)))
     if output != "table" and result.saturated_count:  # the table includes the warning
-        note(saturation_warning(result))
+        print_note(saturation_warning(result))

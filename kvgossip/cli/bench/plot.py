@@ -6,7 +6,7 @@ from pathlib import Path
 from textwrap import fill
 
 from kvgossip.cli.bench.report import describe_setup, saturation_warning
-from kvgossip.cli.bench.result import Result
+from kvgossip.cli.bench.result import BenchmarkResult
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
 
@@ -28,7 +28,7 @@ def check_can_plot(path: Path) -> None:
     raise CommandError(f"--plot {path}: {reason}", ExitCode.USAGE)
 
 
-def save_plot(result: Result, path: Path) -> None:
+def save_plot(result: BenchmarkResult, path: Path) -> None:
     """Plot the missing data of every run, and the traffic of the median run. Raises ``CommandError``."""
     from matplotlib.figure import Figure
 
@@ -37,7 +37,7 @@ def save_plot(result: Result, path: Path) -> None:
     if result.saturated_count:
         figure.supxlabel(fill(saturation_warning(result), 135), fontsize="small", color="tab:red")
     missing, traffic = figure.subplots(1, 2)
-    typical = result.typical
+    typical = result.median_run
     for outcome in result.outcomes:
         times, shares = zip(*outcome.missing, strict=True)
         alpha = 1.0 if outcome is typical else 0.3
@@ -58,8 +58,8 @@ def save_plot(result: Result, path: Path) -> None:
     for name, label in curves.items():
         sent_kb = [(getattr(sample, name) - getattr(start, name)) / 1_000 for sample in typical.traffic]
         traffic.plot(times, sent_kb, marker=".", markersize=4, label=label)
-    cut_s = typical.cut_at_s - typical.healed_at_s
-    traffic.axvspan(cut_s, 0.0, color="tab:orange", alpha=0.12, linewidth=0, label="partition")
+    partition_start_s = typical.partitioned_at_s - typical.healed_at_s
+    traffic.axvspan(partition_start_s, 0.0, color="tab:orange", alpha=0.12, linewidth=0, label="partition")
     traffic.set(ylabel="total sent (kB)")
 
     for axes in (missing, traffic):

@@ -62,18 +62,18 @@ class _Bar(Progress):
 
 
 @contextmanager
-def shown_progress() -> Iterator[Progress]:
+def progress_display() -> Iterator[Progress]:
     if not sys.stderr.isatty():
         yield _Lines()
         return
-    shown = _Bar()
-    shown.bar.start()
+    display = _Bar()
+    display.bar.start()
     try:
-        yield shown
+        yield display
     finally:
         with suppress(OSError):
-            shown.end_step()
-            shown.bar.stop()
+            display.end_step()
+            display.bar.stop()
 
 
 def _print(line: str) -> None:

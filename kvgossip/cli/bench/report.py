@@ -6,17 +6,17 @@ from statistics import median
 from textwrap import wrap
 
 from kvgossip.cli.bench.chart import chart_lines
-from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS, Conflicts, Version
+from kvgossip.cli.bench.conflicts import HISTORY_OVERHEAD_NOTE, Conflicts, Version
 from kvgossip.cli.bench.link import LinkShape
-from kvgossip.cli.bench.result import Result
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.cli.terminal.output import escape, table_lines
 
 WIDTH_MAX = 80
 ERRORS_SHOWN = 3
 
 
-def report_lines(result: Result, width: int | None, *, is_ascii: bool) -> Iterator[str]:
+def report_lines(result: BenchmarkResult, width: int | None, *, is_ascii: bool) -> Iterator[str]:
     """``width`` is that of the terminal, or None for a file or a pipe."""
     text_width = min(width or WIDTH_MAX, WIDTH_MAX)
     yield from wrap(describe_setup(result), text_width)
@@ -24,21 +24,21 @@ def report_lines(result: Result, width: int | None, *, is_ascii: bool) -> Iterat
     header = ("", "MEDIAN", "MIN", "MAX") if len(result.runs) > 1 else ()
     yield from table_lines(header, list(_rows(result)), width)
     yield ""
-    which = " (median run)" if len(result.runs) > 1 else ""
-    yield from wrap(f"Differences still missing after the heal{which}", text_width)
-    yield from chart_lines(result.typical.missing, text_width, is_ascii=is_ascii)
-    if result.typical.conflicts is not None:
-        yield from _example_lines(result.typical.conflicts, which, text_width)
+    run_label = " (median run)" if len(result.runs) > 1 else ""
+    yield from wrap(f"Differences still missing after the heal{run_label}", text_width)
+    yield from chart_lines(result.median_run.missing, text_width, is_ascii=is_ascii)
+    if result.median_run.conflicts is not None:
+        yield from _example_lines(result.median_run.conflicts, run_label, text_width)
     for paragraph in (*_notes(result), _verdict(result)):
         yield ""
         yield from wrap(escape(paragraph), text_width, break_long_words=False, break_on_hyphens=False)
 
 
-def describe_setup(result: Result) -> str:
+def describe_setup(result: BenchmarkResult) -> str:
     partition_s = median(result.values("partition_s"))
     parts = [
         f"{result.node_count} {'local ' if result.is_local else ''}nodes",
-        counted(result.plan.key_count, "key"),
+        pluralize(result.plan.key_count, "key"),
         f"{result.plan.difference_count:,} changed during a partition of"
         f" {partition_s:.{int(partition_s < 10)}f} s",
     ]
@@ -49,12 +49,12 @@ def describe_setup(result: Result) -> str:
     return ", ".join(parts)
 
 
-def saturation_warning(result: Result) -> str:
+def saturation_warning(result: BenchmarkResult) -> str:
     """Describe the worst run of a result for which the host was saturated."""
     load = max((outcome.host_load for outcome in result.outcomes), key=lambda load: load.saturation)
     evidence = []
     if load.load_average is not None:
-        evidence.append(f"load average {load.load_average:.1f} on {counted(load.core_count, 'core')}")
+        evidence.append(f"load average {load.load_average:.1f} on {pluralize(load.core_count, 'core')}")
     if load.cpu_wait_share is not None:
         evidence.append(f"{load.cpu_wait_share:.0%} of the heal spent waiting for a CPU")
     runs = f" in {result.saturated_count} of {len(result.runs)} runs" if len(result.runs) > 1 else ""
@@ -74,7 +74,7 @@ def _describe_link(shape: LinkShape) -> str:
     return f"emulated link with {' and '.join(parts) or 'no delay'}"
 
 
-def _rows(result: Result) -> Iterator[tuple[str, ...]]:
+def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
     if result.shape is None:
         needed = ("Data missing, summed over all nodes", "lacked_bytes")
         sent = ("Sent by all nodes, before TLS", "sent_bytes")
@@ -94,17 +94,17 @@ def _rows(result: Result) -> Iterator[tuple[str, ...]]:
         ("Writes lost to a concurrent write", "lost_writes", "{:,.0f}".format),
         ("  of which deletes", "lost_deletes", "{:,.0f}".format),
     )
-    for label, name, show in rows:
+    for label, name, format_value in rows:
         if values := result.values(name):
-            shown = (median(values), min(values), max(values)) if len(result.runs) > 1 else values
-            yield label, *map(show, shown)
+            columns = (median(values), min(values), max(values)) if len(result.runs) > 1 else values
+            yield label, *map(format_value, columns)
 
 
-def _example_lines(conflicts: Conflicts, which: str, width: int) -> Iterator[str]:
+def _example_lines(conflicts: Conflicts, run_label: str, width: int) -> Iterator[str]:
     if conflicts.examples:
         yield ""
-        shown = f"{len(conflicts.examples)} of {conflicts.lost_count:,}"
-        yield from wrap(f"Lost writes according to the history, {shown}{which}", width)
+        fraction = f"{len(conflicts.examples)} of {conflicts.lost_count:,}"
+        yield from wrap(f"Lost writes according to the history, {fraction}{run_label}", width)
     for lost, winner in conflicts.examples:
         yield f"  {escape(lost['key'])}"
         yield _version_line("lost", lost, width)
@@ -112,15 +112,15 @@ def _example_lines(conflicts: Conflicts, which: str, width: int) -> Iterator[str
             yield _version_line("won ", winner, width)
 
 
-def _version_line(fate: str, version: Version, width: int) -> str:
+def _version_line(outcome: str, version: Version, width: int) -> str:
     value = "(deleted)" if version["deleted"] else version.get("value", "(not shown)")
-    line = escape(f"    {fate}  {version['node']}  {value}")
+    line = escape(f"    {outcome}  {version['node']}  {value}")
     return line if len(line) <= width else f"{line[: width - 3]}..."
 
 
-def _notes(result: Result) -> Iterator[str]:
+def _notes(result: BenchmarkResult) -> Iterator[str]:
     if result.plan.reports_conflicts:
-        yield INCLUDES_RECORDS
+        yield HISTORY_OVERHEAD_NOTE
     if result.shape is not None:
         loss = "Each lost segment is resent one round trip later. " if result.shape.loss else ""
         outlook = "" if result.saturated_count else ", so expect a real link to be slower"
@@ -129,25 +129,25 @@ def _notes(result: Result) -> Iterator[str]:
         yield "The bytes sent include the replication of other clients' writes."
     errors = sum((outcome.errors for outcome in result.outcomes), Counter[str]())
     for message, count in errors.most_common(ERRORS_SHOWN):
-        yield f"{counted(count, 'request')} failed: {message}"
+        yield f"{pluralize(count, 'request')} failed: {message}"
     if result.saturated_count:
         yield saturation_warning(result)
 
 
-def _verdict(result: Result) -> str:
+def _verdict(result: BenchmarkResult) -> str:
     if wrong := int(sum(result.values("wrong_keys"))):
-        return f"FAILED: {counted(wrong, 'key is', 'keys are')} wrong on at least one node."
+        return f"FAILED: {pluralize(wrong, 'key is', 'keys are')} wrong on at least one node."
     if wrong := int(sum(result.values("wrong_histories"))):
-        return f"FAILED: for {counted(wrong, 'key')}, the history contradicts the acknowledged writes."
+        return f"FAILED: for {pluralize(wrong, 'key')}, the history contradicts the acknowledged writes."
     requests = int(sum(result.values("reads") + result.values("writes")))
     failed = int(sum(result.values("client_errors")))
-    served = (
+    request_summary = (
         f"{failed:,} of {requests:,} requests failed" if failed else f"all {requests:,} requests succeeded"
     )
     history = (
         " Every node's history lists exactly the writes that lost." if result.plan.reports_conflicts else ""
     )
-    return f"OK: every key is correct on all {result.node_count} nodes, and {served}.{history}"
+    return f"OK: every key is correct on all {result.node_count} nodes, and {request_summary}.{history}"
 
 
 def _seconds(seconds: float) -> str:

@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from statistics import median
 
 import kvgossip
-from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS
-from kvgossip.cli.bench.experiment import Outcome, Plan
+from kvgossip.cli.bench.conflicts import HISTORY_OVERHEAD_NOTE
+from kvgossip.cli.bench.experiment import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import percentile
 
@@ -17,11 +17,11 @@ Figures = dict[str, float]
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
-    plan: Plan
+class BenchmarkResult:
+    plan: ExperimentPlan
     shape: LinkShape | None
     is_local: bool
-    outcomes: Sequence[Outcome]
+    outcomes: Sequence[RunMeasurements]
     runs: Sequence[Figures]
     """The figures of each outcome."""
 
@@ -30,7 +30,7 @@ class Result:
         return len(self.outcomes[0].names)
 
     @property
-    def typical(self) -> Outcome:
+    def median_run(self) -> RunMeasurements:
         """The run with the median time to converge."""
         return sorted(self.outcomes, key=lambda outcome: outcome.converged_s)[(len(self.outcomes) - 1) // 2]
 
@@ -54,7 +54,7 @@ class Result:
             "loss": shape.loss,
             "not_modeled": shape.not_modeled,
         }
-        history = {"conflicts": True, "note": INCLUDES_RECORDS} if self.plan.reports_conflicts else {}
+        history = {"conflicts": True, "note": HISTORY_OVERHEAD_NOTE} if self.plan.reports_conflicts else {}
         return {
             "benchmark": "partition",
             "environment": {
@@ -88,25 +88,27 @@ class Result:
         }
 
 
-def _examples_of(outcome: Outcome) -> dict[str, object]:
+def _examples_of(outcome: RunMeasurements) -> dict[str, object]:
     if outcome.conflicts is None:
         return {}
-    return {"lost_examples": [{"lost": lost, "winner": won} for lost, won in outcome.conflicts.examples]}
+    return {
+        "lost_examples": [{"lost": lost, "winner": winner} for lost, winner in outcome.conflicts.examples]
+    }
 
 
-def figures_of(outcome: Outcome) -> Figures:
+def figures_of(outcome: RunMeasurements) -> Figures:
     """The figures of one run. Those that it could not measure are left out."""
     differing_bytes = sum(outcome.workload.missing_bytes(side) for side in (0, 1))
-    lacked_bytes = outcome.lacked_bytes
+    missing_bytes = outcome.missing_bytes
     figures: Figures = {
-        "partition_s": outcome.healed_at_s - outcome.cut_at_s,
+        "partition_s": outcome.healed_at_s - outcome.partitioned_at_s,
         "converged_s": outcome.converged_s,
         "members_alive_s": outcome.members_alive_s,
         "differing_keys": outcome.workload.differing_count,
         "differing_bytes": differing_bytes,
-        "lacked_bytes": lacked_bytes,
+        "lacked_bytes": missing_bytes,
         "sent_bytes": outcome.frame_bytes,
-        "sent_ratio": outcome.frame_bytes / lacked_bytes,
+        "sent_ratio": outcome.frame_bytes / missing_bytes,
         "uncompressed_bytes": outcome.message_bytes,
     }
     if outcome.link_bytes is not None:

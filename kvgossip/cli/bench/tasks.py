@@ -24,17 +24,17 @@ def run_interruptibly(main: Coroutine[None, None, T]) -> T:
         assert task is not None
         interrupted_s: float | None = None
 
-        def interrupt(number: int) -> None:
+        def interrupt(signum: int) -> None:
             nonlocal interrupted_s
             if interrupted_s is None:
                 interrupted_s = time.monotonic()
                 task.cancel()
-            elif number == signal.SIGINT and time.monotonic() - interrupted_s >= DUPLICATE_SIGNAL_S:
+            elif signum == signal.SIGINT and time.monotonic() - interrupted_s >= DUPLICATE_SIGNAL_S:
                 task.cancel()
 
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-                asyncio.get_running_loop().add_signal_handler(number, interrupt, number)
+        for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(signum) is not signal.SIG_IGN:  # as under nohup
+                asyncio.get_running_loop().add_signal_handler(signum, interrupt, signum)
         return await main
 
     try:
@@ -45,7 +45,7 @@ def run_interruptibly(main: Coroutine[None, None, T]) -> T:
         main.close()  # it never started if the signal handlers could not be installed
 
 
-async def finish(work: Awaitable[None]) -> None:
+async def run_shielded(work: Awaitable[None]) -> None:
     """Complete ``work`` even if the current task is cancelled. A second cancellation abandons it."""
     task, current = asyncio.ensure_future(work), asyncio.current_task()
     assert current is not None
@@ -58,10 +58,10 @@ async def finish(work: Awaitable[None]) -> None:
         raise
 
 
-async def gather_all(works: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
     """Like ``asyncio.gather``, but an error is raised only when none of the works is running any more."""
     results = []
-    for outcome in await asyncio.gather(*works, return_exceptions=True):
+    for outcome in await asyncio.gather(*awaitables, return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome
         results.append(outcome)

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from kvgossip.cli.bench.node_client import BATCH_LINES, NodeClient
 from kvgossip.cli.bench.tasks import gather_all
-from kvgossip.cli.bench.workload import Digests, Name, Workload
+from kvgossip.cli.bench.workload import Digests, TypedKey, Workload
 from kvgossip.model.ids import Kind
 
 EXAMPLES_MAX = 5
@@ -41,7 +41,7 @@ async def verify(
         for name, found in zip(names, zip(*by_node, strict=True), strict=True):
             expected = workload.expected(name)
             expected = found[0] if expected is None else expected
-            wrong = [at for at, digests in enumerate(found) if digests != expected]
+            wrong = [index for index, digests in enumerate(found) if digests != expected]
             result.wrong_count += bool(wrong)
             if wrong and len(result.examples) < EXAMPLES_MAX:
                 result.examples.append(_describe(name, nodes[wrong[0]], found[wrong[0]], expected))
@@ -55,7 +55,7 @@ class MissingSample:
 
     def __init__(self, sides: Sequence[Sequence[NodeClient]], workload: Workload, rng: Random) -> None:
         self._workload = workload
-        self._missing: dict[NodeClient, list[Name]] = {}
+        self._missing: dict[NodeClient, list[TypedKey]] = {}
         per_node = ceil(SAMPLE_KEYS / sum(map(len, sides)))
         for side, nodes in enumerate(sides):
             names = sorted(workload.missing_on(side).keys() - workload.uncertain)
@@ -80,7 +80,7 @@ def batches(items: Iterable[Item]) -> Iterator[list[Item]]:
         yield batch
 
 
-def _describe(name: Name, node: NodeClient, found: Digests, expected: Digests) -> str:
+def _describe(name: TypedKey, node: NodeClient, found: Digests, expected: Digests) -> str:
     if not found:
         problem = "is missing"
     elif not expected:

@@ -35,12 +35,12 @@ Digests = frozenset[int]
 """The hashes of a key's values: none for a deleted key, several for siblings."""
 
 
-class Name(NamedTuple):
+class TypedKey(NamedTuple):
     kind: Kind
     key: str
 
 
-class Loss(NamedTuple):
+class LostWrite(NamedTuple):
     """A write that lost to a concurrent one. Both are named as in the history."""
 
     version: str
@@ -49,11 +49,11 @@ class Loss(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class PlannedWrite:
     """One write on side 0 or 1. ``body`` is None for a delete."""
 
     side: int
-    name: Name
+    name: TypedKey
     body: bytes | None
 
 
@@ -86,46 +86,46 @@ class Workload:
         self._rng = rng
         self._make_value = make_value
         self._initial = array("Q")
-        self._written: dict[Name, dict[int, Entry]] = {}
-        self.uncertain: set[Name] = set()
+        self._written: dict[TypedKey, dict[int, Entry]] = {}
+        self.uncertain: set[TypedKey] = set()
         """Keys with a failed write, which may or may not have been applied."""
 
-    def name_at(self, index: int) -> Name:
-        return Name(Kind.KV, f"{self._prefix}{index:09d}")
+    def name_at(self, index: int) -> TypedKey:
+        return TypedKey(Kind.KV, f"{self._prefix}{index:09d}")
 
-    def initial_values(self) -> Iterator[tuple[Name, bytes]]:
+    def initial_values(self) -> Iterator[tuple[TypedKey, bytes]]:
         """The data to load before the partition. Only a hash of each value is kept."""
         for index in range(self._key_count):
             body = self._make_value(self._rng)
             self._initial.append(xxh3_64_intdigest(body))
             yield self.name_at(index), body
 
-    def draw_operations(self, difference_count: int, *, must_conflict: bool = False) -> list[Operation]:
+    def draw_operations(self, difference_count: int, *, must_conflict: bool = False) -> list[PlannedWrite]:
         """Writes that make this many keys differ between the sides, in the order in which to send them.
 
         With ``must_conflict``, at least one key is put on both sides, however few keys differ.
         """
         changed = self._rng.sample(range(self._key_count), difference_count)
         operations = []
-        start, summed = 0, 0.0
+        start, cumulative_share = 0, 0.0
         for words, share in SHARES:
-            summed += share
-            end = max(start, round(len(changed) * summed))
+            cumulative_share += share
+            end = max(start, round(len(changed) * cumulative_share))
             if must_conflict and " " not in words:
                 end = min(end, len(changed) - 1)
             elif must_conflict and words == "put put":
                 end = max(end, start + 1)
-            for at in range(start, end):
-                key = self.name_at(changed[at]).key
-                for side, word in enumerate(words.split(), start=at):
+            for position in range(start, end):
+                key = self.name_at(changed[position]).key
+                for side, word in enumerate(words.split(), start=position):
                     body = None if word == "delete" else self._make_value(self._rng)
-                    name = Name(Kind.MV if word == "mv" else Kind.KV, key)
-                    operations.append(Operation(side % 2, name, body))
+                    name = TypedKey(Kind.MV if word == "mv" else Kind.KV, key)
+                    operations.append(PlannedWrite(side % 2, name, body))
             start = end
         self._rng.shuffle(operations)
         return operations
 
-    def record(self, operation: Operation, dot: Dot, stamp: Stamp) -> None:
+    def record(self, operation: PlannedWrite, dot: Dot, stamp: Stamp) -> None:
         """Record an acknowledged write. Each side writes a key at most once."""
         value = None if operation.body is None else Value(operation.body)
         entry: Entry = (
@@ -139,7 +139,7 @@ class Workload:
     def differing_count(self) -> int:
         return len(self._written)
 
-    def missing_on(self, side: int) -> dict[Name, Entry]:
+    def missing_on(self, side: int) -> dict[TypedKey, Entry]:
         """What a side lacks when the partition heals: the other side's entries that survive the merge."""
         return {
             name: by_side[1 - side]
@@ -154,7 +154,7 @@ class Workload:
             for name, entry in self.missing_on(side).items()
         )
 
-    def losses(self) -> dict[str, Loss]:
+    def losses(self) -> dict[str, LostWrite]:
         """The write that must have lost, for each ``kv`` key that both sides gave different values."""
         losses = {}
         for name, by_side in self._written.items():
@@ -162,14 +162,14 @@ class Workload:
             if len(writes) == 2 and writes[0].value != writes[1].value:
                 loser, winner = sorted(writes, key=lambda entry: (entry.stamp, entry.dot))
                 bodies = [] if loser.value is None else [loser.value.body]
-                losses[name.key] = Loss(str(loser.dot), str(winner.dot), digests_of(bodies))
+                losses[name.key] = LostWrite(str(loser.dot), str(winner.dot), digests_of(bodies))
         return losses
 
-    def all_names(self) -> Iterator[Name]:
+    def all_names(self) -> Iterator[TypedKey]:
         yield from map(self.name_at, range(self._key_count))
         yield from sorted(name for name in {*self._written, *self.uncertain} if name.kind is Kind.MV)
 
-    def expected(self, name: Name) -> Digests | None:
+    def expected(self, name: TypedKey) -> Digests | None:
         """What a key must hold after the heal, or None if a failed write leaves that open."""
         if name in self.uncertain:
             return None
@@ -177,5 +177,5 @@ class Workload:
             return digests_of([value.body for value in live_values(self._joined(name), 0)])
         return frozenset({self._initial[int(name.key.removeprefix(self._prefix))]})
 
-    def _joined(self, name: Name) -> Entry:
+    def _joined(self, name: TypedKey) -> Entry:
         return reduce(merge_entries, self._written[name].values())

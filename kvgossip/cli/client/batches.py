@@ -14,7 +14,7 @@ from kvgossip.client.http.request import describe_problem
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, collection_of, element_name, is_element, kind_of, name_of
 
-Operation = Mapping[str, object]
+BatchOperation = Mapping[str, object]
 
 ESCAPED_BYTES = 6
 """What one byte may take in JSON, as in ``\\u0000``."""
@@ -22,36 +22,40 @@ TEXT_BYTES_MAX = 1_500_000
 """A node takes lines of 2 MiB. A value in base64 has at most 1.4 MB."""
 
 
-def perform(client: Client, operations: Sequence[Operation]) -> Iterator[dict[str, Any]]:
+def send_batch(client: Client, operations: Sequence[BatchOperation]) -> Iterator[dict[str, Any]]:
     """The answer to each operation, in order, as it comes. Raises ``CommandError``."""
     if not operations:
         return
-    for line in client.converse("/v1/batch", map(encode, operations)):
+    for line in client.post_stream("/v1/batch", map(encode_operation, operations)):
         yield json.loads(line)
 
 
-def encode(operation: Operation, *, is_ascii: bool = False) -> bytes:
+def encode_operation(operation: BatchOperation, *, is_ascii: bool = False) -> bytes:
     """The line of a batch. With ``is_ascii``, its characters cannot steer a terminal."""
     return json.dumps(operation, ensure_ascii=is_ascii).encode() + b"\n"
 
 
-def named(key: Key) -> dict[str, object]:
+def key_fields(key: Key) -> dict[str, object]:
     """The fields that name a key, or an element of a set or map."""
     kind = kind_of(key)
     if is_element(key):
-        word, element = "member" if kind is Kind.SET else "field", element_name(key).decode()
-        return {"kind": kind.name.lower(), "key": name_of(collection_of(key)).decode(), word: element}
+        element_field, element = "member" if kind is Kind.SET else "field", element_name(key).decode()
+        return {
+            "kind": kind.name.lower(),
+            "key": name_of(collection_of(key)).decode(),
+            element_field: element,
+        }
     return {"kind": kind.name.lower(), "key": name_of(key).decode()}
 
 
-def shown_name(key: Key) -> str:
+def display_name(key: Key) -> str:
     """The name of a key for people, and behind a tab that of the element."""
-    return "\t".join(escape_fully(str(name)) for field, name in named(key).items() if field != "kind")
+    return "\t".join(escape_fully(str(name)) for field, name in key_fields(key).items() if field != "kind")
 
 
-def described(value: Value) -> dict[str, object]:
+def value_fields(value: Value) -> dict[str, object]:
     """The fields of a put that give a value its body, type and expiry."""
-    fields: dict[str, object] = {**_body(value.body)}
+    fields: dict[str, object] = {**_body_fields(value.body)}
     if value.content_type:
         fields["type"] = value.content_type
     if value.expires_ms:
@@ -59,14 +63,14 @@ def described(value: Value) -> dict[str, object]:
     return fields
 
 
-def _body(body: bytes) -> dict[str, str]:
+def _body_fields(body: bytes) -> dict[str, str]:
     """Text as it is, unless its escapes would make the line too long."""
     fields = value_json(body)
-    if len(body) * ESCAPED_BYTES > TEXT_BYTES_MAX and len(encode(fields)) > TEXT_BYTES_MAX:
+    if len(body) * ESCAPED_BYTES > TEXT_BYTES_MAX and len(encode_operation(fields)) > TEXT_BYTES_MAX:
         return {"value_base64": b64encode(body).decode()}
     return fields
 
 
-def refusal_in(answer: Mapping[str, Any]) -> CommandError:
+def error_from_result(result: Mapping[str, Any]) -> CommandError:
     """Why an operation was refused."""
-    return CommandError(describe_problem(answer["problem"]), exit_code_of(answer["status"]))
+    return CommandError(describe_problem(result["problem"]), exit_code_of(result["status"]))

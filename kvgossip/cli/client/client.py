@@ -10,7 +10,7 @@ from kvgossip.cli.client.reply import Reply, command_error, exit_code_of
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.client.errors import NotReached, RequestError
 from kvgossip.client.http.connection import Stream
-from kvgossip.client.http.pool import Asker
+from kvgossip.client.http.pool import ConnectionPool
 from kvgossip.client.http.request import Call, Request
 from kvgossip.client.http.urls import RawText, target_of
 
@@ -25,20 +25,22 @@ class Client:
     def __init__(self, url: str | Nodes) -> None:
         """Raises ``CommandError`` if a URL cannot be used."""
         self._nodes = url if isinstance(url, Nodes) else Nodes(url)
-        self.asker = Asker(self._nodes.turn, timeout_s=self._nodes.timeout_s, access=self._nodes.access)
+        self.pool = ConnectionPool(
+            self._nodes.node_order, timeout_s=self._nodes.timeout_s, credentials=self._nodes.access
+        )
 
     @property
     def url(self) -> str:
         """The node that answered last, for messages."""
-        return self.asker.turn.first.shown
+        return self.pool.node_order.first.redacted
 
     def request(
         self, method: str, target: str, *, body: bytes | None = None, headers: dict[str, str] | None = None
     ) -> Reply:
         """Raises ``CommandError`` if no answer comes."""
-        return self._ask(Request(method, target, body, headers))
+        return self._send(Request(method, target, body, headers))
 
-    def expect(self, method: str, target: str) -> dict[str, Any]:
+    def request_json(self, method: str, target: str) -> dict[str, Any]:
         """The JSON of a 200. Raises ``CommandError``."""
         return self.request(method, target).check(200).json()
 
@@ -48,7 +50,7 @@ class Client:
         Unlike that client, a command never repeats a write whose outcome is unknown.
         """
         try:
-            return call.read(self._ask(call.request._replace(may_repeat=False)))
+            return call.read(self._send(call.request._replace(may_repeat=False)))
         except RequestError as error:
             raise command_error(error) from None
 
@@ -56,32 +58,34 @@ class Client:
         """Yield the items of a listing, holding one page at a time. Raises ``CommandError``."""
         return chain.from_iterable(map(self.call, listing))
 
-    def converse(self, target: str, parts: Iterable[bytes]) -> Iterator[bytes]:
+    def post_stream(self, target: str, parts: Iterable[bytes]) -> Iterator[bytes]:
         """POST ``parts`` as they come, and yield the lines of a 200 as they come. Raises ``CommandError``.
 
         The node answers while requests still come, and stops reading them if its answers are not read. So a
         thread sends while this one reads.
         """
         headers = {"Content-Type": "application/x-ndjson"}
-        return self._lines(Request("POST", target, headers=headers, parts=parts, is_streamed=True))
+        return self._stream_lines(
+            Request("POST", target, headers=headers, body_chunks=parts, is_streamed=True)
+        )
 
-    def follow(self, target: str, headers: dict[str, str] | None = None) -> Iterator[bytes]:
+    def get_stream(self, target: str, headers: dict[str, str] | None = None) -> Iterator[bytes]:
         """GET ``target``, and yield the lines of a 200 until the stream ends. Raises ``CommandError``."""
-        return self._lines(Request("GET", target, headers=headers, is_streamed=True))
+        return self._stream_lines(Request("GET", target, headers=headers, is_streamed=True))
 
     def reload_credentials(self) -> None:
         """Read the token file and the CA file again. If the token is unreadable, the old one stays in use."""
         if self._nodes.read_access is not None:
             with suppress(RequestError):
-                self.asker.access = self._nodes.read_access()
-                self.asker.close()
+                self.pool.credentials = self._nodes.read_access()
+                self.pool.close()
 
     def download(self, target: str) -> Callable[[int], bytes]:
         """GET ``target``, and return what reads the body of its 200: that many bytes, fewer at the end only.
 
         Both raise ``CommandError``.
         """
-        stream = self._open(Request("GET", target, is_streamed=True))
+        stream = self._open_stream(Request("GET", target, is_streamed=True))
 
         def read(count: int) -> bytes:
             try:
@@ -93,26 +97,26 @@ class Client:
         return read
 
     def close(self) -> None:
-        self.asker.close()
+        self.pool.close()
 
-    def _ask(self, request: Request) -> Reply:
+    def _send(self, request: Request) -> Reply:
         try:
-            return Reply(*self.asker.ask(request))
+            return Reply(*self.pool.send(request))
         except RequestError as error:
-            is_final = isinstance(error, NotReached) and (request.is_harmless or not error.may_be_done)
-            more = self._nodes.unasked() if is_final else ""
-            raise command_error(error, more) from None
+            is_final = isinstance(error, NotReached) and (request.is_retryable or not error.may_be_done)
+            hint = self._nodes.untried_nodes_hint() if is_final else ""
+            raise command_error(error, hint) from None
 
-    def _open(self, request: Request) -> Stream:
-        reply = self._ask(request)
+    def _open_stream(self, request: Request) -> Stream:
+        reply = self._send(request)
         if reply.stream is None:
-            raise reply.refusal()
+            raise reply.to_command_error()
         stream: Stream = reply.stream
         return stream
 
-    def _lines(self, request: Request) -> Iterator[bytes]:
+    def _stream_lines(self, request: Request) -> Iterator[bytes]:
         """Yield the lines of a 200 as they come, then close the connection."""
-        stream = self._open(request)
+        stream = self._open_stream(request)
         try:
             yield from stream
         except RequestError as error:

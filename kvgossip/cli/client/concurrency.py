@@ -8,13 +8,15 @@ from typing import TypeVar
 Item = TypeVar("Item")
 
 
-async def for_all(items: Iterable[Item], do: Callable[[Item], Awaitable[None]], *, in_flight: int) -> None:
+async def for_all(
+    items: Iterable[Item], action: Callable[[Item], Awaitable[None]], *, in_flight: int
+) -> None:
     """Do something for each item, ``in_flight`` at a time. Raises the first error and stops the rest."""
     remaining = iter(items)
 
     async def work() -> None:
         for item in remaining:
-            await do(item)
+            await action(item)
 
     async with task_group() as group:
         for _ in range(in_flight):

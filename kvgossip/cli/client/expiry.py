@@ -6,7 +6,7 @@ from kvgossip.cli.client.client import Client
 from kvgossip.cli.terminal.exit_code import CommandError
 
 
-def wall_ms(client: Client) -> int:
+def node_time_ms(client: Client) -> int:
     """The time by which the node lets values expire.
 
     The node tells it in whole seconds. If the clock of this machine agrees with it, that one is finer.
@@ -19,9 +19,9 @@ def wall_ms(client: Client) -> int:
     return node_ms + int(headers.get("Kv-Clock-Correction", 0))
 
 
-def left_ms(client: Client, expires_ms: int) -> int:
+def remaining_ttl_ms(client: Client, expires_ms: int) -> int:
     """The time until ``expires_ms``, for a PUT. Raises ``CommandError`` if that has passed."""
-    left = expires_ms - wall_ms(client)
-    if left <= 0:
+    remaining_ms = expires_ms - node_time_ms(client)
+    if remaining_ms <= 0:
         raise CommandError("the value has expired since it was read; write it with a new --ttl")
-    return left
+    return remaining_ms

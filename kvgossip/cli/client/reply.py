@@ -17,19 +17,19 @@ _EXIT_CODES = {
 }
 
 
-class Reply(request.Reply):
+class Reply(request.HttpResponse):
     """An answer as commands see it."""
 
     __slots__ = ()
 
-    def refusal(self) -> CommandError:
+    def to_command_error(self) -> CommandError:
         """What the node says was wrong, in one line."""
         return command_error(self.error())
 
     def check(self, *statuses: int) -> "Reply":
         """Return this response if it has one of ``statuses``. Otherwise raise its ``refusal``."""
         if self.status not in statuses:
-            raise self.refusal()
+            raise self.to_command_error()
         return self
 
 
@@ -40,7 +40,7 @@ def exit_code_of(status: int) -> ExitCode:
     return _EXIT_CODES.get(status, ExitCode.FAILURE)
 
 
-def command_error(error: RequestError, more: str = "") -> CommandError:
+def command_error(error: RequestError, hint: str = "") -> CommandError:
     """The same error as the end of a command, with ``more`` behind it."""
     code = ExitCode.FAILURE
     if isinstance(error, SettingError):
@@ -51,4 +51,4 @@ def command_error(error: RequestError, more: str = "") -> CommandError:
         code = ExitCode.USAGE if error.status in (401, 404) else exit_code_of(error.status)
     elif isinstance(error, Refused) and error.problem != "unknown-path":  # that means an older release
         code = ExitCode.USAGE if error.status == 401 else exit_code_of(error.status)
-    return CommandError(f"{error}{more}", code, status=getattr(error, "status", None))
+    return CommandError(f"{error}{hint}", code, status=getattr(error, "status", None))

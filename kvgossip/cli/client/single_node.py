@@ -6,24 +6,24 @@ from typing import Any
 from kvgossip.cli.client.reply import Reply, command_error
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client.errors import RequestError
-from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.async_pool import AsyncConnectionPool
 from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.http.request import Request
-from kvgossip.client.nodes.credentials import Access
+from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
 
 class SingleNodeClient:
     """Sends requests to one node, without failover or a session. A failure raises ``CommandError``."""
 
-    def __init__(self, url: NodeUrl, access: Access, timeout_s: float) -> None:
-        self.url = url.shown
-        self._asker = AsyncAsker(NodeOrder([url]), timeout_s=timeout_s, access=access)
+    def __init__(self, url: NodeUrl, access: ClientCredentials, timeout_s: float) -> None:
+        self.url = url.redacted
+        self._pool = AsyncConnectionPool(NodeOrder([url]), timeout_s=timeout_s, credentials=access)
 
     async def send(self, request: Request, *statuses: int) -> Reply:
         """Return the response, which must have one of ``statuses`` if any are given."""
         try:
-            reply = Reply(*await self._asker.ask(request))
+            reply = Reply(*await self._pool.send(request))
         except RequestError as error:
             raise self._request_error(request, error) from None
         if statuses and reply.status not in statuses:
@@ -40,13 +40,13 @@ class SingleNodeClient:
             raise CommandError(f"{self.url} is not a kvgossip node: {target} is not JSON") from None
 
     def close(self) -> None:
-        self._asker.close()
+        self._pool.close()
 
     def _request_error(self, request: Request, error: RequestError) -> CommandError:
         return command_error(error)
 
     def _status_error(self, request: Request, reply: Reply) -> CommandError:
-        return self._named(reply.refusal())
+        return self._with_url(reply.to_command_error())
 
-    def _named(self, error: CommandError) -> CommandError:
+    def _with_url(self, error: CommandError) -> CommandError:
         return CommandError(f"{self.url}: {error}", error.code, status=error.status)

@@ -7,24 +7,24 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from kvgossip.cli.cluster import member_format as cells
-from kvgossip.cli.cluster.retirement import lasting
-from kvgossip.cli.cluster.status_format import unreached_seeds_warning, why_alone
+from kvgossip.cli.cluster import member_format
+from kvgossip.cli.cluster.retirement import disk_blocker_advice
+from kvgossip.cli.cluster.status_format import explain_not_joined, unreached_seeds_warning
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, positive_count, timeout_s
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted, duration
-from kvgossip.errors import LEADS_HERE, REFUSED_BY
+from kvgossip.cli.terminal.humanize import format_duration, pluralize
+from kvgossip.errors import REJECTED_BY_PREFIX, SELF_ADDRESS_PREFIX
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
 
-ASK_AGAIN_S = 0.2
+POLL_INTERVAL_S = 0.2
 RECENT_MS = 120_000
 """A member that has been silent for less may be restarting, or be hidden by a cached DNS record."""
-_MAY_PASS = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY)
+_TRANSIENT_CODES = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY)
 """Errors after which ``--wait`` asks again."""
-_PRESENT = ("alive", "suspect")
-_MAY_LIVE = (REFUSED_BY, LEADS_HERE)
+_LIVE_STATES = ("alive", "suspect")
+_LINK_ONLY_PROBLEMS = (REJECTED_BY_PREFIX, SELF_ADDRESS_PREFIX)
 """How the trouble with a member begins that may be healthy, whatever this node thinks of it."""
 
 
@@ -60,45 +60,47 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.output import escape, note, print_json, print_rows
+    from kvgossip.cli.terminal.output import escape, print_json, print_note, print_rows
 
     started_s = time.monotonic()
     try:
-        checked = _ask(Client(arguments.url), arguments.wait, arguments.member_count)
+        report = _poll_until_converged(Client(arguments.url), arguments.wait, arguments.member_count)
     except CommandError as error:
-        if not arguments.wait or error.code not in _MAY_PASS:
+        if not arguments.wait or error.code not in _TRANSIENT_CODES:
             raise
         raise CommandError(
             f"{error}; gave up after {time.monotonic() - started_s:.1f} s", error.code
         ) from None
     waited_s = time.monotonic() - started_s
-    members = checked["members"]
-    code = ExitCode.OK if checked["converged"] else ExitCode.UNHEALTHY
-    if warning := unreached_seeds_warning(checked):
-        note(warning)
+    members = report["members"]
+    code = ExitCode.OK if report["converged"] else ExitCode.UNHEALTHY
+    if warning := unreached_seeds_warning(report):
+        print_note(warning)
     if arguments.output == "json":
-        print_json({**checked, "waited_ms": round(waited_s * 1_000)} if arguments.wait else checked)
+        print_json({**report, "waited_ms": round(waited_s * 1_000)} if arguments.wait else report)
         return code
     rows = [_plain_row(member) if arguments.output == "plain" else _table_row(member) for member in members]
     print_rows(arguments.output, ("NODE", "STATE", "HEALTH", "ENTRIES", "ROOT"), rows)
     if arguments.wait:
         print(f"waited {waited_s:.1f} s", file=sys.stdout if arguments.output == "table" else sys.stderr)
     if arguments.output == "table":
-        alone_because, refused_because = why_alone(checked), checked["refused_because"]
-        if len(members) == 1 and not checked["seeds"]:
+        alone_reason, rejection_reason = explain_not_joined(report), report["refused_because"]
+        if len(members) == 1 and not report["seeds"]:
             advice = "to form a cluster, run `kvgossip invite`, or start it with --seeds"
             sys.stdout.flush()
             print(f"this node is alone; {advice}", file=sys.stderr)
-        for line in lasting(checked["retirement"]):
+        for line in disk_blocker_advice(report["retirement"]):
             print(escape(line))
-        print(escape(alone_because) if alone_because else verdict(members, arguments.member_count))
+        print(escape(alone_reason) if alone_reason else convergence_summary(members, arguments.member_count))
         for member in members:
-            trouble = member["link_trouble"]
-            if refused_because is not None and trouble.startswith(REFUSED_BY):
+            link_problem = member["link_trouble"]
+            if rejection_reason is not None and link_problem.startswith(REJECTED_BY_PREFIX):
                 continue  # it is said already, for all of them
-            if trouble.startswith(_MAY_LIVE) or (trouble and member["state"] in _PRESENT):
-                print(f"this node has no link to {escape(member['name'])}: {escape(trouble)}")
-        for name, count in Counter(m["name"] for m in members if m["state"] in _PRESENT).items():
+            if link_problem.startswith(_LINK_ONLY_PROBLEMS) or (
+                link_problem and member["state"] in _LIVE_STATES
+            ):
+                print(f"this node has no link to {escape(member['name'])}: {escape(link_problem)}")
+        for name, count in Counter(m["name"] for m in members if m["state"] in _LIVE_STATES).items():
             if count > 1:
                 print(f"{count} members are named {escape(name)}: give each a unique name with --node")
     return code
@@ -106,18 +108,18 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _plain_row(member: dict[str, Any]) -> tuple[str, ...]:
     root = member["root"] or "no answer"
-    return member["name"], member["state"], cells.health(member), str(member["entries"]), root
+    return member["name"], member["state"], member_format.health(member), str(member["entries"]), root
 
 
 def _table_row(member: dict[str, Any]) -> tuple[str, ...]:
     """Health and entries of a member that did not respond are unknown: what was last heard may be stale."""
-    name, state, health = member["name"], member["state"], cells.short_health(member)
+    name, state, health = member["name"], member["state"], member_format.short_health(member)
     if member["root"] is None:
         return name, state, health if member.get("replaced_by") else "–", "–", "no response"
     return name, state, health, str(member["entries"]), member["root"]
 
 
-def _ask(client: "Client", wait_s: float, member_count: int | None) -> dict[str, Any]:
+def _poll_until_converged(client: "Client", wait_s: float, member_count: int | None) -> dict[str, Any]:
     """The first answer of a cluster that has converged, or the last one within ``wait_s``.
 
     A cluster whose size differs from ``member_count`` has not converged, whatever the node says.
@@ -126,45 +128,49 @@ def _ask(client: "Client", wait_s: float, member_count: int | None) -> dict[str,
     while True:
         is_last = time.monotonic() >= deadline_s
         try:
-            checked = client.expect("GET", "/v1/cluster/check")
+            report = client.request_json("GET", "/v1/cluster/check")
         except CommandError as error:
-            if is_last or error.code not in _MAY_PASS:
+            if is_last or error.code not in _TRANSIENT_CODES:
                 raise
         else:
-            if member_count not in (None, len(checked["members"])):
-                checked = {**checked, "converged": False}
-            if is_last or checked["converged"]:
-                return checked
-        time.sleep(ASK_AGAIN_S)
+            if member_count not in (None, len(report["members"])):
+                report = {**report, "converged": False}
+            if is_last or report["converged"]:
+                return report
+        time.sleep(POLL_INTERVAL_S)
 
 
-def verdict(members: Sequence[Mapping[str, Any]], member_count: int | None) -> str:
+def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int | None) -> str:
     """What the answers mean, and what an operator can do."""
     roots = {member["root"] for member in members} - {None}
-    silent = [member for member in members if member["root"] is None]
+    unresponsive = [member for member in members if member["root"] is None]
     if member_count is not None and member_count != len(members):
-        return "; ".join((_about_size(len(members), member_count), *_about(silent)))
-    if len(roots) == 1 and not silent:
+        return "; ".join(
+            (_describe_size_mismatch(len(members), member_count), *_advice_for_unresponsive(unresponsive))
+        )
+    if len(roots) == 1 and not unresponsive:
         if len(members) == 1:
             return "converged: this node is the only member"
         return f"converged: all {len(members)} nodes hold the same data"
-    if len(members) - len(silent) == 1:
-        found = "only one node responded"
+    if len(members) - len(unresponsive) == 1:
+        summary = "only one node responded"
     elif len(roots) == 1:
-        found = f"the {len(members) - len(silent)} nodes that responded hold the same data"
+        summary = f"the {len(members) - len(unresponsive)} nodes that responded hold the same data"
     else:
-        found = f"{len(roots)} different roots; if clients are writing, check again"
-    return "; ".join((f"not converged: {found}", *_about(silent)))
+        summary = f"{len(roots)} different roots; if clients are writing, check again"
+    return "; ".join((f"not converged: {summary}", *_advice_for_unresponsive(unresponsive)))
 
 
-def _about_size(known: int, expected: int) -> str:
-    found = f"not converged: this node knows {counted(known, 'member')}, but --members is {expected}"
+def _describe_size_mismatch(known: int, expected: int) -> str:
+    summary = f"not converged: this node knows {pluralize(known, 'member')}, but --members is {expected}"
     if known < expected:
-        return f"{found}; wait for the others to join, or run `kvgossip status` on a node that is not listed"
-    return found
+        return (
+            f"{summary}; wait for the others to join, or run `kvgossip status` on a node that is not listed"
+        )
+    return summary
 
 
-def _about(silent: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+def _advice_for_unresponsive(unresponsive: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     """What to do about members that gave no answer."""
     from shlex import quote
 
@@ -173,8 +179,8 @@ def _about(silent: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     down: set[str] = set()
     recent: set[str] = set()
     others: set[str] = set()
-    for member in silent:
-        if member["link_trouble"].startswith(_MAY_LIVE):
+    for member in unresponsive:
+        if member["link_trouble"].startswith(_LINK_ONLY_PROBLEMS):
             continue
         name = escape(member["name"])
         if member["state"] != "down":
@@ -194,6 +200,6 @@ def _about(silent: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     if recent:
         names, verb = ", ".join(sorted(recent)), "has" if len(recent) == 1 else "have"
         remedy = "retry, or allow more time with --wait"
-        yield f"{names} {verb} been down for less than {duration(RECENT_MS)}: {remedy}"
+        yield f"{names} {verb} been down for less than {format_duration(RECENT_MS)}: {remedy}"
     if others:
         yield f"{', '.join(sorted(others))} did not respond in time: retry, and see `kvgossip members`"

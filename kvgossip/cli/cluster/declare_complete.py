@@ -23,7 +23,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import escape
 
-    result = Client(arguments.url).expect("POST", "/v1/cluster/declare-complete")
+    result = Client(arguments.url).request_json("POST", "/v1/cluster/declare-complete")
     outcome = "now treats its copy as complete" if result["was_incomplete"] else "was not incomplete"
     print(f"{escape(result['node'])} {outcome}")
     return ExitCode.OK

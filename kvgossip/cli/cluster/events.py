@@ -2,7 +2,7 @@
 
 import argparse
 
-from kvgossip.cli.cluster import member_format as cells
+from kvgossip.cli.cluster import member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
@@ -24,17 +24,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from json import loads
 
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.broken_pipe import end_with_reader
+    from kvgossip.cli.terminal.broken_pipe import exit_when_pipe_closes
 
     client = Client(arguments.url)
-    end_with_reader()
-    for line in client.follow("/v1/cluster/events"):
+    exit_when_pipe_closes()
+    for line in client.get_stream("/v1/cluster/events"):
         if line.startswith(b"data: "):
-            _show(loads(line.removeprefix(b"data: ")), arguments.output)
+            _print_event(loads(line.removeprefix(b"data: ")), arguments.output)
     raise CommandError(f"{client.url}: the event stream was interrupted", ExitCode.UNREACHABLE)
 
 
-def _show(event: dict[str, object], output: str) -> None:
+def _print_event(event: dict[str, object], output: str) -> None:
     """Print one event. Raises ``CommandError`` at the last one."""
     from datetime import datetime
     from json import dumps
@@ -54,8 +54,8 @@ def _show(event: dict[str, object], output: str) -> None:
     if output == "json":
         print(dumps(event), flush=True)
         return
-    named = [str(event["kind"]), str(event["name"]), str(event["peer"]), str(event["replica"])]
-    row = [escape(cell) for cell in (*named, cells.health(event))]
+    identity = [str(event["kind"]), str(event["name"]), str(event["peer"]), str(event["replica"])]
+    row = [escape(cell) for cell in (*identity, member_format.health(event))]
     if output == "plain":
         print("\t".join(row), flush=True)
     else:

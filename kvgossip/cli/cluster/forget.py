@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import escape, note
+from kvgossip.cli.terminal.output import escape, print_note
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
@@ -24,11 +24,11 @@ def add_command(commands: Commands) -> None:
         " come back, it rejoins the cluster.",
         epilog="example: kvgossip forget n3",
     )
-    whom = parser.add_mutually_exclusive_group(required=True)
-    whom.add_argument(
+    target_group = parser.add_mutually_exclusive_group(required=True)
+    target_group.add_argument(
         "node", metavar="NODE", nargs="?", help="its name or replica ID, as shown by `kvgossip members`"
     )
-    whom.add_argument(
+    target_group.add_argument(
         "--all-down",
         action="store_true",
         help="forget every member that the node sees as down; first make sure that they are not just behind"
@@ -47,14 +47,14 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.all_down:
         _forget_all_down(client)
     else:
-        _print_forgotten(client.expect("POST", PATH + quote(arguments.node, safe="")))
-        _warn_of_namesakes(client, arguments.node)
+        _print_forgotten(client.request_json("POST", PATH + quote(arguments.node, safe="")))
+        _warn_about_same_name(client, arguments.node)
     return ExitCode.OK
 
 
 def _forget_all_down(client: "Client") -> None:
     """Forget them one by one, which nodes of every release understand."""
-    members = client.expect("GET", "/v1/cluster/members")["members"]
+    members = client.request_json("GET", "/v1/cluster/members")["members"]
     down = [member for member in members if member["state"] == "down"]
     if not down:
         print("no member is down")
@@ -63,23 +63,25 @@ def _forget_all_down(client: "Client") -> None:
         if reply.status == 200:
             _print_forgotten(reply.json())
         elif reply.status not in _NO_LONGER_DOWN:
-            raise reply.refusal()
+            raise reply.to_command_error()
     suspects = [str(member["name"]) for member in members if member["state"] == "suspect"]
     if suspects:
-        note(f"not forgotten, because only suspect: {', '.join(suspects)}; run this again once they are down")
+        print_note(
+            f"not forgotten, because only suspect: {', '.join(suspects)}; run this again once they are down"
+        )
 
 
-def _warn_of_namesakes(client: "Client", name: str) -> None:
+def _warn_about_same_name(client: "Client", name: str) -> None:
     """The operator may have meant a member of this name that is not down yet."""
     reply = client.request("GET", "/v1/cluster/members")
     for member in reply.json()["members"] if reply.status == 200 else ():
         if member["name"] == name:
-            note(
+            print_note(
                 f"another node named {name} is {member['state']} and remains a member (replica"
                 f" {member['replica']})"
             )
 
 
-def _print_forgotten(answer: dict[str, Any]) -> None:
-    for member in answer["forgotten"]:
+def _print_forgotten(response: dict[str, Any]) -> None:
+    for member in response["forgotten"]:
         print(f"forgotten: {escape(member['name'])}, replica {member['replica']}")

@@ -28,13 +28,13 @@ class Inviter(NamedTuple):
     protected_by: tuple[str, ...]
 
 
-def ask_inviter(arguments: argparse.Namespace) -> Inviter:
+def fetch_inviter(arguments: argparse.Namespace) -> Inviter:
     """Raises ``CommandError``, also if the node is on another machine."""
     from kvgossip.cli.client.client import Client
 
-    status = Client(arguments.url).expect("GET", "/v1/status")
-    name, guards = str(status["node"]), status.get("protected_by")
-    if not isinstance(guards, list):
+    status = Client(arguments.url).request_json("GET", "/v1/status")
+    name, protections = str(status["node"]), status.get("protected_by")
+    if not isinstance(protections, list):
         raise CommandError(
             f"{name} runs release {status['software']}, which does not support invitations: upgrade it"
         )
@@ -48,21 +48,21 @@ def ask_inviter(arguments: argparse.Namespace) -> Inviter:
             f"{name} does not keep its data in {path} on this host: run this on the node's host, or in its"
             " container"
         )
-    return Inviter(name, path, str(status["peer"]), str(status["peer_listen"]), tuple(map(str, guards)))
+    return Inviter(name, path, str(status["peer"]), str(status["peer_listen"]), tuple(map(str, protections)))
 
 
-def give_first_secret(arguments: argparse.Namespace, inviter: Inviter) -> Inviter:
+def create_first_secret(arguments: argparse.Namespace, inviter: Inviter) -> Inviter:
     """Put a new secret into the data directory, and wait until the node has restarted with it."""
     from base64 import b64encode
 
-    from kvgossip.security.files import locked, write_whole
+    from kvgossip.security.files import locked, write_atomically
     from kvgossip.store.rocks.files import SECRET
 
-    others = _others_of(arguments)
+    others = _other_member_names(arguments)
     deadline_s = time.monotonic() + LEAVING_TIMEOUT_S
     while others and time.monotonic() < deadline_s:
         time.sleep(_POLL_S)
-        others = _others_of(arguments)
+        others = _other_member_names(arguments)
     if others:
         raise CommandError(
             f"{inviter.name} has no secret, but its cluster already has other members ({', '.join(others)})."
@@ -72,13 +72,13 @@ def give_first_secret(arguments: argparse.Namespace, inviter: Inviter) -> Invite
     secret = inviter.data_dir / SECRET
     with locked(secret):
         if not os.path.exists(secret):
-            write_whole(secret, b64encode(os.urandom(SECRET_BYTES)) + b"\n")
-    say(f"Creating the cluster secret; {inviter.name} restarts once to use it …")
+            write_atomically(secret, b64encode(os.urandom(SECRET_BYTES)) + b"\n")
+    print_message(f"Creating the cluster secret; {inviter.name} restarts once to use it …")
     deadline_s = time.monotonic() + RESTART_TIMEOUT_S
     while time.monotonic() < deadline_s:
         time.sleep(_POLL_S)
         try:
-            inviter = ask_inviter(arguments)
+            inviter = fetch_inviter(arguments)
         except CommandError as error:
             if error.code not in (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY):
                 raise
@@ -91,15 +91,15 @@ def give_first_secret(arguments: argparse.Namespace, inviter: Inviter) -> Invite
     )
 
 
-def _others_of(arguments: argparse.Namespace) -> list[str]:
+def _other_member_names(arguments: argparse.Namespace) -> list[str]:
     """The names of the other members that have not left."""
     from kvgossip.cli.client.client import Client
 
-    listed = Client(arguments.url).expect("GET", "/v1/cluster/members")["members"]
-    return [str(member["name"]) for member in listed if not member["is_self"] and member["state"] != "left"]
+    members = Client(arguments.url).request_json("GET", "/v1/cluster/members")["members"]
+    return [str(member["name"]) for member in members if not member["is_self"] and member["state"] != "left"]
 
 
-def say(text: str) -> None:
+def print_message(text: str) -> None:
     """On stderr: stdout has only the line for the other machine."""
     from kvgossip.cli.terminal.output import escape
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, add_url, timeout_s
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.reply import Reply
@@ -45,40 +45,44 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.output import escape, note
+    from kvgossip.cli.terminal.output import escape, print_note
 
     if arguments.drain_s is None:
         reply = Client(arguments.url).request("POST", _PATH)
     else:
         reply = _drain_and_leave(arguments.url, arguments.drain_s)
-    answer = reply.check(202).json()
-    has_data_dir = answer.get("has_data_dir", True)  # release 0.4.0 does not report it
-    name, count = escape(str(answer["leaving"])), answer.get("unreplicated")  # older releases do not count
+    response = reply.check(202).json()
+    has_data_dir = response.get("has_data_dir", True)  # release 0.4.0 does not report it
+    name, count = (
+        escape(str(response["leaving"])),
+        response.get("unreplicated"),
+    )  # older releases do not count
     if isinstance(count, int) and count:
-        print(f"{name} is leaving with {counted(count, 'unreplicated write')}")
+        print(f"{name} is leaving with {pluralize(count, 'unreplicated write')}")
         outcome = (
             "keep its data directory, and start it again when its peers are back"
             if has_data_dir
             else "it ran without --data-dir, so writes that no other node has received are lost"
         )
         raise CommandError(
-            f"no remaining node acknowledged all writes of {name} in time: {outcome}", ExitCode.SPREADING
+            f"no remaining node acknowledged all writes of {name} in time: {outcome}",
+            ExitCode.UNDER_REPLICATED,
         )
     print(f"{name} is leaving")
-    if answer.get("is_last"):
+    if response.get("is_last"):
         outcome = (
             "keep its data directory" if has_data_dir else "it ran without --data-dir, so the data is lost"
         )
-        note(f"{name} is the last node, so it could not hand its data over: {outcome}")
+        print_note(f"{name} is the last node, so it could not hand its data over: {outcome}")
     return ExitCode.OK
 
 
 def _drain_and_leave(nodes: "Nodes", wait_s: float) -> "Reply":
     """Repeat the request while the node reports a backlog. Raises ``CommandError`` after ``wait_s``."""
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.output import note
+    from kvgossip.cli.terminal.output import print_note
 
-    client = Client(nodes.waiting(nodes.timeout_s + DRAIN_REQUEST_S))
+    client = Client(nodes.with_timeout(nodes.timeout_s + DRAIN_REQUEST_S))
     deadline_s, reported = monotonic() + wait_s, ""
     while True:
         drain_s = min(max(deadline_s - monotonic(), 0), DRAIN_REQUEST_S)
@@ -96,8 +100,8 @@ def _drain_and_leave(nodes: "Nodes", wait_s: float) -> "Reply":
             raise CommandError(
                 f"gave up after {wait_s:g} s: {backlog}; check its peers with `kvgossip members`, or allow"
                 " more time with --wait",
-                ExitCode.SPREADING,
+                ExitCode.UNDER_REPLICATED,
             )
         if backlog != reported:
-            note(f"waiting: {backlog}")
+            print_note(f"waiting: {backlog}")
             reported = backlog

@@ -2,7 +2,7 @@
 
 from typing import Any, TypeAlias
 
-from kvgossip.cli.terminal.humanize import duration
+from kvgossip.cli.terminal.humanize import format_duration
 
 Member: TypeAlias = dict[str, Any]
 """As ``/v1/cluster/members`` has it."""
@@ -17,8 +17,8 @@ def health(member: Member) -> str:
         return "earlier instance"
     if member["state"] not in ("alive", "suspect"):
         return "–"
-    troubles = member["troubles"]
-    return f"{CANNOT_SERVE}{', '.join(troubles)}" if troubles else "ok"
+    problems = member["troubles"]
+    return f"{CANNOT_SERVE}{', '.join(problems)}" if problems else "ok"
 
 
 def short_health(member: Member) -> str:
@@ -31,31 +31,31 @@ def milliseconds(value: object) -> str:
     return "–" if value is None else f"{value:g} ms" if isinstance(value, float) else f"{value} ms"
 
 
-def heard(member: Member) -> str:
+def last_heard(member: Member) -> str:
     if member["is_self"]:
         return "itself"
     heard_ms = member["heard_ms_ago"]
     return "never" if heard_ms is None else f"{heard_ms} ms ago"
 
 
-def short_heard(member: Member) -> str:
+def short_last_heard(member: Member) -> str:
     """The same for people, who need no milliseconds of a day."""
     heard_ms = member["heard_ms_ago"]
     if member["is_self"] or not isinstance(heard_ms, int):
-        return heard(member)
-    return f"{duration(heard_ms, is_short=True)} ago"
+        return last_heard(member)
+    return f"{format_duration(heard_ms, is_short=True)} ago"
 
 
-def api(member: Member) -> str:
+def api_address(member: Member) -> str:
     """The address for clients, or that only the other machine on which the member runs has one."""
-    from kvgossip.runtime.addresses.endpoint import is_only_here
+    from kvgossip.runtime.addresses.endpoint import is_loopback_address
 
     address = str(member["api"])
-    is_elsewhere = not member["is_self"] and not is_only_here(str(member["peer"]))
-    return "loopback only" if is_elsewhere and is_only_here(address) else address
+    is_remote = not member["is_self"] and not is_loopback_address(str(member["peer"]))
+    return "loopback only" if is_remote and is_loopback_address(address) else address
 
 
-def link(member: Member) -> str:
+def link_state(member: Member) -> str:
     """Whether the node that was asked has a link to the member, and if not, why the last try failed."""
     if member["is_linked"] is None:  # itself
         return "–"

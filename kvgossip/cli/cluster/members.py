@@ -4,23 +4,31 @@ import argparse
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from kvgossip.cli.cluster import member_format as cells
+from kvgossip.cli.cluster import member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
 
-Row: TypeAlias = tuple[str, ...]
+TableRow: TypeAlias = tuple[str, ...]
 
-WATCH_S = 1.0
+WATCH_INTERVAL_S = 1.0
 HEADER = ("NODE", "STATE", "HEARD", "ZONE", "API", "HEALTH")
 """What fits into 80 columns."""
 WIDE_HEADER = (
     *("NODE", "STATE", "HEARD", "HEALTH", "ZONE", "ROUND TRIP", "PHI", "KEYS", "PEER", "API", "REPLICA"),
     *("GENERATION", "INCARNATION", "SOFTWARE", "TAGS", "LINK"),
 )
-_MEASURED = ("heard_ms_ago", "round_trip_ms", "link_round_trip_ms", "link_trouble", "phi", "load", "root")
+_VOLATILE_FIELDS = (
+    "heard_ms_ago",
+    "round_trip_ms",
+    "link_round_trip_ms",
+    "link_trouble",
+    "phi",
+    "load",
+    "root",
+)
 """Fields that change all the time. A change of these alone does not print a table again."""
 
 
@@ -53,7 +61,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     client = Client(arguments.url)
     if not arguments.watch:
-        _print(arguments, _ask(client))
+        _print(arguments, _fetch_members(client))
     elif arguments.output == "table" and sys.stdout.isatty():
         _draw_live(client, is_wide=arguments.wide)
     else:
@@ -61,17 +69,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK
 
 
-def _ask(client: "Client") -> dict[str, Any]:
-    return client.expect("GET", "/v1/cluster/members")
+def _fetch_members(client: "Client") -> dict[str, Any]:
+    return client.request_json("GET", "/v1/cluster/members")
 
 
-def _again_and_again(client: "Client") -> Iterator[dict[str, Any]]:
+def _poll_members(client: "Client") -> Iterator[dict[str, Any]]:
     """Never ends by itself."""
     from time import sleep
 
     while True:
-        yield _ask(client)
-        sleep(WATCH_S)
+        yield _fetch_members(client)
+        sleep(WATCH_INTERVAL_S)
 
 
 def _draw_live(client: "Client", *, is_wide: bool) -> None:
@@ -81,66 +89,66 @@ def _draw_live(client: "Client", *, is_wide: bool) -> None:
     from kvgossip.cli.terminal.output import table_lines, terminal_width
 
     with Live(auto_refresh=False) as live:
-        for answer in _again_and_again(client):
-            lines = table_lines(*_table(answer, is_wide=is_wide), terminal_width())
+        for response in _poll_members(client):
+            lines = table_lines(*_table(response, is_wide=is_wide), terminal_width())
             live.update(Text("\n".join(lines)), refresh=True)
 
 
 def _print_changes(client: "Client", arguments: argparse.Namespace) -> None:
     import sys
 
-    last: list[cells.Member] = []
-    for answer in _again_and_again(client):
-        steady = [
-            {name: value for name, value in member.items() if name not in _MEASURED}
-            for member in answer["members"]
+    previous: list[member_format.Member] = []
+    for response in _poll_members(client):
+        stable_view = [
+            {name: value for name, value in member.items() if name not in _VOLATILE_FIELDS}
+            for member in response["members"]
         ]
-        if steady != last:
-            if last and arguments.output != "json":
+        if stable_view != previous:
+            if previous and arguments.output != "json":
                 print()
-            last = steady
-            _print(arguments, answer)
+            previous = stable_view
+            _print(arguments, response)
             sys.stdout.flush()
 
 
-def _print(arguments: argparse.Namespace, answer: dict[str, Any]) -> None:
+def _print(arguments: argparse.Namespace, response: dict[str, Any]) -> None:
     from kvgossip.cli.terminal.output import print_json, print_rows
 
     if arguments.output == "json":
-        print_json(answer)
+        print_json(response)
     else:
         is_wide = arguments.wide or arguments.output == "plain"
-        print_rows(arguments.output, *_table(answer, is_wide=is_wide))
+        print_rows(arguments.output, *_table(response, is_wide=is_wide))
 
 
-def _table(answer: dict[str, Any], *, is_wide: bool) -> tuple[Row, list[Row]]:
+def _table(response: dict[str, Any], *, is_wide: bool) -> tuple[TableRow, list[TableRow]]:
     """The header and the rows."""
-    members = answer["members"]
+    members = response["members"]
     if is_wide:
         return WIDE_HEADER, [_wide_row(member) for member in members]
     return HEADER, [_row(member) for member in members]
 
 
-def _row(member: cells.Member) -> Row:
+def _row(member: member_format.Member) -> TableRow:
     return (
         str(member["name"]),
         str(member["state"]),
-        cells.short_heard(member),
+        member_format.short_last_heard(member),
         str(member["zone"]) or "–",
-        cells.api(member),
-        cells.short_health(member),
+        member_format.api_address(member),
+        member_format.short_health(member),
     )
 
 
-def _wide_row(member: cells.Member) -> Row:
+def _wide_row(member: member_format.Member) -> TableRow:
     load = member["load"]
     return (
         str(member["name"]),
         str(member["state"]),
-        cells.heard(member),
-        cells.health(member),
+        member_format.last_heard(member),
+        member_format.health(member),
         str(member["zone"]) or "–",
-        cells.milliseconds(member["round_trip_ms"]),
+        member_format.milliseconds(member["round_trip_ms"]),
         str(member["phi"]),
         str(load["keys"]),
         str(member["peer"]),
@@ -149,6 +157,6 @@ def _wide_row(member: cells.Member) -> Row:
         str(member["generation"]),
         str(member["incarnation"]),
         str(member["software"]),
-        cells.tags(member) or "–",
-        cells.link(member),
+        member_format.tags(member) or "–",
+        member_format.link_state(member),
     )

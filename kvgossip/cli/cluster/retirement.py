@@ -6,9 +6,9 @@ from typing import Any, TypeAlias
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.humanize import counted, duration
+from kvgossip.cli.terminal.humanize import format_duration, pluralize
 
-GcCoordinator: TypeAlias = dict[str, Any]
+GcStatusJson: TypeAlias = dict[str, Any]
 """As ``/v1/cluster/retirement`` has it."""
 PATH = "/v1/cluster/retirement"
 
@@ -36,39 +36,39 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import escape, print_json
 
-    found = Client(arguments.url).expect("POST" if arguments.begin else "GET", PATH)
+    gc_status = Client(arguments.url).request_json("POST" if arguments.begin else "GET", PATH)
     if arguments.output == "json":
-        print_json(found)
+        print_json(gc_status)
     else:
-        for line in lines(found):
+        for line in describe_gc_status(gc_status):
             print(escape(line))
     return ExitCode.OK
 
 
-def lines(found: GcCoordinator) -> Iterator[str]:
+def describe_gc_status(gc_status: GcStatusJson) -> Iterator[str]:
     """What is kept, and what to do about it."""
-    if found["waiting"]:
-        age = duration(found["oldest_ms_ago"])
-        yield f"{counted(found['waiting'], 'tombstone')} awaiting garbage collection (the oldest for {age})"
+    if gc_status["waiting"]:
+        age = format_duration(gc_status["oldest_ms_ago"])
+        yield f"{pluralize(gc_status['waiting'], 'tombstone')} awaiting garbage collection (the oldest for {age})"
     else:
         yield "no tombstones awaiting garbage collection"
-    if ahead_ms := found.get("oldest_ms_ahead"):
+    if ahead_ms := gc_status.get("oldest_ms_ahead"):
         yield (
-            f"the first can be removed in {duration(ahead_ms)}, because it was deleted while a clock was"
+            f"the first can be removed in {format_duration(ahead_ms)}, because it was deleted while a clock was"
             " ahead"
         )
-    if found["is_behind"]:
+    if gc_status["is_behind"]:
         yield "this node is catching up on deletes whose tombstones other nodes have already removed"
-    if found["waiting"]:
-        yield from remedies(found)
+    if gc_status["waiting"]:
+        yield from blocker_advice(gc_status)
 
 
-def remedies(found: GcCoordinator) -> Iterator[str]:
+def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
     """What an operator can do about each member that holds something up."""
     from shlex import quote
 
-    yield from lasting(found)
-    for member in found["held_up_by"]:
+    yield from disk_blocker_advice(gc_status)
+    for member in gc_status["held_up_by"]:
         name = member["name"]
         if member["reason"] == "disk":
             continue
@@ -86,8 +86,8 @@ def remedies(found: GcCoordinator) -> Iterator[str]:
             yield f"waiting for {name}, which has not responded recently"
 
 
-def lasting(found: GcCoordinator) -> Iterator[str]:
+def disk_blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
     """What an operator has to do about members that answer, and still hold something up."""
-    for member in found["held_up_by"]:
+    for member in gc_status["held_up_by"]:
         if member["reason"] == "disk":
             yield f"{member['name']} cannot write to its disk; free some space there, or see its log"

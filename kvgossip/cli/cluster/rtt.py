@@ -2,7 +2,7 @@
 
 import argparse
 
-from kvgossip.cli.cluster import member_format as cells
+from kvgossip.cli.cluster import member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
 
@@ -25,8 +25,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import print_json, print_rows
 
-    answer = Client(arguments.url).expect("GET", "/v1/cluster/members")
-    others = [member for member in answer["members"] if not member["is_self"]]
+    response = Client(arguments.url).request_json("GET", "/v1/cluster/members")
+    others = [member for member in response["members"] if not member["is_self"]]
     if arguments.output == "json":
         names = ("name", "replica", "peer", "zone", "state", "round_trip_ms", "link_round_trip_ms")
         print_json({"members": [{name: member[name] for name in names} for member in others]})
@@ -36,8 +36,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             str(member["name"]),
             str(member["state"]),
             str(member["zone"]) or "–",
-            cells.milliseconds(member["round_trip_ms"]),
-            cells.milliseconds(member["link_round_trip_ms"]),
+            member_format.milliseconds(member["round_trip_ms"]),
+            member_format.milliseconds(member["link_round_trip_ms"]),
             str(member["peer"]),
         )
         for member in others

@@ -4,13 +4,13 @@ import argparse
 import json
 from typing import Any
 
-from kvgossip.cli.cluster.retirement import lines
-from kvgossip.cli.cluster.status_format import said, unreached_seeds_warning, why_alone
+from kvgossip.cli.cluster.retirement import describe_gc_status
+from kvgossip.cli.cluster.status_format import describe_seed, explain_not_joined, unreached_seeds_warning
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.errors import REFUSES_WRITES
+from kvgossip.errors import READ_ONLY_PREFIX
 
-COUNTED_MAX = 10_000
+SCAN_ENTRIES_MAX = 10_000
 """Above this many entries, keys are scanned only if the node does not know their number."""
 COUNT_TIMEOUT_S = 2.0
 """How long such a scan may take."""
@@ -40,34 +40,36 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.cluster.status_format import describe
-    from kvgossip.cli.terminal.output import note, print_json, print_rows
+    from kvgossip.cli.cluster.status_format import describe_status
+    from kvgossip.cli.terminal.output import print_json, print_note, print_rows
 
     client = Client(arguments.url)
     try:
-        status = client.expect("GET", "/v1/status")
+        status = client.request_json("GET", "/v1/status")
     except CommandError:
         if not arguments.local:
             raise
-        return _judge_as_anybody(arguments)
-    troubles = status["troubles"]
-    takes_writes = status["read_only_because"] is None and "disk-full" not in troubles
-    is_whole = arguments.local or status.get("incomplete_because") is None
-    is_healthy = status["is_ready"] and takes_writes and is_whole
-    alone_because = None if arguments.local else why_alone(status, lists_seeds=arguments.output != "table")
+        return _check_health_anonymously(arguments)
+    health_problems = status["troubles"]
+    accepts_writes = status["read_only_because"] is None and "disk-full" not in health_problems
+    is_complete = arguments.local or status.get("incomplete_because") is None
+    is_healthy = status["is_ready"] and accepts_writes and is_complete
+    not_joined_reason = (
+        None if arguments.local else explain_not_joined(status, lists_seeds=arguments.output != "table")
+    )
     if arguments.output == "json":
         print_json(status)
     else:
-        is_for_people = arguments.output == "table" and not arguments.wide
-        rows = list(describe(status, _count_keys(arguments, status))) if is_for_people else _rows(status)
+        is_summary = arguments.output == "table" and not arguments.wide
+        rows = list(describe_status(status, _count_keys(arguments, status))) if is_summary else _rows(status)
         if arguments.output == "table":
             rows = [(f"{name}:", _NONE.get(value, value)) for name, value in rows]
         print_rows(arguments.output, (), rows)
-    if alone_because is not None:
-        note(alone_because)
+    if not_joined_reason is not None:
+        print_note(not_joined_reason)
     if not arguments.local and (warning := unreached_seeds_warning(status)):
-        note(warning)
-    return ExitCode.OK if is_healthy and alone_because is None else ExitCode.UNHEALTHY
+        print_note(warning)
+    return ExitCode.OK if is_healthy and not_joined_reason is None else ExitCode.UNHEALTHY
 
 
 def _count_keys(arguments: argparse.Namespace, status: dict[str, Any]) -> int | None:
@@ -75,18 +77,18 @@ def _count_keys(arguments: argparse.Namespace, status: dict[str, Any]) -> int | 
     from kvgossip.cli.client.client import Client
     from kvgossip.client import listings
 
-    known: int | None = status.get("keys")  # release 0.4.0 does not report it
-    is_large = status["entries"] > COUNTED_MAX
-    if not status["is_ready"] or (is_large and (known is not None or arguments.local)):
-        return known
+    reported_count: int | None = status.get("keys")  # release 0.4.0 does not report it
+    is_large = status["entries"] > SCAN_ENTRIES_MAX
+    if not status["is_ready"] or (is_large and (reported_count is not None or arguments.local)):
+        return reported_count
     client = Client(arguments.url.waiting(COUNT_TIMEOUT_S) if is_large else arguments.url)
     try:
         return sum(client.call(listings.count(kind)) for kind in ("kv", "mv"))
     except CommandError:  # there are too many, or the account may not read them all
-        return known
+        return reported_count
 
 
-def _judge_as_anybody(arguments: argparse.Namespace) -> ExitCode:
+def _check_health_anonymously(arguments: argparse.Namespace) -> ExitCode:
     """Judge a node by what it tells everybody, because it does not know who asks, or has another certificate.
 
     Both are faults that no restart mends: it would only take away a node that works.
@@ -94,26 +96,26 @@ def _judge_as_anybody(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import print_json, print_rows
 
-    reply = Client(arguments.url.as_anybody()).request("GET", "/readyz").check(200)
+    reply = Client(arguments.url.anonymous()).request("GET", "/readyz").check(200)
     _, *notes = reply.body.decode().splitlines()
     if arguments.output == "json":
         print_json({"is_ready": True, "notes": notes})
     else:
         print_rows("plain", (), [("is_ready", "true"), *(("note", note) for note in notes)])
-    takes_writes = not any(note.startswith(REFUSES_WRITES) or "disk-full" in note for note in notes)
-    return ExitCode.OK if takes_writes else ExitCode.UNHEALTHY
+    accepts_writes = not any(note.startswith(READ_ONLY_PREFIX) or "disk-full" in note for note in notes)
+    return ExitCode.OK if accepts_writes else ExitCode.UNHEALTHY
 
 
 def _rows(status: dict[str, Any]) -> list[tuple[str, str]]:
     """One row for each value, with the clock and the counters last."""
-    seeds = {f"seed {seed['seed']}": said(seed) for seed in status["seeds"]}
+    seeds = {f"seed {seed['seed']}": describe_seed(seed) for seed in status["seeds"]}
     status.pop("seeds")
-    status["deleted"] = "; ".join(lines(status.pop("retirement")))
+    status["deleted"] = "; ".join(describe_gc_status(status.pop("retirement")))
     clock, counters = status.pop("clock"), status.pop("counters")
     ranges = {
         f"clock {replica}": ", ".join(f"{first}-{last}" for first, last in covered)
         for replica, covered in clock.items()
     }
     lag = {f"lag {name}": value for name, value in status.pop("lag").items()} if status.get("lag") else {}
-    named = {**status, **lag, **seeds, **ranges, **counters}
-    return [(name, value if isinstance(value, str) else json.dumps(value)) for name, value in named.items()]
+    fields = {**status, **lag, **seeds, **ranges, **counters}
+    return [(name, value if isinstance(value, str) else json.dumps(value)) for name, value in fields.items()]

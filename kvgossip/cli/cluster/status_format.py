@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
-from kvgossip.cli.cluster.retirement import lines
-from kvgossip.cli.terminal.humanize import counted, duration
-from kvgossip.errors import by_reason
+from kvgossip.cli.cluster.retirement import describe_gc_status
+from kvgossip.cli.terminal.humanize import format_duration, pluralize
+from kvgossip.errors import group_by_reason
 
 # MERGED: What a node says of its seeds, for every command that shows it.
 
@@ -13,36 +13,36 @@ Seed: TypeAlias = dict[str, str]
 """As ``/v1/status`` has it."""
 
 
-def said(seed: Seed) -> str:
+def describe_seed(seed: Seed) -> str:
     """The last answer of a seed."""
     return f"{seed['state']}: {seed['reason']}" if seed["reason"] else seed["state"]
 
 
-def why_alone(answer: dict[str, Any], *, lists_seeds: bool = True) -> str | None:
+def explain_not_joined(status: dict[str, Any], *, lists_seeds: bool = True) -> str | None:
     """Why the node belongs to no cluster although it has seeds, or knows members; None if it does.
 
     Without ``lists_seeds``, the state of each seed is left out: the caller has shown it already.
     """
-    if answer["has_joined"]:
+    if status["has_joined"]:
         return None
-    refused_because = answer["refused_because"]
-    if refused_because is not None:
-        return f"not joined, so writes to this node are not replicated ({refused_because})"
+    rejection_reason = status["refused_because"]
+    if rejection_reason is not None:
+        return f"not joined, so writes to this node are not replicated ({rejection_reason})"
     summary = "not joined through any seed, so writes to this node are not replicated"
     if not lists_seeds:
         return summary
     others = (
         (seed["seed"], f"{seed['state']} ({seed['reason']})" if seed["reason"] else seed["state"])
-        for seed in answer["seeds"]
+        for seed in status["seeds"]
         if seed["state"] != "itself"
     )
-    return f"{summary}: {by_reason(others, between=' ')}"
+    return f"{summary}: {group_by_reason(others, separator=' ')}"
 
 
-def unreached_seeds_warning(answer: dict[str, Any]) -> str | None:
+def unreached_seeds_warning(status: dict[str, Any]) -> str | None:
     """The warning for a node that has joined some peers, but may be cut off from the rest of its cluster."""
-    seeds = answer.get("unreached_seeds")  # release 0.4.0 does not report them
-    if not seeds or not answer["has_joined"]:
+    seeds = status.get("unreached_seeds")  # release 0.4.0 does not report them
+    if not seeds or not status["has_joined"]:
         return None
     return (
         f"never reached {'seed' if len(seeds) == 1 else 'seeds'} {', '.join(seeds)} since this node started,"
@@ -50,15 +50,15 @@ def unreached_seeds_warning(answer: dict[str, Any]) -> str | None:
     )
 
 
-Status: TypeAlias = dict[str, Any]
+StatusJson: TypeAlias = dict[str, Any]
 
-TROUBLES = {
+HEALTH_PROBLEM_TEXTS = {
     "clock-wrong": "its clock is wrong",
     "loop-stalled": "it is too busy to respond in time",
     "stopping": "it is stopping",
 }
 """What a trouble means, by its name in the API. Other troubles come with a reason."""
-ONLY_HERE = ("127.", "[::1]:", "localhost:")
+LOOPBACK_PREFIXES = ("127.", "[::1]:", "localhost:")
 """How the addresses of nodes on this machine begin. Nobody reads along there."""
 NAMES_MAX = 5
 NO_MAJORITY = (
@@ -68,7 +68,7 @@ NO_MAJORITY = (
 )
 
 
-def describe(status: Status, key_count: int | None) -> Iterator[tuple[str, str]]:
+def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple[str, str]]:
     """What a person wants to know, each part with its name. ``key_count``: keys with a value, if known."""
     yield "node", status["node"]
     yield "cluster", status["cluster"]
@@ -81,68 +81,78 @@ def describe(status: Status, key_count: int | None) -> Iterator[tuple[str, str]]
         yield "members", _members(members)
         if not members["has_majority"]:
             yield "warning", NO_MAJORITY
-    retirement = status["retirement"]
+    gc_status = status["retirement"]
     if key_count is None:
         yield "entries", f"{status['entries']:,} (keys, elements, history records and tombstones)"
     else:
         yield "keys", f"{key_count:,}"
-    if retirement["waiting"] or retirement["is_behind"]:
-        yield "deleted", "; ".join(lines(retirement))
+    if gc_status["waiting"] or gc_status["is_behind"]:
+        yield "deleted", "; ".join(describe_gc_status(gc_status))
     yield "root", f"{status['root']} (Merkle root)"
     if correction_ms := status["clock_correction_ms"]:
         yield "clock", f"corrected by {correction_ms / 1000:+,.3f} s to match the majority of nodes"
-    elsewhere = [to for to in status.get("unencrypted_links", ()) if not to.startswith(ONLY_HERE)]
-    if elsewhere:
-        yield "links", f"not encrypted with {', '.join(elsewhere)}"
-    if bbr_refused_because := status.get("bbr_refused_because"):
-        yield "congestion", f"slow links do not use BBR, because {bbr_refused_because}"
+    unencrypted = [
+        address
+        for address in status.get("unencrypted_links", ())
+        if not address.startswith(LOOPBACK_PREFIXES)
+    ]
+    if unencrypted:
+        yield "links", f"not encrypted with {', '.join(unencrypted)}"
+    if bbr_failure := status.get("bbr_refused_because"):
+        yield "congestion", f"slow links do not use BBR, because {bbr_failure}"
     yield from _seeds(status["seeds"])
 
 
 def _seeds(seeds: list[Seed]) -> Iterator[tuple[str, str]]:
     """A row for each seed. A reason is spelled out once, because it comes with advice."""
-    first_with: dict[str, str] = {}
+    first_seed_by_reason: dict[str, str] = {}
     for seed in seeds:
         name, state, reason = seed["seed"], seed["state"], seed["reason"]
         if reason:
-            first = first_with.setdefault(reason, name)
+            first = first_seed_by_reason.setdefault(reason, name)
             state += f" ({reason})" if first == name else f" (same reason as {first})"
         yield f"seed {name}", state
 
 
 def _members(members: dict[str, Any]) -> str:
     """For example ``1 of 3 alive (alpha, beta down)``."""
-    absent = [f"{_some(members[state])} {state}" for state in ("suspect", "down") if members[state]]
+    absent = [
+        f"{_abbreviated_list(members[state])} {state}" for state in ("suspect", "down") if members[state]
+    ]
     if members["replaced"]:
-        absent.append(f"an earlier instance of {_some(sorted(set(members['replaced'])))} is still listed")
+        absent.append(
+            f"an earlier instance of {_abbreviated_list(sorted(set(members['replaced'])))} is still listed"
+        )
     counts = f"{members['alive']} of {members['count']} alive"
     return f"{counts} ({'; '.join(absent)})" if absent else counts
 
 
-def _some(names: list[str]) -> str:
+def _abbreviated_list(names: list[str]) -> str:
     more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
     return ", ".join(names[:NAMES_MAX]) + more
 
 
-def _health(status: Status) -> Iterator[str]:
-    refused_because = status["read_only_because"]
-    incomplete_because = status.get("incomplete_because")  # a node of 0.2.0 does not say
-    troubles = [name for name in status["troubles"] if name in TROUBLES or refused_because is None]
-    if incomplete_because is not None:  # that says it better
-        troubles = [name for name in troubles if name not in ("starting", "data-incomplete")]
+def _health(status: StatusJson) -> Iterator[str]:
+    rejection_reason = status["read_only_because"]
+    incomplete_reason = status.get("incomplete_because")  # a node of 0.2.0 does not say
+    problems = [
+        name for name in status["troubles"] if name in HEALTH_PROBLEM_TEXTS or rejection_reason is None
+    ]
+    if incomplete_reason is not None:  # that says it better
+        problems = [name for name in problems if name not in ("starting", "data-incomplete")]
     if not status["is_ready"]:
-        troubles = [name for name in troubles if name in TROUBLES]
+        problems = [name for name in problems if name in HEALTH_PROBLEM_TEXTS]
         yield (
             f"not serving clients, because it {status.get('not_ready_because') or 'is starting or stopping'}"
         )
-    elif refused_because is not None:
-        yield f"reads work, but writes are rejected ({refused_because})"
-    elif not troubles:
+    elif rejection_reason is not None:
+        yield f"reads work, but writes are rejected ({rejection_reason})"
+    elif not problems:
         yield "reads and writes work"
-    for name in troubles:
-        yield TROUBLES.get(name, name)
-    if incomplete_because is not None and status["is_ready"]:
-        yield f"it {incomplete_because}"
+    for name in problems:
+        yield HEALTH_PROBLEM_TEXTS.get(name, name)
+    if incomplete_reason is not None and status["is_ready"]:
+        yield f"it {incomplete_reason}"
 
 
 # MERGED: The lag of a node in words: what ``kvgossip status`` shows of the ``lag`` field of ``/v1/status``.
@@ -166,12 +176,12 @@ def _missing(lag: dict[str, Any]) -> str:
         return "finishing the comparison with a peer"
     in_bytes = f" ({_size(size)})" if size else ""
     rounded = round(count, min(3 - len(str(count)), 0))
-    return f"about {counted(rounded, 'entry', 'entries')}{in_bytes} behind"
+    return f"about {pluralize(rounded, 'entry', 'entries')}{in_bytes} behind"
 
 
 def _progress(lag: dict[str, Any]) -> str:
     if lag["stalled_ms"]:
-        return f"none for {duration(lag['stalled_ms'])}; check the peers with `kvgossip members`"
+        return f"none for {format_duration(lag['stalled_ms'])}; check the peers with `kvgossip members`"
     if not lag["bytes_per_s"]:
         return "waiting for data"
     rate, remaining_ms = lag["entries_per_s"], lag["remaining_ms"]
@@ -181,7 +191,7 @@ def _progress(lag: dict[str, Any]) -> str:
     return (
         f"{speed}, almost done"
         if remaining_ms < _SOON_MS
-        else f"{speed}, about {duration(remaining_ms)} left"
+        else f"{speed}, about {format_duration(remaining_ms)} left"
     )
 
 

@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_amount, add_url, header_text
-from kvgossip.cli.keys.write_options import add_ttl, after_write
+from kvgossip.cli.keys.write_options import add_ttl, print_write_hints
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -39,5 +39,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     target = key_target("kv", arguments.key, add=str(arguments.amount), ttl=arguments.ttl)
     headers = {"Idempotency-Key": arguments.name} if arguments.name else {}
     print(Client(arguments.url).request("POST", target, headers=headers).check(200).body.decode().strip())
-    after_write(arguments, arguments.key, "kv")
+    print_write_hints(arguments, arguments.key, "kv")
     return ExitCode.OK

@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_amount, add_url
-from kvgossip.cli.keys.write_options import after_write
+from kvgossip.cli.keys.write_options import print_write_hints
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -27,5 +27,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     target = key_target("map", arguments.map, field=arguments.field, add=str(arguments.amount))
     print(Client(arguments.url).request("POST", target).check(200).body.decode().strip())
-    after_write(arguments, arguments.map, "map")
+    print_write_hints(arguments, arguments.map, "map")
     return ExitCode.OK

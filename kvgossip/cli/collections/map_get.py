@@ -43,17 +43,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         _print_field(arguments)
         return ExitCode.OK
     if arguments.sum:
-        found = client.expect("GET", f"{key_target('map', name)}?sum")
-        print(found["sum"])
-        is_empty = not found["count"]
+        totals = client.request_json("GET", f"{key_target('map', name)}?sum")
+        print(totals["sum"])
+        is_empty = not totals["count"]
     else:
         fields = dict(client.iterate(listings.elements("map", raw(name))))
         _print_fields(fields, arguments.format or "json")
         is_empty = not fields
     if is_empty:
-        from kvgossip.cli.keys.hints import note_wrong_type
+        from kvgossip.cli.keys.hints import print_wrong_type_hint
 
-        note_wrong_type(arguments.url, name, "map", "read")
+        print_wrong_type_hint(arguments.url, name, "map", "read")
     return ExitCode.OK
 
 
@@ -80,5 +80,7 @@ def _print_fields(fields: dict[str, object], output: str) -> None:
     if output == "json":
         print_json(fields)
     else:
-        rows = [(name, one if isinstance(one, str) else json.dumps(one)) for name, one in fields.items()]
+        rows = [
+            (name, value if isinstance(value, str) else json.dumps(value)) for name, value in fields.items()
+        ]
         print_rows(output, ("FIELD", "VALUE"), rows)

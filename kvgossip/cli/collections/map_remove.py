@@ -29,13 +29,13 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         arguments.parser.error("specify either the fields to remove or --all")
     client = Client(arguments.url)
     if arguments.all:
-        count = client.expect("DELETE", key_target("map", arguments.name))["deleted"]
+        count = client.request_json("DELETE", key_target("map", arguments.name))["deleted"]
         print(f"removed {count:,}")
     else:
         targets = (key_target("map", arguments.name, field=field) for field in arguments.fields)
         count = sum("Kv-Dot" in client.request("DELETE", target).check(204).headers for target in targets)
     if not count:
-        from kvgossip.cli.keys.hints import note_wrong_type
+        from kvgossip.cli.keys.hints import print_wrong_type_hint
 
-        note_wrong_type(arguments.url, arguments.name, "map", "delete" if arguments.all else "remove")
+        print_wrong_type_hint(arguments.url, arguments.name, "map", "delete" if arguments.all else "remove")
     return ExitCode.OK

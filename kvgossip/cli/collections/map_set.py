@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url, header_text
-from kvgossip.cli.keys.write_options import add_ttl, after_write
+from kvgossip.cli.keys.write_options import add_ttl, print_write_hints
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -27,10 +27,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client, key_target
     from kvgossip.cli.keys.values import from_text
 
-    given = from_text(arguments.text)
+    value = from_text(arguments.text)
     if arguments.type is not None:
-        given = given._replace(content_type=arguments.type)
+        value = value._replace(content_type=arguments.type)
     target = key_target("map", arguments.name, field=arguments.field, ttl=arguments.ttl)
-    Client(arguments.url).request("PUT", target, body=given.body, headers=given.headers).check(201, 204)
-    after_write(arguments, arguments.name, "map")
+    Client(arguments.url).request("PUT", target, body=value.body, headers=value.headers).check(201, 204)
+    print_write_hints(arguments, arguments.name, "map")
     return ExitCode.OK

@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.keys.write_options import add_ttl, after_write
+from kvgossip.cli.keys.write_options import add_ttl, print_write_hints
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -23,14 +23,14 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client, key_target, raw
-    from kvgossip.client.element_calls import change_members, checked_members
+    from kvgossip.client.element_calls import change_members, validate_members
 
-    client, members = Client(arguments.url), checked_members(arguments.name, arguments.members)
+    client, members = Client(arguments.url), validate_members(arguments.name, arguments.members)
     if arguments.ttl is None:
         count = sum(map(client.call, change_members(raw(arguments.name), members, "add", "added")))
     else:
-        targets = (key_target("set", arguments.name, member=one, ttl=arguments.ttl) for one in members)
-        count = sum(client.request("PUT", one, body=b"").check(201, 204).status == 201 for one in targets)
+        targets = (key_target("set", arguments.name, member=item, ttl=arguments.ttl) for item in members)
+        count = sum(client.request("PUT", item, body=b"").check(201, 204).status == 201 for item in targets)
     print(f"added {count:,}")
-    after_write(arguments, arguments.name, "set")
+    print_write_hints(arguments, arguments.name, "set")
     return ExitCode.OK

@@ -35,12 +35,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_names(client.iterate(listings.keys("set")), arguments.format)
         return ExitCode.OK
     if arguments.count:
-        count = client.expect("GET", f"{key_target('set', arguments.name)}?count")["count"]
+        count = client.request_json("GET", f"{key_target('set', arguments.name)}?count")["count"]
         print(count)
     else:
         count = print_names(client.iterate(listings.elements("set", raw(arguments.name))), arguments.format)
     if not count:
-        from kvgossip.cli.keys.hints import note_wrong_type
+        from kvgossip.cli.keys.hints import print_wrong_type_hint
 
-        note_wrong_type(arguments.url, arguments.name, "set", "read")
+        print_wrong_type_hint(arguments.url, arguments.name, "set", "read")
     return ExitCode.OK

@@ -23,17 +23,17 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client, raw
-    from kvgossip.client.element_calls import change_members, checked_members, clear
+    from kvgossip.client.element_calls import change_members, clear, validate_members
 
     if arguments.all is bool(arguments.members):
         arguments.parser.error("specify either the members to remove or --all")
     client, name = Client(arguments.url), raw(arguments.name)
-    members = checked_members(arguments.name, arguments.members)
+    members = validate_members(arguments.name, arguments.members)
     calls = [clear("set", name)] if arguments.all else change_members(name, members, "remove", "removed")
     count = sum(map(client.call, calls))
     print(f"removed {count:,}")
     if not count:
-        from kvgossip.cli.keys.hints import note_wrong_type
+        from kvgossip.cli.keys.hints import print_wrong_type_hint
 
-        note_wrong_type(arguments.url, arguments.name, "set", "delete" if arguments.all else "remove")
+        print_wrong_type_hint(arguments.url, arguments.name, "set", "delete" if arguments.all else "remove")
     return ExitCode.OK

@@ -28,12 +28,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import print_json, print_rows
 
-    answer = Client(arguments.url).expect("GET", f"/v1/cluster/aggregate?metric={arguments.metric}")
+    response = Client(arguments.url).request_json("GET", f"/v1/cluster/aggregate?metric={arguments.metric}")
     if arguments.output == "json":
-        print_json(answer)
+        print_json(response)
         return ExitCode.OK
     names = ("metric", "count", "sum", "average", "minimum", "maximum", "error", "age_ms")
-    metric, count, total, average, minimum, maximum, error, age_ms = (answer[name] for name in names)
+    metric, count, total, average, minimum, maximum, error, age_ms = (response[name] for name in names)
     row = (
         str(metric),
         f"{count:.6g}",

@@ -5,10 +5,10 @@ import sys
 from collections.abc import Callable
 from typing import IO, TYPE_CHECKING
 
-from kvgossip.cli.files.atomic_output import written_whole
+from kvgossip.cli.files.atomic_output import atomic_output
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
@@ -46,17 +46,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             "refusing to write a backup to a terminal: name a file, or redirect stdout", ExitCode.USAGE
         )
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.files.backup_input import moment, warn_if_partial
+    from kvgossip.cli.files.backup_input import format_backup_time, warn_if_partial
 
     client = Client(arguments.url)
-    with written_whole(arguments.file) as file:
+    with atomic_output(arguments.file) as file:
         reader = _save(_download(client, allows_partial=arguments.allow_partial), file)
     client.close()
-    about = reader.about
-    warn_if_partial(about)
+    header = reader.about
+    warn_if_partial(header)
     print(
-        f"saved {counted(reader.row_count, 'entry', 'entries')} ({reader.position:,} bytes) from"
-        f" {about.node} of cluster {about.cluster} at {moment(about)}",
+        f"saved {pluralize(reader.row_count, 'entry', 'entries')} ({reader.position:,} bytes) from"
+        f" {header.node} of cluster {header.cluster} at {format_backup_time(header)}",
         file=sys.stderr if arguments.file == "-" else sys.stdout,
     )
     return ExitCode.OK
@@ -73,24 +73,28 @@ def _download(client: "Client", *, allows_partial: bool) -> Callable[[int], byte
 
 
 def _verify(name: str) -> None:
-    from kvgossip.cli.files.backup_input import moment, opened_backup, verify, warn_if_partial
+    from kvgossip.cli.files.backup_input import format_backup_time, opened_backup, verify, warn_if_partial
 
     with opened_backup(name) as file:
-        content = verify(file)
-    about = content.about
-    warn_if_partial(about)
+        summary = verify(file)
+    header = summary.header
+    warn_if_partial(header)
     print(
-        f"valid backup of {about.node} of cluster {about.cluster} at {moment(about)}, by kvgossip"
-        f" {about.software}"
+        f"valid backup of {header.node} of cluster {header.cluster} at {format_backup_time(header)}, by kvgossip"
+        f" {header.software}"
     )
     elements = (
-        f" {counted(content.element_count, 'element')} of sets and maps," if content.element_count else ""
+        f" {pluralize(summary.element_count, 'element')} of sets and maps," if summary.element_count else ""
     )
-    records = f" {counted(content.record_count, 'history record')};" if content.record_count else ""
+    records = (
+        f" {pluralize(summary.history_record_count, 'history record')};"
+        if summary.history_record_count
+        else ""
+    )
     print(
-        f"{counted(content.kv_count, 'kv key')}, {counted(content.mv_count, 'mv key')},{elements}"
-        f" {content.deleted_count:,} deleted or expired;{records} {counted(content.member_count, 'member')};"
-        f" {content.size:,} bytes"
+        f"{pluralize(summary.kv_count, 'kv key')}, {pluralize(summary.mv_count, 'mv key')},{elements}"
+        f" {summary.deleted_count:,} deleted or expired;{records} {pluralize(summary.member_count, 'member')};"
+        f" {summary.size:,} bytes"
     )
 
 
@@ -99,13 +103,13 @@ def _save(read: Callable[[int], bytes], file: IO[bytes]) -> "BackupReader":
     from kvgossip.errors import BackupError
     from kvgossip.store.backup_format import BackupReader
 
-    def read_and_keep(count: int) -> bytes:
-        taken = read(count)
-        file.write(taken)
-        return taken
+    def read_and_save(count: int) -> bytes:
+        chunk = read(count)
+        file.write(chunk)
+        return chunk
 
     try:
-        reader = BackupReader(read_and_keep)
+        reader = BackupReader(read_and_save)
         for _ in reader.raw_rows():
             pass
     except BackupError as error:

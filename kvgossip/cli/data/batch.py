@@ -11,7 +11,7 @@ from io import FileIO
 
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.client.nodes.text_encoding import HEAD_BYTES, text_start
+from kvgossip.client.nodes.text_encoding import HEAD_BYTES, utf8_start_offset
 
 READ_BYTES = 64 << 10
 
@@ -36,14 +36,14 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from json import loads
 
     from kvgossip.cli.client.client import Client, exit_code_of
-    from kvgossip.cli.terminal.output import tell_who_types
+    from kvgossip.cli.terminal.output import prompt_for_stdin
 
     if arguments.file == "-":
-        tell_who_types("a JSON line for each operation")
+        prompt_for_stdin("a JSON line for each operation")
     code = ExitCode.OK
     with _open(arguments.file) as file:
-        parts = with_lf_line_ends(iter(lambda: file.read(READ_BYTES), b""))
-        for line in Client(arguments.url).converse("/v1/batch", parts):
+        chunks = with_lf_line_ends(iter(lambda: file.read(READ_BYTES), b""))
+        for line in Client(arguments.url).post_stream("/v1/batch", chunks):
             sys.stdout.buffer.write(line)
             sys.stdout.buffer.flush()
             if code is ExitCode.OK:
@@ -51,12 +51,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return code
 
 
-def with_lf_line_ends(parts: Iterable[bytes]) -> Iterator[bytes]:
+def with_lf_line_ends(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """The parts with LF in place of CRLF and CR. No part is held back, and none is empty."""
     follows_cr = False
-    for part in parts:
-        rest = part.removeprefix(b"\n") if follows_cr else part
-        follows_cr = part.endswith(b"\r")
+    for chunk in chunks:
+        rest = chunk.removeprefix(b"\n") if follows_cr else chunk
+        follows_cr = chunk.endswith(b"\r")
         if rest:
             yield rest.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
 
@@ -70,7 +70,7 @@ def _open(name: str) -> FileIO:
         file = FileIO(0, closefd=False) if name == "-" else FileIO(name)
         if file.seekable():
             start = file.tell()
-            file.seek(start + text_start("stdin" if name == "-" else name, file.read(HEAD_BYTES)))
+            file.seek(start + utf8_start_offset("stdin" if name == "-" else name, file.read(HEAD_BYTES)))
     except OSError as error:
         raise CommandError(f"{name}: {error.strerror}") from None
     return file

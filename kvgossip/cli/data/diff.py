@@ -35,17 +35,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.flags.nodes import Nodes
     from kvgossip.client.nodes.node_url import is_host_and_port
 
-    def named(text: str | None) -> Nodes | str:
+    def parse_source(text: str | None) -> Nodes | str:
         """A node, or the name of a file."""
         if text is None:
             return arguments.url  # type: ignore[no-any-return]
         if "://" in text or (is_host_and_port(text) and not Path(text).exists()):
-            return Nodes(text, arguments.timeout, is_one=True, access=arguments.url.access)
+            return Nodes(text, arguments.timeout, first_only=True, access=arguments.url.access)
         if text != "-" and not Path(text).exists():
             arguments.parser.error(f"{text} is neither a file nor a node: write a node as http://host:port")
         return text
 
-    a, b = named(arguments.a), named(arguments.b)
+    a, b = parse_source(arguments.a), parse_source(arguments.b)
     if isinstance(a, str) and isinstance(b, str):
         arguments.parser.error("one of A and B must be a node: write http://host:port")
     kinds = (arguments.kind,) if arguments.kind else KINDS

@@ -17,120 +17,128 @@ from itertools import groupby
 from operator import itemgetter
 from typing import NamedTuple
 
-from kvgossip.cli.client.batches import named, shown_name
+from kvgossip.cli.client.batches import display_name, key_fields
 from kvgossip.cli.client.client import Client
-from kvgossip.cli.data.diff_sources import NOTHING, ExportSide, Look, NodeSide, Side
-from kvgossip.cli.files.input_file import opened, seekable
+from kvgossip.cli.data.diff_sources import ABSENT, DiffSource, ExportSource, KeySnapshot, NodeSource
+from kvgossip.cli.files.input_file import open_input, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.humanize import counted
-from kvgossip.cli.terminal.output import Listing, note
+from kvgossip.cli.terminal.humanize import pluralize
+from kvgossip.cli.terminal.output import Listing, print_note
 from kvgossip.model.ids import Key, Kind, kind_of
 
-WAITING_MAX = 10_000
+PENDING_MAX = 10_000
 """Keys that wait for their second look."""
-PAUSE_S = 1.0
+RECHECK_DELAY_S = 1.0
 """Between two looks. News usually reach all nodes in a fraction of it."""
-LOOKS_MAX = 5
+RECHECKS_MAX = 5
 
 
-class Suspect(NamedTuple):
+class SnapshotPair(NamedTuple):
     """A key that differed when it was last looked at."""
 
     key: Key
-    a: Look
-    b: Look
+    a: KeySnapshot
+    b: KeySnapshot
 
 
 def compare(
     a: Nodes | str, b: Nodes | str, *, prefix: str, kinds: Sequence[str], output: str | None
 ) -> ExitCode:
     """Print the keys that differ. Each side is a node, or the name of an export; not both are exports."""
-    numbers = tuple(Kind[kind.upper()] for kind in kinds)
+    selected_kinds = tuple(Kind[kind.upper()] for kind in kinds)
     has_file = isinstance(a, str) or isinstance(b, str)
     node = Client(b if isinstance(a, str) else a)
     with ExitStack() as files:
 
-        def side(given: Nodes | str) -> Side:
-            if isinstance(given, Nodes):
-                return NodeSide(given, prefix, numbers, has_values=has_file)
-            file = files.enter_context(seekable(files.enter_context(opened(given))))
-            return ExportSide(file, "stdin" if given == "-" else given, prefix, numbers, node)
+        def open_source(source: Nodes | str) -> DiffSource:
+            if isinstance(source, Nodes):
+                return NodeSource(source, prefix, selected_kinds, reads_values=has_file)
+            file = files.enter_context(seekable(files.enter_context(open_input(source))))
+            return ExportSource(file, "stdin" if source == "-" else source, prefix, selected_kinds, node)
 
-        work = _Comparison(side(a), side(b), 0.0 if has_file else PAUSE_S, Listing(output))
-        work.run()
+        comparison = _Comparison(
+            open_source(a), open_source(b), 0.0 if has_file else RECHECK_DELAY_S, Listing(output)
+        )
+        comparison.run()
     print(
-        f"{counted(work.differ_count, 'key differs', 'keys differ')},"
-        f" {counted(work.same_count, 'is', 'are')} the same",
+        f"{pluralize(comparison.differ_count, 'key differs', 'keys differ')},"
+        f" {pluralize(comparison.same_count, 'is', 'are')} the same",
         file=sys.stderr,
     )
-    if work.moving_count:
-        note(f"{counted(work.moving_count, 'key')} kept changing and could not be compared")
-    return ExitCode.CONFLICT if work.differ_count else ExitCode.OK
+    if comparison.unstable_count:
+        print_note(f"{pluralize(comparison.unstable_count, 'key')} kept changing and could not be compared")
+    return ExitCode.CONFLICT if comparison.differ_count else ExitCode.OK
 
 
 class _Comparison:
-    def __init__(self, a: Side, b: Side, pause_s: float, listing: Listing) -> None:
+    def __init__(self, a: DiffSource, b: DiffSource, pause_s: float, listing: Listing) -> None:
         self._listing = listing
         self._a = a
         self._b = b
         self._pause_s = pause_s
         self.same_count = 0
         self.differ_count = 0
-        self.moving_count = 0
+        self.unstable_count = 0
         """Keys that differed at each look, and changed on both sides before the last one."""
 
     def run(self) -> None:
-        waiting: list[Suspect] = []
-        for suspect in _pairs(self._a.read(), self._b.read()):
-            if _is_same(suspect.a, suspect.b):
+        pending: list[SnapshotPair] = []
+        for pair in _pairs(self._a.read(), self._b.read()):
+            if _is_same(pair.a, pair.b):
                 self.same_count += 1
                 continue
-            waiting.append(suspect)
-            if len(waiting) == WAITING_MAX:
-                self._settle(waiting)
-                waiting = []
-        self._settle(waiting)
+            pending.append(pair)
+            if len(pending) == PENDING_MAX:
+                self._resolve(pending)
+                pending = []
+        self._resolve(pending)
         self._listing.close()
 
-    def _settle(self, waiting: list[Suspect]) -> None:
+    def _resolve(self, pending: list[SnapshotPair]) -> None:
         """Look at keys again until it is clear whether they differ, and print those that do, in order."""
-        differing: list[Suspect] = []
-        for looks_left in reversed(range(LOOKS_MAX)):
-            if not waiting:
+        differing: list[SnapshotPair] = []
+        for rechecks_left in reversed(range(RECHECKS_MAX)):
+            if not pending:
                 break
             time.sleep(self._pause_s)
-            moving = []
-            for before, now in zip(waiting, self._look(waiting), strict=True):
-                still_count = (before.a.version == now.a.version) + (before.b.version == now.b.version)
-                if _is_same(now.a, now.b):
+            unstable = []
+            for before, current in zip(pending, self._reread(pending), strict=True):
+                unchanged_count = (before.a.version == current.a.version) + (
+                    before.b.version == current.b.version
+                )
+                if _is_same(current.a, current.b):
                     self.same_count += 1
-                elif still_count == 2 or (still_count == 1 and not looks_left):
-                    differing.append(now)
+                elif unchanged_count == 2 or (unchanged_count == 1 and not rechecks_left):
+                    differing.append(current)
                 else:
-                    moving.append(now)
-            waiting = moving
-        self.moving_count += len(waiting)
+                    unstable.append(current)
+            pending = unstable
+        self.unstable_count += len(pending)
         self.differ_count += len(differing)
         for key, a, b in sorted(differing):
-            what = "only-B" if not a.content else "differs" if b.content else "only-A"
-            line = f"{what}\t{kind_of(key).name.lower()}\t{shown_name(key)}"
-            self._listing.add(line, {"difference": what, **named(key)})
+            difference = "only-B" if not a.content else "differs" if b.content else "only-A"
+            line = f"{difference}\t{kind_of(key).name.lower()}\t{display_name(key)}"
+            self._listing.add(line, {"difference": difference, **key_fields(key)})
 
-    def _look(self, waiting: Sequence[Suspect]) -> Iterator[Suspect]:
-        keys, seen_a, seen_b = zip(*waiting, strict=True)
-        return map(Suspect, keys, self._a.look(keys, seen_a), self._b.look(keys, seen_b))
+    def _reread(self, pending: Sequence[SnapshotPair]) -> Iterator[SnapshotPair]:
+        keys, previous_a, previous_b = zip(*pending, strict=True)
+        return map(SnapshotPair, keys, self._a.reread(keys, previous_a), self._b.reread(keys, previous_b))
 
 
-def _pairs(a: Iterator[tuple[Key, Look]], b: Iterator[tuple[Key, Look]]) -> Iterator[Suspect]:
+def _pairs(
+    a: Iterator[tuple[Key, KeySnapshot]], b: Iterator[tuple[Key, KeySnapshot]]
+) -> Iterator[SnapshotPair]:
     """Every key of either side, in order, with what each side has."""
-    marked = merge(
-        ((key, 0, seen) for key, seen in a), ((key, 1, seen) for key, seen in b), key=itemgetter(0)
+    merged = merge(
+        ((key, 0, snapshot) for key, snapshot in a),
+        ((key, 1, snapshot) for key, snapshot in b),
+        key=itemgetter(0),
     )
-    for key, same in groupby(marked, key=itemgetter(0)):
-        found = {side: seen for _, side, seen in same}
-        yield Suspect(key, found.get(0, NOTHING), found.get(1, NOTHING))
+    for key, group in groupby(merged, key=itemgetter(0)):
+        by_side = {side: snapshot for _, side, snapshot in group}
+        yield SnapshotPair(key, by_side.get(0, ABSENT), by_side.get(1, ABSENT))
 
 
-def _is_same(a: Look, b: Look) -> bool:
+def _is_same(a: KeySnapshot, b: KeySnapshot) -> bool:
     return a.version == b.version if a.content is None or b.content is None else a.content == b.content

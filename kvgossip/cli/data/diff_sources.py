@@ -6,10 +6,10 @@ from hashlib import sha256
 from typing import IO, NamedTuple, Protocol
 
 from kvgossip.cli.client.client import Client, raw
-from kvgossip.cli.client.current_values import Present, read_present, read_range
-from kvgossip.cli.client.expiry import wall_ms
+from kvgossip.cli.client.current_values import CurrentValues, read_current_values, read_range
+from kvgossip.cli.client.expiry import node_time_ms
 from kvgossip.cli.data.export_format import check_lines, read_values
-from kvgossip.cli.data.import_convert import check_is_own
+from kvgossip.cli.data.import_convert import check_is_native
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client import listings
@@ -20,7 +20,7 @@ Content = frozenset[Value]
 """The values of a key, each with a digest in place of its body."""
 
 
-class Look(NamedTuple):
+class KeySnapshot(NamedTuple):
     """What one look at one side found for a key."""
 
     version: str | None
@@ -29,40 +29,40 @@ class Look(NamedTuple):
     """None if the values were not read."""
 
 
-NOTHING = Look(None, frozenset())
+ABSENT = KeySnapshot(None, frozenset())
 
 
-class Side(Protocol):
-    def read(self) -> Iterator[tuple[Key, Look]]:
+class DiffSource(Protocol):
+    def read(self) -> Iterator[tuple[Key, KeySnapshot]]:
         """All keys in order."""
 
-    def look(self, keys: Sequence[Key], seen: Sequence[Look]) -> Iterable[Look]:
+    def reread(self, keys: Sequence[Key], previous: Sequence[KeySnapshot]) -> Iterable[KeySnapshot]:
         """Look at keys again, with their values. ``seen`` is what was found before."""
 
 
-class NodeSide:
+class NodeSource:
     """A node. Without ``has_values``, ETags say whether two nodes hold the same."""
 
-    def __init__(self, nodes: Nodes, prefix: str, kinds: Sequence[Kind], *, has_values: bool) -> None:
+    def __init__(self, nodes: Nodes, prefix: str, kinds: Sequence[Kind], *, reads_values: bool) -> None:
         self._nodes = nodes
         self._prefix = prefix
         self._kinds = kinds
-        self._has_values = has_values
+        self._reads_values = reads_values
 
-    def read(self) -> Iterator[tuple[Key, Look]]:
+    def read(self) -> Iterator[tuple[Key, KeySnapshot]]:
         for kind in self._kinds:
-            if self._has_values or kind in COLLECTIONS:
-                for key, present in read_range(self._nodes, kind, self._prefix):
-                    yield key, _seen(present)
+            if self._reads_values or kind in COLLECTIONS:
+                for key, current in read_range(self._nodes, kind, self._prefix):
+                    yield key, _snapshot_of(current)
             else:
                 for item in Client(self._nodes).iterate(listings.items(kind.name.lower(), raw(self._prefix))):
-                    yield make_key(kind, item["key"].encode()), Look(item["etag"], None)
+                    yield make_key(kind, item["key"].encode()), KeySnapshot(item["etag"], None)
 
-    def look(self, keys: Sequence[Key], seen: Sequence[Look]) -> Iterable[Look]:
-        return map(_seen, read_present(self._nodes, keys))
+    def reread(self, keys: Sequence[Key], previous: Sequence[KeySnapshot]) -> Iterable[KeySnapshot]:
+        return map(_snapshot_of, read_current_values(self._nodes, keys))
 
 
-class ExportSide:
+class ExportSource:
     """An export. Its values expire by the time of ``node``."""
 
     def __init__(self, file: IO[bytes], name: str, prefix: str, kinds: Sequence[Kind], node: Client) -> None:
@@ -72,28 +72,30 @@ class ExportSide:
         self._kinds = kinds
         self._node = node
 
-    def read(self) -> Iterator[tuple[Key, Look]]:
-        check_is_own(self._file, self._name)
+    def read(self) -> Iterator[tuple[Key, KeySnapshot]]:
+        check_is_native(self._file, self._name)
         check_lines(self._file, self._name)
-        last = Key(b"")
-        for key, values in read_values(self._file, self._name, wall_ms(self._node)):
-            if key <= last:
+        previous_key = Key(b"")
+        for key, values in read_values(self._file, self._name, node_time_ms(self._node)):
+            if key <= previous_key:
                 raise CommandError(
                     f"{self._name} is not sorted by key, as an export would be: compare it with kvgossip"
                     " import --dry-run"
                 )
-            last = key
+            previous_key = key
             if values and kind_of(key) in self._kinds and name_of(key).startswith(self._prefix):
-                yield key, Look("", _digested(values))
+                yield key, KeySnapshot("", _digested(values))
 
-    def look(self, keys: Sequence[Key], seen: Sequence[Look]) -> Iterable[Look]:
-        now_ms = wall_ms(self._node)
-        for version, content in seen:
-            yield Look(version, frozenset(value for value in content or () if not value.is_expired(now_ms)))
+    def reread(self, keys: Sequence[Key], previous: Sequence[KeySnapshot]) -> Iterable[KeySnapshot]:
+        now_ms = node_time_ms(self._node)
+        for version, content in previous:
+            yield KeySnapshot(
+                version, frozenset(value for value in content or () if not value.is_expired(now_ms))
+            )
 
 
-def _seen(present: Present) -> Look:
-    return Look(present.etag, _digested(present.values))
+def _snapshot_of(current: CurrentValues) -> KeySnapshot:
+    return KeySnapshot(current.etag, _digested(current.values))
 
 
 def _digested(values: Iterable[Value]) -> Content:

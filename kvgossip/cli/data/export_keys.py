@@ -13,8 +13,8 @@ from kvgossip.cli.client.client import Client
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_url
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
-from kvgossip.errors import MAY_LACK_DATA
+from kvgossip.cli.terminal.humanize import pluralize
+from kvgossip.errors import INCOMPLETE_DATA_PREFIX
 
 WRITE_BYTES = 64 << 10
 LINE_END = b"}\n"
@@ -52,38 +52,45 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.batches import described, encode, named
+    from kvgossip.cli.client.batches import encode_operation, key_fields, value_fields
     from kvgossip.cli.client.current_values import read_range
-    from kvgossip.cli.files.atomic_output import written_whole
+    from kvgossip.cli.files.atomic_output import atomic_output
     from kvgossip.cli.terminal.output import escape
-    from kvgossip.model.ids import OF_CLIENTS
+    from kvgossip.model.ids import CLIENT_KINDS
 
     key_count = value_count = 0
     is_stdout = arguments.to == "-"
-    is_shown = is_stdout and sys.stdout.isatty()
+    is_terminal = is_stdout and sys.stdout.isatty()
 
     def lines() -> Iterator[bytes]:
         nonlocal key_count, value_count
         # The probe fails over to a complete node, if there is one. Older releases reject allow-partial.
         probe = Client(arguments.url).request("GET", "/v1/kv?keys&limit=1")
         is_partial = arguments.allow_partial and probe.problem == "incomplete"
-        before = _check_whole(arguments.url, allows_partial=arguments.allow_partial)
-        for kind in OF_CLIENTS:
+        warning_before = _check_complete(arguments.url, allows_partial=arguments.allow_partial)
+        for kind in CLIENT_KINDS:
             if arguments.kind in (None, kind.name.lower()):
-                for key, present in read_range(arguments.url, kind, arguments.prefix, is_partial=is_partial):
+                for key, current in read_range(
+                    arguments.url, kind, arguments.prefix, allow_partial=is_partial
+                ):
                     key_count += 1
-                    value_count += len(present.values)
-                    for value in present.values:
-                        yield encode({"op": "put", **named(key), **described(value)}, is_ascii=is_shown)
+                    value_count += len(current.values)
+                    for value in current.values:
+                        yield encode_operation(
+                            {"op": "put", **key_fields(key), **value_fields(value)}, is_ascii=is_terminal
+                        )
         # Another node may have answered, or this one may have met its cluster.
-        after = _check_whole(arguments.url, allows_partial=arguments.allow_partial)
-        if before or after:
-            print(f"kvgossip: the export may be partial: {escape(before or after)}", file=sys.stderr)
+        warning_after = _check_complete(arguments.url, allows_partial=arguments.allow_partial)
+        if warning_before or warning_after:
+            print(
+                f"kvgossip: the export may be partial: {escape(warning_before or warning_after)}",
+                file=sys.stderr,
+            )
 
-    with written_whole(arguments.to) as file:
+    with atomic_output(arguments.to) as file:
         descriptor, name = (1, "stdout") if is_stdout else (file.fileno(), arguments.to)
         _write_lines(lines(), descriptor, name)
-    print(f"exported {counted(key_count, 'key')} with {counted(value_count, 'value')}", file=sys.stderr)
+    print(f"exported {pluralize(key_count, 'key')} with {pluralize(value_count, 'value')}", file=sys.stderr)
     return ExitCode.OK
 
 
@@ -92,38 +99,40 @@ def _write_lines(lines: Iterable[bytes], descriptor: int, name: str) -> None:
 
     No lines are written as an empty one: an empty file is what an export leaves that never began.
     """
-    held = bytearray()
+    buffer = bytearray()
     for line in lines:
-        held += line
-        if len(held) >= WRITE_BYTES:
-            _write(held[: -len(LINE_END)], descriptor, name)
-            del held[: -len(LINE_END)]
-    _write(held or b"\n", descriptor, name)
+        buffer += line
+        if len(buffer) >= WRITE_BYTES:
+            _write(buffer[: -len(LINE_END)], descriptor, name)
+            del buffer[: -len(LINE_END)]
+    _write(buffer or b"\n", descriptor, name)
 
 
 def _write(data: bytes | bytearray, descriptor: int, name: str) -> None:
     """Write without a buffer: one that is left over at the end could not report a full disk."""
-    left = memoryview(data)
+    remaining = memoryview(data)
     try:
-        while left:
-            left = left[os.write(descriptor, left) :]
+        while remaining:
+            remaining = remaining[os.write(descriptor, remaining) :]
     except BrokenPipeError:
         raise
     except OSError as error:
         raise CommandError(f"{name}: {error.strerror}; the export is incomplete") from None
     finally:
-        left.release()
+        remaining.release()
 
 
-def _check_whole(nodes: Nodes, *, allows_partial: bool) -> str:
+def _check_complete(nodes: Nodes, *, allows_partial: bool) -> str:
     """Return the node's note that it may lack data; empty if it is whole.
 
     Raises ``CommandError`` if the node does not serve, or if there is such a note and it is not allowed.
     """
     reply = Client(nodes).request("GET", "/readyz").check(200)
-    note = next((line for line in reply.body.decode().splitlines() if line.startswith(MAY_LACK_DATA)), "")
-    if note and not allows_partial:
+    warning = next(
+        (line for line in reply.body.decode().splitlines() if line.startswith(INCOMPLETE_DATA_PREFIX)), ""
+    )
+    if warning and not allows_partial:
         raise CommandError(
-            f"{note}; use another node, or add --allow-partial to export what it has", ExitCode.UNHEALTHY
+            f"{warning}; use another node, or add --allow-partial to export what it has", ExitCode.UNHEALTHY
         )
-    return note
+    return warning

@@ -11,19 +11,28 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from kvgossip.cli.client.batches import shown_name
+from kvgossip.cli.client.batches import display_name
 from kvgossip.cli.client.client import Client
-from kvgossip.cli.client.current_values import Present, read_present
-from kvgossip.cli.client.expiry import wall_ms
+from kvgossip.cli.client.current_values import CurrentValues, read_current_values
+from kvgossip.cli.client.expiry import node_time_ms
 from kvgossip.cli.data.export_format import check_lines, read_values
 from kvgossip.cli.data.formats.kubernetes import ConflictOptions
-from kvgossip.cli.data.import_convert import translated
-from kvgossip.cli.data.key_writer import Counts, KeyChange, Values, Wanted, add, carry_out, in_parts, replace
-from kvgossip.cli.files.input_file import opened, seekable
+from kvgossip.cli.data.import_convert import as_export_lines
+from kvgossip.cli.data.key_writer import (
+    KeyChange,
+    KeyValues,
+    Values,
+    WriteCounts,
+    apply_changes,
+    in_batches,
+    plan_add_siblings,
+    plan_replace,
+)
+from kvgossip.cli.files.input_file import open_input, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.humanize import counted
-from kvgossip.cli.terminal.output import Listing, note, tell_who_types
+from kvgossip.cli.terminal.humanize import pluralize
+from kvgossip.cli.terminal.output import Listing, print_note, prompt_for_stdin
 from kvgossip.model.ids import Key, Kind, kind_of
 
 
@@ -41,47 +50,53 @@ def import_file(
     ``prefix`` is put before each key. ``siblings`` is what becomes of ``mv`` values that only the node has:
     ``keep`` or ``replace``.
     """
-    is_dry = preview is not None
-    shown = "stdin" if name == "-" else name
+    is_dry_run = preview is not None
+    label = "stdin" if name == "-" else name
     if name == "-":
-        tell_who_types("the data to import")
-    with opened(name) as given, seekable(given) as whole, translated(whole, shown, prefix, conflicts) as file:
-        work = _Import(nodes, siblings, preview, is_in_order=check_lines(file, shown))
-        now_ms = wall_ms(Client(nodes))
+        prompt_for_stdin("the data to import")
+    with (
+        open_input(name) as source,
+        seekable(source) as buffered,
+        as_export_lines(buffered, label, prefix, conflicts) as file,
+    ):
+        importer = _Importer(nodes, siblings, preview, is_sorted=check_lines(file, label))
+        now_ms = node_time_ms(Client(nodes))
         try:
-            for part in in_parts(read_values(file, shown, now_ms)):
-                work.take(part)
+            for batch in in_batches(read_values(file, label, now_ms)):
+                importer.import_batch(batch)
         except BaseException:
-            if not is_dry:
-                print(f"kvgossip: import not finished ({work}); run it again to continue", file=sys.stderr)
+            if not is_dry_run:
+                print(
+                    f"kvgossip: import not finished ({importer}); run it again to continue", file=sys.stderr
+                )
             raise
     if preview is not None:
         preview.close()
-    print(work, file=sys.stderr if is_dry else sys.stdout)
-    if work.open_count:
+    print(importer, file=sys.stderr if is_dry_run else sys.stdout)
+    if importer.conflict_count:
         hint = "--siblings keep adds the file's values to them, and --siblings replace overwrites them"
         print(f"kvgossip: some mv keys have other values on the node: {hint}", file=sys.stderr)
-    if work.counts.failed:
+    if importer.counts.failed:
         return ExitCode.FAILURE
-    return ExitCode.CONFLICT if work.open_count else ExitCode.OK
+    return ExitCode.CONFLICT if importer.conflict_count else ExitCode.OK
 
 
 @dataclass(slots=True)
-class _Import:
+class _Importer:
     """What was done so far. As a text it is for people."""
 
     nodes: Nodes
     siblings: str | None
     preview: Listing | None
-    is_in_order: bool
+    is_sorted: bool
     """Whether no key of the file comes back after another one."""
-    counts: Counts = field(default_factory=Counts)
-    same_count: int = 0
-    gone_count: int = 0
+    counts: WriteCounts = field(default_factory=WriteCounts)
+    unchanged_count: int = 0
+    valueless_count: int = 0
     """Keys whose values have expired, or that had none when they were read."""
-    open_count: int = 0
+    conflict_count: int = 0
     """Keys that wait for an answer."""
-    begun: set[Key] = field(default_factory=set)
+    imported_mv_keys: set[Key] = field(default_factory=set)
     """The ``mv`` keys that have values of the file: further ones must not replace those.
 
     Empty for a file in order, so that a long export takes no more memory than a short one.
@@ -89,45 +104,50 @@ class _Import:
 
     def __str__(self) -> str:
         others = {
-            "unchanged": self.same_count,
-            "expired or without a value": self.gone_count,
-            "skipped": self.open_count,
+            "unchanged": self.unchanged_count,
+            "expired or without a value": self.valueless_count,
+            "skipped": self.conflict_count,
             "failed": self.counts.failed,
         }
-        told = [f"{count:,} {what}" for what, count in others.items() if count]
+        details = [f"{count:,} {label}" for label, count in others.items() if count]
         return "; ".join(
-            [f"{'put' if self.preview is None else 'would put'} {counted(self.counts.put, 'key')}", *told]
+            [
+                f"{'put' if self.preview is None else 'would put'} {pluralize(self.counts.put, 'key')}",
+                *details,
+            ]
         )
 
-    def take(self, part: Sequence[Wanted]) -> None:
+    def import_batch(self, batch: Sequence[KeyValues]) -> None:
         """Write those keys of a part that differ. Raises ``CommandError`` if the node takes no writes."""
-        wanted = [(key, values) for key, values in part if values]
-        self.gone_count += len(part) - len(wanted)
-        found = read_present(self.nodes, [key for key, _ in wanted])
+        desired = [(key, values) for key, values in batch if values]
+        self.valueless_count += len(batch) - len(desired)
+        current_values = read_current_values(self.nodes, [key for key, _ in desired])
         changes = [
-            self._find_change(key, values, present)
-            for (key, values), present in zip(wanted, found, strict=True)
+            self._find_change(key, values, current)
+            for (key, values), current in zip(desired, current_values, strict=True)
         ]
-        carry_out(self.nodes, [change for change in changes if change], self.counts, preview=self.preview)
+        apply_changes(self.nodes, [change for change in changes if change], self.counts, preview=self.preview)
 
-    def _find_change(self, key: Key, values: Values, present: Present) -> KeyChange | None:
+    def _find_change(self, key: Key, values: Values, current: CurrentValues) -> KeyChange | None:
         """What is to be written; None if that is nothing."""
         is_mv = kind_of(key) is Kind.MV
-        has_others = is_mv and not all(any(v.outlives(there) for v in values) for there in present.values)
-        siblings = "keep" if key in self.begun else self.siblings
-        if has_others and siblings is None:
-            self.open_count += 1
-            note(f"{shown_name(key)} has other values on the node")
+        has_extra_siblings = is_mv and not all(
+            any(v.outlives(stored) for v in values) for stored in current.values
+        )
+        siblings = "keep" if key in self.imported_mv_keys else self.siblings
+        if has_extra_siblings and siblings is None:
+            self.conflict_count += 1
+            print_note(f"{display_name(key)} has other values on the node")
             return None
-        if is_mv and not self.is_in_order:
-            self.begun.add(key)
-        if set(present.values) == set(values):
-            self.same_count += 1
+        if is_mv and not self.is_sorted:
+            self.imported_mv_keys.add(key)
+        if set(current.values) == set(values):
+            self.unchanged_count += 1
             return None
-        if not is_mv or not present.values or (has_others and siblings == "replace"):
-            return replace(key, values, present)
-        missing = [v for v in values if not any(there.outlives(v) for there in present.values)]
+        if not is_mv or not current.values or (has_extra_siblings and siblings == "replace"):
+            return plan_replace(key, values, current)
+        missing = [v for v in values if not any(stored.outlives(v) for stored in current.values)]
         if not missing:
-            self.same_count += 1
+            self.unchanged_count += 1
             return None
-        return add(key, missing)
+        return plan_add_siblings(key, missing)

@@ -80,12 +80,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> ExitCode:
     from kvgossip.cli.data.redis_import.url import parse_redis_url
 
-    for_files = {
+    file_only_flags = {
         "--siblings": arguments.siblings,
         "--qualify": arguments.qualify,
         "--last-wins": arguments.last_wins,
     }
-    for flag, value in for_files.items():
+    for flag, value in file_only_flags.items():
         if value:
             arguments.parser.error(f"{flag} applies only to files, not to an import from Redis")
     try:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 
 
 def add_command(commands: Commands) -> None:
@@ -43,9 +43,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         load_all(load, arguments.url)
     if load.failure is not None:
         raise load.failure
-    took_s = time.monotonic() - started_s
+    elapsed_s = time.monotonic() - started_s
     print(
-        f"loaded {counted(load.loaded_count, 'file')}, {counted(load.loaded_bytes, 'byte')}, in {took_s:.1f}"
+        f"loaded {pluralize(load.loaded_count, 'file')}, {pluralize(load.loaded_bytes, 'byte')}, in {elapsed_s:.1f}"
         f" s; skipped {load.skipped_count:,}"
     )
     return ExitCode.FAILURE if load.skipped_count else ExitCode.OK

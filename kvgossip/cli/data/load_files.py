@@ -21,7 +21,7 @@ OVERLOAD_TRIES_MAX = 10
 
 
 @dataclass(frozen=True, slots=True)
-class File:
+class SourceFile:
     path: Path
     key: bytes
     size: int
@@ -31,7 +31,7 @@ class File:
 class BulkLoad:
     """The state that the threads share. ``lock`` guards all of it."""
 
-    files: Iterator[File]
+    files: Iterator[SourceFile]
     advance: Callable[[int], None]
     """Moves the progress bar on by a number of bytes."""
     lock: threading.Lock = field(default_factory=threading.Lock)
@@ -40,11 +40,11 @@ class BulkLoad:
     skipped_count: int = 0
     failure: CommandError | None = None
 
-    def next_file(self) -> File | None:
+    def next_file(self) -> SourceFile | None:
         with self.lock:
             return None if self.failure else next(self.files, None)
 
-    def finish(self, file: File, *, stored_bytes: int | None) -> None:
+    def finish(self, file: SourceFile, *, stored_bytes: int | None) -> None:
         with self.lock:
             self.advance(file.size)
             if stored_bytes is None:
@@ -58,28 +58,30 @@ class BulkLoad:
             self.failure = self.failure or error
 
 
-def find_files(directory: Path, prefix: str) -> Iterator[File]:
+def find_files(directory: Path, prefix: str) -> Iterator[SourceFile]:
     """Every regular file below ``directory``, links to files followed, in order of path."""
-    start = os.fsencode(prefix)
-    if start and not start.endswith(b"/"):
-        start += b"/"
-    for folder, folders, names in os.walk(directory):
-        folders.sort()
+    key_prefix = os.fsencode(prefix)
+    if key_prefix and not key_prefix.endswith(b"/"):
+        key_prefix += b"/"
+    for parent, subdirectories, names in os.walk(directory):
+        subdirectories.sort()
         for name in sorted(names):
-            path = Path(folder, name)
+            path = Path(parent, name)
             try:
                 status = path.stat()
             except OSError:  # a dangling link: opening it later names it
-                yield File(path, start + os.fsencode(path.relative_to(directory).as_posix()), 0)
+                yield SourceFile(path, key_prefix + os.fsencode(path.relative_to(directory).as_posix()), 0)
                 continue
             if stat.S_ISREG(status.st_mode):
-                yield File(path, start + os.fsencode(path.relative_to(directory).as_posix()), status.st_size)
+                yield SourceFile(
+                    path, key_prefix + os.fsencode(path.relative_to(directory).as_posix()), status.st_size
+                )
 
 
 def load_all(load: BulkLoad, url: str | Nodes) -> None:
     """Return when all files are done, or ``load.failure`` is set."""
     threads = [
-        threading.Thread(target=_work, args=(load, url), daemon=True) for _ in range(REQUESTS_IN_FLIGHT)
+        threading.Thread(target=_run_worker, args=(load, url), daemon=True) for _ in range(REQUESTS_IN_FLIGHT)
     ]
     for thread in threads:
         thread.start()
@@ -87,7 +89,7 @@ def load_all(load: BulkLoad, url: str | Nodes) -> None:
         thread.join()
 
 
-def _work(load: BulkLoad, url: str | Nodes) -> None:
+def _run_worker(load: BulkLoad, url: str | Nodes) -> None:
     try:
         client = Client(url)
         while (file := load.next_file()) is not None:
@@ -105,7 +107,7 @@ class _SkippedError(Exception):
     """One file was not stored; the others may be."""
 
 
-def _put(client: Client, file: File) -> int:
+def _put(client: Client, file: SourceFile) -> int:
     """Store one file and return its size."""
     try:
         with file.path.open("rb") as opened:
@@ -123,7 +125,7 @@ def _put(client: Client, file: File) -> int:
         if not (reply.status == 503 and "Retry-After" in reply.headers and tries_left):
             break
         time.sleep(float(reply.headers["Retry-After"]))
-    refusal = reply.refusal()
-    if refusal.code is ExitCode.FAILURE:
-        raise _SkippedError(str(refusal))
-    raise refusal
+    rejection = reply.to_command_error()
+    if rejection.code is ExitCode.FAILURE:
+        raise _SkippedError(str(rejection))
+    raise rejection

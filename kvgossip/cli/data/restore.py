@@ -14,7 +14,7 @@ from kvgossip.cli.flags.arguments import KINDS, Commands, add_format, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import Listing
 
-WHICH = (
+MODE_REQUIRED = (
     "choose how to restore: --into DIR creates a data directory for a node that starts from the backup and"
     " then catches up with its peers; --rewind rolls the keys of a running cluster back to the backup, which"
     " undoes all later changes"
@@ -71,7 +71,7 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     parser, path = arguments.parser, arguments.into
     if (path is not None) is arguments.rewind:
-        parser.error(WHICH if path is None else "--into and --rewind cannot be combined: choose one")
+        parser.error(MODE_REQUIRED if path is None else "--into and --rewind cannot be combined: choose one")
     if arguments.format is not None and not arguments.dry_run:
         parser.error("-o requires --dry-run")
     if path is not None:
@@ -80,7 +80,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
                 parser.error(f"--{flag.replace('_', '-')} needs --rewind")
         from kvgossip.cli.data.restore_into import restore_into
 
-        return restore_into(arguments.file, path, new_cluster=arguments.new_cluster, asks=not arguments.yes)
+        return restore_into(
+            arguments.file, path, new_cluster=arguments.new_cluster, needs_confirmation=not arguments.yes
+        )
     if arguments.new_cluster is not None:
         parser.error("--new-cluster needs --into")
     if arguments.yes:
@@ -93,6 +95,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         prefix=arguments.prefix,
         kinds=(arguments.kind,) if arguments.kind else KINDS,
         preview=Listing(arguments.format) if arguments.dry_run else None,
-        may_differ=arguments.other_cluster,
-        may_be_partial=arguments.allow_partial,
+        allow_other_cluster=arguments.other_cluster,
+        allow_partial=arguments.allow_partial,
     )

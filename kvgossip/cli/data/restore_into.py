@@ -17,9 +17,9 @@ from pathlib import Path
 from random import SystemRandom
 from shlex import quote
 
-from kvgossip.cli.files.backup_input import checked_rows, moment, opened_backup, warn_if_partial
+from kvgossip.cli.files.backup_input import checked_rows, format_backup_time, opened_backup, warn_if_partial
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.cli.terminal.output import confirm
 from kvgossip.errors import BackupError, EncodingError, StoreError
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
@@ -28,35 +28,35 @@ from kvgossip.model.member import MemberRow, MemberState
 from kvgossip.node.lifecycle.bootstrap import META_RESTORED
 from kvgossip.node.membership.cluster_check import META_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
-from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
+from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.rocks.files import JOINED, SECRET
 from kvgossip.store.rocks.restore import restore_directory
 
-NAMED_MAX = 5
+LISTED_MEMBERS_MAX = 5
 """How many members are named."""
 
-Records = dict[str, bytes]
+MetadataRecords = dict[str, bytes]
 
 
-def restore_into(name: str, path: Path, *, new_cluster: str | None, asks: bool) -> ExitCode:
+def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confirmation: bool) -> ExitCode:
     """Make the directory ``path`` of the backup ``name``. ``asks``: on a terminal, let a person decide.
 
     Raises ``CommandError``; then ``path`` is as it was.
     """
     with opened_backup(name) as file:
         reader = BackupReader(file.read)
-        about = reader.about
-        warn_if_partial(about)
+        header = reader.about
+        warn_if_partial(header)
         members = {} if new_cluster is not None else dict(_members(reader))
         if new_cluster is not None:
-            records = _begin_cluster(reader, new_cluster)
+            records = _new_cluster_metadata(reader, new_cluster)
         else:
-            records = _continue_cluster(reader, members)
-            _announce(name, path, about.cluster, list(members.values()))
-            is_asked = asks and sys.stdin.isatty() and sys.stderr.isatty()
-            if is_asked and not confirm("Restore as a member of this cluster?"):
+            records = _member_metadata(reader, members)
+            _announce(name, path, header.cluster, list(members.values()))
+            should_prompt = needs_confirmation and sys.stdin.isatty() and sys.stderr.isatty()
+            if should_prompt and not confirm("Restore as a member of this cluster?"):
                 print("kvgossip: nothing was restored", file=sys.stderr)
                 return ExitCode.FAILURE
         try:
@@ -64,8 +64,8 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, asks: bool) 
         except StoreError as error:
             raise CommandError(str(error)) from None
     print(
-        f"restored {counted(reader.row_count, 'entry', 'entries')} into {path}, from cluster {about.cluster}"
-        f" at {moment(about)}"
+        f"restored {pluralize(reader.row_count, 'entry', 'entries')} into {path}, from cluster {header.cluster}"
+        f" at {format_backup_time(header)}"
     )
     serve = f"kvgossip serve --data-dir {quote(str(path))}"
     if new_cluster is not None:
@@ -88,11 +88,13 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, asks: bool) 
 
 def _announce(name: str, path: Path, cluster: str, members: list[MemberRow]) -> None:
     """Say what a node on the directory will be part of, and how to get a cluster of its own."""
-    named = [f"{row.member.name} ({row.member.peer})" for row in members[:NAMED_MAX]]
-    more = len(members) - len(named)
-    whom = ", ".join(named) + (f" and {more} more" if more else "") if named else "the members at its --seeds"
+    listed = [f"{row.member.name} ({row.member.peer})" for row in members[:LISTED_MEMBERS_MAX]]
+    more = len(members) - len(listed)
+    peers = (
+        ", ".join(listed) + (f" and {more} more" if more else "") if listed else "the members at its --seeds"
+    )
     print(
-        f"a node started on {path} will join cluster {cluster}: it will connect to {whom}, and its writes"
+        f"a node started on {path} will join cluster {cluster}: it will connect to {peers}, and its writes"
         " and deletes will replicate to the whole cluster",
         file=sys.stderr,
     )
@@ -106,7 +108,7 @@ def _announce(name: str, path: Path, cluster: str, members: list[MemberRow]) -> 
 # -- the records of the node
 
 
-def _begin_cluster(reader: BackupReader, name: str) -> Records:
+def _new_cluster_metadata(reader: BackupReader, name: str) -> MetadataRecords:
     """Those of the first node of a cluster called ``name``, which knows nobody."""
     try:
         Settings(cluster=name)
@@ -119,30 +121,32 @@ def _begin_cluster(reader: BackupReader, name: str) -> Records:
             ExitCode.USAGE,
         )
     rng = SystemRandom()
-    born = ClusterIdentity.born(rng, wall_ms=int(time.time() * 1_000), digest_seed=rng.getrandbits(64))
+    identity = ClusterIdentity.generate(
+        rng, wall_ms=int(time.time() * 1_000), digest_seed=rng.getrandbits(64)
+    )
     return {
-        **_own(reader),
-        META_CLUSTER: ClusterRecord(name, born).encode(),
-        META_SEARCH: SearchRecord.SETTLED.value,
+        **_node_metadata(reader),
+        META_CLUSTER: ClusterRecord(name, identity).encode(),
+        META_DISCOVERY: DiscoveryRecord.SETTLED.value,
     }
 
 
-def _continue_cluster(reader: BackupReader, members: dict[str, MemberRow]) -> Records:
+def _member_metadata(reader: BackupReader, members: dict[str, MemberRow]) -> MetadataRecords:
     """Those of one more member of the cluster."""
-    about = reader.about
-    identity = ClusterIdentity.restored(bytes.fromhex(about.cluster_id), SystemRandom())
+    header = reader.about
+    identity = ClusterIdentity.restored(bytes.fromhex(header.cluster_id), SystemRandom())
     return {
-        **_own(reader),
+        **_node_metadata(reader),
         **{name: encode_member(row) for name, row in members.items()},
-        META_CLUSTER: ClusterRecord(about.cluster, identity).encode(),
+        META_CLUSTER: ClusterRecord(header.cluster, identity).encode(),
         META_RESTORED: b"\x01",
-        META_SEARCH: SearchRecord.PARTED.value,
+        META_DISCOVERY: DiscoveryRecord.RESTORED.value,
     }
 
 
-def _own(reader: BackupReader) -> Records:
+def _node_metadata(reader: BackupReader) -> MetadataRecords:
     """What a backup says of its node, but not of the members."""
-    return {name: data for name, data in reader.own.items() if not name.startswith(META_MEMBERS)}
+    return {name: data for name, data in reader.meta.items() if not name.startswith(META_MEMBERS)}
 
 
 def _members(reader: BackupReader) -> Iterator[tuple[str, MemberRow]]:
@@ -150,16 +154,16 @@ def _members(reader: BackupReader) -> Iterator[tuple[str, MemberRow]]:
 
     One that was gone may be back since the backup: the node has to look for it.
     """
-    about = reader.about
-    if time.time() * 1_000 >= about.taken_ms + about.forget_after_ms:
+    header = reader.about
+    if time.time() * 1_000 >= header.taken_ms + header.forget_after_ms:
         return
-    for name, data in reader.own.items():
+    for name, data in reader.meta.items():
         if not name.startswith(META_MEMBERS):
             continue
         try:
             row = decode_member(data)
         except EncodingError as error:
             raise BackupError(f"a node record cannot be read: {error}") from None
-        if row.standing.state in (MemberState.DOWN, MemberState.LEFT):
-            row = replace(row, standing=replace(row.standing, state=MemberState.ALIVE), since_wall_ms=0)
+        if row.claim.state in (MemberState.DOWN, MemberState.LEFT):
+            row = replace(row, claim=replace(row.claim, state=MemberState.ALIVE), since_wall_ms=0)
         yield name, row

@@ -7,7 +7,7 @@ from contextlib import suppress
 from subprocess import TimeoutExpired
 
 from kvgossip.cli.client.single_node import SingleNodeClient
-from kvgossip.cli.demo.view import Row
+from kvgossip.cli.demo.view import StatusRow
 from kvgossip.cli.files.content_type import type_of_file
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.local_cluster import NodeProcess
@@ -15,12 +15,12 @@ from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client import calls
 from kvgossip.client.entry import Siblings
 from kvgossip.client.errors import RequestError
-from kvgossip.client.http.request import Reply, Request
+from kvgossip.client.http.request import HttpResponse, Request
 
 REQUESTS_IN_FLIGHT = 32
 """To one node, besides the requests that read its state."""
 TIMEOUT_S = 20.0
-EXIT_S = 1.0
+EXIT_WAIT_S = 1.0
 """The connections of a dying process close a moment before its exit code is known."""
 
 
@@ -33,35 +33,37 @@ class DemoClient(SingleNodeClient):
 
     def __init__(self, node: NodeProcess) -> None:
         nodes = Nodes(node.url)
-        super().__init__(nodes.turn.order()[0], nodes.access, TIMEOUT_S)
+        super().__init__(nodes.node_order.order()[0], nodes.access, TIMEOUT_S)
         self._node = node
         self.name = node.name
 
-    async def get(self, key: str) -> Reply:
+    async def get(self, key: str) -> HttpResponse:
         return await self.send(calls.get(key, None).request)
 
     async def get_siblings(self, key: str) -> Siblings:
         call = calls.get_siblings(key)
         return call.read(await self.send(call.request, 200, 300, 404))
 
-    async def put(self, key: str, body: bytes, *, kind: str = "kv", context: str | None = None) -> Reply:
+    async def put(
+        self, key: str, body: bytes, *, kind: str = "kv", context: str | None = None
+    ) -> HttpResponse:
         content_type = type_of_file(key, body) or "text/plain"
         call = calls.put(key, body, kind=kind, content_type=content_type, context=context)
         return await self.send(call.request, 201, 204)
 
-    async def delete(self, key: str) -> Reply:
+    async def delete(self, key: str) -> HttpResponse:
         return await self.send(calls.delete(key).request, 204)
 
     async def is_ready(self) -> bool:
         return await self._poll("/readyz") is not None
 
-    async def row(self) -> Row:
+    async def status_row(self) -> StatusRow:
         """A line of the table; empty for a node that does not answer in time."""
         reply = await self._poll("/v1/status")
         if reply is None:
-            return Row(self.name)
+            return StatusRow(self.name)
         status = reply.json()
-        return Row(
+        return StatusRow(
             name=self.name,
             keys=status["entries"],
             root=status["root"],
@@ -69,10 +71,10 @@ class DemoClient(SingleNodeClient):
             exchange_bytes=status["counters"]["exchange_bytes_sent"],
         )
 
-    async def _poll(self, path: str) -> Reply | None:
+    async def _poll(self, path: str) -> HttpResponse | None:
         """The response if it is a 200. A node that is starting or busy may give none."""
         try:
-            reply = await self._asker.ask(Request("GET", path))
+            reply = await self._pool.send(Request("GET", path))
         except RequestError:
             self._node.check_alive()
             return None
@@ -80,11 +82,11 @@ class DemoClient(SingleNodeClient):
 
     def _request_error(self, request: Request, error: RequestError) -> DemoError:
         with suppress(TimeoutExpired):
-            self._node.process.wait(EXIT_S)
+            self._node.process.wait(EXIT_WAIT_S)
         self._node.check_alive()
         return DemoError(f"{self.name} did not respond to {request.method} {request.target}: {error}")
 
-    def _status_error(self, request: Request, reply: Reply) -> DemoError:
+    def _status_error(self, request: Request, reply: HttpResponse) -> DemoError:
         return DemoError(
             f"{self.name} returned {reply.status} for {request.method} {request.target}: {reply.error()}"
         )

@@ -5,23 +5,23 @@ from pathlib import Path
 
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
-_FOREIGN = frozenset({"site-packages", "dist-packages"})
+_THIRD_PARTY_DIRECTORIES = frozenset({"site-packages", "dist-packages"})
 
 
 def find_corpus() -> tuple[dict[str, Path], list[Path]]:
     """Files by key, which is the path below the library, and the files that no node would take."""
     root = Path(sysconfig.get_path("stdlib"))
     files: dict[str, Path] = {}
-    left_out: list[Path] = []
+    skipped: list[Path] = []
     for path in sorted(root.rglob("*.py")):
-        if not path.is_file() or _FOREIGN.intersection(path.relative_to(root).parts):
+        if not path.is_file() or _THIRD_PARTY_DIRECTORIES.intersection(path.relative_to(root).parts):
             continue
         key = path.relative_to(root).as_posix()
         if _is_storable(key, path):
             files[key] = path
         else:
-            left_out.append(path)
-    return files, left_out
+            skipped.append(path)
+    return files, skipped
 
 
 def _is_storable(key: str, path: Path) -> bool:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
 
-from kvgossip.client.http.request import Reply
+from kvgossip.client.http.request import HttpResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +21,7 @@ class DemoWrite:
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
+class ExpectedValue:
     """``digest`` is None if the key must be deleted. ``source`` says to people where the value is from."""
 
     digest: str | None
@@ -29,25 +29,25 @@ class Expected:
 
 
 @dataclass(slots=True)
-class Ledger:
+class ExpectedState:
     files: dict[str, Path]
     writes: dict[str, list[DemoWrite]] = field(default_factory=dict)
 
-    def record(self, key: str, node: str, answer: Reply, body: bytes | None) -> None:
-        milliseconds, logic = answer.headers["Kv-Stamp"].split(".")
-        rank = int(milliseconds), int(logic), answer.headers["Kv-Dot"].partition("-")[0]
+    def record(self, key: str, node: str, response: HttpResponse, body: bytes | None) -> None:
+        milliseconds, logical = response.headers["Kv-Stamp"].split(".")
+        rank = int(milliseconds), int(logical), response.headers["Kv-Dot"].partition("-")[0]
         self.writes.setdefault(key, []).append(DemoWrite(rank, node, body))
 
     def all_keys(self) -> list[str]:
         return sorted(self.files.keys() | self.writes.keys())
 
-    def expected(self, key: str) -> Expected:
+    def expected(self, key: str) -> ExpectedValue:
         """Reads the file again, if that is where the value must come from."""
         writes = self.writes.get(key)
         if not writes:
             path = self.files[key]
-            return Expected(sha256(path.read_bytes()).hexdigest(), f"the file {path}")
-        last = max(writes, key=lambda write: write.rank)
-        if last.body is None:
-            return Expected(None, f"the delete through {last.node}")
-        return Expected(sha256(last.body).hexdigest(), f"the write through {last.node}")
+            return ExpectedValue(sha256(path.read_bytes()).hexdigest(), f"the file {path}")
+        winner = max(writes, key=lambda write: write.rank)
+        if winner.body is None:
+            return ExpectedValue(None, f"the delete through {winner.node}")
+        return ExpectedValue(sha256(winner.body).hexdigest(), f"the write through {winner.node}")

@@ -9,17 +9,17 @@ from dataclasses import dataclass
 from random import Random
 
 from kvgossip.cli.demo.client import DemoClient
-from kvgossip.cli.demo.expected_state import Ledger
+from kvgossip.cli.demo.expected_state import ExpectedState
 
 NEW_PER_SIDE = 40
 OVERWRITTEN_PER_SIDE = 60
 DELETED_PER_SIDE = 30
 OVERWRITTEN_ON_BOTH = 20
-OVERWRITTEN_HERE_DELETED_THERE = 10
+PUT_DELETE_CONFLICTS = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Side:
+class PartitionSide:
     name: str
     clients: Sequence[DemoClient]
 
@@ -35,28 +35,28 @@ class PlannedWrite:
     key: str
     body: bytes | None
 
-    async def make(self, ledger: Ledger) -> None:
+    async def execute(self, expected_state: ExpectedState) -> None:
         if self.body is None:
-            answer = await self.client.delete(self.key)
+            response = await self.client.delete(self.key)
         else:
-            answer = await self.client.put(self.key, self.body)
-        ledger.record(self.key, self.client.name, answer, self.body)
+            response = await self.client.put(self.key, self.body)
+        expected_state.record(self.key, self.client.name, response, self.body)
 
 
-def new_key(side: Side, number: int) -> str:
+def new_key(side: PartitionSide, number: int) -> str:
     return f"demo/{side.name}/{number}.txt"
 
 
-def plan_changes(keys: Sequence[str], left: Side, right: Side) -> list[PlannedWrite]:
+def plan_changes(keys: Sequence[str], left: PartitionSide, right: PartitionSide) -> list[PlannedWrite]:
     """The writes during the cut. The same keys always give the same plan."""
     shuffled = Random(1).sample(keys, len(keys))
-    taken = iter(shuffled)
+    unused_keys = iter(shuffled)
     changes: list[PlannedWrite] = []
 
-    def change(side: Side, key: str, body: bytes | None) -> None:
+    def change(side: PartitionSide, key: str, body: bytes | None) -> None:
         changes.append(PlannedWrite(side.clients[len(changes) % len(side.clients)], key, body))
 
-    def text(side: Side, key: str) -> bytes:
+    def text(side: PartitionSide, key: str) -> bytes:
         return f"# {key}, as the {side.name} side wrote it during the partition\n".encode()
 
     for side in (left, right):
@@ -64,17 +64,17 @@ def plan_changes(keys: Sequence[str], left: Side, right: Side) -> list[PlannedWr
             key = new_key(side, number)
             change(side, key, text(side, key))
         for _ in range(OVERWRITTEN_PER_SIDE):
-            key = next(taken)
+            key = next(unused_keys)
             change(side, key, text(side, key))
         for _ in range(DELETED_PER_SIDE):
-            change(side, next(taken), None)
+            change(side, next(unused_keys), None)
     for _ in range(OVERWRITTEN_ON_BOTH):
-        key = next(taken)
+        key = next(unused_keys)
         for side in (left, right):
             change(side, key, text(side, key))
-    for number in range(OVERWRITTEN_HERE_DELETED_THERE):
-        key = next(taken)
-        here, there = (left, right) if number % 2 else (right, left)
-        change(here, key, text(here, key))
-        change(there, key, None)
+    for number in range(PUT_DELETE_CONFLICTS):
+        key = next(unused_keys)
+        put_side, delete_side = (left, right) if number % 2 else (right, left)
+        change(put_side, key, text(put_side, key))
+        change(delete_side, key, None)
     return changes

@@ -10,17 +10,17 @@ from shlex import quote
 from kvgossip.cli.client.concurrency import for_all
 from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, DemoClient, DemoError
 from kvgossip.cli.demo.corpus import find_corpus
-from kvgossip.cli.demo.expected_state import Ledger
-from kvgossip.cli.demo.partition_writes import Side, new_key, plan_changes
+from kvgossip.cli.demo.expected_state import ExpectedState
+from kvgossip.cli.demo.partition_writes import PartitionSide, new_key, plan_changes
 from kvgossip.cli.demo.verification import compare_all
-from kvgossip.cli.demo.view import Row, View, open_view
+from kvgossip.cli.demo.view import DemoView, StatusRow, open_view
 from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.runtime.event_loop import run
 
 NODE_COUNT = 5
-LOOK_PERIOD_S = 0.1
-PATIENCE_S = 120.0
+POLL_INTERVAL_S = 0.1
+WAIT_TIMEOUT_S = 120.0
 """The longest wait for anything that the nodes do by themselves."""
 CART = "demo/cart"
 """The mv key that both sides write."""
@@ -40,19 +40,19 @@ def run_demo(*, must_keep: bool) -> ExitCode:
 async def _run_demo(*, must_keep: bool) -> None:
     task = asyncio.current_task()
     assert task is not None
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(signum, task.cancel)
     cluster = LocalCluster(NODE_COUNT, flags=("--allow-faults",))
     is_kept = False
     try:
         view = open_view()
         try:
             view.begin("1. Start a cluster")
-            view.say(f"Starting {NODE_COUNT} nodes in {cluster.directory}")
+            view.log(f"Starting {NODE_COUNT} nodes in {cluster.directory}")
             cluster.start()
             with ExitStack() as cleanup:
                 clients = [cleanup.enter_context(closing(DemoClient(node))) for node in cluster.nodes]
-                verdict = await _Story(view, clients).play()
+                verdict = await _Scenario(view, clients).play()
         finally:
             view.close()
         print(verdict, flush=True)
@@ -64,25 +64,25 @@ async def _run_demo(*, must_keep: bool) -> None:
         _print_what_to_try(cluster)
 
 
-class _Story:
-    def __init__(self, view: View, clients: Sequence[DemoClient]) -> None:
+class _Scenario:
+    def __init__(self, view: DemoView, clients: Sequence[DemoClient]) -> None:
         self._view = view
         self._clients = clients
-        self._left = Side("left", clients[:3])
-        self._right = Side("right", clients[3:])
-        self._rows = [Row(client.name) for client in clients]
-        files, self._left_out = find_corpus()
-        self._ledger = Ledger(files)
+        self._left = PartitionSide("left", clients[:3])
+        self._right = PartitionSide("right", clients[3:])
+        self._rows = [StatusRow(client.name) for client in clients]
+        files, self._skipped_files = find_corpus()
+        self._expected_state = ExpectedState(files)
 
     async def play(self) -> str:
         """Play all acts, and return the last line. Raises ``DemoError`` or ``ClusterError``."""
         await self._start()
         await self._load()
-        await self._cut()
-        await self._write_apart()
+        await self._partition()
+        await self._write_to_both_sides()
         await self._heal()
         await self._resolve()
-        return await self._prove()
+        return await self._verify()
 
     # -- the acts
 
@@ -90,60 +90,64 @@ class _Story:
         async def all_ready() -> bool:
             return all(await asyncio.gather(*(client.is_ready() for client in self._clients)))
 
-        async def all_acquainted() -> bool:
-            answers = [await client.json("GET", "/v1/cluster/members") for client in self._clients]
-            counts = {sum(one["state"] == "alive" for one in answer["members"]) for answer in answers}
+        async def all_discovered() -> bool:
+            responses = [await client.json("GET", "/v1/cluster/members") for client in self._clients]
+            counts = {
+                sum(member["state"] == "alive" for member in response["members"]) for response in responses
+            }
             return counts == {len(self._clients)}
 
-        await _until("all nodes are ready", all_ready)
-        await _until("every node has discovered all its peers", all_acquainted)
-        self._view.say(f"All {len(self._clients)} nodes are up and have discovered each other.")
-        await self._look()
+        await _wait_until("all nodes are ready", all_ready)
+        await _wait_until("every node has discovered all its peers", all_discovered)
+        self._view.log(f"All {len(self._clients)} nodes are up and have discovered each other.")
+        await self._refresh_table()
 
     async def _load(self) -> None:
-        files = self._ledger.files
+        files = self._expected_state.files
         first = self._clients[0]
         size = sum(path.stat().st_size for path in files.values())
         self._view.begin(f"2. Write Python's standard library to {first.name}")
-        self._view.say(f"Loading {len(files):,} files ({size / 1e6:.1f} MB), one key per file.")
-        for path in self._left_out:
-            self._view.say(f"Skipped {path}, which cannot be stored within the key and value limits.")
+        self._view.log(f"Loading {len(files):,} files ({size / 1e6:.1f} MB), one key per file.")
+        for path in self._skipped_files:
+            self._view.log(f"Skipped {path}, which cannot be stored within the key and value limits.")
 
         async def load(key: str) -> None:
             await first.put(key, files[key].read_bytes())
 
         started_s = time.monotonic()
-        async with self._looking():
+        async with self._refreshing_table():
             await for_all(files, load, in_flight=REQUESTS_IN_FLIGHT)
             await first.put(CART, b"eggs", kind="mv")
-        took_s = time.monotonic() - started_s
-        self._view.say(
-            f"{first.name} acknowledged them in {took_s:.1f} s ({len(files) / took_s:,.0f} writes/s)."
+        elapsed_s = time.monotonic() - started_s
+        self._view.log(
+            f"{first.name} acknowledged them in {elapsed_s:.1f} s ({len(files) / elapsed_s:,.0f} writes/s)."
         )
-        took_s = await self._wait_for_one_root(len(files) + 1, since_s=time.monotonic())
-        self._view.say(f"Replication to all nodes finished {took_s:.1f} s later.")
+        elapsed_s = await self._wait_for_convergence(len(files) + 1, since_s=time.monotonic())
+        self._view.log(f"Replication to all nodes finished {elapsed_s:.1f} s later.")
 
-    async def _cut(self) -> None:
+    async def _partition(self) -> None:
         self._view.begin("3. Partition the network and write to both sides")
         for side, other in ((self._left, self._right), (self._right, self._left)):
             names = [client.name for client in other.clients]
             for client in side.clients:
                 await client.json("POST", "/v1/faults", {"drop_to": names, "drop_from": names})
-        self._view.say(f"Partitioned into {self._left} | {self._right}. No message gets across.")
+        self._view.log(f"Partitioned into {self._left} | {self._right}. No message gets across.")
 
-    async def _write_apart(self) -> None:
-        changes = plan_changes(sorted(self._ledger.files), self._left, self._right)
+    async def _write_to_both_sides(self) -> None:
+        changes = plan_changes(sorted(self._expected_state.files), self._left, self._right)
         context = (await self._clients[0].get_siblings(CART)).context
-        async with self._looking():
-            await for_all(changes, lambda change: change.make(self._ledger), in_flight=REQUESTS_IN_FLIGHT)
+        async with self._refreshing_table():
+            await for_all(
+                changes, lambda change: change.execute(self._expected_state), in_flight=REQUESTS_IN_FLIGHT
+            )
             await self._left.clients[0].put(CART, b"eggs, milk", kind="mv", context=context)
             await self._right.clients[0].put(CART, b"eggs, bread", kind="mv", context=context)
         deletes = sum(change.body is None for change in changes)
-        self._view.say(
+        self._view.log(
             f"Both sides stay available and accept {len(changes) - deletes} puts and {deletes} deletes."
         )
-        self._view.say(f"Each side also updates {CART}, a multi-value register.")
-        await self._look_until("each side has converged on its own data", self._are_sides_apart)
+        self._view.log(f"Each side also updates {CART}, a multi-value register.")
+        await self._refresh_until("each side has converged on its own data", self._have_sides_diverged)
         for side, other in ((self._left, self._right), (self._right, self._left)):
             for client in side.clients:
                 if (await client.get(new_key(other, 0))).status != 404:
@@ -152,23 +156,23 @@ class _Story:
         if not dropped:
             raise DemoError("no message was dropped, so the partition failed")
         self._view.show(self._rows)
-        self._view.say(f"The two sides have diverged. Messages dropped so far: {dropped:,}.")
+        self._view.log(f"The two sides have diverged. Messages dropped so far: {dropped:,}.")
 
     async def _heal(self) -> None:
         self._view.begin("4. Heal the partition")
         healed_s = time.monotonic()
         for client in self._clients:
             await client.json("DELETE", "/v1/faults")
-        self._view.say("The network is healed. Gossip and anti-entropy merge the two sides.")
-        took_s = await self._wait_for_one_root(
-            len(self._ledger.all_keys()) + 1, since_s=healed_s, period_s=0.25
+        self._view.log("The network is healed. Gossip and anti-entropy merge the two sides.")
+        elapsed_s = await self._wait_for_convergence(
+            len(self._expected_state.all_keys()) + 1, since_s=healed_s, period_s=0.25
         )
 
         async def is_converged() -> bool:
             return (await self._clients[0].json("GET", "/v1/cluster/check"))["converged"] is True
 
-        await _until("/v1/cluster/check reports convergence", is_converged)
-        self._view.say(f"Converged {took_s:.1f} s after the heal; /v1/cluster/check confirms it.")
+        await _wait_until("/v1/cluster/check reports convergence", is_converged)
+        self._view.log(f"Converged {elapsed_s:.1f} s after the heal; /v1/cluster/check confirms it.")
 
     async def _resolve(self) -> None:
         self._view.begin("5. Resolve the conflict")
@@ -179,53 +183,53 @@ class _Story:
             raise DemoError(
                 f"{CART} on {client.name} should have one sibling from each side, but has {values}"
             )
-        shown = " and ".join(f'"{value.decode()}"' for value in sorted(values))
-        self._view.say(f"{CART} has {len(values)} siblings: {shown}.")
+        listed = " and ".join(f'"{value.decode()}"' for value in sorted(values))
+        self._view.log(f"{CART} has {len(values)} siblings: {listed}.")
         items = sorted({item for value in values for item in value.split(b", ")})
         resolved = b", ".join(items)
         await client.put(CART, resolved, kind="mv", context=cart.context)
 
-        async def is_everywhere() -> bool:
+        async def is_resolved_everywhere() -> bool:
             carts = [await other.get_siblings(CART) for other in self._clients]
-            return all([entry.body for entry in one.entries] == [resolved] for one in carts)
+            return all([entry.body for entry in siblings.entries] == [resolved] for siblings in carts)
 
-        await _until(f"{CART} is resolved on every node", is_everywhere)
-        self._view.say(f'One write replaced both with "{resolved.decode()}" on every node.')
+        await _wait_until(f"{CART} is resolved on every node", is_resolved_everywhere)
+        self._view.log(f'One write replaced both with "{resolved.decode()}" on every node.')
 
-    async def _prove(self) -> str:
+    async def _verify(self) -> str:
         self._view.begin("6. Verify every key on every node")
-        proof = await compare_all(self._clients, self._ledger)
-        if proof.differences:
+        result = await compare_all(self._clients, self._expected_state)
+        if result.differences:
             raise DemoError(
-                f"verification failed for {len(proof.differences):,} of {proof.read_count:,} reads,"
-                f" starting with {proof.differences[0]}"
+                f"verification failed for {len(result.differences):,} of {result.read_count:,} reads,"
+                f" starting with {result.differences[0]}"
             )
-        keys, nodes = len(self._ledger.all_keys()), len(self._clients)
-        self._view.say(
-            f"Read {keys:,} keys from each of {nodes} nodes ({proof.read_bytes / 1e6:.1f} MB in total)."
+        keys, nodes = len(self._expected_state.all_keys()), len(self._clients)
+        self._view.log(
+            f"Read {keys:,} keys from each of {nodes} nodes ({result.read_bytes / 1e6:.1f} MB in total)."
         )
-        self._view.say(f"All {proof.deleted_count:,} reads of deleted keys returned 404.")
+        self._view.log(f"All {result.deleted_count:,} reads of deleted keys returned 404.")
         return (
-            f"Verified: all {proof.read_count:,} reads match the original file or the last write (SHA-256)."
+            f"Verified: all {result.read_count:,} reads match the original file or the last write (SHA-256)."
         )
 
     # -- looking at the nodes
 
-    async def _look(self, *, period_s: float = 0.0) -> None:
-        self._rows[:] = await asyncio.gather(*(client.row() for client in self._clients))
+    async def _refresh_table(self, *, period_s: float = 0.0) -> None:
+        self._rows[:] = await asyncio.gather(*(client.status_row() for client in self._clients))
         self._view.show(self._rows, period_s=period_s)
 
     @asynccontextmanager
-    async def _looking(self) -> AsyncIterator[None]:
+    async def _refreshing_table(self) -> AsyncIterator[None]:
         """Keep the table up to date while something else goes on. A slow node delays only its own row."""
 
-        async def keep_looking(index: int, client: DemoClient) -> None:
+        async def refresh_row(index: int, client: DemoClient) -> None:
             while True:
-                self._rows[index] = await client.row()
+                self._rows[index] = await client.status_row()
                 self._view.show(self._rows, period_s=1.0)
-                await asyncio.sleep(LOOK_PERIOD_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
 
-        tasks = [asyncio.create_task(keep_looking(*pair)) for pair in enumerate(self._clients)]
+        tasks = [asyncio.create_task(refresh_row(*pair)) for pair in enumerate(self._clients)]
         try:
             yield
         finally:
@@ -233,25 +237,27 @@ class _Story:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _look_until(self, claim: str, holds: Callable[[], bool], *, period_s: float = 1.0) -> None:
-        async def look() -> bool:
-            await self._look(period_s=period_s)
-            return holds()
+    async def _refresh_until(
+        self, description: str, condition: Callable[[], bool], *, period_s: float = 1.0
+    ) -> None:
+        async def refresh_and_check() -> bool:
+            await self._refresh_table(period_s=period_s)
+            return condition()
 
-        await _until(claim, look)
+        await _wait_until(description, refresh_and_check)
 
-    async def _wait_for_one_root(self, key_count: int, *, since_s: float, period_s: float = 1.0) -> float:
+    async def _wait_for_convergence(self, key_count: int, *, since_s: float, period_s: float = 1.0) -> float:
         """Seconds from ``since_s`` until all nodes hold the same ``key_count`` keys, tombstones included."""
-        await self._look_until(
+        await self._refresh_until(
             f"all nodes hold the same {key_count:,} keys",
             lambda: {(row.keys, row.root) for row in self._rows} == {(key_count, self._rows[0].root)},
             period_s=period_s,
         )
-        took_s = time.monotonic() - since_s
-        await self._look()
-        return took_s
+        elapsed_s = time.monotonic() - since_s
+        await self._refresh_table()
+        return elapsed_s
 
-    def _are_sides_apart(self) -> bool:
+    def _have_sides_diverged(self) -> bool:
         roots = [row.root for row in self._rows]
         split = len(self._left.clients)
         left, right = set(roots[:split]), set(roots[split:])
@@ -265,12 +271,12 @@ class _Story:
         return total
 
 
-async def _until(claim: str, holds: Callable[[], Awaitable[bool]]) -> None:
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not await holds():
+async def _wait_until(description: str, condition: Callable[[], Awaitable[bool]]) -> None:
+    deadline_s = time.monotonic() + WAIT_TIMEOUT_S
+    while not await condition():
         if time.monotonic() > deadline_s:
-            raise DemoError(f"timed out after {PATIENCE_S:.0f} s of waiting until {claim}")
-        await asyncio.sleep(LOOK_PERIOD_S)
+            raise DemoError(f"timed out after {WAIT_TIMEOUT_S:.0f} s of waiting until {description}")
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def _print_what_to_try(cluster: LocalCluster) -> None:

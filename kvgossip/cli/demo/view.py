@@ -19,7 +19,7 @@ CAPTION = "Nodes with the same Merkle root hold the same data."
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class StatusRow:
     """One node at one moment. ``root`` is None if it did not answer."""
 
     name: str
@@ -40,20 +40,20 @@ class Row:
         )
 
 
-class View(Protocol):
+class DemoView(Protocol):
     def begin(self, title: str) -> None:
         """The heading of the next step."""
 
-    def say(self, line: str) -> None:
+    def log(self, line: str) -> None:
         """A line that stays."""
 
-    def show(self, rows: Sequence[Row], *, period_s: float = 0.0) -> None:
+    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
         """Show the state of the nodes. In plain lines, at most one table is printed in ``period_s``."""
 
     def close(self) -> None: ...
 
 
-def open_view() -> View:
+def open_view() -> DemoView:
     return LiveView(Console(highlight=False)) if sys.stdout.isatty() else _PlainView()
 
 
@@ -78,14 +78,14 @@ class LiveView:
     def begin(self, title: str) -> None:
         self._live.console.print(Text(title, style="bold"))
 
-    def say(self, line: str) -> None:
+    def log(self, line: str) -> None:
         columns = Table.grid()  # a long line goes on below its own beginning, not below the time
         columns.add_column(no_wrap=True)
         columns.add_column(overflow="fold")
         columns.add_row(Text(self._clock.stamp(), style="dim"), Text(line))
         self._live.console.print(columns)
 
-    def show(self, rows: Sequence[Row], *, period_s: float = 0.0) -> None:
+    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
         table = Table(box=box.ROUNDED, caption=CAPTION, caption_justify="left")
         for name in HEADER:
             table.add_column(
@@ -107,20 +107,20 @@ class _PlainView:
 
     def __init__(self) -> None:
         self._clock = _Clock()
-        self._shown: list[Row] = []
-        self._shown_s = 0.0
+        self._printed_rows: list[StatusRow] = []
+        self._printed_at_s = 0.0
 
     def begin(self, title: str) -> None:
         print(title, flush=True)
 
-    def say(self, line: str) -> None:
+    def log(self, line: str) -> None:
         print(f"{self._clock.stamp()}{line}", flush=True)
 
-    def show(self, rows: Sequence[Row], *, period_s: float = 0.0) -> None:
+    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
         now_s = time.monotonic()
-        if rows == self._shown or now_s < self._shown_s + period_s:
+        if rows == self._printed_rows or now_s < self._printed_at_s + period_s:
             return
-        self._shown, self._shown_s = list(rows), now_s
+        self._printed_rows, self._printed_at_s = list(rows), now_s
         lines = [HEADER, *(row.cells() for row in rows)]
         for name, keys, root, hot, exchanged in lines:
             print(f"{'':9}{name:<5}{keys:>7}  {root:<{ROOT_CHARS_SHOWN}}  {hot:>12}  {exchanged:>18}")

@@ -14,44 +14,44 @@ from kvgossip.store.rocks.repair_swap import sync_directory
 
 
 @contextmanager
-def written_whole(name: str) -> Iterator[IO[bytes]]:
+def atomic_output(name: str) -> Iterator[IO[bytes]]:
     """The file to write. It has its name only after the block has ended without an error.
 
     Stdout (``-``), a pipe or a device is written directly. It must not be resolved: the name that a shell
     makes for ``>(zstd)`` leads to no path.
     """
-    given = Path(name)
+    target = Path(name)
     try:
         if name == "-":
             yield sys.stdout.buffer
             sys.stdout.buffer.flush()
             return
-        if given.is_dir():
+        if target.is_dir():
             raise CommandError(f"{name} is a directory; specify a file name")
-        if given.exists() and not given.is_file():
-            with given.open("wb") as file:
+        if target.exists() and not target.is_file():
+            with target.open("wb") as file:
                 yield file
             return
-        path = given.resolve()  # so that a link stays one
-        part = path.with_name(f".{path.name}.{os.getpid()}.part")
-        before = signal.signal(signal.SIGTERM, _stop)
+        path = target.resolve()  # so that a link stays one
+        temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
+        previous_handler = signal.signal(signal.SIGTERM, _exit_on_signal)
         try:
-            with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
                 yield file
                 file.flush()
                 os.fsync(file.fileno())
-            part.rename(path)
+            temporary.rename(path)
             sync_directory(path.parent)
         finally:
             with suppress(FileNotFoundError):
-                part.unlink()
-            signal.signal(signal.SIGTERM, before)
+                temporary.unlink()
+            signal.signal(signal.SIGTERM, previous_handler)
     except BrokenPipeError:
         raise
     except OSError as error:
         raise CommandError(f"{'stdout' if name == '-' else name}: {error.strerror}") from None
 
 
-def _stop(number: int, frame: FrameType | None) -> None:
+def _exit_on_signal(signum: int, frame: FrameType | None) -> None:
     """End by an exception, so that no part of a backup is left behind."""
-    raise SystemExit(128 + number)
+    raise SystemExit(128 + signum)

@@ -9,7 +9,7 @@ from mimetypes import MimeTypes
 from pathlib import PurePath
 
 PLAIN = "text/plain"
-_TEXTS = frozenset(
+_TEXT_EXTENSIONS = frozenset(
     {
         *("bash", "cfg", "cnf", "conf", "config", "env", "gitignore", "hcl", "ini", "list", "lock", "log"),
         *("pem", "properties", "rules", "service", "sh", "sql", "tf", "tmpl", "toml", "txt", "yaml", "yml"),
@@ -17,7 +17,7 @@ _TEXTS = frozenset(
 )
 """Text that has no type of its own which every browser shows."""
 _TEXT_FILES = frozenset({"dockerfile", "makefile"})
-_OTHERS = {
+_TYPE_OVERRIDES = {
     ".gz": "application/gzip",
     ".js": "text/javascript",
     ".md": "text/markdown",
@@ -32,15 +32,17 @@ _OTHERS = {
 
 def type_of_file(name: str, body: bytes) -> str | None:
     """The type of a file called ``name``; None if it is not known."""
-    last = PurePath(name).name.lower()
-    start, dot, ending = last.rpartition(".")
-    is_text = (ending in _TEXTS if dot else last in _TEXT_FILES) or start.startswith(".env")
-    found = PLAIN if is_text else _OTHERS.get(dot + ending) or _known_to_python().get(dot + ending)
-    return f"{PLAIN}; charset=utf-8" if found == PLAIN and is_utf_8(body) else found
+    file_name = PurePath(name).name.lower()
+    stem, dot, extension = file_name.rpartition(".")
+    is_text = (extension in _TEXT_EXTENSIONS if dot else file_name in _TEXT_FILES) or stem.startswith(".env")
+    content_type = (
+        PLAIN if is_text else _TYPE_OVERRIDES.get(dot + extension) or _builtin_types().get(dot + extension)
+    )
+    return f"{PLAIN}; charset=utf-8" if content_type == PLAIN and is_utf_8(body) else content_type
 
 
 @cache
-def _known_to_python() -> dict[str, str]:
+def _builtin_types() -> dict[str, str]:
     """The table that Python comes with, without those of the machine."""
     return MimeTypes().types_map[True]
 

@@ -7,13 +7,13 @@ from tempfile import TemporaryFile
 from typing import IO
 
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.nodes.node_url import without_secrets
+from kvgossip.client.nodes.node_url import redact_secrets
 
 COPY_BYTES = 1 << 20
 
 
 @contextmanager
-def opened(name: str) -> Iterator[IO[bytes]]:
+def open_input(name: str) -> Iterator[IO[bytes]]:
     """The file ``name``, or stdin for ``-``. If it cannot be read, that ends the command."""
     try:
         if name == "-":
@@ -24,7 +24,7 @@ def opened(name: str) -> Iterator[IO[bytes]]:
     except BrokenPipeError:  # whoever reads our output has seen enough
         raise
     except OSError as error:
-        raise CommandError(f"{without_secrets(str(error.filename or name))}: {error.strerror}") from None
+        raise CommandError(f"{redact_secrets(str(error.filename or name))}: {error.strerror}") from None
 
 
 @contextmanager

@@ -8,8 +8,8 @@ from typing import IO, NamedTuple, cast
 from zlib import error as ZlibError  # noqa: N812
 
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.nodes.text_encoding import GZIP
-from kvgossip.store.backup_format import COMPRESSED, SIGNATURE
+from kvgossip.client.nodes.text_encoding import GZIP_MAGIC
+from kvgossip.store.backup_format import COMPRESSION_MAGIC, SIGNATURE
 
 LINE_BYTES_MAX = 8 << 20
 """The longest answer of a batch has siblings of 4 MiB in base64."""
@@ -26,7 +26,7 @@ class TextLine(NamedTuple):
     """Counted from 1, with blank lines."""
     text: bytes
     """In UTF-8, without white space around it."""
-    has_end: bool
+    has_newline: bool
     """False for a last line without a line end: it may be cut off."""
 
 
@@ -36,14 +36,14 @@ def read_text_lines(file: IO[bytes], name: str) -> Iterator[TextLine]:
     Raises ``CommandError`` if it is no text.
     """
     for number, line in enumerate(_read_pieces(file, name), start=1):
-        has_end = line.endswith((b"\n", b"\r"))
-        if len(line) >= LINE_BYTES_MAX and not has_end:
+        has_newline = line.endswith((b"\n", b"\r"))
+        if len(line) >= LINE_BYTES_MAX and not has_newline:
             raise CommandError(f"{name}: line {number} exceeds the limit of {LINE_BYTES_MAX:,} bytes")
         if text := _trim(line):
-            yield TextLine(number, text, has_end)
+            yield TextLine(number, text, has_newline)
 
 
-def read_starts(file: IO[bytes], name: str) -> tuple[bytes, bytes]:
+def read_first_two_lines(file: IO[bytes], name: str) -> tuple[bytes, bytes]:
     """The first two lines that are not blank, cut at the limit of a line. Raises like the above."""
     lines = filter(None, map(_trim, _read_pieces(file, name)))
     return next(lines, b""), next(lines, b"")
@@ -57,13 +57,13 @@ def read_text(file: IO[bytes], name: str) -> str:
         if len(text) > TEXT_BYTES_MAX:
             raise CommandError(f"{name} exceeds the limit of {TEXT_BYTES_MAX:,} bytes; import it in parts")
     try:
-        found = text.removeprefix(BOM_UTF8).decode()
+        decoded = text.removeprefix(BOM_UTF8).decode()
     except UnicodeDecodeError as error:
         if 0 in text:
             raise CommandError(f"{name} is not a text file") from None
         number = len((text[: error.start] + b".").splitlines())
         raise CommandError(f"{name}: line {number} is not valid UTF-8; save the file as UTF-8") from None
-    return found if "\n" in found else found.replace("\r", "\n")  # the line ends of old Macs
+    return decoded if "\n" in decoded else decoded.replace("\r", "\n")  # the line ends of old Macs
 
 
 def _trim(line: bytes) -> bytes:
@@ -85,24 +85,24 @@ def _read_pieces(file: IO[bytes], name: str) -> Iterator[bytes]:
 
 
 def _read(file: IO[bytes], name: str) -> Iterator[bytes]:
-    start = _start(file)
-    if start.startswith(GZIP):
+    head = _peek(file)
+    if head.startswith(GZIP_MAGIC):
         file = cast(IO[bytes], GzipFile(fileobj=file))
-        start = _start(file)
-    if start == SIGNATURE:
+        head = _peek(file)
+    if head == SIGNATURE:
         raise CommandError(f"{name} is a backup; use `kvgossip restore`")
-    for signature, program in COMPRESSED.items():
-        if start.startswith(signature):
+    for signature, program in COMPRESSION_MAGIC.items():
+        if head.startswith(signature):
             raise CommandError(f"{name} is compressed with {program}; decompress it first")
-    if encoding := _UTF_16.get(start[:2]) or _unmarked_utf_16(start[:2]):
+    if encoding := _UTF_16.get(head[:2]) or _unmarked_utf_16(head[:2]):
         return _read_lines(file, encoding, "utf-8")
     return _read_lines(file, "latin-1", "latin-1")  # leaves every byte as it is
 
 
-def _unmarked_utf_16(start: bytes) -> str | None:
+def _unmarked_utf_16(head: bytes) -> str | None:
     """The encoding of a text in UTF-16 without a mark, if it begins with an ASCII character."""
-    if len(start) == 2 and 0 in start and any(0 < byte < 0x80 for byte in start):
-        return "utf-16-be" if start[0] == 0 else "utf-16-le"
+    if len(head) == 2 and 0 in head and any(0 < byte < 0x80 for byte in head):
+        return "utf-16-be" if head[0] == 0 else "utf-16-le"
     return None
 
 
@@ -117,8 +117,8 @@ def _read_lines(file: IO[bytes], encoding: str, new_encoding: str) -> Iterator[b
             text.detach()  # else the file would be closed with it
 
 
-def _start(file: IO[bytes]) -> bytes:
+def _peek(file: IO[bytes]) -> bytes:
     file.seek(0)
-    start = file.read(len(SIGNATURE))
+    head = file.read(len(SIGNATURE))
     file.seek(0)
-    return start
+    return head

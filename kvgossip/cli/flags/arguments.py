@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 from typing import TypeAlias
 
-from kvgossip.cli.flags.nodes import ABOUT_ONE_NODE, TIMEOUT_S
+from kvgossip.cli.flags.nodes import SINGLE_NODE_COMMANDS, TIMEOUT_S
 from kvgossip.service.duration import parse_duration_ms
 
 DEFAULT_URL = "http://127.0.0.1:7700"
@@ -22,14 +22,16 @@ KINDS = ("kv", "mv", "set", "map")
 
 def add_url(parser: argparse.ArgumentParser) -> None:
     """``--url`` and how to ask there; ``main`` makes ``Nodes`` of all, for ``Client(arguments.url)``."""
-    is_about_one = parser.prog.rpartition(" ")[2] in ABOUT_ONE_NODE
-    others = "only the first is used" if is_about_one else "the next is tried if one does not respond"
+    is_single_node = parser.prog.rpartition(" ")[2] in SINGLE_NODE_COMMANDS
+    failover_help = (
+        "only the first is used" if is_single_node else "the next is tried if one does not respond"
+    )
     group = parser.add_argument_group("connection")
     group.add_argument(
         "--url",
         metavar="URL,...",
         default=DEFAULT_URL,
-        help=f"the node to connect to; with several URLs, {others} (default: {DEFAULT_URL})",
+        help=f"the node to connect to; with several URLs, {failover_help} (default: {DEFAULT_URL})",
     )
     add_access(group)
 
@@ -115,7 +117,7 @@ def check_context(parser: argparse.ArgumentParser, arguments: argparse.Namespace
         parser.error("--context requires --mv, because only multi-value keys have a causal context")
 
 
-def several(text: str) -> tuple[str, ...]:
+def comma_separated(text: str) -> tuple[str, ...]:
     """Texts that are separated by commas."""
     return tuple(part.strip() for part in text.split(",") if part.strip())
 
@@ -175,10 +177,10 @@ def timeout_s(text: str) -> float:
 
 def milliseconds(text: str) -> int:
     """A duration. Raises ``ArgumentTypeError``."""
-    found_ms = parse_duration_ms(text)
-    if found_ms is None:
+    duration_ms = parse_duration_ms(text)
+    if duration_ms is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 90s, 15m, 1h30m or 7d")
-    return found_ms
+    return duration_ms
 
 
 def header_text(text: str) -> str:

@@ -19,14 +19,14 @@ def bytes_per_s(text: str) -> int:
     bits; ``B``, ``Bps`` and ``B/s`` are bytes. ``k``, ``M`` and ``G`` are powers of 1,000, and ``Ki``, ``Mi``
     and ``Gi`` powers of 1,024.
     """
-    found = re.fullmatch(_BANDWIDTH, text, re.ASCII)
-    if found is None:
+    match = re.fullmatch(_BANDWIDTH, text, re.ASCII)
+    if match is None:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not a bandwidth with a unit, such as 2Mbit, 512kbit or 500kB/s"
         )
-    fraction = found["fraction"] or ""
-    amount = int(found["whole"] + fraction) * _PREFIXES[found["prefix"].lower()]
-    rate: int = amount // (10 ** len(fraction) * (1 if found["bytes"] else 8))
+    fraction = match["fraction"] or ""
+    amount = int(match["whole"] + fraction) * _PREFIXES[match["prefix"].lower()]
+    rate: int = amount // (10 ** len(fraction) * (1 if match["bytes"] else 8))
     if not 0 < rate <= BYTES_PER_S_MAX:
         raise argparse.ArgumentTypeError(f"{text!r} must be between 1B/s and 1000GB/s")
     return rate

@@ -27,12 +27,12 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
-from kvgossip.cli.flags.arguments import milliseconds, several
+from kvgossip.cli.flags.arguments import comma_separated, milliseconds
 from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
-from kvgossip.client.nodes.node_url import without_secrets
-from kvgossip.client.nodes.text_encoding import text_start
+from kvgossip.client.nodes.node_url import redact_secrets
+from kvgossip.client.nodes.text_encoding import utf8_start_offset
 
 PREFIX = "KVGOSSIP_"
 CONFIG_VARIABLE = "KVGOSSIP_CONFIG"
@@ -40,10 +40,10 @@ CHANGED_VARIABLE = "KVGOSSIP_CHANGED"
 """What ``kvgossip watch`` gives to a command, which may call ``kvgossip`` itself."""
 FILE_BYTES_MAX = 1 << 20
 
-Words = tuple[str, ...]
+NamePath = tuple[str, ...]
 """The words of a command, or the tables and the key in a file."""
 
-_TOOLS = ("demo", "sim")
+_NAMESPACED_COMMANDS = ("demo", "sim")
 """Commands whose flags may mean something else elsewhere, so their settings have longer names.
 
 ``--seeds`` is a number in ``sim check``, and a list of addresses in ``serve``.
@@ -55,19 +55,28 @@ _TUNING_FLAGS: dict[str, tuple[str, Callable[[str], object]]] = {
     "repair_bytes_per_s": ("--repair-bandwidth", bytes_per_s_or_off),
 }
 """The tunables that operators change most: the flag, whose ``dest`` is the tunable, and how to read it."""
-_NOT_TYPED = "\u00a0\u2018\u2019\u201c\u201d\u201e"
+_TYPOGRAPHIC_CHARS = "\u00a0\u2018\u2019\u201c\u201d\u201e"
 """Spaces and quotation marks that look right in a file, and are none in TOML."""
-_OF_ACCOUNTS = ("read", "write", "observe", "operate", "make_token", "password_file", "keep_old", "drop_old")
-_OF_INVITATIONS = ("lasts_ms", "at", "list", "take_back")
-_OF_BENCHMARKS = (
+_ACCOUNT_FLAGS = (
+    "read",
+    "write",
+    "observe",
+    "operate",
+    "make_token",
+    "password_file",
+    "keep_old",
+    "drop_old",
+)
+_INVITATION_FLAGS = ("lasts_ms", "at", "list", "take_back")
+_BENCHMARK_FLAGS = (
     *("node_count", "key_count", "difference_count", "run_count", "partition_s", "plot_file"),
     *("rtt_ms", "link_bytes_per_s", "explicit_url"),
 )
-_OF_HISTORY = (
+_HISTORY_FLAGS = (
     *("history_keep", "history_versions", "history_since", "shows_diff", "only_conflicts", "purges"),
     "revert_to",
 )
-ABOUT_ONE_CALL = (
+COMMAND_LINE_ONLY = (
     "count",
     "drain_s",
     "format",
@@ -78,19 +87,19 @@ ABOUT_ONE_CALL = (
     "only_new",
     "ttl",
     "type",
-    *_OF_INVITATIONS,
-    *_OF_ACCOUNTS,
-    *_OF_BENCHMARKS,
-    *_OF_HISTORY,
+    *_INVITATION_FLAGS,
+    *_ACCOUNT_FLAGS,
+    *_BENCHMARK_FLAGS,
+    *_HISTORY_FLAGS,
 )
 """Flags that are no settings: a variable that somebody has forgotten would let every value expire."""
-_NO_SETTINGS = ("help", "version", "config", "print_config", *ABOUT_ONE_CALL)
+_NOT_SETTINGS = ("help", "version", "config", "print_config", *COMMAND_LINE_ONLY)
 
 
 class Setting(NamedTuple):
     """One row of the table."""
 
-    path: Words
+    path: NamePath
     """Where it stands in the file."""
     flag: str | None
     parse: Callable[[str], object]
@@ -101,7 +110,7 @@ class Setting(NamedTuple):
     is_required: bool = False
     is_repeatable: bool = False
     """Whether the flag collects a list. A file may then have an array in place of one value."""
-    as_flag: tuple[Words, Callable[[str], object]] | None = None
+    alias: tuple[NamePath, Callable[[str], object]] | None = None
     """The place that is named after the flag, if that is another one, and how text is read there."""
 
     @property
@@ -114,33 +123,33 @@ class Setting(NamedTuple):
 
     def spellings(self) -> "tuple[Setting, ...]":
         """This setting under each of its names. The name of its flag comes first."""
-        if self.as_flag is None:
+        if self.alias is None:
             return (self,)
-        path, parse = self.as_flag
+        path, parse = self.alias
         return self._replace(path=path, parse=parse), self
 
 
-class Found(NamedTuple):
+class ResolvedSetting(NamedTuple):
     value: object
     source: str
 
 
-def complete(parser: argparse.ArgumentParser) -> None:
+def add_configuration(parser: argparse.ArgumentParser) -> None:
     """Give every command ``--config`` and ``--print-config``, and move its defaults into its table."""
     for path, command in commands_of(parser):
         table = tuple(_settings_of(path, command))
         for action in command._actions:
-            if action.option_strings and action.dest not in _NO_SETTINGS:
+            if action.option_strings and action.dest not in _NOT_SETTINGS:
                 action.default = argparse.SUPPRESS
                 action.required = False  # another source may have it
-        added = command.add_argument_group("configuration")
-        added.add_argument(
+        group = command.add_argument_group("configuration")
+        group.add_argument(
             "--config",
             metavar="FILE",
             default=None,
             help=f"read settings from this TOML file (or set {CONFIG_VARIABLE})",
         )
-        added.add_argument(
+        group.add_argument(
             "--print-config",
             action=_PrintConfig,
             default=False,
@@ -151,8 +160,8 @@ def complete(parser: argparse.ArgumentParser) -> None:
 
 
 def commands_of(
-    parser: argparse.ArgumentParser, path: Words = ()
-) -> Iterator[tuple[Words, argparse.ArgumentParser]]:
+    parser: argparse.ArgumentParser, path: NamePath = ()
+) -> Iterator[tuple[NamePath, argparse.ArgumentParser]]:
     """Every command with the words that call it."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
@@ -162,37 +171,39 @@ def commands_of(
     yield path, parser
 
 
-def configure(arguments: argparse.Namespace, environment: Mapping[str, str]) -> dict[Setting, Found]:
+def configure(
+    arguments: argparse.Namespace, environment: Mapping[str, str]
+) -> dict[Setting, ResolvedSetting]:
     """Set on ``arguments`` the settings that no flag gave. Raises ``CommandError``, also for an unknown name.
 
     Returns every setting of the command with its source.
     """
     settings: tuple[Setting, ...] = arguments.table
-    environment = cleaned(environment)
+    environment = clean_environment(environment)
     _check_variables(arguments, environment)
     file = arguments.config or environment.get(CONFIG_VARIABLE)
-    written = _read_file(arguments, _expanded(Path(file))) if file else {}
-    found: dict[Setting, Found] = {}
+    file_values = _read_file(arguments, _expand_home(Path(file))) if file else {}
+    resolved: dict[Setting, ResolvedSetting] = {}
     for setting in settings:
-        given = _find(setting, arguments, environment, written, file)
-        if setting.is_required and given.source == "default" and not arguments.print_config:
-            raise _usage(
+        result = _resolve(setting, arguments, environment, file_values, file)
+        if setting.is_required and result.source == "default" and not arguments.print_config:
+            raise _usage_error(
                 f"{setting.flag} is required (or set {setting.variable}, or {setting.key} in a settings file)"
             )
-        found[setting] = given
-        if given.value is not argparse.SUPPRESS:
-            setattr(arguments, setting.key, given.value)
+        resolved[setting] = result
+        if result.value is not argparse.SUPPRESS:
+            setattr(arguments, setting.key, result.value)
     if arguments.path == ("serve",):
         tuning = {
-            setting: _find(setting, arguments, environment, written, file)
+            setting: _resolve(setting, arguments, environment, file_values, file)
             for setting in _tuning(arguments.profile)
         }
-        arguments.tuning = {setting.key: given.value for setting, given in tuning.items()}
-        found |= adopt_directory(arguments) | tuning
-    return found
+        arguments.tuning = {setting.key: result.value for setting, result in tuning.items()}
+        resolved |= apply_data_dir_settings(arguments) | tuning
+    return resolved
 
 
-def adopt_directory(arguments: argparse.Namespace) -> dict[Setting, Found]:
+def apply_data_dir_settings(arguments: argparse.Namespace) -> dict[Setting, ResolvedSetting]:
     """Set on ``arguments`` of ``serve`` what only its data directory says: an invitation wrote it there.
 
     That is the secret, and a file with the cluster and some members. Raises ``CommandError``.
@@ -203,16 +214,16 @@ def adopt_directory(arguments: argparse.Namespace) -> dict[Setting, Found]:
     if directory is None:
         return {}
     file, secret = directory / JOINED, directory / SECRET
-    written = _read_file(arguments, file) if os.path.exists(file) else {}
+    file_values = _read_file(arguments, file) if os.path.exists(file) else {}
     if os.path.exists(secret):
-        written["secret_file",] = str(secret)
-    found = {}
+        file_values["secret_file",] = str(secret)
+    resolved = {}
     for setting in arguments.table:
-        if setting.path in written and not hasattr(arguments, setting.key):
-            value = _convert(setting, written[setting.path], str(file))
-            found[setting] = Found(value, f"data directory {directory}")
+        if setting.path in file_values and not hasattr(arguments, setting.key):
+            value = _convert(setting, file_values[setting.path], str(file))
+            resolved[setting] = ResolvedSetting(value, f"data directory {directory}")
             setattr(arguments, setting.key, value)
-    return found
+    return resolved
 
 
 def settings_of_node(
@@ -221,56 +232,56 @@ def settings_of_node(
     names: Collection[str],
 ) -> dict[str, object]:
     """Those settings of ``names`` that ``serve`` would find in the same environment and file."""
-    environment = cleaned(environment)
+    environment = clean_environment(environment)
     file = arguments.config or environment.get(CONFIG_VARIABLE)
     if not file and not any(name.startswith(PREFIX) for name in environment):
         return {}
-    written = _read_file(arguments, _expanded(Path(file))) if file else {}
+    file_values = _read_file(arguments, _expand_home(Path(file))) if file else {}
     ((_, serve),) = commands_of(arguments.build("serve"))
-    found = {
-        setting.key: _find(setting, argparse.Namespace(), environment, written, file)
+    resolved = {
+        setting.key: _resolve(setting, argparse.Namespace(), environment, file_values, file)
         for setting in serve.get_default("table")
         if setting.key in names
     }
-    return {name: given.value for name, given in found.items() if given.source != "default"}
+    return {name: result.value for name, result in resolved.items() if result.source != "default"}
 
 
-def print_config(found: Mapping[Setting, Found], defaults: Mapping[str, object]) -> None:
+def print_config(resolved: Mapping[Setting, ResolvedSetting], defaults: Mapping[str, object]) -> None:
     """Print the settings as a file that gives the same ones again.
 
     ``defaults`` are those that the command finds by itself.
     """
-    table: Words = ()
-    for setting, given in found.items():
+    table: NamePath = ()
+    for setting, result in resolved.items():
         if setting.path[:-1] != table:
             table = setting.path[:-1]
             print(f"[{'.'.join(table)}]")
-        value = defaults[setting.key] if given.value is argparse.SUPPRESS else given.value
+        value = defaults[setting.key] if result.value is argparse.SUPPRESS else result.value
         if value is None or value == ():
             print(f"# {setting.key} is not set")
         else:
-            print(f"{setting.key} = {_toml(value)}  # {given.source}")
+            print(f"{setting.key} = {_toml(value)}  # {result.source}")
 
 
 class _PrintConfig(argparse._StoreTrueAction):
     """A flag beside which no other argument is required."""
 
-    def __call__(self, parser: argparse.ArgumentParser, *rest: object, **named: object) -> None:
-        super().__call__(parser, *rest, **named)  # type: ignore[arg-type]
+    def __call__(self, parser: argparse.ArgumentParser, *rest: object, **options: object) -> None:
+        super().__call__(parser, *rest, **options)  # type: ignore[arg-type]
         for action in parser._actions:
             action.required = False
         for group in parser._mutually_exclusive_groups:
             group.required = False
 
 
-def _settings_of(path: Words, command: argparse.ArgumentParser) -> Iterator[Setting]:
-    tables = path if path[:1] and path[0] in _TOOLS else ()
+def _settings_of(path: NamePath, command: argparse.ArgumentParser) -> Iterator[Setting]:
+    tables = path if path[:1] and path[0] in _NAMESPACED_COMMANDS else ()
     for action in command._actions:
-        if not action.option_strings or action.dest in (*_NO_SETTINGS, *_TUNING_FLAGS):
+        if not action.option_strings or action.dest in (*_NOT_SETTINGS, *_TUNING_FLAGS):
             continue
         parse = action.type if callable(action.type) else str
         path, flag = (*tables, action.dest), max(action.option_strings, key=len)
-        named = (*tables, _name_of(flag))
+        flag_path = (*tables, _name_of(flag))
         yield Setting(
             path,
             flag,
@@ -280,7 +291,7 @@ def _settings_of(path: Words, command: argparse.ArgumentParser) -> Iterator[Sett
             choices=tuple(action.choices or ()),
             is_required=action.required,
             is_repeatable=isinstance(action, argparse._AppendAction),
-            as_flag=(named, parse) if flag.startswith("--") and named != path else None,
+            alias=(flag_path, parse) if flag.startswith("--") and flag_path != path else None,
         )
 
 
@@ -302,83 +313,85 @@ def _tunable(name: str, default: object) -> Setting:
     kind = type(default)
     choices = tuple(str(member.value) for member in type(default)) if isinstance(default, Enum) else ()
     flag, parse = _TUNING_FLAGS.get(name, (None, kind))
-    as_flag = None if flag is None else ((_name_of(flag),), parse)
+    alias = None if flag is None else ((_name_of(flag),), parse)
     return Setting(
-        ("tuning", name), flag, kind, default, is_switch=kind is bool, choices=choices, as_flag=as_flag
+        ("tuning", name), flag, kind, default, is_switch=kind is bool, choices=choices, alias=alias
     )
 
 
-def _find(
+def _resolve(
     setting: Setting,
     arguments: argparse.Namespace,
     environment: Mapping[str, str],
-    written: Mapping[Words, object],
+    file_values: Mapping[NamePath, object],
     file: str | None,
-) -> Found:
+) -> ResolvedSetting:
     if setting.flag is not None and hasattr(arguments, setting.key):
-        return Found(_at_home(getattr(arguments, setting.key)), f"flag {setting.flag}")
-    for named in setting.spellings():
-        text = environment.get(named.variable)
+        return ResolvedSetting(_expand_if_path(getattr(arguments, setting.key)), f"flag {setting.flag}")
+    for spelling in setting.spellings():
+        text = environment.get(spelling.variable)
         if text:
-            return Found(_parse(named, text, named.variable), f"environment {named.variable}")
-    for named in setting.spellings():
-        if named.path in written:
-            where = f"{file}: {'.'.join(named.path)}"
-            return Found(_convert(named, written[named.path], where), f"file {file}")
-    return Found(setting.default, "default")
+            return ResolvedSetting(
+                _parse(spelling, text, spelling.variable), f"environment {spelling.variable}"
+            )
+    for spelling in setting.spellings():
+        if spelling.path in file_values:
+            location = f"{file}: {'.'.join(spelling.path)}"
+            return ResolvedSetting(_convert(spelling, file_values[spelling.path], location), f"file {file}")
+    return ResolvedSetting(setting.default, "default")
 
 
-def cleaned(environment: Mapping[str, str]) -> dict[str, str]:
+def clean_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """The variables without what is left of a file that was saved on Windows: a mark and line ends."""
     return {name.removeprefix("\ufeff"): text.rstrip("\r") for name, text in environment.items()}
 
 
-def _at_home(value: object) -> object:
+def _expand_if_path(value: object) -> object:
     """``value``; if it is a path that begins with ``~``, the one in the home directory."""
-    return _expanded(value) if isinstance(value, Path) else value
+    return _expand_home(value) if isinstance(value, Path) else value
 
 
-def _expanded(path: Path) -> Path:
+def _expand_home(path: Path) -> Path:
     """No shell expands ``--data-dir=~/data`` or a variable. What exists under the very name stays in use."""
     return path if os.path.exists(path) else Path(os.path.expanduser(path))
 
 
-def _parse(setting: Setting, text: str, where: str) -> object:
+def _parse(setting: Setting, text: str, location: str) -> object:
     if setting.is_switch:
         if text not in ("true", "false"):
-            raise _usage(f"{where}: {text!r} must be true or false")
+            raise _usage_error(f"{location}: {text!r} must be true or false")
         return text == "true"
     if setting.parse is Path and len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
-        raise _usage(f"{where}: the path {text} includes quotation marks; remove them")
+        raise _usage_error(f"{location}: the path {text} includes quotation marks; remove them")
     if setting.choices and text not in setting.choices:
-        raise _usage(f"{where}: {text!r} is not one of {', '.join(setting.choices)}")
+        raise _usage_error(f"{location}: {text!r} is not one of {', '.join(setting.choices)}")
     try:
-        return _at_home(setting.parse(text))
+        return _expand_if_path(setting.parse(text))
     except argparse.ArgumentTypeError as error:
-        raise _usage(f"{where}: {error}") from None
+        raise _usage_error(f"{location}: {error}") from None
     except ValueError:
-        wanted = {int: "an integer", float: "a number"}.get(setting.parse, "a valid value")  # type: ignore[call-overload]
-        raise _usage(f"{where}: {text!r} is not {wanted}") from None
+        expected = {int: "an integer", float: "a number"}.get(setting.parse, "a valid value")  # type: ignore[call-overload]
+        raise _usage_error(f"{location}: {text!r} is not {expected}") from None
 
 
-def _convert(setting: Setting, value: object, where: str) -> object:
+def _convert(setting: Setting, value: object, location: str) -> object:
     """The value of a key in a file, parsed as the text of the flag would be."""
     match value:
         case bool() if setting.is_switch:
             return value
         case str() | int() | float() if not setting.is_switch and not isinstance(value, bool):
-            return _parse(setting, str(value), where)
-        case list() if (setting.parse is several or setting.key == "url") and all(
+            return _parse(setting, str(value), location)
+        case list() if (setting.parse is comma_separated or setting.key == "url") and all(
             isinstance(part, str) for part in value
         ):
-            return _parse(setting, ",".join(value), where)
+            return _parse(setting, ",".join(value), location)
         case list() if setting.is_repeatable and all(isinstance(part, str) for part in value):
-            return [_parse(setting, part, where) for part in value]
-    shown = without_secrets(json.dumps(value, default=str))
-    raise _usage(f"{where}: {shown} has the wrong type for this setting")
+            return [_parse(setting, part, location) for part in value]
+    redacted = redact_secrets(json.dumps(value, default=str))
+    raise _usage_error(f"{location}: {redacted} has the wrong type for this setting")
 
 
-def _read_file(arguments: argparse.Namespace, file: Path) -> dict[Words, object]:
+def _read_file(arguments: argparse.Namespace, file: Path) -> dict[NamePath, object]:
     """The keys of a file. Raises ``CommandError`` if it cannot be read or has an unknown key."""
     import tomllib
 
@@ -388,59 +401,65 @@ def _read_file(arguments: argparse.Namespace, file: Path) -> dict[Words, object]
         with file.open("rb") as opened:
             content = opened.read(FILE_BYTES_MAX + 1)
         if len(content) > FILE_BYTES_MAX:
-            raise _usage(f"{file} exceeds the limit of {FILE_BYTES_MAX:,} bytes for a settings file")
-        text = replace_lone_cr(content[text_start(file, content) :]).decode()
+            raise _usage_error(f"{file} exceeds the limit of {FILE_BYTES_MAX:,} bytes for a settings file")
+        text = replace_lone_cr(content[utf8_start_offset(file, content) :]).decode()
     except OSError as error:
-        raise _usage(f"{file} cannot be read: {error.strerror}") from None
+        raise _usage_error(f"{file} cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise _usage(
+        raise _usage_error(
             f"{file} is not valid TOML because it is not encoded in UTF-8; save it as UTF-8"
         ) from None
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise _usage(f"{file} is not valid TOML: {error}{_pasted(text)}") from None
-    known = {named.path for setting in _all_settings(arguments) for named in setting.spellings()}
-    written = dict(_flat(document))
-    for path in written:
+        raise _usage_error(f"{file} is not valid TOML: {error}{_typographic_hint(text)}") from None
+    known = {spelling.path for setting in _all_settings(arguments) for spelling in setting.spellings()}
+    file_values = dict(_flatten(document))
+    for path in file_values:
         if path not in known:
             names = {".".join(other) for other in known}
-            raise _usage(f"in {file}, {'.'.join(path)} is not a setting{_suggest('.'.join(path), names)}")
-    return written
+            raise _usage_error(
+                f"in {file}, {'.'.join(path)} is not a setting{_suggest('.'.join(path), names)}"
+            )
+    return file_values
 
 
-def _pasted(text: str) -> str:
+def _typographic_hint(text: str) -> str:
     """Name the first character that a word processor or a web page has put in place of a plain one."""
     from unicodedata import name
 
     for number, line in enumerate(text.splitlines(), start=1):
         for character in line:
-            if character in _NOT_TYPED:
+            if character in _TYPOGRAPHIC_CHARS:
                 return f"; line {number} contains a {name(character)}, which should be its ASCII equivalent"
     return ""
 
 
-def _flat(document: Mapping[str, object], path: Words = ()) -> Iterator[tuple[Words, object]]:
+def _flatten(document: Mapping[str, object], path: NamePath = ()) -> Iterator[tuple[NamePath, object]]:
     for name, value in document.items():
         if isinstance(value, dict):
-            yield from _flat(value, (*path, name))
+            yield from _flatten(value, (*path, name))
         else:
             yield (*path, name), value
 
 
 def _check_variables(arguments: argparse.Namespace, environment: Mapping[str, str]) -> None:
     """Raise ``CommandError`` for a variable that is no setting of any command."""
-    others = (CONFIG_VARIABLE, TOKEN_VARIABLE, CHANGED_VARIABLE)
-    own = {named.variable for setting in arguments.table for named in setting.spellings()}
-    named = sorted(
-        name for name in environment if name.startswith(PREFIX) and name not in others and name not in own
+    reserved = (CONFIG_VARIABLE, TOKEN_VARIABLE, CHANGED_VARIABLE)
+    command_variables = {
+        candidate.variable for setting in arguments.table for candidate in setting.spellings()
+    }
+    candidate = sorted(
+        name
+        for name in environment
+        if name.startswith(PREFIX) and name not in reserved and name not in command_variables
     )
-    if not named:
+    if not candidate:
         return
-    known = {named.variable for setting in _all_settings(arguments) for named in setting.spellings()}
-    for name in named:
+    known = {candidate.variable for setting in _all_settings(arguments) for candidate in setting.spellings()}
+    for name in candidate:
         if name not in known and not _is_service_link(name):
-            raise _usage(f"{name} is not a setting{_suggest(name, {*known, *others})}")
+            raise _usage_error(f"{name} is not a setting{_suggest(name, {*known, *reserved})}")
 
 
 def _is_service_link(name: str) -> bool:
@@ -460,12 +479,19 @@ def _suggest(name: str, known: set[str]) -> str:
     from difflib import get_close_matches
 
     outermost_last = sorted(known, key=lambda other: (other.count("."), other), reverse=True)
-    last = {other.rpartition(".")[2]: other for other in outermost_last}
-    bare = {other.removeprefix(PREFIX): other for other in sorted(known)}  # the prefix is like itself
-    found = [bare[like] for like in get_close_matches(name.removeprefix(PREFIX), bare, n=1)]
-    near = get_close_matches(name.rpartition(".")[2], last, n=1)  # the right word in the wrong table
-    close = [last[near[0]]] if near and not found else found
-    return f": did you mean {close[0]}?" if close else ": see docs/SETTINGS.md for all settings"
+    by_last_part = {other.rpartition(".")[2]: other for other in outermost_last}
+    by_unprefixed_name = {
+        other.removeprefix(PREFIX): other for other in sorted(known)
+    }  # the prefix is like itself
+    matches = [
+        by_unprefixed_name[match]
+        for match in get_close_matches(name.removeprefix(PREFIX), by_unprefixed_name, n=1)
+    ]
+    last_part_matches = get_close_matches(
+        name.rpartition(".")[2], by_last_part, n=1
+    )  # the right word in the wrong table
+    suggestions = [by_last_part[last_part_matches[0]]] if last_part_matches and not matches else matches
+    return f": did you mean {suggestions[0]}?" if suggestions else ": see docs/SETTINGS.md for all settings"
 
 
 def _toml(value: object) -> str:
@@ -474,13 +500,13 @@ def _toml(value: object) -> str:
             return json.dumps(value.value)
         case tuple():
             return json.dumps(list(value))
-        case [one]:  # other commands share the setting, and take no array
-            return _toml(one)
+        case [item]:  # other commands share the setting, and take no array
+            return _toml(item)
         case Path():
             return json.dumps(str(value))
         case _:
             return json.dumps(value)
 
 
-def _usage(message: str) -> CommandError:
+def _usage_error(message: str) -> CommandError:
     return CommandError(message, ExitCode.USAGE)

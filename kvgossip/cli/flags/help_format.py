@@ -17,10 +17,12 @@ class Formatter(argparse.HelpFormatter):
         """Optional flags are summarized as ``[options]``, since the help lists each of them."""
         actions, groups = list(actions), [group for group in groups if group.required]
         grouped = [action for group in groups for action in group._group_actions]
-        shown = [one for one in actions if one.required or not one.option_strings or one in grouped]
-        if len(shown) < len(actions):
-            shown.insert(0, argparse.Action(["options"], "options", nargs=0))
-        super().add_usage(usage, shown, groups, prefix)
+        visible = [
+            action for action in actions if action.required or not action.option_strings or action in grouped
+        ]
+        if len(visible) < len(actions):
+            visible.insert(0, argparse.Action(["options"], "options", nargs=0))
+        super().add_usage(usage, visible, groups, prefix)
 
     def add_argument(self, action: argparse.Action) -> None:
         """Leave room for the longest subcommand, which argparse measures without its indentation."""
@@ -43,11 +45,13 @@ class Formatter(argparse.HelpFormatter):
         )
 
 
-def describe(parser: argparse.ArgumentParser) -> None:
+def prepend_summaries(parser: argparse.ArgumentParser) -> None:
     """Let the help of every command begin with what the list of commands says of it."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            for listed in action._choices_actions:
-                command, said = action.choices[listed.dest], listed.help or ""
-                command.description = f"{said[:1].upper()}{said[1:]}. {command.description or ''}".rstrip()
-                describe(command)
+            for choice in action._choices_actions:
+                command, summary = action.choices[choice.dest], choice.help or ""
+                command.description = (
+                    f"{summary[:1].upper()}{summary[1:]}. {command.description or ''}".rstrip()
+                )
+                prepend_summaries(command)

@@ -9,7 +9,7 @@ import argparse
 import re
 
 from kvgossip.cli.flags.arguments import LastWins, add_mv
-from kvgossip.cli.terminal.output import note
+from kvgossip.cli.terminal.output import print_note
 
 LOOKUPS_MAX = 3
 """Of the keys that a command is given and does not find, at most this many are looked up as other types."""
@@ -57,7 +57,7 @@ def explain_pattern(prefix: str) -> bool:
         from shlex import quote
 
         advice = f"try {quote(start)}" if start else "a prefix is the start of a key, such as flags/"
-        note(f"{quote(prefix)} is taken as a literal prefix, not as a pattern; {advice}")
+        print_note(f"{quote(prefix)} is taken as a literal prefix, not as a pattern; {advice}")
     return start != prefix
 
 
@@ -73,10 +73,10 @@ def _add_prefix(parser: argparse.ArgumentParser) -> None:
 
 
 def _only_prefix(arguments: argparse.Namespace, names: list[str]) -> str:
-    given: list[str] = [*names, *([] if arguments.prefix is None else [arguments.prefix])]
-    if len(given) != 1:
+    candidates: list[str] = [*names, *([] if arguments.prefix is None else [arguments.prefix])]
+    if len(candidates) != 1:
         arguments.parser.error("--prefix takes one prefix and no KEY, as in --prefix app/")
-    return given[0]
+    return candidates[0]
 
 
 class _TakePrefix(LastWins):

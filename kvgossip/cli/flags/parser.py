@@ -10,16 +10,16 @@ from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from kvgossip.cli.flags.arguments import LastWins
-from kvgossip.cli.flags.configuration import Words, commands_of
+from kvgossip.cli.flags.configuration import NamePath, commands_of
 from kvgossip.cli.flags.help_format import Formatter
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.client.nodes.node_url import without_secrets
+from kvgossip.client.nodes.node_url import redact_secrets
 
 ALIASES = {"ls": "list", "rm": "delete", "del": "delete", "gc": "retirement"}
 OFFERED_ALIASES = ("gc",)
 """Those that completion offers. The others are abbreviations, which would get in the way of the full name."""
 
-_OWN_OPTIONS = ("-h", "--help", "--version", "--")
+_TOP_LEVEL_OPTIONS = ("-h", "--help", "--version", "--")
 
 
 class Parser(argparse.ArgumentParser):
@@ -30,7 +30,7 @@ class Parser(argparse.ArgumentParser):
         self.register("action", None, LastWins)
 
     def error(self, message: str) -> NoReturn:
-        super().error(without_secrets(message))
+        super().error(redact_secrets(message))
 
     def _match_arguments_partial(self, actions: Sequence[argparse.Action], pattern: str) -> list[int]:
         """How many words each argument takes, up to the first one that must wait for later words.
@@ -43,26 +43,26 @@ class Parser(argparse.ArgumentParser):
         return counts
 
 
-def arranged(parser: argparse.ArgumentParser, words: Sequence[str]) -> list[str]:
+def move_command_first(parser: argparse.ArgumentParser, words: Sequence[str]) -> list[str]:
     """``words`` with the command before its options. Ends with a usage error if there is no such command."""
-    options, left = _split(parser, words)
-    if not left:
+    options, remaining = _split_leading_options(parser, words)
+    if not remaining:
         _exit_with_help(parser)
     path: list[str] = []
-    left[0] = ALIASES.get(left[0], left[0])
-    while left and (known := choices_of(parser)) and not left[0].startswith("-"):
-        if left[0] not in known:
+    remaining[0] = ALIASES.get(remaining[0], remaining[0])
+    while remaining and (known := subcommands_of(parser)) and not remaining[0].startswith("-"):
+        if remaining[0] not in known:
             from kvgossip.cli.flags.suggestions import unknown_command
 
-            parser.error(unknown_command(left, path, known))
-        parser = known[left[0]]
-        path.append(left.pop(0))
-    if not left and choices_of(parser):
+            parser.error(unknown_command(remaining, path, known))
+        parser = known[remaining[0]]
+        path.append(remaining.pop(0))
+    if not remaining and subcommands_of(parser):
         _exit_with_help(parser)
-    return [*path, *options, *left] if path else left
+    return [*path, *options, *remaining] if path else remaining
 
 
-def choices_of(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+def subcommands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
     """The commands below a parser, by their names; none if it is that of a command itself."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
@@ -70,7 +70,7 @@ def choices_of(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentPa
     return {}
 
 
-def check_known(arguments: argparse.Namespace, unknown: Sequence[str]) -> None:
+def reject_unknown_arguments(arguments: argparse.Namespace, unknown: Sequence[str]) -> None:
     """End with a usage error if the parser has left words over."""
     from kvgossip.cli.terminal.output import escape
 
@@ -88,34 +88,38 @@ def _exit_with_help(parser: argparse.ArgumentParser) -> NoReturn:
     parser.exit(ExitCode.USAGE)
 
 
-def _split(parser: argparse.ArgumentParser, words: Sequence[str]) -> tuple[list[str], list[str]]:
+def _split_leading_options(
+    parser: argparse.ArgumentParser, words: Sequence[str]
+) -> tuple[list[str], list[str]]:
     """The options before the command with their values, and the rest.
 
     An option that has a value with some commands only has none if a command follows.
     """
     options: list[str] = []
-    left = list(words)
-    if not left or not left[0].startswith("-"):
-        return options, left
+    remaining = list(words)
+    if not remaining or not remaining[0].startswith("-"):
+        return options, remaining
     takes_value: dict[str, set[bool]] = {}
     for _, command in commands_of(parser):
         for action in command._actions:
             for flag in action.option_strings:
                 takes_value.setdefault(flag, set()).add(action.nargs != 0)
-    known = {*choices_of(parser), *ALIASES}
-    while left and left[0].startswith("-") and left[0] not in _OWN_OPTIONS:
-        flag, equals, _ = left[0].partition("=")
+    known = {*subcommands_of(parser), *ALIASES}
+    while remaining and remaining[0].startswith("-") and remaining[0] not in _TOP_LEVEL_OPTIONS:
+        flag, equals, _ = remaining[0].partition("=")
         if flag.startswith("--") and flag not in takes_value:
             from kvgossip.cli.flags.suggestions import nearest_flag
 
-            near = nearest_flag(flag, takes_value)
-            parser.error(f"unknown option {flag}" + (f". Did you mean {near}?" if near else ""))
+            suggestion = nearest_flag(flag, takes_value)
+            parser.error(f"unknown option {flag}" + (f". Did you mean {suggestion}?" if suggestion else ""))
         takes = takes_value.get(flag, {False})
-        is_alone = equals or True not in takes or (False in takes and left[1:2] and left[1] in known)
-        count = 1 if is_alone else 2
-        options += left[:count]
-        del left[:count]
-    return options, left
+        is_single_word = (
+            equals or True not in takes or (False in takes and remaining[1:2] and remaining[1] in known)
+        )
+        count = 1 if is_single_word else 2
+        options += remaining[:count]
+        del remaining[:count]
+    return options, remaining
 
 
 def _advise_on(arguments: argparse.Namespace, word: str) -> str:
@@ -123,30 +127,34 @@ def _advise_on(arguments: argparse.Namespace, word: str) -> str:
     from kvgossip.cli.flags.suggestions import nearest_flag, set_command
 
     parser: argparse.ArgumentParser = arguments.parser
-    if arguments.path == ("set",) and not word.startswith("-") and (meant := set_command(arguments.key)):
-        return f"Did you mean `kvgossip {meant}`?"
+    if arguments.path == ("set",) and not word.startswith("-") and (intended := set_command(arguments.key)):
+        return f"Did you mean `kvgossip {intended}`?"
     if not word.startswith("-"):
         return "Put quotes around a value that contains spaces or wildcards."
     for action in parser._actions:
         if not action.option_strings and word == f"--{action.dest}":
             return f"This command takes {action.metavar} as an argument, without a flag."
-    if near := nearest_flag(word, [flag for action in parser._actions for flag in action.option_strings]):
-        return f"Did you mean {near}?"
+    if suggestion := nearest_flag(
+        word, [flag for action in parser._actions for flag in action.option_strings]
+    ):
+        return f"Did you mean {suggestion}?"
     if word.startswith("--") or word == "-o":
         return f"`{parser.prog} --help` lists the options."
     return "Put -- before an argument that starts with a dash."
 
 
-def completed_commands(parser: argparse.ArgumentParser) -> dict[Words, argparse.ArgumentParser]:
+def completed_commands(parser: argparse.ArgumentParser) -> dict[NamePath, argparse.ArgumentParser]:
     """Every command and alias, by the words that call it."""
     leaves = dict(commands_of(parser))
     return leaves | {(alias,): leaves[name,] for alias, name in ALIASES.items()}
 
 
-def words_of(action: argparse.Action, parser: argparse.ArgumentParser) -> list[str]:
+def completion_words(action: argparse.Action, parser: argparse.ArgumentParser) -> list[str]:
     """The words that an argument may be, if they are known. ``parser`` is that of all commands."""
     return (
-        [*choices_of(parser), *OFFERED_ALIASES] if action.metavar == "COMMAND" else list(action.choices or ())
+        [*subcommands_of(parser), *OFFERED_ALIASES]
+        if action.metavar == "COMMAND"
+        else list(action.choices or ())
     )
 
 

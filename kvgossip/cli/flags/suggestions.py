@@ -146,29 +146,29 @@ COMBINATIONS = {
     "node": _by_word({"members": "list get count", "invite": "add", "forget": "remove", "status": "status"}),
 }
 """The command for a noun and a verb."""
-_OF_A_TYPE = {
+_TYPE_HINTS = {
     "set": "The commands for sets are set-add, set-remove and set-list.",
     "map": "The commands for maps are map-set, map-get, map-remove and map-add.",
 }
-_OF_ACCOUNTS = _by_word({"list": "list get", "add": "add set", "remove": "remove clear"})
+_ACCOUNT_ACTIONS = _by_word({"list": "list get", "add": "add set", "remove": "remove clear"})
 
 
 def unknown_command(words: Sequence[str], path: Sequence[str], known: Collection[str]) -> str:
     """The error for the first of ``words``, which is not among the ``known`` commands below ``path``."""
-    where = " ".join(("kvgossip", *path))
+    program = " ".join(("kvgossip", *path))
     word, rest = words[0].lower(), words[1:]
-    near = advice = None
+    suggestion = advice = None
     if word in known:
-        near = word
+        suggestion = word
     elif path:
-        near = _OF_ACCOUNTS.get(_VERBS.get(word, ""))
-        near = near if near in known else _nearest(word, known)
+        suggestion = _ACCOUNT_ACTIONS.get(_VERBS.get(word, ""))
+        suggestion = suggestion if suggestion in known else _nearest(word, known)
     elif (advice := EXPLANATIONS.get(word)) is None:
-        near = _meant(word, rest, known)
-        advice = _OF_A_TYPE.get(_NOUNS.get(_parts(word)[0], ""))
-    if near is not None:
-        advice = f"Did you mean `{where} {near}`?"
-    return f"unknown command '{escape(words[0])}'. {advice or f'`{where} --help` lists the commands.'}"
+        suggestion = _intended_command(word, rest, known)
+        advice = _TYPE_HINTS.get(_NOUNS.get(_parts(word)[0], ""))
+    if suggestion is not None:
+        advice = f"Did you mean `{program} {suggestion}`?"
+    return f"unknown command '{escape(words[0])}'. {advice or f'`{program} --help` lists the commands.'}"
 
 
 def set_command(verb: str) -> str | None:
@@ -178,34 +178,34 @@ def set_command(verb: str) -> str | None:
 
 def nearest_flag(word: str, flags: Iterable[str]) -> str | None:
     """The dashes do not count: all flags have them in common."""
-    near = _nearest(word.lstrip("-"), [flag[2:] for flag in flags if flag.startswith("--")])
-    return near and f"--{near}"
+    suggestion = _nearest(word.lstrip("-"), [flag[2:] for flag in flags if flag.startswith("--")])
+    return suggestion and f"--{suggestion}"
 
 
-def _meant(word: str, rest: Sequence[str], known: Collection[str]) -> str | None:
+def _intended_command(word: str, rest: Sequence[str], known: Collection[str]) -> str | None:
     """The top-level command that ``word`` most likely stands for."""
     parts = _parts(word)
     if len(parts) == 1 and rest:
         if word in ("kv", "snapshot") and rest[0] in known:  # as in `consul kv put`
             return rest[0]
-        if word in _NOUNS and (near := _combined(word, rest[0])):
-            return near
+        if word in _NOUNS and (suggestion := _combined(word, rest[0])):
+            return suggestion
     if OTHER_NAMES.get(parts[0], parts[0]) == "account":
-        action = _OF_ACCOUNTS.get(_VERBS.get([*parts[1:], *rest, ""][0], ""))
+        action = _ACCOUNT_ACTIONS.get(_VERBS.get([*parts[1:], *rest, ""][0], ""))
         return f"account {action}" if action else "account"
     if word in OTHER_NAMES:
         return OTHER_NAMES[word]
-    if len(parts) > 1 and (near := _combined(*parts[:2]) or _combined(parts[1], parts[0])):
-        return near
-    if parts[0] in _NOUNS and _NOUNS[parts[0]] in _OF_A_TYPE:
+    if len(parts) > 1 and (suggestion := _combined(*parts[:2]) or _combined(parts[1], parts[0])):
+        return suggestion
+    if parts[0] in _NOUNS and _NOUNS[parts[0]] in _TYPE_HINTS:
         return _nearest(word, known, cutoff=0.85)  # the commands of a type all look alike
     if len(parts) > 1 and parts[0] in known and parts[0] != "leave":
         return parts[0]
     if rest and rest[0] in known and rest[0] != "leave" and _nearest(word, known) is None:
         return rest[0]
     commands = set(known) - {"leave"}  # following that suggestion by mistake would stop a node
-    near = _nearest(word, {*commands, *OTHER_NAMES}, cutoff=0.8) or _nearest(word, commands)
-    return near and OTHER_NAMES.get(near, near)
+    suggestion = _nearest(word, {*commands, *OTHER_NAMES}, cutoff=0.8) or _nearest(word, commands)
+    return suggestion and OTHER_NAMES.get(suggestion, suggestion)
 
 
 def _parts(word: str) -> list[str]:

@@ -7,7 +7,7 @@ from kvgossip.cli.client.client import Client
 from kvgossip.cli.client.reply import exit_code_of
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import Refused
-from kvgossip.client.http.request import Call, Reply
+from kvgossip.client.http.request import Call, HttpResponse
 
 T = TypeVar("T")
 _PARAMETER = re.compile(r"^(?=(keep|versions|since|to|ttl) (must|applies) )")
@@ -17,7 +17,7 @@ _SELF_EXPLANATORY = ("bad-parameter", "no-history", "no-version-value", "unknown
 
 class HistoryClient(Client):
     def call(self, call: Call[T]) -> T:
-        def read(reply: Reply) -> T:
+        def read(reply: HttpResponse) -> T:
             try:
                 return call.read(reply)
             except Refused as error:

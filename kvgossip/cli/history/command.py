@@ -68,30 +68,32 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     since = None if arguments.history_since is None else since_text(arguments.history_since)
     key, prefix = selected_keys(arguments)
-    changing = _given(
+    change_flags = _flags_in_use(
         {
             "--purge": arguments.purges,
             "--keep": arguments.history_keep,
             "--versions": arguments.history_versions,
         }
     )
-    listing = _given(
+    listing_flags = _flags_in_use(
         {
             "--since": since,
             "--diff": arguments.shows_diff,
             "--conflicts": arguments.only_conflicts,
         }
     )
-    _check_flags(arguments, changing, listing, has_key=key is not None, has_prefix=prefix is not None)
+    _check_flags(
+        arguments, change_flags, listing_flags, has_key=key is not None, has_prefix=prefix is not None
+    )
     from kvgossip.cli.history import policies, versions
     from kvgossip.cli.history.client import HistoryClient
 
     client, kind, output = HistoryClient(arguments.url), key_kind(arguments), arguments.output
-    if key is not None and changing:
+    if key is not None and change_flags:
         policies.purge(client, kind, key, output)
-    elif prefix is not None and changing:
+    elif prefix is not None and change_flags:
         policies.change(client, kind, prefix, arguments.history_keep, arguments.history_versions, output)
-    elif key is None and prefix is None and not listing:
+    elif key is None and prefix is None and not listing_flags:
         policies.show(client, output, only_mv=arguments.mv)
     else:
         query = versions.Query(kind, key, prefix or "", since, arguments.only_conflicts)
@@ -99,22 +101,27 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK
 
 
-def _given(flags: dict[str, object]) -> list[str]:
+def _flags_in_use(flags: dict[str, object]) -> list[str]:
     return [flag for flag, value in flags.items() if value]
 
 
 def _check_flags(
-    arguments: argparse.Namespace, changing: list[str], listing: list[str], *, has_key: bool, has_prefix: bool
+    arguments: argparse.Namespace,
+    change_flags: list[str],
+    listing_flags: list[str],
+    *,
+    has_key: bool,
+    has_prefix: bool,
 ) -> None:
     """End the command with a usage error if the flags contradict each other."""
     error = arguments.parser.error
-    others = [*(changing[1:] if arguments.purges else ()), *listing]
-    if changing and others:
-        error(f"{changing[0]} cannot be combined with {others[0]}")
+    others = [*(change_flags[1:] if arguments.purges else ()), *listing_flags]
+    if change_flags and others:
+        error(f"{change_flags[0]} cannot be combined with {others[0]}")
     if arguments.purges and not has_key:
         error("--purge takes one KEY and no prefix, as in --purge config/db/password")
-    if changing and not arguments.purges and not has_prefix:
-        error(f"{changing[0]} requires --prefix PREFIX; --prefix '' covers all keys")
+    if change_flags and not arguments.purges and not has_prefix:
+        error(f"{change_flags[0]} requires --prefix PREFIX; --prefix '' covers all keys")
     if arguments.history_keep == "off" and arguments.history_versions:
         error("--keep off cannot be combined with --versions")
     if arguments.only_conflicts and arguments.mv:

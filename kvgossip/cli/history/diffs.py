@@ -5,7 +5,7 @@ from difflib import unified_diff
 
 from kvgossip.cli.client.client import Client, raw
 from kvgossip.cli.history.table import ShortIds
-from kvgossip.cli.history.times import shown_time
+from kvgossip.cli.history.times import format_time
 from kvgossip.cli.history.values import description, text_of, with_body
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import Version
@@ -17,7 +17,7 @@ class Differ:
     """Compares versions with their parents, which it fetches if a filter has left them out of the listing."""
 
     def __init__(self, client: Client, kind: str, listed: Sequence[Version]) -> None:
-        self.short = ShortIds.of_versions(listed)
+        self.short_id = ShortIds.of_versions(listed)
         self._client = client
         self._kind = kind
         self._known = {(version.key, version.id): version for version in listed}
@@ -36,8 +36,8 @@ class Differ:
         for parent_id in version.parents if self._kind == "mv" else version.parents[-1:]:
             parent = self._find(version.key, parent_id)
             if parent is None or parent.is_purged:
-                fate = "is not in the history" if parent is None else "was purged"
-                yield f"the previous version, {self.short(parent_id)}, {fate}"
+                reason = "is not in the history" if parent is None else "was purged"
+                yield f"the previous version, {self.short_id(parent_id)}, {reason}"
                 parent = None
             yield from self._compare(parent, version)
 
@@ -50,7 +50,7 @@ class Differ:
         return found and with_body(self._client, self._kind, found)
 
     def _compare(self, parent: Version | None, version: Version) -> Iterator[str]:
-        old, new = (None if one is None or one.is_deleted else one for one in (parent, version))
+        old, new = (None if side is None or side.is_deleted else side for side in (parent, version))
         if old is None and new is None:
             yield "deleted"
             return
@@ -58,23 +58,25 @@ class Differ:
             yield f"content type: {old.type} -> {new.type}"
         if new is not None and (old and old.expires_ms) != new.expires_ms:
             yield f"expires: {f'{_expiry(old)} -> ' if old else ''}{_expiry(new)}"
-        old_text, new_text = ("" if one is None else text_of(one) for one in (old, new))
+        old_text, new_text = ("" if side is None else text_of(side) for side in (old, new))
         if old is not None and new is not None and old.body == new.body:
             yield "the value is unchanged"
             return
         yield f"--- {self._label(old)}"
         yield f"+++ {self._label(new)}"
         if old_text is None or new_text is None:
-            yield from (sign + description(one) for sign, one in (("-", old), ("+", new)) if one is not None)
+            yield from (
+                sign + description(side) for sign, side in (("-", old), ("+", new)) if side is not None
+            )
         else:
             yield from _hunks(old_text, new_text)
 
     def _label(self, version: Version | None) -> str:
-        return NO_VALUE if version is None else f"{version.key}\t{self.short(version.id)}"
+        return NO_VALUE if version is None else f"{version.key}\t{self.short_id(version.id)}"
 
 
 def _expiry(version: Version) -> str:
-    return f"{shown_time(version.expires_ms)} UTC" if version.expires_ms else "never"
+    return f"{format_time(version.expires_ms)} UTC" if version.expires_ms else "never"
 
 
 def _hunks(old: str, new: str) -> Iterator[str]:

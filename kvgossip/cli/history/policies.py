@@ -5,9 +5,9 @@ from dataclasses import asdict
 from shlex import quote
 
 from kvgossip.cli.client.client import Client, raw
-from kvgossip.cli.history.times import shown_time
+from kvgossip.cli.history.times import format_time
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import escape, note, print_array, print_json, print_rows
+from kvgossip.cli.terminal.output import escape, print_array, print_json, print_note, print_rows
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import HistoryPolicy
 
@@ -15,27 +15,27 @@ _UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
 
 
 def show(client: Client, output: str, *, only_mv: bool) -> None:
-    found = [policy for policy in client.call(calls.policies()) if policy.kind == "mv" or not only_mv]
+    policies = [policy for policy in client.call(calls.policies()) if policy.kind == "mv" or not only_mv]
     if output == "json":
-        print_array(map(asdict, found))
-    elif found:
-        rows = [_row(policy, is_plain=output == "plain") for policy in found]
+        print_array(map(asdict, policies))
+    elif policies:
+        rows = [_row(policy, is_plain=output == "plain") for policy in policies]
         print_rows(output, ("PREFIX", "TYPE", "KEEP", "VERSIONS", "SINCE (UTC)"), rows)
-    if not found:
+    if not policies:
         kind = "mv" if only_mv else "kv"
-        note(f"history is off for {described_keys(kind, '')}; {how_to_switch_on(kind, 'PREFIX')}")
+        print_note(f"history is off for {describe_keys(kind, '')}; {how_to_switch_on(kind, 'PREFIX')}")
 
 
 def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int | None, output: str) -> None:
     """Set the policy of a prefix. Without ``keep``, only the limit of an existing one changes."""
     before = client.call(calls.policies())
-    known = [policy for policy in before if policy.kind == kind and policy.keep_ms]
+    policies = [policy for policy in before if policy.kind == kind and policy.keep_ms]
     if keep is None:
-        keep = next((_keep_text(policy) for policy in known if policy.prefix == prefix), None)
+        keep = next((_keep_text(policy) for policy in policies if policy.prefix == prefix), None)
     if keep is None:
         raise CommandError("this prefix has no policy yet, so --versions needs --keep too", ExitCode.USAGE)
     policy = client.call(calls.set_policy(kind, raw(prefix), keep, limit))
-    keys = escape(described_keys(kind, prefix))
+    keys = escape(describe_keys(kind, prefix))
     if output == "json":
         print_json(policy and asdict(policy))
     elif policy is not None:
@@ -43,18 +43,22 @@ def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int 
             f"history is on for {keys}: replaced versions are kept for {_keep_text(policy)}, at most"
             f" {policy.versions:,} per key"
         )
-    elif any(prefix.startswith(one.prefix) for one in known):
+    elif any(prefix.startswith(candidate.prefix) for candidate in policies):
         print(f"history is off for {keys}; existing versions expire as scheduled")
     else:
         print(f"there was no policy for {keys}, so nothing was changed")
     old = _covering(before, kind, prefix)
     if old is not None and policy is not None and policy.keep_ms < old.keep_ms:
-        note(
+        print_note(
             f"the retention period of these keys was shortened from {_keep_text(old)} to {_keep_text(policy)}"
         )
-    longer = [quote(one.prefix) for one in known if one.prefix != prefix and one.prefix.startswith(prefix)]
+    longer = [
+        quote(candidate.prefix)
+        for candidate in policies
+        if candidate.prefix != prefix and candidate.prefix.startswith(prefix)
+    ]
     if longer:
-        note(f"longer prefixes keep their own policies: {', '.join(longer)}")
+        print_note(f"longer prefixes keep their own policies: {', '.join(longer)}")
 
 
 def purge(client: Client, kind: str, key: str, output: str) -> None:
@@ -62,7 +66,7 @@ def purge(client: Client, kind: str, key: str, output: str) -> None:
     is_unknown = _is_unknown(client, kind, key)
     if is_unknown:
         hint = other_kind_hint(client, kind, key, is_prefix=False) or "; check the name"
-        note(f"this node has no versions of {quote(key)}{hint}")
+        print_note(f"this node has no versions of {quote(key)}{hint}")
     client.call(calls.purge(kind, raw(key)))
     if output == "json":
         print_json({"kind": kind, "key": key, "purged": True})
@@ -70,13 +74,13 @@ def purge(client: Client, kind: str, key: str, output: str) -> None:
         print(f"if other nodes have versions of {escape(key)}, their values will be purged")
     else:
         print(f"purged the values in the history of {escape(key)}")
-    note(
+    print_note(
         "the current value is unchanged. Old backups keep the bytes, and so does each node's disk until its"
         " next compaction (`kvgossip compact`)"
     )
 
 
-def described_keys(kind: str, prefix: str) -> str:
+def describe_keys(kind: str, prefix: str) -> str:
     """For example ``the keys under config/``."""
     keys = "multi-value keys" if kind == "mv" else "keys"
     return f"the {keys} under {quote(prefix)}" if prefix else f"all {keys}"
@@ -88,26 +92,33 @@ def how_to_switch_on(kind: str, prefix: str) -> str:
     return f"to switch it on, run `kvgossip history --keep 30d --prefix {quote(prefix)}`"
 
 
-def is_recorded(known: Sequence[HistoryPolicy], kind: str, name: str, *, is_prefix: bool) -> bool:
+def is_recorded(policies: Sequence[HistoryPolicy], kind: str, name: str, *, is_prefix: bool) -> bool:
     """True if history is on for the key, or for some of the keys with the prefix."""
-    has_longer = any(one.kind == kind and one.keep_ms and one.prefix.startswith(name) for one in known)
-    return (is_prefix and has_longer) or _covering(known, kind, name) is not None
+    has_longer = any(
+        candidate.kind == kind and candidate.keep_ms and candidate.prefix.startswith(name)
+        for candidate in policies
+    )
+    return (is_prefix and has_longer) or _covering(policies, kind, name) is not None
 
 
 def other_kind_hint(client: Client, kind: str, name: str, *, is_prefix: bool) -> str:
     """A clause to append to a message if only the other type of key has a policy. Otherwise it is empty."""
-    known = client.call(calls.policies())
-    recorded = [one for one in ("kv", "mv") if is_recorded(known, one, name, is_prefix=is_prefix)]
+    policies = client.call(calls.policies())
+    recorded = [
+        candidate for candidate in ("kv", "mv") if is_recorded(policies, candidate, name, is_prefix=is_prefix)
+    ]
     if not recorded or kind in recorded:
         return ""
     keys, remedy = ("multi-value", "add") if kind == "kv" else ("last-write-wins", "leave out")
     return f"; only {keys} keys have a history policy there, so {remedy} --mv if you mean those"
 
 
-def _covering(known: Sequence[HistoryPolicy], kind: str, name: str) -> HistoryPolicy | None:
+def _covering(policies: Sequence[HistoryPolicy], kind: str, name: str) -> HistoryPolicy | None:
     """The policy with the longest prefix of ``name``, unless it is an exemption."""
-    matching = [one for one in known if one.kind == kind and name.startswith(one.prefix)]
-    longest = max(matching, key=lambda one: len(one.prefix), default=None)
+    matching = [
+        candidate for candidate in policies if candidate.kind == kind and name.startswith(candidate.prefix)
+    ]
+    longest = max(matching, key=lambda candidate: len(candidate.prefix), default=None)
     return longest if longest is not None and longest.keep_ms else None
 
 
@@ -123,7 +134,7 @@ def _row(policy: HistoryPolicy, *, is_plain: bool) -> tuple[str, ...]:
     prefix = policy.prefix if policy.prefix or is_plain else "(all keys)"
     if not policy.keep_ms:
         return prefix, policy.kind, "off", "-", "-"
-    return prefix, policy.kind, _keep_text(policy), str(policy.versions), shown_time(policy.since_ms)
+    return prefix, policy.kind, _keep_text(policy), str(policy.versions), format_time(policy.since_ms)
 
 
 def _keep_text(policy: HistoryPolicy) -> str:

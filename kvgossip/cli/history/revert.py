@@ -10,7 +10,7 @@ from kvgossip.cli.history.selection import selected_keys
 from kvgossip.cli.history.times import FORMS, to_text
 from kvgossip.cli.keys.write_options import add_ttl
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.cli.terminal.output import confirm, escape
 from kvgossip.service.history.parsing import is_version
 
@@ -63,10 +63,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.history.revert_report import print_report
     from kvgossip.client.history import calls
 
-    client, kind, is_dry = HistoryClient(arguments.url), key_kind(arguments), arguments.dry_run
+    client, kind, is_dry_run = HistoryClient(arguments.url), key_kind(arguments), arguments.dry_run
     try:
         if key is not None:
-            result = client.call(calls.revert(kind, raw(key), to, arguments.ttl, dry_run=is_dry))
+            result = client.call(calls.revert(kind, raw(key), to, arguments.ttl, dry_run=is_dry_run))
         else:
             assert prefix is not None
             result = _confirm_and_revert(client, arguments, prefix, to)
@@ -77,7 +77,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         if error.code is ExitCode.NOT_FOUND and not is_version(to):
             hint = f"; for the keys that start with this name, use --prefix{hint}"
         raise CommandError(f"{error}{hint}", error.code) from None
-    print_report(result, arguments.output, is_dry=is_dry, is_single=key is not None)
+    print_report(result, arguments.output, is_dry_run=is_dry_run, is_single=key is not None)
     if prefix is not None and not result.keys:
         explain_pattern(prefix)
     return ExitCode.OK if result.is_complete else ExitCode.FAILURE
@@ -87,39 +87,39 @@ def _confirm_and_revert(
     client: "Client", arguments: argparse.Namespace, prefix: str, to: "Moment"
 ) -> "Reverted":
     """After a question, the revert goes to the time of its preview, however long the answer took."""
-    from kvgossip.cli.history.policies import described_keys
+    from kvgossip.cli.history.policies import describe_keys
     from kvgossip.cli.history.revert_report import print_preview, warn_of_unconfirmed
 
     kind = key_kind(arguments)
     if sys.stdin.isatty() and not (arguments.yes or arguments.dry_run):
-        preview = _revert_prefix(client, kind, prefix, to, is_dry=True)
+        preview = _revert_prefix(client, kind, prefix, to, is_dry_run=True)
         if not preview.written:
             return preview
         print_preview(preview)
-        if not confirm(f"revert {escape(described_keys(kind, prefix))}?"):
+        if not confirm(f"revert {escape(describe_keys(kind, prefix))}?"):
             raise CommandError("nothing was reverted")
         assert preview.to is not None
-        result = _revert_prefix(client, kind, prefix, preview.to, is_dry=False)
+        result = _revert_prefix(client, kind, prefix, preview.to, is_dry_run=False)
         warn_of_unconfirmed(preview, result)
         return result
-    return _revert_prefix(client, kind, prefix, to, is_dry=arguments.dry_run)
+    return _revert_prefix(client, kind, prefix, to, is_dry_run=arguments.dry_run)
 
 
-def _revert_prefix(client: "Client", kind: str, prefix: str, to: "Moment", *, is_dry: bool) -> "Reverted":
+def _revert_prefix(client: "Client", kind: str, prefix: str, to: "Moment", *, is_dry_run: bool) -> "Reverted":
     from kvgossip.cli.client.client import raw
     from kvgossip.cli.history.revert_report import exact_time
     from kvgossip.client.history import calls
 
     pages: list[Reverted] = []
     try:
-        for call in calls.revert_pages(kind, raw(prefix), to, dry_run=is_dry):
+        for call in calls.revert_pages(kind, raw(prefix), to, dry_run=is_dry_run):
             pages.append(client.call(call))
     except CommandError as error:
-        if is_dry or not pages:
+        if is_dry_run or not pages:
             raise
         done = calls.join(pages)
         raise CommandError(
-            f"{error}. Before that, this command had reverted {counted(len(done.written), 'key')}. To revert"
+            f"{error}. Before that, this command had reverted {pluralize(len(done.written), 'key')}. To revert"
             f" the rest, run it again with --to {exact_time(done)}",
             error.code,
         ) from None

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from time import time
 
-from kvgossip.cli.history.times import shown_time
+from kvgossip.cli.history.times import format_time
 from kvgossip.cli.history.values import description, text_of
 from kvgossip.cli.terminal.output import display_width, escape, print_rows, table_lines, terminal_width
 from kvgossip.client.history.results import Version
@@ -31,7 +31,7 @@ class ShortIds:
     """Shortens version IDs to ``31c9…-88`` or ``31c9…-…203011``, with enough digits to tell them apart."""
 
     def __init__(self, ids: Iterable[str]) -> None:
-        dots = {one.partition("-")[::2] for one in ids}
+        dots = {version_id.partition("-")[::2] for version_id in ids}
         writers = {writer for writer, _ in dots}
         self._writer_chars, self._counter_chars = WRITER_CHARS_MIN, COUNTER_CHARS_MIN
         while len({writer[: self._writer_chars] for writer in writers}) < len(writers):
@@ -42,7 +42,10 @@ class ShortIds:
     @classmethod
     def of_versions(cls, versions: Iterable[Version]) -> "ShortIds":
         return cls(
-            one for version in versions for one in (version.id, version.lost_to, *version.parents) if one
+            version_id
+            for version in versions
+            for version_id in (version.id, version.lost_to, *version.parents)
+            if version_id
         )
 
     def __call__(self, version_id: str) -> str:
@@ -56,41 +59,49 @@ class ShortIds:
 
 def print_table(versions: Sequence[Version], *, has_keys: bool) -> list[Version]:
     """Print one row for each version. Returns those whose text had to be shortened."""
-    short, width = ShortIds.of_versions(versions), terminal_width() or sys.maxsize
+    short_id, width = ShortIds.of_versions(versions), terminal_width() or sys.maxsize
     header = ["TIME (UTC)", "ACCOUNT", "NODE", *["KEY"] * has_keys, "VERSION", "STATE"]
     for is_brief, change_chars in ((False, CHANGE_CHARS_PREFERRED), (True, CHANGE_CHARS_MIN)):
         rows = [
-            [*_leading_cells(one, has_keys=has_keys), short(one.id), remarks(one, is_brief=is_brief)]
-            for one in versions
+            [*_leading_cells(item, has_keys=has_keys), short_id(item.id), remarks(item, is_brief=is_brief)]
+            for item in versions
         ]
-        room = width - sum(_widths(header, rows))
-        if max(len("CHANGE"), *(display_width(_cut_change(one, change_chars)) for one in versions)) <= room:
-            rooms = [min(room, CHANGE_CHARS_MAX)] * len(versions)
+        value_width = width - sum(_widths(header, rows))
+        if (
+            max(len("CHANGE"), *(display_width(_truncated_change(item, change_chars)) for item in versions))
+            <= value_width
+        ):
+            value_widths = [min(value_width, CHANGE_CHARS_MAX)] * len(versions)
             for row, version in zip(rows, versions, strict=True):
-                row.insert(-2, _cut_change(version, rooms[0]))
+                row.insert(-2, _truncated_change(version, value_widths[0]))
             header.insert(-2, "CHANGE")
             print(*table_lines(header, rows, None), sep="\n")
             break
     else:
-        rooms = _print_on_two_lines(versions, short, width, has_keys=has_keys)
-    return [one for one, room in zip(versions, rooms, strict=True) if _is_cut(one, room)]
+        value_widths = _print_on_two_lines(versions, short_id, width, has_keys=has_keys)
+    return [
+        item
+        for item, value_width in zip(versions, value_widths, strict=True)
+        if _is_truncated(item, value_width)
+    ]
 
 
 def _print_on_two_lines(
-    versions: Sequence[Version], short: ShortIds, width: int, *, has_keys: bool
+    versions: Sequence[Version], short_id: ShortIds, width: int, *, has_keys: bool
 ) -> list[int]:
     """Returns how many columns each value was given."""
     rows = [
-        [*_leading_cells(one, has_keys=False), short(one.id), remarks(one, is_brief=True)] for one in versions
+        [*_leading_cells(item, has_keys=False), short_id(item.id), remarks(item, is_brief=True)]
+        for item in versions
     ]
     header, *lines = table_lines(["TIME (UTC)", "ACCOUNT", "NODE", "VERSION", "STATE"], rows, None)
     print(header, "  KEY  CHANGE" if has_keys else "  CHANGE", sep="\n")
-    rooms = []
+    value_widths = []
     for version, line in zip(versions, lines, strict=True):
         start = f"  {escape(version.key)}  " if has_keys else "  "
-        rooms.append(min(max(width - display_width(start), CHANGE_CHARS_MIN), CHANGE_CHARS_MAX))
-        print(line, start + _cut_change(version, rooms[-1]), sep="\n")
-    return rooms
+        value_widths.append(min(max(width - display_width(start), CHANGE_CHARS_MIN), CHANGE_CHARS_MAX))
+        print(line, start + _truncated_change(version, value_widths[-1]), sep="\n")
+    return value_widths
 
 
 def print_plain(version: Version, *, has_keys: bool) -> None:
@@ -102,12 +113,14 @@ def print_plain(version: Version, *, has_keys: bool) -> None:
     )
 
 
-def heading(version: Version, short: ShortIds) -> str:
+def heading(version: Version, short_id: ShortIds) -> str:
     """One line that introduces the value or the diff of a version."""
     account, node = _author(version)
     author = f"by {account} at {node}" if version.node else "by an unknown author"
     state = f" ({text})" if (text := remarks(version)) else ""
-    return escape(f"{version.key} {short(version.id)}, {shown_time(version.time_ms)} UTC, {author}{state}")
+    return escape(
+        f"{version.key} {short_id(version.id)}, {format_time(version.time_ms)} UTC, {author}{state}"
+    )
 
 
 def remarks(version: Version, *, is_brief: bool = False) -> str:
@@ -128,25 +141,25 @@ def _widths(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[int]:
 
 
 def _leading_cells(version: Version, *, has_keys: bool) -> list[str]:
-    return [shown_time(version.time_ms), *_author(version), *[version.key] * has_keys]
+    return [format_time(version.time_ms), *_author(version), *[version.key] * has_keys]
 
 
 def _author(version: Version) -> tuple[str, str]:
     return (version.account or "anonymous", version.node) if version.node else ("unknown", "unknown")
 
 
-def _is_cut(version: Version, room: int) -> bool:
-    change = _change(version, room + 1)
-    return text_of(version) is not None and max(len(change), display_width(change)) > room
+def _is_truncated(version: Version, value_width: int) -> bool:
+    change = _change(version, value_width + 1)
+    return text_of(version) is not None and max(len(change), display_width(change)) > value_width
 
 
-def _cut_change(version: Version, room: int) -> str:
+def _truncated_change(version: Version, value_width: int) -> str:
     """Only text is cut to ``room`` columns. The description of another value stays whole."""
-    change = _change(version, room + 1)
-    if not _is_cut(version, room):
+    change = _change(version, value_width + 1)
+    if not _is_truncated(version, value_width):
         return change
-    change = change[: room - len(_ellipsis())]
-    while display_width(change + _ellipsis()) > room:
+    change = change[: value_width - len(_ellipsis())]
+    while display_width(change + _ellipsis()) > value_width:
         change = change[:-1]
     return change + _ellipsis()
 

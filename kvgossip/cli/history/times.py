@@ -4,16 +4,16 @@ import re
 from time import gmtime, strftime
 
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.service.history.parsing import EXAMPLE, is_version, parse_time_ms
+from kvgossip.service.history.parsing import VERSION_EXAMPLE, is_version, parse_time_ms
 
-_SHOWN = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(:\d\d)?(\.\d+)?(?: ?UTC)?", re.ASCII)
+_TABLE_TIME = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(:\d\d)?(\.\d+)?(?: ?UTC)?", re.ASCII)
 _DATE = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
 _NUMBER = re.compile(r"\d+(\.\d+)?", re.ASCII)
 _EXAMPLES = "10m for ten minutes ago, '2026-12-26 10:04:11' in UTC, or 2026-12-26T11:04:11+01:00"
 FORMS = "a duration ago such as 10m, an RFC 3339 time, or a time from the table, which is in UTC"
 
 
-def shown_time(time_ms: int) -> str:
+def format_time(time_ms: int) -> str:
     return strftime("%Y-%m-%d %H:%M:%S", gmtime(time_ms // 1_000))
 
 
@@ -29,7 +29,7 @@ def to_text(text: str) -> str:
     """
     if is_version(text):
         return text
-    examples = f"a version from `kvgossip history KEY` such as {EXAMPLE}, {_EXAMPLES}"
+    examples = f"a version from `kvgossip history KEY` such as {VERSION_EXAMPLE}, {_EXAMPLES}"
     return _with_zone(text, ".999", "a version or a time", examples)
 
 
@@ -43,11 +43,11 @@ def _with_zone(text: str, fraction: str, expected: str, examples: str) -> str:
         raise CommandError(f"{text!r} needs a unit (s, m, h or d); write {examples}", ExitCode.USAGE)
     if _DATE.fullmatch(text):
         raise CommandError(f"add the time of day, in quotes, as in '{text} 10:04:11'", ExitCode.USAGE)
-    shown = _SHOWN.fullmatch(text.strip())
+    match = _TABLE_TIME.fullmatch(text.strip())
     zoned = text
-    if shown is not None:
-        seconds = f"{shown[3]}{shown[4] or fraction}" if shown[3] else ":00"
-        zoned = f"{shown[1]}T{shown[2]}{seconds}Z"
+    if match is not None:
+        seconds = f"{match[3]}{match[4] or fraction}" if match[3] else ":00"
+        zoned = f"{match[1]}T{match[2]}{seconds}Z"
     if parse_time_ms(zoned, 0) is None:
         raise CommandError(f"{text!r} is not {expected}; write {examples}", ExitCode.USAGE)
     return zoned

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from kvgossip.cli.client.client import Client, raw
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import Version
 
@@ -29,4 +29,4 @@ def description(version: Version) -> str:
     if version.is_deleted or version.is_purged:
         return "(deleted)" if version.is_deleted else "(purged)"
     is_binary = version.body is not None and text_of(version) is None
-    return f"({'binary' if is_binary else version.type.partition(';')[0]}, {counted(version.size, 'byte')})"
+    return f"({'binary' if is_binary else version.type.partition(';')[0]}, {pluralize(version.size, 'byte')})"

@@ -11,11 +11,11 @@ from typing import NamedTuple
 from kvgossip.cli.client.client import Client, raw
 from kvgossip.cli.flags.key_selection import explain_pattern
 from kvgossip.cli.history.diffs import Differ
-from kvgossip.cli.history.policies import described_keys, how_to_switch_on, is_recorded, other_kind_hint
+from kvgossip.cli.history.policies import describe_keys, how_to_switch_on, is_recorded, other_kind_hint
 from kvgossip.cli.history.table import ShortIds, heading, print_plain, print_table
 from kvgossip.cli.history.values import text_of, with_body
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import escape, note, print_array, value_json
+from kvgossip.cli.terminal.output import escape, print_array, print_note, value_json
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import Version
 
@@ -36,15 +36,15 @@ class Query(NamedTuple):
 def show(client: Client, query: Query, output: str, *, with_diff: bool) -> ExitCode:
     versions, is_on = _read(client, query)
     differ = Differ(client, query.kind, versions) if with_diff else None
-    whole = (with_body(client, query.kind, version) for version in versions)
+    with_bodies = (with_body(client, query.kind, version) for version in versions)
     if output == "json":
-        print_array(_document(version, differ) for version in whole)
+        print_array(_document(version, differ) for version in with_bodies)
     elif differ is not None:
-        for index, version in enumerate(whole):
-            print("\n" * bool(index) + heading(version, differ.short))
+        for index, version in enumerate(with_bodies):
+            print("\n" * bool(index) + heading(version, differ.short_id))
             _print_lines(list(differ.lines(version)))
     elif output == "plain":
-        for version in whole:
+        for version in with_bodies:
             print_plain(version, has_keys=query.key is None)
     elif versions:
         _print_table(client, query, versions)
@@ -72,14 +72,17 @@ def _read(client: Client, query: Query) -> tuple[list[Version], bool]:
 
 def _print_table(client: Client, query: Query, versions: Sequence[Version]) -> None:
     """With ``--conflicts``, the text of a losing value that does not fit in its row follows the table."""
-    shown = [with_body(client, query.kind, one) if one.size <= PREVIEW_BYTES_MAX else one for one in versions]
-    shortened = {version.id for version in print_table(shown, has_keys=query.key is None)}
-    short = ShortIds.of_versions(versions)
-    for version in shown if query.only_conflicts else ():
+    previews = [
+        with_body(client, query.kind, version) if version.size <= PREVIEW_BYTES_MAX else version
+        for version in versions
+    ]
+    shortened = {version.id for version in print_table(previews, has_keys=query.key is None)}
+    short_id = ShortIds.of_versions(versions)
+    for version in previews if query.only_conflicts else ():
         if version.id in shortened or calls.is_missing_body(version):
             text = text_of(with_body(client, query.kind, version))
             if text is not None:
-                print(f"\n{heading(version, short)}:")
+                print(f"\n{heading(version, short_id)}:")
                 _print_lines([f"    {line}" for line in text.removesuffix("\n").split("\n")])
 
 
@@ -118,7 +121,7 @@ def _document(version: Version, differ: Differ | None) -> dict[str, object]:
 def _explain_missing(client: Client, query: Query, *, is_on: bool) -> None:
     """Say that a key has no versions at all, and what the user may have meant."""
     assert query.key is not None
-    note(f"there are no versions of the key {quote(query.key)}; for the keys under it, use --prefix")
+    print_note(f"there are no versions of the key {quote(query.key)}; for the keys under it, use --prefix")
     if not is_on:
         _explain(client, query, is_on=False, is_empty=True)
 
@@ -128,13 +131,13 @@ def _explain(client: Client, query: Query, *, is_on: bool, is_empty: bool) -> No
     kind, key, prefix = query.kind, query.key, query.prefix
     if key is None and is_empty and explain_pattern(prefix):
         return
-    subject, name = (described_keys(kind, prefix), prefix) if key is None else (quote(key), key)
+    subject, name = (describe_keys(kind, prefix), prefix) if key is None else (quote(key), key)
     if not is_on and key is None:
         is_on = is_recorded(client.call(calls.policies()), kind, prefix, is_prefix=True)
     if not is_on:
         hint = other_kind_hint(client, kind, name, is_prefix=key is None)
-        note(f"history is off for {subject}; {how_to_switch_on(kind, name)}{hint}")
+        print_note(f"history is off for {subject}; {how_to_switch_on(kind, name)}{hint}")
     elif is_empty:
         subject = subject.replace("all ", "any ", 1) if key is None and not prefix else subject
-        found = "lost writes" if query.only_conflicts else "versions"
-        note(f"there are no {found} of {subject}{' in that period' if query.since else ''}")
+        noun = "lost writes" if query.only_conflicts else "versions"
+        print_note(f"there are no {noun} of {subject}{' in that period' if query.since else ''}")

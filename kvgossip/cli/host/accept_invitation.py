@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
-    from kvgossip.runtime.invitations.client import Invited, Welcome
+    from kvgossip.runtime.invitations.client import InvitationClient, JoinCredentials
     from kvgossip.runtime.settings import Settings
     from kvgossip.security.invitation import Invitation
 
@@ -39,25 +39,25 @@ def accept_invitation(arguments: argparse.Namespace, settings: "Settings") -> bo
     text, file = getattr(arguments, "invitation", None), getattr(arguments, "invitation_file", None)
     path = settings.data_dir
     if not (text or file):
-        _check_finished(path)
+        _check_no_unfinished_join(path)
         return False
     if path is None:
         raise CommandError(
             "an invitation needs --data-dir DIR, where this node will store the cluster secret",
             ExitCode.USAGE,
         )
-    useless = _why_useless(path, settings)
-    if useless is not None:
-        print(f"kvgossip: ignoring the invitation, because {useless}", file=sys.stderr)
+    ignore_reason = _reason_to_ignore(path, settings)
+    if ignore_reason is not None:
+        print(f"kvgossip: ignoring the invitation, because {ignore_reason}", file=sys.stderr)
         return False
     from kvgossip.errors import KvGossipError, LocalError
-    from kvgossip.runtime.invitations.client import NotReachedError
+    from kvgossip.runtime.invitations.client import InviterUnreachableError
     from kvgossip.security.invitation import Invitation
 
     try:
         invitation = Invitation.parse(text or _read_text(Path(str(file))))
-        _write_member(path, _join(path, settings, invitation))
-    except NotReachedError as error:
+        _save_membership(path, _join(path, settings, invitation))
+    except InviterUnreachableError as error:
         raise CommandError(f"cannot reach the inviting node: {error}", ExitCode.UNREACHABLE) from None
     except LocalError as error:  # no restart mends it: the line needs another invitation
         raise CommandError(str(error), ExitCode.USAGE) from None
@@ -68,7 +68,7 @@ def accept_invitation(arguments: argparse.Namespace, settings: "Settings") -> bo
     return True
 
 
-def _check_finished(path: Path | None) -> None:
+def _check_no_unfinished_join(path: Path | None) -> None:
     """Raise ``CommandError`` if the directory has begun to join a cluster: alone it would be another one."""
     from kvgossip.store.rocks.files import APPLICANT, JOINED
 
@@ -80,20 +80,20 @@ def _check_finished(path: Path | None) -> None:
         )
 
 
-def line_from_now_on(words: Sequence[str]) -> str:
+def command_line_without_invitation(words: Sequence[str]) -> str:
     """The command line of this process without its invitation."""
 
-    def kept() -> Iterator[str]:
+    def remaining_words() -> Iterator[str]:
         is_value = False
         for word in words:
             if not is_value and word.partition("=")[0] not in FLAGS:
                 yield word
             is_value = not is_value and word in FLAGS
 
-    return shlex.join(["kvgossip", *kept()])
+    return shlex.join(["kvgossip", *remaining_words()])
 
 
-def _why_useless(path: Path, settings: "Settings") -> str | None:
+def _reason_to_ignore(path: Path, settings: "Settings") -> str | None:
     """Why this node needs no invitation any more; None if it does."""
     from kvgossip.store.rocks.files import APPLICANT, JOINED
 
@@ -115,49 +115,49 @@ def _read_text(file: Path) -> str:
         raise CommandError(f"invitation-file {file} cannot be read: {error.strerror}") from None
 
 
-def _join(path: Path, settings: "Settings", invitation: "Invitation") -> "Welcome":
+def _join(path: Path, settings: "Settings", invitation: "Invitation") -> "JoinCredentials":
     """Exchange the invitation for the secret."""
-    from kvgossip.runtime.invitations.client import reach
+    from kvgossip.runtime.invitations.client import connect_to_inviter
     from kvgossip.runtime.startup import open_tls
     from kvgossip.security.tls.certificate import new_client_context
     from kvgossip.store.rocks.directory import check_directory
 
     check_directory(path)
-    belongs_to = _cluster_of_empty(path)
+    previous_cluster = _previous_cluster_name(path)
     _, tls = open_tls(settings, lambda name, fields: None)
-    there = reach(invitation, new_client_context() if tls is None else tls.client_context)
+    connection = connect_to_inviter(invitation, new_client_context() if tls is None else tls.client_context)
     try:
         for name, remedy in (
             (settings.cluster, "correct --cluster"),
-            (belongs_to, "use an empty --data-dir"),
+            (previous_cluster, "use an empty --data-dir"),
         ):
-            if name is not None and name != there.cluster:
+            if name is not None and name != connection.cluster:
                 raise CommandError(
-                    f"the invitation is for cluster {there.cluster}, but this node belongs to {name}:"
+                    f"the invitation is for cluster {connection.cluster}, but this node belongs to {name}:"
                     f" {remedy}",
                     ExitCode.USAGE,
                 )
-        return _take_in(path, there, settings.node)
+        return _redeem(path, connection, settings.node)
     finally:
-        there.close()
+        connection.close()
 
 
-def _take_in(path: Path, there: "Invited", node: str) -> "Welcome":
+def _redeem(path: Path, connection: "InvitationClient", node: str) -> "JoinCredentials":
     """A refusal is the last word. Otherwise the answer may be lost, and this directory must ask again."""
-    from kvgossip.runtime.invitations.client import NotReachedError
+    from kvgossip.runtime.invitations.client import InviterUnreachableError
     from kvgossip.security.invitation import InvitationError
     from kvgossip.store.rocks.files import APPLICANT
 
     try:
-        return there.take_in(_applicant(path), node)
-    except NotReachedError:
+        return connection.redeem(_applicant_id(path), node)
+    except InviterUnreachableError:
         raise
     except InvitationError:
         (path / APPLICANT).unlink()
         raise
 
 
-def _cluster_of_empty(path: Path) -> str | None:
+def _previous_cluster_name(path: Path) -> str | None:
     """The cluster to which a node belonged that was alone and without data; None if no node was there.
 
     Raises ``CommandError`` if the directory has something that would get into the other cluster.
@@ -166,22 +166,22 @@ def _cluster_of_empty(path: Path) -> str | None:
     from kvgossip.model.cluster_secret import ClusterSecret
     from kvgossip.node.membership.cluster_check import META_CLUSTER
     from kvgossip.node.membership.peer_registry import META_MEMBERS
-    from kvgossip.store.rocks.directory import holds_database
+    from kvgossip.store.rocks.directory import has_database
     from kvgossip.store.rocks.store import RocksStore
 
-    if not holds_database(path):
+    if not has_database(path):
         return None
     names: list[str] = []
 
     def find_digest_seed(store: RocksStore) -> int:
-        kept = store.get_meta(META_CLUSTER)
-        if kept is None:
+        stored = store.get_meta(META_CLUSTER)
+        if stored is None:
             return ClusterSecret.derive("").digest_seed
-        record = ClusterRecord.decode(kept)
+        record = ClusterRecord.decode(stored)
         names.append(record.name)
         return record.identity.digest_seed
 
-    store = RocksStore(path, find_digest_seed, keeps_lost_log=True)
+    store = RocksStore(path, find_digest_seed, keeps_data_loss_marker=True)
     try:
         if store.tree.root.row_count or next(iter(store.scan_meta(META_MEMBERS)), None) is not None:
             raise CommandError(
@@ -194,35 +194,35 @@ def _cluster_of_empty(path: Path) -> str | None:
     return names[0] if names else None
 
 
-def _applicant(path: Path) -> str:
+def _applicant_id(path: Path) -> str:
     """The applicant number of this directory, which is on the disk before anybody hears it."""
     from secrets import token_hex
 
-    from kvgossip.security.files import write_whole
-    from kvgossip.security.invitation import APPLICANT_BYTES, is_applicant
+    from kvgossip.security.files import write_atomically
+    from kvgossip.security.invitation import APPLICANT_ID_BYTES, is_applicant_id
     from kvgossip.store.rocks.files import APPLICANT
 
     with suppress(FileNotFoundError, UnicodeDecodeError):
-        drawn = (path / APPLICANT).read_text().strip()
-        if is_applicant(drawn):
-            return drawn
-    drawn = token_hex(APPLICANT_BYTES)
-    write_whole(path / APPLICANT, drawn.encode())
-    return drawn
+        applicant_id = (path / APPLICANT).read_text().strip()
+        if is_applicant_id(applicant_id):
+            return applicant_id
+    applicant_id = token_hex(APPLICANT_ID_BYTES)
+    write_atomically(path / APPLICANT, applicant_id.encode())
+    return applicant_id
 
 
-def _write_member(path: Path, welcome: "Welcome") -> None:
+def _save_membership(path: Path, welcome: "JoinCredentials") -> None:
     from kvgossip.runtime.secret_file import parse_secrets
-    from kvgossip.security.files import write_whole
+    from kvgossip.security.files import write_atomically
     from kvgossip.store.rocks.files import APPLICANT, JOINED, SECRET
 
     parse_secrets(welcome.secret)
-    write_whole(path / SECRET, welcome.secret)
+    write_atomically(path / SECRET, welcome.secret)
     lines = (
         "# Written when this node joined by invitation. Flags, variables and a --config file take"
         " precedence.",
         f"cluster = {json.dumps(welcome.cluster, ensure_ascii=False)}",
         f"seeds = {json.dumps(welcome.seeds, ensure_ascii=False)}",
     )
-    write_whole(path / JOINED, "".join(f"{line}\n" for line in lines).encode())
+    write_atomically(path / JOINED, "".join(f"{line}\n" for line in lines).encode())
     (path / APPLICANT).unlink()

@@ -13,23 +13,23 @@ from typing import TYPE_CHECKING
 from kvgossip.cli.flags.arguments import Commands, add_output
 from kvgossip.cli.host.account_file import (
     change_file,
+    describe_credentials,
+    describe_permissions,
     find_account,
-    known_account,
-    proofs_told,
-    read_accounts_of,
-    replace_proofs,
-    rights_told,
-    say,
+    load_account,
+    load_accounts,
+    print_result,
+    replace_credentials,
 )
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.cli.terminal.output import escape
 
 if TYPE_CHECKING:
     from kvgossip.model.permissions import Permission
-    from kvgossip.security.auth.accounts_file import Listed
+    from kvgossip.security.auth.accounts_file import AccountDefinition
 
-FILE = "accounts"
+DEFAULT_FILE = "accounts"
 """The file in the current folder that is meant if no setting names another one."""
 
 
@@ -48,7 +48,7 @@ def add_command(commands: Commands) -> None:
         epilog="example: kvgossip account add ada --write app/",
     )
     _add_name(add)
-    _add_rights(add)
+    _add_permission_flags(add)
     add.add_argument(
         "--token",
         dest="make_token",
@@ -66,7 +66,7 @@ def add_command(commands: Commands) -> None:
     )
     _add_name(password)
     _add_password_file(password)
-    _add_old(password, "password")
+    _add_rotation_flags(password, "password")
     _add_file(password)
     password.set_defaults(run=run_password)
     token = actions.add_parser(
@@ -78,7 +78,7 @@ def add_command(commands: Commands) -> None:
         epilog="example: kvgossip account token ci --keep-old",
     )
     _add_name(token)
-    _add_old(token, "token")
+    _add_rotation_flags(token, "token")
     _add_file(token)
     token.set_defaults(run=run_token)
     remove = actions.add_parser(
@@ -88,7 +88,7 @@ def add_command(commands: Commands) -> None:
         epilog="example: kvgossip account remove ada --write app/",
     )
     _add_name(remove)
-    _add_rights(remove)
+    _add_permission_flags(remove)
     _add_file(remove)
     remove.set_defaults(run=run_remove)
     listing = actions.add_parser(
@@ -105,14 +105,14 @@ def _add_name(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", metavar="NAME", help="the name of the account")
 
 
-def _add_rights(parser: argparse.ArgumentParser) -> None:
-    for act, what in (("read", "read"), ("write", "read and write")):
+def _add_permission_flags(parser: argparse.ArgumentParser) -> None:
+    for action, verb in (("read", "read"), ("write", "read and write")):
         parser.add_argument(
-            f"--{act}",
+            f"--{action}",
             metavar="PREFIX",
             nargs="?",
             action="append",
-            help=f"{what} keys that start with PREFIX, or all keys if it is omitted; may be repeated",
+            help=f"{verb} keys that start with PREFIX, or all keys if it is omitted; may be repeated",
         )
     parser.add_argument("--observe", action="store_true", help="view the state of the nodes and the cluster")
     parser.add_argument(
@@ -126,13 +126,13 @@ def _add_password_file(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _add_old(parser: argparse.ArgumentParser, proof: str) -> None:
+def _add_rotation_flags(parser: argparse.ArgumentParser, credential: str) -> None:
     old = parser.add_mutually_exclusive_group()
-    old.add_argument("--keep-old", action="store_true", help=f"keep the old {proof} valid too")
+    old.add_argument("--keep-old", action="store_true", help=f"keep the old {credential} valid too")
     old.add_argument(
         "--drop-old",
         action="store_true",
-        help=f"revoke all but the latest {proof}, without creating a new one",
+        help=f"revoke all but the latest {credential}, without creating a new one",
     )
 
 
@@ -143,47 +143,49 @@ def _add_file(parser: argparse.ArgumentParser) -> None:
         dest="accounts",
         metavar="FILE",
         type=Path,
-        default=Path(FILE),
-        help=f"the accounts file, as given to kvgossip serve (default: {FILE} in the current directory)",
+        default=Path(DEFAULT_FILE),
+        help=f"the accounts file, as given to kvgossip serve (default: {DEFAULT_FILE} in the current directory)",
     )
 
 
 def run_add(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.accounts_edit import with_account, with_lines
-    from kvgossip.security.auth.accounts_file import line_of
+    from kvgossip.security.auth.accounts_file import format_permission
 
-    path, name, rights = arguments.accounts, _name_of(arguments), _rights_of(arguments)
-    known = read_accounts_of(path).get(name)
-    if known is not None:
-        _check_adds_rights(arguments, rights)
-    token, proof = (None, "") if known is not None else _new_proof(arguments, name)
+    path, name, permissions = arguments.accounts, _name_of(arguments), _permissions_of(arguments)
+    existing = load_accounts(path).get(name)
+    if existing is not None:
+        _check_only_adds_permissions(arguments, permissions)
+    token, credential = (None, "") if existing is not None else _new_credential(arguments, name)
 
-    def edit(text: str, accounts: "dict[str, Listed]") -> str:
+    def edit(text: str, accounts: "dict[str, AccountDefinition]") -> str:
         account = accounts.get(name)
-        if (account is None) != (known is None):
+        if (account is None) != (existing is None):
             raise CommandError(f"{path} was changed concurrently, so nothing was written: try again")
         if account is None:
-            return with_account(text, name, [proof, *map(line_of, rights)])
-        new = [right for right in rights if right not in set(account.rights)]
-        return with_lines(text, account, [line_of(right) for right in new]) if new else text
+            return with_account(text, name, [credential, *map(format_permission, permissions)])
+        new = [permission for permission in permissions if permission not in set(account.permissions)]
+        return (
+            with_lines(text, account, [format_permission(permission) for permission in new]) if new else text
+        )
 
     is_new_file = not path.exists()
-    now = change_file(path, edit)[name]
+    updated = change_file(path, edit)[name]
     if is_new_file:
         flag = f"--accounts {quote(str(path.absolute()))}"
-        about = f"created {path}: a node started with {flag} accepts only the accounts in this file"
-        print(escape(about), file=sys.stderr)
-    say(f"{name} may {rights_told(now.rights)}", token)
+        message = f"created {path}: a node started with {flag} accepts only the accounts in this file"
+        print(escape(message), file=sys.stderr)
+    print_result(f"{name} may {describe_permissions(updated.permissions)}", token)
     return ExitCode.OK
 
 
 def run_password(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.host.password_prompt import ask_password
+    from kvgossip.cli.host.password_prompt import read_new_password
     from kvgossip.security.auth.accounts_file import PASSWORD, PASSWORDS_MAX
     from kvgossip.security.auth.password_hash import PasswordHash
 
     name = _name_of(arguments)
-    account = known_account(arguments.accounts, name)
+    account = load_account(arguments.accounts, name)
     if arguments.drop_old:
         if arguments.password_file is not None:
             raise CommandError(
@@ -195,10 +197,10 @@ def run_password(arguments: argparse.Namespace) -> ExitCode:
         raise CommandError(
             f"{name} already has {PASSWORDS_MAX} passwords: first revoke the old one with --drop-old"
         )
-    proof = PasswordHash.of(ask_password(name, arguments.password_file))
+    credential = PasswordHash.from_password(read_new_password(name, arguments.password_file))
     old = () if arguments.keep_old else account.passwords
-    replace_proofs(arguments.accounts, name, old=old, new=[f"{PASSWORD} {proof}"])
-    say(f"{name} has a new password{'; the old one works too' if arguments.keep_old else ''}")
+    replace_credentials(arguments.accounts, name, old=old, new=[f"{PASSWORD} {credential}"])
+    print_result(f"{name} has a new password{'; the old one works too' if arguments.keep_old else ''}")
     return ExitCode.OK
 
 
@@ -207,7 +209,7 @@ def run_token(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.password_hash import make_token, token_hash
 
     name = _name_of(arguments)
-    account = known_account(arguments.accounts, name)
+    account = load_account(arguments.accounts, name)
     if arguments.drop_old:
         return _drop_old(arguments.accounts, account, TOKEN, account.tokens)
     if arguments.keep_old and len(account.tokens) >= TOKENS_MAX:
@@ -216,50 +218,54 @@ def run_token(arguments: argparse.Namespace) -> ExitCode:
         )
     token = make_token()
     old = () if arguments.keep_old else account.tokens
-    replace_proofs(arguments.accounts, name, old=old, new=[f"{TOKEN} {token_hash(token)}"])
-    say(f"{name} has a new token{'; the old ones work too' if arguments.keep_old else ''}", token)
+    replace_credentials(arguments.accounts, name, old=old, new=[f"{TOKEN} {token_hash(token)}"])
+    print_result(f"{name} has a new token{'; the old ones work too' if arguments.keep_old else ''}", token)
     return ExitCode.OK
 
 
 def run_remove(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.model.permissions import Act
+    from kvgossip.model.permissions import Action
     from kvgossip.security.auth.accounts_edit import with_lines, without_account
-    from kvgossip.security.auth.accounts_file import parse_right
+    from kvgossip.security.auth.accounts_file import parse_permission
 
-    path, name, rights = arguments.accounts, _name_of(arguments), _rights_of(arguments)
+    path, name, permissions = arguments.accounts, _name_of(arguments), _permissions_of(arguments)
 
-    def edit(text: str, accounts: "dict[str, Listed]") -> str:
+    def edit(text: str, accounts: "dict[str, AccountDefinition]") -> str:
         account = find_account(accounts, path, name)
-        if not rights:
+        if not permissions:
             if len(accounts) == 1:
                 raise CommandError(
                     f"{name} is the only account, and nodes reject an accounts file without any: add another"
                     " account first, or start the node without --accounts"
                 )
             return without_account(text, account)
-        for right in rights:
-            if right not in set(account.rights):
+        for permission in permissions:
+            if permission not in set(account.permissions):
                 raise CommandError(
-                    f"{name} does not have the permission {rights_told([right])!r}; {name} may"
-                    f" {rights_told(account.rights)}",
+                    f"{name} does not have the permission {describe_permissions([permission])!r}; {name} may"
+                    f" {describe_permissions(account.permissions)}",
                     ExitCode.NOT_FOUND,
                 )
         return with_lines(
             text,
             account,
             [],
-            in_place_of=lambda line: line.split()[0] in tuple(Act) and parse_right(line) in rights,
+            replaces=lambda line: line.split()[0] in tuple(Action) and parse_permission(line) in permissions,
         )
 
-    now = change_file(path, edit)
-    say(f"{name} may {rights_told(now[name].rights)}" if name in now else f"removed {name}")
+    updated = change_file(path, edit)
+    print_result(
+        f"{name} may {describe_permissions(updated[name].permissions)}"
+        if name in updated
+        else f"removed {name}"
+    )
     return ExitCode.OK
 
 
 def run_list(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.terminal.output import print_json, print_rows
 
-    accounts = read_accounts_of(arguments.accounts, may_be_missing=False).values()
+    accounts = load_accounts(arguments.accounts, may_be_missing=False).values()
     if arguments.output == "json":
         print_json(
             [
@@ -267,23 +273,28 @@ def run_list(arguments: argparse.Namespace) -> ExitCode:
                     "name": account.name,
                     "passwords": len(account.passwords),
                     "tokens": len(account.tokens),
-                    "rights": [str(right) for right in account.rights],
+                    "rights": [str(permission) for permission in account.permissions],
                 }
                 for account in accounts
             ]
         )
         return ExitCode.OK
-    rows = [(account.name, proofs_told(account), rights_told(account.rights)) for account in accounts]
+    rows = [
+        (account.name, describe_credentials(account), describe_permissions(account.permissions))
+        for account in accounts
+    ]
     print_rows(arguments.output, ("NAME", "CREDENTIALS", "PERMISSIONS"), rows)
     return ExitCode.OK
 
 
-def _drop_old(path: Path, account: "Listed", word: str, proofs: tuple[str, ...]) -> ExitCode:
+def _drop_old(
+    path: Path, account: "AccountDefinition", credential_type: str, credentials: tuple[str, ...]
+) -> ExitCode:
     """End all passwords or tokens but the latest, which is the last one in the file."""
-    old = proofs[:-1]
+    old = credentials[:-1]
     if old:
-        replace_proofs(path, account.name, old=old, new=[])
-    say(f"revoked {counted(len(old), 'old ' + word)} of {account.name}")
+        replace_credentials(path, account.name, old=old, new=[])
+    print_result(f"revoked {pluralize(len(old), 'old ' + credential_type)} of {account.name}")
     return ExitCode.OK
 
 
@@ -299,43 +310,43 @@ def _name_of(arguments: argparse.Namespace) -> str:
         raise CommandError(str(error), ExitCode.USAGE) from None
 
 
-def _rights_of(arguments: argparse.Namespace) -> "list[Permission]":
-    from kvgossip.model.permissions import Act, Permission
+def _permissions_of(arguments: argparse.Namespace) -> "list[Permission]":
+    from kvgossip.model.permissions import Action, Permission
 
-    rights = []
-    for act, prefixes in ((Act.READ, arguments.read), (Act.WRITE, arguments.write)):
+    permissions = []
+    for action, prefixes in ((Action.READ, arguments.read), (Action.WRITE, arguments.write)):
         for prefix in prefixes or ():
             if prefix == "":  # such as a variable that is not set
                 raise CommandError(
-                    f"the prefix after --{act} is empty: for all keys, use --{act} without a prefix",
+                    f"the prefix after --{action} is empty: for all keys, use --{action} without a prefix",
                     ExitCode.USAGE,
                 )
-            rights.append(Permission(act, prefix or ""))
+            permissions.append(Permission(action, prefix or ""))
     if arguments.observe:
-        rights.append(Permission(Act.OBSERVE))
+        permissions.append(Permission(Action.OBSERVE))
     if arguments.operate:
-        rights.append(Permission(Act.OPERATE))
-    return list(dict.fromkeys(rights))
+        permissions.append(Permission(Action.OPERATE))
+    return list(dict.fromkeys(permissions))
 
 
-def _check_adds_rights(arguments: argparse.Namespace, rights: "list[Permission]") -> None:
+def _check_only_adds_permissions(arguments: argparse.Namespace, permissions: "list[Permission]") -> None:
     """What to say to those who add an account that is there."""
     name = arguments.name
-    for word, is_wanted in (
+    for credential_type, is_requested in (
         ("token", arguments.make_token),
-        ("password", arguments.password_file is not None or not rights),
+        ("password", arguments.password_file is not None or not permissions),
     ):
-        if is_wanted:
+        if is_requested:
             raise CommandError(
-                f"{name} already exists: `kvgossip account {word} {quote(name)}` gives it a new {word}, and"
+                f"{name} already exists: `kvgossip account {credential_type} {quote(name)}` gives it a new {credential_type}, and"
                 " `kvgossip account add` with --read, --write, --observe or --operate grants it more"
                 " permissions"
             )
 
 
-def _new_proof(arguments: argparse.Namespace, name: str) -> tuple[str | None, str]:
+def _new_credential(arguments: argparse.Namespace, name: str) -> tuple[str | None, str]:
     """A new token, if one is wanted, and the line of the token or the password."""
-    from kvgossip.cli.host.password_prompt import ask_password
+    from kvgossip.cli.host.password_prompt import read_new_password
     from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN
     from kvgossip.security.auth.password_hash import PasswordHash, make_token, token_hash
 
@@ -346,4 +357,4 @@ def _new_proof(arguments: argparse.Namespace, name: str) -> tuple[str | None, st
             )
         token = make_token()
         return token, f"{TOKEN} {token_hash(token)}"
-    return None, f"{PASSWORD} {PasswordHash.of(ask_password(name, arguments.password_file))}"
+    return None, f"{PASSWORD} {PasswordHash.from_password(read_new_password(name, arguments.password_file))}"

@@ -9,13 +9,13 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from kvgossip.model.permissions import Permission
-    from kvgossip.security.auth.accounts_file import Listed
+    from kvgossip.security.auth.accounts_file import AccountDefinition
 
-Edit = Callable[[str, "dict[str, Listed]"], str]
+Edit = Callable[[str, "dict[str, AccountDefinition]"], str]
 """Makes another text of that of the file, which has these accounts. May raise ``CommandError``."""
 
 
-def read_accounts_of(path: Path, *, may_be_missing: bool = True) -> "dict[str, Listed]":
+def load_accounts(path: Path, *, may_be_missing: bool = True) -> "dict[str, AccountDefinition]":
     """The accounts by their names. Raises ``CommandError``."""
     from kvgossip.security.auth.accounts_file import AccountsError, parse_accounts, read_text
 
@@ -27,12 +27,12 @@ def read_accounts_of(path: Path, *, may_be_missing: bool = True) -> "dict[str, L
         raise CommandError(str(error)) from None
 
 
-def known_account(path: Path, name: str) -> "Listed":
+def load_account(path: Path, name: str) -> "AccountDefinition":
     """Raises ``CommandError`` if there is no such account."""
-    return find_account(read_accounts_of(path, may_be_missing=False), path, name)
+    return find_account(load_accounts(path, may_be_missing=False), path, name)
 
 
-def find_account(accounts: "dict[str, Listed]", path: Path, name: str) -> "Listed":
+def find_account(accounts: "dict[str, AccountDefinition]", path: Path, name: str) -> "AccountDefinition":
     if name not in accounts:
         raise CommandError(
             f"{path} has no account {name}: `kvgossip account list` shows all accounts", ExitCode.NOT_FOUND
@@ -40,21 +40,21 @@ def find_account(accounts: "dict[str, Listed]", path: Path, name: str) -> "Liste
     return accounts[name]
 
 
-def change_file(path: Path, edit: Edit) -> "dict[str, Listed]":
+def change_file(path: Path, edit: Edit) -> "dict[str, AccountDefinition]":
     """Write the file as ``edit`` wants it. Returns the accounts that it has then. Raises ``CommandError``."""
     from errno import EBUSY, EPERM
 
-    from kvgossip.security.auth.accounts_edit import NEW_FILE
+    from kvgossip.security.auth.accounts_edit import NEW_FILE_HEADER
     from kvgossip.security.auth.accounts_file import AccountsError, parse_accounts, read_text
-    from kvgossip.security.files import locked, write_whole
+    from kvgossip.security.files import locked, write_atomically
 
     try:
         with locked(path):
-            text = read_text(path) if path.exists() else NEW_FILE
+            text = read_text(path) if path.exists() else NEW_FILE_HEADER
             changed = edit(text, parse_accounts(text, path))
             accounts = parse_accounts(changed, path)
             if changed != text:
-                write_whole(path, changed.encode())
+                write_atomically(path, changed.encode())
             return accounts
     except AccountsError as error:
         raise CommandError(str(error)) from None
@@ -66,36 +66,41 @@ def change_file(path: Path, edit: Edit) -> "dict[str, Listed]":
         raise CommandError(f"{path} cannot be written: {error.strerror}{remedy}") from None
 
 
-def replace_proofs(path: Path, name: str, *, old: Iterable[str], new: list[str]) -> None:
+def replace_credentials(path: Path, name: str, *, old: Iterable[str], new: list[str]) -> None:
     """Write the lines of new passwords or tokens in place of old ones, which are named by their hashes."""
     from kvgossip.security.auth.accounts_edit import with_lines
 
-    gone = set(old)
+    revoked = set(old)
 
-    def edit(text: str, accounts: "dict[str, Listed]") -> str:
+    def edit(text: str, accounts: "dict[str, AccountDefinition]") -> str:
         account = find_account(accounts, path, name)
-        return with_lines(text, account, new, in_place_of=lambda line: line.split()[-1] in gone)
+        return with_lines(text, account, new, replaces=lambda line: line.split()[-1] in revoked)
 
     change_file(path, edit)
 
 
-def rights_told(rights: "Iterable[Permission]") -> str:
-    from kvgossip.model.permissions import Act
+def describe_permissions(permissions: "Iterable[Permission]") -> str:
+    from kvgossip.model.permissions import Action
 
-    told = [
-        f"{right} all keys" if right.act in (Act.READ, Act.WRITE) and not right.prefix else str(right)
-        for right in rights
+    descriptions = [
+        f"{permission} all keys"
+        if permission.action in (Action.READ, Action.WRITE) and not permission.prefix
+        else str(permission)
+        for permission in permissions
     ]
-    return ", ".join(told) or "do nothing yet: grant permissions with --read, --write, --observe or --operate"
+    return (
+        ", ".join(descriptions)
+        or "do nothing yet: grant permissions with --read, --write, --observe or --operate"
+    )
 
 
-def proofs_told(account: "Listed") -> str:
+def describe_credentials(account: "AccountDefinition") -> str:
     counts = ((len(account.passwords), "password"), (len(account.tokens), "token"))
-    told = [word if count == 1 else f"{count} {word}s" for count, word in counts if count]
-    return ", ".join(told) or "nothing: locked"
+    descriptions = [word if count == 1 else f"{count} {word}s" for count, word in counts if count]
+    return ", ".join(descriptions) or "nothing: locked"
 
 
-def say(text: str, token: str | None = None) -> None:
+def print_result(text: str, token: str | None = None) -> None:
     """Print what was done, and a token alone on stdout, so that a script can take it."""
     from kvgossip.cli.terminal.output import escape
 

@@ -15,156 +15,164 @@ from typing import NamedTuple, TypeVar
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.security.files import replace_lone_cr
 from kvgossip.security.tls.certificate_authority import (
-    NODE_LIFE,
-    THIS_MACHINE,
-    Authority,
-    Key,
-    NotMadeError,
-    certificate_file,
-    key_file,
+    LOOPBACK_NAMES,
+    NODE_VALIDITY,
+    CertificateAuthority,
+    IssuanceError,
+    PrivateKey,
+    certificate_to_pem,
+    key_to_pem,
     load_certificate,
     load_key,
     make_key,
-    names_in,
+    subject_alt_names,
 )
 
 T = TypeVar("T")
-AUTHORITY = "ca"
-_OWNER_ALONE, _EVERYBODY = 0o600, 0o644
+CA_NAME = "ca"
+_PRIVATE_MODE, _PUBLIC_MODE = 0o600, 0o644
 
 
-class Wanted(NamedTuple):
+class NodeNames(NamedTuple):
     """A node, by its argument."""
 
     name: str
     """That of its files, and the first in its certificate."""
-    others: tuple[str, ...]
+    alternative_names: tuple[str, ...]
 
 
-def make(folder: Path, nodes: list[Wanted], now: datetime) -> None:
+def create_missing(directory: Path, nodes: list[NodeNames], now: datetime) -> None:
     """Make what is missing, and say how to use it. Raises ``CommandError``."""
-    kept = [wanted for wanted in nodes if _is_made(folder, wanted)]
+    existing = [node for node in nodes if _has_certificate(directory, node)]
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise _refusal(folder, error) from None
-    authority = _authority(folder, now)
-    for wanted in nodes:
-        if wanted in kept:
-            print(f"{folder / wanted.name}.pem already exists, and was left unchanged")
+        raise _file_error(directory, error) from None
+    authority = _load_or_create_ca(directory, now)
+    for node in nodes:
+        if node in existing:
+            print(f"{directory / node.name}.pem already exists, and was left unchanged")
             continue
-        key = _key(folder, wanted.name)
+        key = _load_or_create_key(directory, node.name)
         try:
-            made = authority.sign(key, _names(wanted), now)
-        except NotMadeError as error:
-            raise CommandError(f"{folder / AUTHORITY}.pem: {error}; extend it with --renew") from None
-        _write(folder / f"{wanted.name}.pem", certificate_file(made), _EVERYBODY)
-        print(f"{folder / wanted.name}.pem, .key: valid until {made.not_valid_after_utc:%Y-%m-%d}")
-    _explain(folder, nodes[0].name)
+            certificate = authority.sign(key, _names(node), now)
+        except IssuanceError as error:
+            raise CommandError(f"{directory / CA_NAME}.pem: {error}; extend it with --renew") from None
+        _write(directory / f"{node.name}.pem", certificate_to_pem(certificate), _PUBLIC_MODE)
+        print(f"{directory / node.name}.pem, .key: valid until {certificate.not_valid_after_utc:%Y-%m-%d}")
+    _print_usage(directory, nodes[0].name)
 
 
-def renew(folder: Path, nodes: list[Wanted], now: datetime) -> None:
+def renew(directory: Path, nodes: list[NodeNames], now: datetime) -> None:
     """Make the certificates of these nodes anew, or of all if none is named. Raises ``CommandError``."""
-    nodes = nodes or _all_in(folder)
+    nodes = nodes or _nodes_in(directory)
     if not nodes:
         raise CommandError(
-            f"{folder} has no node certificate: create one with kvgossip certs {quote(str(folder))} n1"
+            f"{directory} has no node certificate: create one with kvgossip certs {quote(str(directory))} n1"
         )
-    found = {wanted: names_in(_load(folder / f"{wanted.name}.pem", load_certificate)) for wanted in nodes}
-    keys = {wanted: _load(folder / f"{wanted.name}.key", load_key) for wanted in nodes}
-    authority = _existing_authority(folder)
-    if authority.certificate.not_valid_after_utc < now + NODE_LIFE:
+    current_names = {
+        node: subject_alt_names(_load(directory / f"{node.name}.pem", load_certificate)) for node in nodes
+    }
+    keys = {node: _load(directory / f"{node.name}.key", load_key) for node in nodes}
+    authority = _load_ca(directory)
+    if authority.certificate.not_valid_after_utc < now + NODE_VALIDITY:
         authority = authority.renewed(now)
-        _replace(folder / f"{AUTHORITY}.pem", certificate_file(authority.certificate))
+        _replace(directory / f"{CA_NAME}.pem", certificate_to_pem(authority.certificate))
         print(
-            f"{folder}/ca.pem was renewed too: distribute it to all nodes and clients before the old one"
+            f"{directory}/ca.pem was renewed too: distribute it to all nodes and clients before the old one"
             " expires"
         )
-    for wanted, names in found.items():
-        made = authority.sign(keys[wanted], _names(wanted) if wanted.others else names, now)
-        _replace(folder / f"{wanted.name}.pem", certificate_file(made))
-        print(f"{folder / wanted.name}.pem: valid until {made.not_valid_after_utc:%Y-%m-%d}")
+    for node, names in current_names.items():
+        certificate = authority.sign(keys[node], _names(node) if node.alternative_names else names, now)
+        _replace(directory / f"{node.name}.pem", certificate_to_pem(certificate))
+        print(f"{directory / node.name}.pem: valid until {certificate.not_valid_after_utc:%Y-%m-%d}")
     print("\nCopy each certificate to its node. A running node reloads it automatically.")
 
 
-def _explain(folder: Path, name: str) -> None:
-    cert, key, ca = (quote(str(folder / file)) for file in (f"{name}.pem", f"{name}.key", "ca.pem"))
-    url = quote(f"https://{_in_url(name)}:7700")
+def _print_usage(directory: Path, name: str) -> None:
+    cert, key, ca = (quote(str(directory / file)) for file in (f"{name}.pem", f"{name}.key", "ca.pem"))
+    url = quote(f"https://{_url_host(name)}:7700")
     print(
         f"\nOn {name}: kvgossip serve --tls-cert {cert} --tls-key {key} --tls-ca {ca} …"
         f"\nAs a client: kvgossip status --url {url} --ca-file {ca}"
-        f"\nNo node needs {folder}/ca.key: keep it where nobody else can read it."
+        f"\nNo node needs {directory}/ca.key: keep it where nobody else can read it."
     )
 
 
-def _names(wanted: Wanted) -> tuple[str, ...]:
-    return tuple(dict.fromkeys((wanted.name, *wanted.others, *THIS_MACHINE)))
+def _names(node: NodeNames) -> tuple[str, ...]:
+    return tuple(dict.fromkeys((node.name, *node.alternative_names, *LOOPBACK_NAMES)))
 
 
-def _in_url(name: str) -> str:
+def _url_host(name: str) -> str:
     return f"[{name}]" if ":" in name else name
 
 
-def _all_in(folder: Path) -> list[Wanted]:
+def _nodes_in(directory: Path) -> list[NodeNames]:
     """Every node whose certificate and key are in ``folder``."""
-    found = sorted(path.stem for path in folder.glob("*.pem") if path.with_name(f"{path.stem}.key").exists())
-    return [Wanted(name, ()) for name in found if name != AUTHORITY]
+    names = sorted(
+        path.stem for path in directory.glob("*.pem") if path.with_name(f"{path.stem}.key").exists()
+    )
+    return [NodeNames(name, ()) for name in names if name != CA_NAME]
 
 
-def _is_made(folder: Path, wanted: Wanted) -> bool:
+def _has_certificate(directory: Path, node: NodeNames) -> bool:
     """Raises ``CommandError`` if there is a certificate, but without a name that is wanted now."""
-    if not (folder / f"{wanted.name}.pem").exists():
+    if not (directory / f"{node.name}.pem").exists():
         return False
-    missing = set(_names(wanted)) - set(names_in(_load(folder / f"{wanted.name}.pem", load_certificate)))
+    missing = set(_names(node)) - set(
+        subject_alt_names(_load(directory / f"{node.name}.pem", load_certificate))
+    )
     if missing:
         raise CommandError(
-            f"{folder / wanted.name}.pem already exists, but lacks the name {min(missing)}: --renew reissues"
+            f"{directory / node.name}.pem already exists, but lacks the name {min(missing)}: --renew reissues"
             " it with the names that you give"
         )
     return True
 
 
-def _authority(folder: Path, now: datetime) -> Authority:
+def _load_or_create_ca(directory: Path, now: datetime) -> CertificateAuthority:
     """The one in ``folder``, or a new one."""
-    path = folder / f"{AUTHORITY}.pem"
+    path = directory / f"{CA_NAME}.pem"
     if path.exists():
-        return _existing_authority(folder)
-    made = Authority.make(_key(folder, AUTHORITY), now)
-    _write(path, certificate_file(made.certificate), _EVERYBODY)
-    print(f"{path}, .key: the CA, valid until {made.certificate.not_valid_after_utc:%Y-%m-%d}")
-    return made
+        return _load_ca(directory)
+    authority = CertificateAuthority.create(_load_or_create_key(directory, CA_NAME), now)
+    _write(path, certificate_to_pem(authority.certificate), _PUBLIC_MODE)
+    print(f"{path}, .key: the CA, valid until {authority.certificate.not_valid_after_utc:%Y-%m-%d}")
+    return authority
 
 
-def _existing_authority(folder: Path) -> Authority:
-    certificate, key = (_read(folder / f"{AUTHORITY}{suffix}") for suffix in (".pem", ".key"))
+def _load_ca(directory: Path) -> CertificateAuthority:
+    certificate, key = (_read(directory / f"{CA_NAME}{suffix}") for suffix in (".pem", ".key"))
     try:
-        return Authority.load(certificate, key)
-    except NotMadeError as error:
-        raise CommandError(f"{folder / AUTHORITY}.pem and .key cannot be used for signing: {error}") from None
+        return CertificateAuthority.load(certificate, key)
+    except IssuanceError as error:
+        raise CommandError(
+            f"{directory / CA_NAME}.pem and .key cannot be used for signing: {error}"
+        ) from None
 
 
 def _load(path: Path, load: Callable[[bytes], T]) -> T:
     try:
         return load(_read(path))
-    except NotMadeError as error:
+    except IssuanceError as error:
         raise CommandError(f"{path}: {error}") from None
 
 
-def _key(folder: Path, name: str) -> Key:
+def _load_or_create_key(directory: Path, name: str) -> PrivateKey:
     """The one in ``folder``, which a run that was interrupted may have left, or a new one."""
-    path = folder / f"{name}.key"
+    path = directory / f"{name}.key"
     if path.exists():
         return _load(path, load_key)
-    made = make_key()
-    _write(path, key_file(made), _OWNER_ALONE)
-    return made
+    key = make_key()
+    _write(path, key_to_pem(key), _PRIVATE_MODE)
+    return key
 
 
 def _read(path: Path) -> bytes:
     try:
         return replace_lone_cr(path.read_bytes())
     except OSError as error:
-        raise _refusal(path, error) from None
+        raise _file_error(path, error) from None
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
@@ -173,7 +181,7 @@ def _write(path: Path, content: bytes, mode: int) -> None:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(content)
     except OSError as error:
-        raise _refusal(path, error) from None
+        raise _file_error(path, error) from None
 
 
 def _replace(path: Path, content: bytes) -> None:
@@ -181,17 +189,17 @@ def _replace(path: Path, content: bytes) -> None:
     new = path.with_name(f".{path.name}.new")
     with suppress(FileNotFoundError):
         new.unlink()
-    _write(new, content, _EVERYBODY)
+    _write(new, content, _PUBLIC_MODE)
     try:
         new.replace(path)
     except OSError as error:
-        raise _refusal(path, error) from None
+        raise _file_error(path, error) from None
 
 
-def _refusal(path: Path, error: OSError) -> CommandError:
+def _file_error(path: Path, error: OSError) -> CommandError:
     remedy = ""
     if isinstance(error, FileNotFoundError) and path.suffix == ".key":
         remedy = f"; restore it, or remove {path.with_suffix('.pem')} too and recreate both without --renew"
-        if path.stem == AUTHORITY:
+        if path.stem == CA_NAME:
             remedy = "; restore it, or create a new CA in another directory"
     return CommandError(f"{path}: {error.strerror}{remedy}")

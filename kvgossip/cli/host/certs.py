@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvgossip.cli.flags.arguments import Commands, several
+from kvgossip.cli.flags.arguments import Commands, comma_separated
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
-    from kvgossip.cli.host.certificate_folder import Wanted
+    from kvgossip.cli.host.certificate_folder import NodeNames
 
 
 def add_command(commands: Commands) -> None:
@@ -24,7 +24,11 @@ def add_command(commands: Commands) -> None:
     )
     parser.add_argument("dir", metavar="DIR", type=Path, help="the directory for the certificates and keys")
     parser.add_argument(
-        "nodes", metavar="NODE", nargs="*", type=_wanted, help="the host name or IP address of a node"
+        "nodes",
+        metavar="NODE",
+        nargs="*",
+        type=_parse_node_names,
+        help="the host name or IP address of a node",
     )
     parser.add_argument(
         "--renew",
@@ -36,27 +40,27 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.host.certificate_folder import make, renew
+    from kvgossip.cli.host.certificate_folder import create_missing, renew
 
     if not arguments.renew and not arguments.nodes:
         raise CommandError("name at least one node, as in `kvgossip certs tls n1 n2 n3`", ExitCode.USAGE)
-    (renew if arguments.renew else make)(arguments.dir, arguments.nodes, datetime.now(UTC))
+    (renew if arguments.renew else create_missing)(arguments.dir, arguments.nodes, datetime.now(UTC))
     return ExitCode.OK
 
 
-def _wanted(text: str) -> "Wanted":
+def _parse_node_names(text: str) -> "NodeNames":
     """``n1`` or ``n1=n1.example,10.0.0.5``."""
-    from kvgossip.cli.host.certificate_folder import AUTHORITY, Wanted
-    from kvgossip.security.tls.certificate_authority import NotMadeError, written_name
+    from kvgossip.cli.host.certificate_folder import CA_NAME, NodeNames
+    from kvgossip.security.tls.certificate_authority import IssuanceError, canonical_name
 
     name, _, rest = text.partition("=")
     if "," in name:
         raise argparse.ArgumentTypeError(f"{text!r}: separate nodes with spaces, as in `n1 n2 n3`")
     if name.startswith("*"):
         raise argparse.ArgumentTypeError(f"{text!r} cannot be used as a file name: add one, as in n1={text}")
-    if name.lower() == AUTHORITY:
+    if name.lower() == CA_NAME:
         raise argparse.ArgumentTypeError(f"{name!r} is reserved for the CA's files: write n1={name}")
     try:
-        return Wanted(written_name(name), tuple(map(written_name, several(rest))))
-    except NotMadeError as error:
+        return NodeNames(canonical_name(name), tuple(map(canonical_name, comma_separated(rest))))
+    except IssuanceError as error:
         raise argparse.ArgumentTypeError(f"{error}: write it without a scheme and a port") from None

@@ -30,18 +30,20 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
 
     client = Client(arguments.url)
-    begun = client.request("POST", "/v1/compact").check(202)
-    number, busy_s = begun.json()["number"], time.monotonic()
-    while time.monotonic() < busy_s + IDLE_S_MAX:
-        state = client.expect("GET", "/v1/compact")
+    response = client.request("POST", "/v1/compact").check(202)
+    compaction_number, last_active_s = response.json()["number"], time.monotonic()
+    while time.monotonic() < last_active_s + IDLE_S_MAX:
+        state = client.request_json("GET", "/v1/compact")
         match state["last"]:
-            case {"number": int(ended), "error": str(error)} if ended >= number:
+            case {"number": int(finished_number), "error": str(error)} if (
+                finished_number >= compaction_number
+            ):
                 raise CommandError(error)
-            case {"number": int(ended), "freed_bytes": int(freed), "disk_bytes": int(left)}:
-                if ended >= number:
-                    print(f"{freed:,} bytes freed; the data takes {left:,} bytes")
+            case {"number": int(finished_number), "freed_bytes": int(freed), "disk_bytes": int(disk_bytes)}:
+                if finished_number >= compaction_number:
+                    print(f"{freed:,} bytes freed; the data takes {disk_bytes:,} bytes")
                     return ExitCode.OK
         if state["running"]:
-            busy_s = time.monotonic()
+            last_active_s = time.monotonic()
         time.sleep(POLL_S)
     raise CommandError("the node restarted before the compaction finished: try again")

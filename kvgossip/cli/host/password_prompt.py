@@ -7,46 +7,46 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 _BYTES_MAX = 8_192
 
 
-def ask_password(name: str, file: str | None) -> str:
+def read_new_password(name: str, file: str | None) -> str:
     """The password that account ``name`` is to have. ``file`` may be ``-`` for stdin; None asks a person.
 
     If stdin is no terminal, nobody can be asked, and it has the password. Raises ``CommandError``.
     """
-    from kvgossip.security.auth.password_hash import ProofError, check_password
+    from kvgossip.security.auth.password_hash import CredentialFormatError, check_password
 
-    password = _typed(name) if file is None and sys.stdin.isatty() else _read(file or "-")
+    password = _prompt(name) if file is None and sys.stdin.isatty() else _read(file or "-")
     try:
         check_password(password)
-    except ProofError as error:
+    except CredentialFormatError as error:
         raise CommandError(f"{error}; nothing was changed", ExitCode.USAGE) from None
     return password
 
 
-def _typed(name: str) -> str:
+def _prompt(name: str) -> str:
     from getpass import getpass
 
     try:
         password = getpass(f"New password for {name}: ")
-        again = getpass("Repeat the password: ")
+        confirmation = getpass("Repeat the password: ")
     except EOFError:
         raise CommandError("no password was entered; nothing was changed", ExitCode.USAGE) from None
-    if password != again:
+    if password != confirmation:
         raise CommandError("the two passwords differ; nothing was changed", ExitCode.USAGE)
     return password
 
 
 def _read(file: str) -> str:
     """The only line of a file, as people save it."""
-    from kvgossip.cli.files.input_file import opened
-    from kvgossip.client.nodes.text_encoding import text_start
+    from kvgossip.cli.files.input_file import open_input
+    from kvgossip.client.nodes.text_encoding import utf8_start_offset
 
     name = "stdin" if file == "-" else file
-    with opened(file) as source:
+    with open_input(file) as source:
         content = source.read(_BYTES_MAX + 1)
     if not content:
         raise CommandError(f"{name} has no password: give one, or use --token for a program", ExitCode.USAGE)
     try:
-        text = content[text_start(name, content) :].decode()
+        text = content[utf8_start_offset(name, content) :].decode()
     except UnicodeDecodeError:
         raise CommandError(f"{name} is not UTF-8: save it as UTF-8", ExitCode.USAGE) from None
     lines = text.removesuffix("\n").removesuffix("\r").replace("\r", "\n").split("\n")

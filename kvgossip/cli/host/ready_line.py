@@ -12,7 +12,7 @@ from kvgossip.cli.terminal.stdout import StdoutError
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.node import Node
 
-PATIENCE_S = 3.0
+NOTICE_DELAY_S = 3.0
 """How long the first line waits for a node that is about to serve."""
 _POLL_S = 0.05
 
@@ -20,28 +20,30 @@ _POLL_S = 0.05
 async def print_when_ready(node: Node, redis: Endpoint | None) -> None:
     """Returns when the last line is printed."""
     loop = asyncio.get_running_loop()
-    told_s = loop.time() + PATIENCE_S
-    is_told = False
+    notice_at_s = loop.time() + NOTICE_DELAY_S
+    has_printed_notice = False
     while node.replica.is_catching_up:
-        if not is_told and loop.time() >= told_s:
+        if not has_printed_notice and loop.time() >= notice_at_s:
             _print(node, redis, f"is not serving yet, because it {node.replica.why_incomplete}")
-            is_told = True
+            has_printed_notice = True
         await asyncio.sleep(_POLL_S)
-    takes_writes = node.replica.read_only_because is None
-    state = "is ready" if takes_writes else "serves reads but rejects writes (see kvgossip status)"
+    accepts_writes = node.replica.read_only_because is None
+    state = "is ready" if accepts_writes else "serves reads but rejects writes (see kvgossip status)"
     _print(node, redis, state)
 
 
 def _print(node: Node, redis: Endpoint | None, state: str) -> None:
     settings = node.settings
-    me = node.replica.members(node.now())[0].member
+    local_member = node.replica.members(node.now())[0].member
     scheme = "http" if settings.tls_cert is None else "https"
-    kept = "memory only" if settings.data_dir is None else os.path.abspath(settings.data_dir)
-    if settings.data_dir is not None and me.generation == 1:
-        kept += ", which is new"  # who has started it in the wrong place sees that here
-    also = "" if redis is None else f", Redis protocol {'redis' if scheme == 'http' else 'rediss'}://{redis}"
+    data_location = "memory only" if settings.data_dir is None else os.path.abspath(settings.data_dir)
+    if settings.data_dir is not None and local_member.generation == 1:
+        data_location += ", which is new"  # who has started it in the wrong place sees that here
+    redis_address = (
+        "" if redis is None else f", Redis protocol {'redis' if scheme == 'http' else 'rediss'}://{redis}"
+    )
     with suppress(StdoutError):  # the node keeps serving, and the failure is reported when it exits
         print(
-            f"{settings.node} {state}: API {scheme}://{me.api}{also}, peers {me.peer}, data {kept}",
+            f"{settings.node} {state}: API {scheme}://{local_member.api}{redis_address}, peers {local_member.peer}, data {data_location}",
             flush=True,
         )

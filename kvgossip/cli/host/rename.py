@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvgossip.cli.flags.arguments import Commands
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 
 
 def add_command(commands: Commands) -> None:
@@ -30,11 +30,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.model.cluster_identity import ClusterRecord
     from kvgossip.node.membership.cluster_check import META_CLUSTER
     from kvgossip.node.membership.peer_registry import META_MEMBERS
-    from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
-    from kvgossip.node.write_path.writer_id import META_WRITER, without_place
+    from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+    from kvgossip.node.write_path.writer_id import META_WRITER, without_location
     from kvgossip.runtime.settings import Settings, SettingsError
     from kvgossip.store.interface import Batch
-    from kvgossip.store.rocks.directory import holds_database
+    from kvgossip.store.rocks.directory import has_database
     from kvgossip.store.rocks.files import JOINED
     from kvgossip.store.rocks.store import RocksStore
 
@@ -43,42 +43,42 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         Settings(cluster=name)
     except SettingsError as error:
         raise CommandError(str(error), ExitCode.USAGE) from None
-    found: list[ClusterRecord] = []
+    records: list[ClusterRecord] = []
 
     def find_digest_seed(store: RocksStore) -> int:
-        kept = store.get_meta(META_CLUSTER)
-        if kept is None:
+        stored = store.get_meta(META_CLUSTER)
+        if stored is None:
             raise CommandError(
                 f"{path} does not belong to a cluster yet: it gets its cluster name at the next start"
             )
-        found.append(ClusterRecord.decode(kept))
-        return found[0].identity.digest_seed
+        records.append(ClusterRecord.decode(stored))
+        return records[0].identity.digest_seed
 
     try:
-        if not holds_database(path):
+        if not has_database(path):
             raise CommandError(f"{path} is not a kvgossip data directory")
-        store = RocksStore(path, find_digest_seed, keeps_lost_log=True)
+        store = RocksStore(path, find_digest_seed, keeps_data_loss_marker=True)
         try:
-            before, identity = found[0].name, found[0].identity
-            record = ClusterRecord(name, identity if name == before else identity.renamed(name))
+            old_name, identity = records[0].name, records[0].identity
+            record = ClusterRecord(name, identity if name == old_name else identity.renamed(name))
             meta: dict[str, bytes | None] = {
                 META_CLUSTER: record.encode(),
-                META_SEARCH: SearchRecord.SETTLED.value,
-                META_WRITER: without_place(store.get_meta(META_WRITER)),
+                META_DISCOVERY: DiscoveryRecord.SETTLED.value,
+                META_WRITER: without_location(store.get_meta(META_WRITER)),
             }
             batch = Batch(meta=meta)
             store.prepare(batch)
             store.write(batch)
-            others = sum(1 for _ in store.scan_meta(META_MEMBERS))
+            member_count = sum(1 for _ in store.scan_meta(META_MEMBERS))
         finally:
             store.close()
         (path / JOINED).unlink(missing_ok=True)  # an invitation wrote the old name there
     except KvGossipError as error:
         raise CommandError(str(error)) from None
-    print(f"{path} belonged to cluster {before} and now belongs to {name}")
-    if others and name != before:
+    print(f"{path} belonged to cluster {old_name} and now belongs to {name}")
+    if member_count and name != old_name:
         print(
-            f"it still knows {counted(others, 'other member')}: rename their directories too, or, if this is"
+            f"it still knows {pluralize(member_count, 'other member')}: rename their directories too, or, if this is"
             " a test copy, run `kvgossip forget NAME` for each once this node is running",
             file=sys.stderr,
         )

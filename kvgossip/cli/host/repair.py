@@ -5,9 +5,9 @@ from pathlib import Path
 
 from kvgossip.cli.flags.arguments import Commands
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 
-NAMED_MAX = 20
+LISTED_KEYS_MAX = 20
 
 
 def add_command(commands: Commands) -> None:
@@ -34,8 +34,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     except StoreError as error:
         raise CommandError(str(error)) from None
     damaged = arguments.data_dir / "DAMAGED"
-    if repaired.set_aside is not None:
-        print(f"nothing could be recovered: {repaired.set_aside}")
+    if repaired.discard_reason is not None:
+        print(f"nothing could be recovered: {repaired.discard_reason}")
         print(
             f"all files were moved to {damaged}; this node will start empty, as a new replica, and get the"
             " data from its peers"
@@ -43,12 +43,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print("data that was never replicated now exists only in those files")
         return ExitCode.OK
     print(
-        f"{counted(repaired.kept_count, 'row')} kept, {repaired.lost_count:,} lost,"
-        f" {counted(repaired.gap_count, 'damaged region')}"
+        f"{pluralize(repaired.kept_count, 'row')} kept, {repaired.lost_count:,} lost,"
+        f" {pluralize(repaired.gap_count, 'damaged region')}"
     )
-    for key in repaired.lost[:NAMED_MAX]:
+    for key in repaired.lost[:LISTED_KEYS_MAX]:
         print(f"lost: {key[1:].decode(errors='replace')!r}")
-    if repaired.lost_count > NAMED_MAX:
-        print(f"and {repaired.lost_count - NAMED_MAX} more")
+    if repaired.lost_count > LISTED_KEYS_MAX:
+        print(f"and {repaired.lost_count - LISTED_KEYS_MAX} more")
     print(f"the damaged files are in {damaged}: delete them once the node has recovered")
     return ExitCode.OK

@@ -13,17 +13,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvgossip.cli.flags.arguments import Commands, Extend, milliseconds, several, timeout_s
+from kvgossip.cli.flags.arguments import Commands, Extend, comma_separated, milliseconds, timeout_s
 from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
     import asyncio
 
-    from kvgossip.cli.host.shutdown import Stopping
+    from kvgossip.cli.host.shutdown import ShutdownController
     from kvgossip.runtime.settings import Settings
 
-LOOK_FOR_SECRET_S = 1.0
+SECRET_POLL_INTERVAL_S = 1.0
 """How often a node without a secret looks whether its directory has got one."""
 OPEN_FILES_MAX = 16_384
 """Connections and RocksDB's files together need more than the usual soft limit of 1,024."""
@@ -63,7 +63,7 @@ def add_command(commands: Commands) -> None:
     add(
         "--seeds",
         metavar="HOST,...",
-        type=several,
+        type=comma_separated,
         help="nodes to join the cluster through; add :PORT if the peer port is not 7701 (default: none)",
     )
     add(
@@ -87,7 +87,7 @@ def add_command(commands: Commands) -> None:
     add(
         "--tag",
         metavar="KEY=VALUE",
-        type=several,
+        type=comma_separated,
         action=Extend,
         help="a label that is shown in the member list; may be repeated (default: none)",
     )
@@ -194,7 +194,7 @@ def add_command(commands: Commands) -> None:
     add(
         "--allow-host",
         metavar="NAME",
-        type=several,
+        type=comma_separated,
         action=Extend,
         help="an additional host name to accept in requests, such as that of a proxy; may be repeated"
         " (default: none)",
@@ -212,7 +212,7 @@ def add_command(commands: Commands) -> None:
     add(
         "--allow-origin",
         metavar="ORIGIN",
-        type=several,
+        type=comma_separated,
         action=Extend,
         help="allow cross-origin (CORS) requests from this origin, such as https://app.example; may be"
         " repeated (default: none)",
@@ -242,32 +242,32 @@ def find_defaults() -> dict[str, object]:
 
     from kvgossip.runtime.settings import Settings
 
-    alone = Settings()
+    defaults = Settings()
     return {
         "invitation": None,
         "invitation_file": None,
-        **{field.name: getattr(alone, field.name) for field in fields(Settings)},
+        **{field.name: getattr(defaults, field.name) for field in fields(Settings)},
     }
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.flags.configuration import adopt_directory
-    from kvgossip.cli.host.accept_invitation import accept_invitation, line_from_now_on
-    from kvgossip.cli.host.shutdown import Stopping
+    from kvgossip.cli.flags.configuration import apply_data_dir_settings
+    from kvgossip.cli.host.accept_invitation import accept_invitation, command_line_without_invitation
+    from kvgossip.cli.host.shutdown import ShutdownController
     from kvgossip.runtime.event_loop import run as run_loop
 
     _raise_file_limit()  # first: on Windows it fails, and no invitation must be used up before that
     settings = _settings_of(arguments)
     if accept_invitation(arguments, settings):
-        adopt_directory(arguments)
+        apply_data_dir_settings(arguments)
         settings = _settings_of(arguments)
-        line = line_from_now_on(sys.argv[1:])
+        line = command_line_without_invitation(sys.argv[1:])
         print(
             f"{settings.node} is a member of {settings.cluster}. From now on, start it with: {line}",
             flush=True,
         )
-    if run_loop(_serve(settings, Stopping())):
-        _start_anew()
+    if run_loop(_serve(settings, ShutdownController())):
+        _restart_process()
     return ExitCode.OK
 
 
@@ -279,14 +279,14 @@ def _settings_of(arguments: argparse.Namespace) -> "Settings":
     from kvgossip.runtime.settings import Settings, SettingsError
 
     names = {field.name for field in fields(Settings)}
-    given = {name: value for name, value in vars(arguments).items() if name in names}
+    overrides = {name: value for name, value in vars(arguments).items() if name in names}
     try:
-        return Settings(**{**given, "tuning": Tuning(**arguments.tuning)})
+        return Settings(**{**overrides, "tuning": Tuning(**arguments.tuning)})
     except SettingsError as error:
         raise CommandError(str(error), ExitCode.USAGE) from None
 
 
-def _start_anew() -> None:
+def _restart_process() -> None:
     """Put a new start of this command in the place of this process, which keeps its number.
 
     Another node in the same process would not do: a timer ends it soon (``cli/host/shutdown.py``).
@@ -295,7 +295,7 @@ def _start_anew() -> None:
     os.execv(program, [program, *sys.orig_argv[1:]])
 
 
-async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
+async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
     """Returns when the node has stopped: True if it got its first secret, and so must start anew.
 
     Raises ``CommandError`` if it cannot start.
@@ -304,30 +304,30 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     import logging
 
     from kvgossip.cli.host.ready_line import print_when_ready
-    from kvgossip.errors import CorruptRowError, DamagedError, StoreError, why_not_bound
+    from kvgossip.errors import CorruptRowError, DamagedError, StoreError, bind_failure_reason
     from kvgossip.node.interface.effects import Event
     from kvgossip.ports import ClientPorts
-    from kvgossip.runtime.event_loop import freeze_what_started, pause_collections
+    from kvgossip.runtime.event_loop import freeze_startup_objects, pause_gc_for_commit
     from kvgossip.runtime.node import Node
     from kvgossip.runtime.settings import SettingsError
     from kvgossip.runtime.telemetry.log import Log, LogHandler
     from kvgossip.store.rocks.database import lower_background_priority
 
-    asked_to_stop = asyncio.Event()  # an operator can set it too, over HTTP
+    stop_requested = asyncio.Event()  # an operator can set it too, over HTTP
     loop = asyncio.get_running_loop()
 
-    def ask_to_stop() -> None:
-        loop.call_soon_threadsafe(asked_to_stop.set)
+    def request_stop() -> None:
+        loop.call_soon_threadsafe(stop_requested.set)
 
-    stopping.start(ask_to_stop)
+    shutdown.start(request_stop)
     try:
         ports = ClientPorts(settings.listen)
     except OSError as error:
-        raise CommandError(f"listen {settings.listen} cannot be used: {why_not_bound(error)}") from None
+        raise CommandError(f"listen {settings.listen} cannot be used: {bind_failure_reason(error)}") from None
     try:
         ports.bind_redis(settings.redis_listen)
     except OSError as error:
-        reason = why_not_bound(error)
+        reason = bind_failure_reason(error)
         raise CommandError(f"redis-listen {settings.redis_listen} cannot be used: {reason}") from None
     log = Log(node=settings.node, cluster=settings.cluster)
     logging.basicConfig(handlers=[LogHandler(log)])
@@ -338,14 +338,14 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
         )
         log.close()
 
-    stopping.report_hang = report_hang
+    shutdown.report_hang = report_hang
     try:
         node = Node(
             settings,
             log=log,
-            asked_to_stop=asked_to_stop,
+            asked_to_stop=stop_requested,
             api_bound=ports.http_bound,
-            on_commit=pause_collections,
+            on_commit=pause_gc_for_commit,
         )
         await node.start()
     except CorruptRowError as error:  # a record that the node needs to start
@@ -356,25 +356,25 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
         raise CommandError(str(error)) from None
     lower_background_priority()
     await ports.serve(node)
-    freeze_what_started()
-    telling = asyncio.create_task(print_when_ready(node, ports.redis_bound))
-    has_new_secret = await _first_secret_or(asked_to_stop, settings)
+    freeze_startup_objects()
+    ready_line_task = asyncio.create_task(print_when_ready(node, ports.redis_bound))
+    has_new_secret = await _wait_for_stop_or_secret(stop_requested, settings)
     if has_new_secret:
         log.write(Event("node-restarts", {"reason": "the cluster secret was added to its data directory"}))
-    stopping.limit()
-    telling.cancel()
+    shutdown.start_deadline()
+    ready_line_task.cancel()
     await node.drain()  # meanwhile the API says that it is not ready
     await asyncio.gather(node.stop(), ports.close())
     log.close()
-    starts_anew = has_new_secret and not stopping.is_asked
-    if node.is_hung and not starts_anew:
+    must_restart = has_new_secret and not shutdown.was_signaled
+    if node.is_hung and not must_restart:
         os._exit(ExitCode.OK)
     if node.is_hung:
-        _start_anew()
-    return starts_anew
+        _restart_process()
+    return must_restart
 
 
-async def _first_secret_or(asked_to_stop: "asyncio.Event", settings: "Settings") -> bool:
+async def _wait_for_stop_or_secret(stop_requested: "asyncio.Event", settings: "Settings") -> bool:
     """Wait until the node is asked to stop: False. Or until one without a secret gets its first: True.
 
     `kvgossip invite` puts it into the data directory.
@@ -385,14 +385,14 @@ async def _first_secret_or(asked_to_stop: "asyncio.Event", settings: "Settings")
     from kvgossip.store.rocks.files import SECRET
 
     if settings.data_dir is None or settings.secret_file is not None:
-        await asked_to_stop.wait()
+        await stop_requested.wait()
         return False
-    while not asked_to_stop.is_set():
+    while not stop_requested.is_set():
         with suppress(SecretFileError):  # there is none yet
             read_secrets(settings.data_dir / SECRET)
             return True
         with suppress(TimeoutError):
-            await asyncio.wait_for(asked_to_stop.wait(), LOOK_FOR_SECRET_S)
+            await asyncio.wait_for(stop_requested.wait(), SECRET_POLL_INTERVAL_S)
     return False
 
 
@@ -404,9 +404,9 @@ def _raise_file_limit() -> None:
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(OPEN_FILES_MAX, hard)
-    while soft != resource.RLIM_INFINITY and soft < wanted:
+    target = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(OPEN_FILES_MAX, hard)
+    while soft != resource.RLIM_INFINITY and soft < target:
         with suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
             return
-        wanted -= OPEN_FILES_STEP
+        target -= OPEN_FILES_STEP

@@ -19,48 +19,48 @@ STOP_LIMIT_S = 8.5
 LAST_RESORT_S = 9.7
 
 
-class Stopping:
+class ShutdownController:
     """Waits for signals, and limits the time of the stop that follows."""
 
     def __init__(self, *, limit_s: float = STOP_LIMIT_S, last_resort_s: float = LAST_RESORT_S) -> None:
         """Call this before other threads start: a signal goes to any thread that does not block it."""
         self.report_hang: Callable[[], None] = lambda: None
         """Called before the process is ended by force. It may take a second."""
-        self.is_asked = False
+        self.was_signaled = False
         """True once a signal has come."""
         self._limit_s = limit_s
         self._last_resort_s = last_resort_s
         self._lock = Lock()
-        self._is_limited = False
-        self._numbers = {signal.SIGTERM, signal.SIGINT}
+        self._has_deadline = False
+        self._signals = {signal.SIGTERM, signal.SIGINT}
         if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # or somebody has used nohup(1)
-            self._numbers.add(signal.SIGHUP)
-        signal.pthread_sigmask(signal.SIG_BLOCK, self._numbers)
+            self._signals.add(signal.SIGHUP)
+        signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
 
-    def start(self, ask: Callable[[], None]) -> None:
+    def start(self, request_stop: Callable[[], None]) -> None:
         """Call ``ask`` in a thread at the first signal, also at one that came since this was made."""
-        Thread(target=self._wait, args=(ask,), name="signals", daemon=True).start()
+        Thread(target=self._wait_for_signals, args=(request_stop,), name="signals", daemon=True).start()
 
-    def limit(self) -> None:
+    def start_deadline(self) -> None:
         """From now on the process has ``STOP_LIMIT_S``. A second call changes nothing."""
         with self._lock:
-            if self._is_limited:
+            if self._has_deadline:
                 return
-            self._is_limited = True
+            self._has_deadline = True
         with suppress(OSError, RuntimeError, ValueError):  # stderr is closed, and it writes there
             faulthandler.dump_traceback_later(self._last_resort_s, exit=True)
-        timer = Timer(self._limit_s, self._end)
+        timer = Timer(self._limit_s, self._force_exit)
         timer.daemon = True
         timer.start()
 
-    def _wait(self, ask: Callable[[], None]) -> None:
-        signal.sigwait(self._numbers)
-        self.is_asked = True
-        self.limit()
+    def _wait_for_signals(self, request_stop: Callable[[], None]) -> None:
+        signal.sigwait(self._signals)
+        self.was_signaled = True
+        self.start_deadline()
         with suppress(RuntimeError):  # the loop is closed: the process ends anyway
-            ask()
-        os._exit(128 + signal.sigwait(self._numbers))
+            request_stop()
+        os._exit(128 + signal.sigwait(self._signals))
 
-    def _end(self) -> None:
+    def _force_exit(self) -> None:
         self.report_hang()
         os._exit(0)

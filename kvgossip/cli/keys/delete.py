@@ -10,9 +10,9 @@ import sys
 from kvgossip.cli.flags.arguments import Commands, add_context, add_format, add_url, check_context, key_kind
 from kvgossip.cli.flags.key_selection import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix, explain_pattern
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.cli.terminal.names import escape_fully, print_names
-from kvgossip.cli.terminal.output import confirm, is_interactive, note
+from kvgossip.cli.terminal.output import confirm, is_interactive, print_note
 
 
 def add_command(commands: Commands) -> None:
@@ -75,32 +75,32 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
         if is_missing:
             reply = client.request("DELETE", target, headers=headers)
         if reply.status != 204:
-            refusal = reply.refusal()
-            so_far = (
-                f"; {counted(count, 'key')} before it {'was' if count == 1 else 'were'} deleted"
+            rejection = reply.to_command_error()
+            progress = (
+                f"; {pluralize(count, 'key')} before it {'was' if count == 1 else 'were'} deleted"
                 if count
                 else ""
             )
-            raise CommandError(f"{refusal}{so_far}", refusal.code)
+            raise CommandError(f"{rejection}{progress}", rejection.code)
         if "Kv-Unrecorded" in reply.headers:
             _warn_of_unrecorded(key)
         hint = None
         if is_missing:
-            from kvgossip.cli.keys.hints import meant_as_prefix, wrong_type
+            from kvgossip.cli.keys.hints import prefix_hint, wrong_type_hint
 
             lookups_left -= 1
-            hint = wrong_type(arguments.url, key, kind, "delete") or meant_as_prefix(key, kind, "delete")
+            hint = wrong_type_hint(arguments.url, key, kind, "delete") or prefix_hint(key, kind, "delete")
         elif key.endswith("/"):
             hint = "only this exact key was deleted; to delete all keys under it, use --prefix"
         if hint is not None:
-            note(hint)
+            print_note(hint)
         if reply.context is not None:
             print(reply.context)
     return ExitCode.OK
 
 
 def _warn_of_unrecorded(keys: str) -> None:
-    note(
+    print_note(
         f"the node could not record the delete of {keys} in the history, so `kvgossip revert` may be unable"
         " to undo it; check whether its disk is full"
     )
@@ -115,30 +115,30 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     if not prefix:
         arguments.parser.error("the prefix is empty and would match every key; nothing was deleted")
     from kvgossip.cli.client.client import Client, raw
-    from kvgossip.cli.keys.list_keys import after_listing
+    from kvgossip.cli.keys.list_keys import print_listing_hints
     from kvgossip.client import listings
     from kvgossip.client.http.urls import prefix_target
 
     client, kind = Client(arguments.url), key_kind(arguments)
     if arguments.dry_run:
         count = print_names(client.iterate(listings.keys(kind, raw(prefix))), arguments.format)
-        print(f"would delete {counted(count, 'key')}", file=sys.stderr)
-        after_listing(arguments, prefix, is_empty=not count, verb="deleted by this command")
+        print(f"would delete {pluralize(count, 'key')}", file=sys.stderr)
+        print_listing_hints(arguments, prefix, is_empty=not count, verb="deleted by this command")
         return ExitCode.OK
     count = client.call(listings.count(kind, raw(prefix)))
-    question = f"delete {counted(count, 'key')} under the prefix {escape_fully(prefix)}?"
+    question = f"delete {pluralize(count, 'key')} under the prefix {escape_fully(prefix)}?"
     if count and sys.stdin.isatty() and not arguments.yes and not confirm(question):
         raise CommandError("nothing was deleted")
     nodes = arguments.url.waiting(arguments.url.timeout_s + count / KEYS_PER_S_MIN)
-    answer = Client(nodes).expect("DELETE", prefix_target(kind, raw(prefix)))
-    deleted, kept = (int(str(answer[field])) for field in ("deleted", "kept"))
-    stays = f"; {counted(kept, 'key')} written meanwhile stayed" if kept else ""
-    print(f"deleted {counted(deleted, 'key')}{stays}")
-    if answer.get("unrecorded"):
-        _warn_of_unrecorded(counted(answer["unrecorded"], "key"))
+    response = Client(nodes).request_json("DELETE", prefix_target(kind, raw(prefix)))
+    deleted, kept = (int(str(response[field])) for field in ("deleted", "kept"))
+    kept_note = f"; {pluralize(kept, 'key')} written meanwhile stayed" if kept else ""
+    print(f"deleted {pluralize(deleted, 'key')}{kept_note}")
+    if response.get("unrecorded"):
+        _warn_of_unrecorded(pluralize(response["unrecorded"], "key"))
     is_explained = not count and explain_pattern(prefix)
     if not is_explained and (not count or is_interactive()):
-        from kvgossip.cli.keys.hints import note_other_types
+        from kvgossip.cli.keys.hints import print_other_types_hint
 
-        note_other_types(arguments.url, prefix, kind, "deleted by this command")
+        print_other_types_hint(arguments.url, prefix, kind, "deleted by this command")
     return ExitCode.OK

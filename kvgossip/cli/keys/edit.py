@@ -20,7 +20,7 @@ from kvgossip.cli.terminal.output import escape
 if TYPE_CHECKING:
     from kvgossip.cli.keys.values import TypedValue
 
-AT_ONCE_S = 1.0
+DETACHED_EDITOR_S = 1.0
 """Nobody edits a text in less: the editor went on in a window of its own."""
 
 
@@ -47,21 +47,21 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     old, headers = _read(arguments)
     if "If-None-Match" in headers:
         print(f"the key {escape(arguments.key)} does not exist yet", file=sys.stderr)
-        from kvgossip.cli.keys.hints import note_wrong_type
+        from kvgossip.cli.keys.hints import print_wrong_type_hint
 
-        note_wrong_type(arguments.url, arguments.key, key_kind(arguments), "edit")
-    folder = Path(mkdtemp(prefix="kvgossip-edit-"))  # only its owner can read it
-    file = folder / _file_name(arguments.key, old.content_type or "")
+        print_wrong_type_hint(arguments.url, arguments.key, key_kind(arguments), "edit")
+    directory = Path(mkdtemp(prefix="kvgossip-edit-"))  # only its owner can read it
+    file = directory / _file_name(arguments.key, old.content_type or "")
     file.write_bytes(old.body)
     try:
         outcome = _edit(arguments, file, old, headers)
     except (CommandError, KeyboardInterrupt) as error:
-        if file.exists() and _text_of(file.read_bytes(), old.body) != old.body:
+        if file.exists() and _without_added_newline(file.read_bytes(), old.body) != old.body:
             reason, code = _explain(error)
             raise CommandError(f"{reason}; your text is saved in {file}", code) from None
-        rmtree(folder)
+        rmtree(directory)
         raise
-    rmtree(folder)
+    rmtree(directory)
     print(outcome, file=sys.stderr)
     return ExitCode.OK
 
@@ -98,13 +98,13 @@ def _edit(arguments: argparse.Namespace, file: Path, old: "TypedValue", headers:
     from kvgossip.cli.keys.values import from_file
     from kvgossip.cli.keys.write_options import write
 
-    began_s = monotonic()
+    started_s = monotonic()
     _open_editor(file)
-    body = _text_of(from_file(str(file)).body, old.body)
+    body = _without_added_newline(from_file(str(file)).body, old.body)
     if body != old.body:
         write(arguments, old._replace(body=body), headers)
         return "written"
-    if monotonic() - began_s < AT_ONCE_S:
+    if monotonic() - started_s < DETACHED_EDITOR_S:
         return "unchanged; a graphical editor must be told to wait, as in EDITOR='code --wait'"
     return "unchanged"
 
@@ -117,11 +117,11 @@ def _open_editor(file: Path) -> None:
 
     editor = os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi"
     # Ctrl-C belongs to the editor. A handler, unlike SIG_IGN, is not passed on to it.
-    before = signal.signal(signal.SIGINT, lambda *_: None)
+    previous_handler = signal.signal(signal.SIGINT, lambda *_: None)
     try:
         code = subprocess.run(["sh", "-c", f'{editor} "$@"', editor, str(file)]).returncode
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)
     if code in (126, 127):
         raise CommandError(f"the editor {editor!r} cannot be run; choose another, as in EDITOR=nano")
     if code:
@@ -136,7 +136,7 @@ def _explain(error: CommandError | KeyboardInterrupt) -> tuple[str, ExitCode]:
     return str(error), error.code
 
 
-def _text_of(edited: bytes, old: bytes) -> bytes:
+def _without_added_newline(edited: bytes, old: bytes) -> bytes:
     """What was typed: most editors end the last line, even if it had no end before."""
     if old.endswith(b"\n") or not edited.endswith(b"\n"):
         return edited
@@ -147,7 +147,9 @@ def _file_name(key: str, content_type: str) -> str:
     """A name by which an editor knows the language of the text."""
     from mimetypes import guess_extension
 
-    last = key.rpartition("/")[2][-100:]
-    name = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "_" for c in last).strip(".-")
+    last_segment = key.rpartition("/")[2][-100:]
+    name = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "_" for c in last_segment).strip(
+        ".-"
+    )
     extension = guess_extension(content_type.partition(";")[0]) or ""
     return name if "." in name else f"{name or 'value'}{extension}"

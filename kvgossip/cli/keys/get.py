@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind
 from kvgossip.cli.flags.key_selection import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix
-from kvgossip.cli.keys.list_keys import TYPE_WIDTH, after_listing
+from kvgossip.cli.keys.list_keys import TYPE_WIDTH, print_listing_hints
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.names import escape_fully
-from kvgossip.cli.terminal.output import bytes_in, print_array
+from kvgossip.cli.terminal.output import body_from_json, print_array
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 DEFAULT_TYPE = "application/octet-stream"
 
 
-class Part(NamedTuple):
+class LiveValue(NamedTuple):
     """One live value of a key."""
 
     body: bytes
@@ -89,7 +89,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if len(arguments.names) > 1:
         if arguments.etag or arguments.resolve is not None:
             arguments.parser.error("--etag and --resolve apply to a single key")
-        return _get_several(arguments)
+        return _get_many(arguments)
     (key,) = arguments.names
     client, target = Client(arguments.url), key_target(key_kind(arguments), key)
     reply = client.request("GET", target)
@@ -103,7 +103,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     elif reply.status != 404 or arguments.resolve is None:
         from kvgossip.cli.keys.hints import explain_missing
 
-        raise explain_missing(reply.refusal(), arguments.url, key, key_kind(arguments), "read")
+        raise explain_missing(reply.to_command_error(), arguments.url, key, key_kind(arguments), "read")
     if arguments.resolve is not None:
         return _resolve(client, target, arguments.resolve, reply.context)
     return ExitCode.OK if reply.status == 200 else ExitCode.CONFLICT
@@ -114,53 +114,61 @@ def _resolve(client: "Client", target: str, text: str, context: str | None) -> E
 
     sys.stdout.flush()  # whoever types the new value on stdin has then seen the old ones
     if text == "-":
-        given = from_file("-")
+        value = from_file("-")
     else:
-        given = from_file(text.removeprefix("@")) if text.startswith("@") else from_text(text)
-    headers = given.headers | ({} if context is None else {"Kv-Context": context})
-    written = client.request("PUT", target, body=given.body, headers=headers).check(201, 204)
+        value = from_file(text.removeprefix("@")) if text.startswith("@") else from_text(text)
+    headers = value.headers | ({} if context is None else {"Kv-Context": context})
+    reply = client.request("PUT", target, body=value.body, headers=headers).check(201, 204)
     if client.request("HEAD", target).status == 300:
         raise CommandError(
             "the value was written, but a concurrent write left siblings; read the key again",
             ExitCode.CONFLICT,
         )
-    print(f"context: {written.context}", file=sys.stderr)
+    print(f"context: {reply.context}", file=sys.stderr)
     return ExitCode.OK
 
 
 def _print(arguments: argparse.Namespace, key: str, reply: "Reply") -> None:
     from kvgossip.cli.terminal.output import print_json, print_rows, write_value
 
-    parts = _parts(reply)
+    siblings = _live_values(reply)
     if arguments.output == "json":
         print_json(_document(key, reply, is_mv=arguments.mv))
     elif arguments.output == "table":
         rows = [
-            (part.dot, part.content_type, str(len(part.body)), part.body.decode(errors="surrogateescape"))
-            for part in parts
+            (
+                sibling.dot,
+                sibling.content_type,
+                str(len(sibling.body)),
+                sibling.body.decode(errors="surrogateescape"),
+            )
+            for sibling in siblings
         ]
         print_rows("table", ("DOT", "TYPE", "BYTES", "VALUE"), rows)
-    elif len(parts) == 1:
-        write_value(parts[0].body)
+    elif len(siblings) == 1:
+        write_value(siblings[0].body)
     else:
-        for number, part in enumerate(parts, start=1):
-            size = f"{len(part.body)} bytes"
-            print(f"--- {number} of {len(parts)}: {part.content_type}, {size}, dot {part.dot}", flush=True)
-            write_value(part.body)
-            if not sys.stdout.isatty() and not part.body.endswith(b"\n"):
+        for number, sibling in enumerate(siblings, start=1):
+            size = f"{len(sibling.body)} bytes"
+            print(
+                f"--- {number} of {len(siblings)}: {sibling.content_type}, {size}, dot {sibling.dot}",
+                flush=True,
+            )
+            write_value(sibling.body)
+            if not sys.stdout.isatty() and not sibling.body.endswith(b"\n"):
                 sys.stdout.buffer.write(b"\n")
             sys.stdout.flush()
 
 
 def _document(key: str, reply: "Reply", *, is_mv: bool) -> dict[str, object]:
-    siblings = [part.document for part in _parts(reply)]
+    siblings = [sibling.document for sibling in _live_values(reply)]
     document = {"key": key, "etag": reply.headers.get("ETag"), "stamp": reply.headers.get("Kv-Stamp")}
     if is_mv:
         return {**document, "context": reply.context, "siblings": siblings}
     return {**document, **siblings[0]}
 
 
-def _parts(reply: "Reply") -> list[Part]:
+def _live_values(reply: "Reply") -> list[LiveValue]:
     from base64 import b64decode
     from json import loads
 
@@ -169,15 +177,17 @@ def _parts(reply: "Reply") -> list[Part]:
         expires = headers.get("Kv-Expires")
         content_type = headers.get("Content-Type") or DEFAULT_TYPE
         return [
-            Part(reply.body, content_type, headers.get("Kv-Dot") or "", int(expires) if expires else None)
+            LiveValue(
+                reply.body, content_type, headers.get("Kv-Dot") or "", int(expires) if expires else None
+            )
         ]
     return [
-        Part(b64decode(sibling["value"]), sibling["type"], sibling["dot"], sibling.get("expires_ms"))
+        LiveValue(b64decode(sibling["value"]), sibling["type"], sibling["dot"], sibling.get("expires_ms"))
         for sibling in loads(reply.body)
     ]
 
 
-def _get_several(arguments: argparse.Namespace) -> ExitCode:
+def _get_many(arguments: argparse.Namespace) -> ExitCode:
     """Print each key that has a value. NOT_FOUND if one has none."""
     from kvgossip.cli.client.client import Client, key_target
 
@@ -194,17 +204,18 @@ def _get_several(arguments: argparse.Namespace) -> ExitCode:
                 sys.stdout.flush()
                 print(f"kvgossip: {escape_fully(key)} has no value", file=sys.stderr)
                 if len(missing) <= LOOKUPS_MAX:
-                    from kvgossip.cli.keys.hints import note_wrong_type
+                    from kvgossip.cli.keys.hints import print_wrong_type_hint
 
-                    note_wrong_type(arguments.url, key, key_kind(arguments), "read")
+                    print_wrong_type_hint(arguments.url, key, key_kind(arguments), "read")
             else:
-                raise reply.refusal()
+                raise reply.to_command_error()
 
     if arguments.output == "json":
         print_array(_document(key, reply, is_mv=arguments.mv) for key, reply in read())
     else:
         _print_lines(
-            arguments.output, ((key, part.document) for key, reply in read() for part in _parts(reply))
+            arguments.output,
+            ((key, sibling.document) for key, reply in read() for sibling in _live_values(reply)),
         )
     return ExitCode.NOT_FOUND if missing else ExitCode.OK
 
@@ -224,7 +235,7 @@ def _get_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
         count = _print_lines(
             arguments.output, ((item["key"], value) for item in items for value in item.get("values", [item]))
         )
-    after_listing(arguments, prefix, is_empty=not (count or unread), verb="shown")
+    print_listing_hints(arguments, prefix, is_empty=not (count or unread), verb="shown")
     return ExitCode.FAILURE if unread else ExitCode.OK
 
 
@@ -244,7 +255,7 @@ def _print_lines(output: str, values: "Iterable[tuple[str, Mapping[str, Any]]]")
         print(f"{'BYTES':>9}  {'TYPE':<{TYPE_WIDTH}}  KEY\tVALUE")
     count = 0
     for count, (key, value) in enumerate(values, start=1):  # noqa: B007
-        body = bytes_in(value)
+        body = body_from_json(value)
         line = f"{escape_fully(key)}\t{escape_fully(body.decode('utf-8', 'surrogateescape'))}"
         if output == "table":
             line = f"{len(body):>9}  {escape_fully(value['type']):<{TYPE_WIDTH}}  {line}"

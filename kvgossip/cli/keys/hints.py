@@ -17,7 +17,7 @@ from kvgossip.cli.client.client import Client, key_target, raw
 from kvgossip.cli.flags.arguments import KINDS
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import note
+from kvgossip.cli.terminal.output import print_note
 from kvgossip.client import listings
 
 TIMEOUT_S = 2.0
@@ -57,38 +57,40 @@ _LISTS = {
 }
 
 
-def wrong_type(nodes: Nodes, name: str, kind: str, action: str) -> str | None:
+def wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> str | None:
     """What to say if nothing of type ``kind`` is called ``name``, but something of another type is."""
     others = [other for other in KINDS if other != kind]
     found = []
-    for existing in _existing(nodes, name, [kind, *others] if kind in ("set", "map") else others):
+    for existing in _existing_kinds(nodes, name, [kind, *others] if kind in ("set", "map") else others):
         if existing == kind:  # only a member or a field was missing
             return None
         found.append(existing)
     if not found:
         return None
-    wanted = "a plain key" if kind == "kv" and "mv" in found else _TYPES[kind]
-    actual = " and ".join("a plain key" if (one, kind) == ("kv", "mv") else _TYPES[one] for one in found)
-    return f"{quote(name)} is {actual}, not {wanted}: use {_commands(action, found, name)}"
+    expected = "a plain key" if kind == "kv" and "mv" in found else _TYPES[kind]
+    actual = " and ".join(
+        "a plain key" if (other_kind, kind) == ("kv", "mv") else _TYPES[other_kind] for other_kind in found
+    )
+    return f"{quote(name)} is {actual}, not {expected}: use {_commands(action, found, name)}"
 
 
-def note_wrong_type(nodes: Nodes, name: str, kind: str, action: str) -> None:
+def print_wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> None:
     """Print the hint of ``wrong_type``, for a command that succeeds although it found nothing."""
-    if hint := wrong_type(nodes, name, kind, action):
-        note(hint)
+    if hint := wrong_type_hint(nodes, name, kind, action):
+        print_note(hint)
 
 
 def explain_missing(error: CommandError, nodes: Nodes, name: str, kind: str, action: str) -> CommandError:
     """``error``, or a more helpful one with the same exit code if it says that ``name`` was not found."""
     if error.code is not ExitCode.NOT_FOUND:
         return error
-    hint = wrong_type(nodes, name, kind, action)
+    hint = wrong_type_hint(nodes, name, kind, action)
     if hint is None and kind in ("kv", "mv") and action == "read":
-        hint = meant_as_prefix(name, kind, "get")
+        hint = prefix_hint(name, kind, "get")
     return error if hint is None else CommandError(hint, error.code, status=error.status)
 
 
-def meant_as_prefix(key: str, kind: str, command: str) -> str | None:
+def prefix_hint(key: str, kind: str, command: str) -> str | None:
     """What to say of a missing key that looks like a directory or a pattern. Sends no request."""
     prefix = key.partition("*")[0]
     if not prefix or (prefix == key and not key.endswith("/")):
@@ -98,27 +100,27 @@ def meant_as_prefix(key: str, kind: str, command: str) -> str | None:
     return f"there is no key {quote(key)}; {advice}"
 
 
-def note_namesakes(nodes: Nodes, name: str, kind: str, fate: str = "is unchanged") -> None:
+def print_same_name_hint(nodes: Nodes, name: str, kind: str, outcome: str = "is unchanged") -> None:
     """Say so if another type uses ``name``, too."""
-    for other in _existing(nodes, name, [one for one in KINDS if one != kind]):
+    for other in _existing_kinds(nodes, name, [other_kind for other_kind in KINDS if other_kind != kind]):
         separate, command = _TYPES[other].removeprefix("a "), _commands("read", [other], name)
-        note(f"a separate {separate} named {quote(name)} exists and {fate}; see {command}")
+        print_note(f"a separate {separate} named {quote(name)} exists and {outcome}; see {command}")
 
 
-def note_other_types(nodes: Nodes, prefix: str, kind: str, verb: str) -> None:
+def print_other_types_hint(nodes: Nodes, prefix: str, kind: str, verb: str) -> None:
     """Say which other types have names under ``prefix``. ``verb`` is what was not done: ``listed``."""
     found = []
     with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
-        for other in (one for one in KINDS if one != kind):
+        for other in (other_kind for other_kind in KINDS if other_kind != kind):
             if client.call(next(listings.keys(other, raw(prefix), limit=1))):
                 found.append(other)
     if found:
-        types = _enumerated([_LISTS[one][0] for one in found])
-        commands = _enumerated([f"`kvgossip {_LISTS[one][1]}`" for one in found])
-        note(f"{types}{' under this prefix' if prefix else ''} are not {verb}; see {commands}")
+        types = _join_with_and([_LISTS[other_kind][0] for other_kind in found])
+        commands = _join_with_and([f"`kvgossip {_LISTS[other_kind][1]}`" for other_kind in found])
+        print_note(f"{types}{' under this prefix' if prefix else ''} are not {verb}; see {commands}")
 
 
-def _existing(nodes: Nodes, name: str, kinds: list[str]) -> Iterator[str]:
+def _existing_kinds(nodes: Nodes, name: str, kinds: list[str]) -> Iterator[str]:
     """Those of ``kinds`` that have live data under ``name``, up to the first error."""
     with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
         for kind in kinds:
@@ -133,12 +135,12 @@ def _existing(nodes: Nodes, name: str, kinds: list[str]) -> Iterator[str]:
                 yield kind
 
 
-def _enumerated(words: list[str]) -> str:
+def _join_with_and(words: list[str]) -> str:
     return " and ".join(filter(None, (", ".join(words[:-1]), words[-1])))
 
 
 def _client(nodes: Nodes) -> Client:
-    return Client(nodes.waiting(min(nodes.timeout_s, TIMEOUT_S)))
+    return Client(nodes.with_timeout(min(nodes.timeout_s, TIMEOUT_S)))
 
 
 def _commands(action: str, kinds: list[str], name: str) -> str:

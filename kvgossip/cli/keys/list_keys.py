@@ -73,11 +73,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     else:
         count = _print_table(_items(client, arguments, keys_only=False))
     verb = "counted" if arguments.count else "listed"
-    after_listing(arguments, arguments.prefix, is_empty=not count, verb=verb)
+    print_listing_hints(arguments, arguments.prefix, is_empty=not count, verb=verb)
     return ExitCode.OK
 
 
-def after_listing(arguments: argparse.Namespace, prefix: str, *, is_empty: bool, verb: str) -> None:
+def print_listing_hints(arguments: argparse.Namespace, prefix: str, *, is_empty: bool, verb: str) -> None:
     """Explain a wildcard that matched nothing, and on a terminal mention the types that were not ``verb``."""
     if is_empty:
         from kvgossip.cli.flags.key_selection import explain_pattern
@@ -85,9 +85,9 @@ def after_listing(arguments: argparse.Namespace, prefix: str, *, is_empty: bool,
         if explain_pattern(prefix):
             return
     if is_interactive():
-        from kvgossip.cli.keys.hints import note_other_types
+        from kvgossip.cli.keys.hints import print_other_types_hint
 
-        note_other_types(arguments.url, prefix, key_kind(arguments), verb)
+        print_other_types_hint(arguments.url, prefix, key_kind(arguments), verb)
 
 
 def _items(client: "Client", arguments: argparse.Namespace, *, keys_only: bool) -> Iterator[object]:

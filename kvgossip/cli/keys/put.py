@@ -37,11 +37,11 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    return run_write(arguments, _given(arguments))
+    return run_write(arguments, _read_value(arguments))
 
 
-def _given(arguments: argparse.Namespace) -> "TypedValue":
-    from kvgossip.cli.keys.values import NoSuchFileError, from_file, from_json, from_text, names_input
+def _read_value(arguments: argparse.Namespace) -> "TypedValue":
+    from kvgossip.cli.keys.values import NoSuchFileError, from_file, from_json, from_text, is_input_reference
 
     if arguments.file is None and arguments.value is not None:
         if arguments.from_json:
@@ -49,7 +49,7 @@ def _given(arguments: argparse.Namespace) -> "TypedValue":
         return from_text(arguments.value)
     read = from_json if arguments.from_json else from_file
     name = arguments.file or "-"
-    if names_input(name) and not Path(name).exists():
+    if is_input_reference(name) and not Path(name).exists():
         name = name.removeprefix("@")
     try:
         return read(name)

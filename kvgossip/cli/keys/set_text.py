@@ -6,7 +6,7 @@ import sys
 from kvgossip.cli.flags.arguments import Commands, add_key
 from kvgossip.cli.keys.write_options import add_write_flags, run_write
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import escape, is_interactive, note
+from kvgossip.cli.terminal.output import escape, is_interactive, print_note
 
 
 def add_command(commands: Commands) -> None:
@@ -27,15 +27,15 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.keys.values import from_text, names_input
+    from kvgossip.cli.keys.values import from_text, is_input_reference
 
     text = arguments.text
     code = run_write(arguments, from_text(text))
-    if names_input(text):
+    if is_input_reference(text):
         source = "stdin" if text == "-" else f"the file {escape(text[1:])}"
         print(
             f"stored the literal text {escape(text)}; to read {source}, use `kvgossip put`", file=sys.stderr
         )
     elif arguments.key in ("add", "list", "remove") and is_interactive():
-        note(f"this wrote a key named {arguments.key}; the command for sets is `set-{arguments.key}`")
+        print_note(f"this wrote a key named {arguments.key}; the command for sets is `set-{arguments.key}`")
     return code

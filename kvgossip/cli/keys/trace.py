@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
 
 HEADER = ("WRITE", "NODE", "ZONE", "STATE", "HAS IT")
-_ANSWERS = {True: "yes", False: "no", None: "no answer"}
+_HAS_WRITE_LABELS = {True: "yes", False: "no", None: "no answer"}
 
 
 def add_command(commands: Commands) -> None:
@@ -32,15 +32,15 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.terminal.output import print_json, print_rows
 
     client = Client(arguments.url)
-    writes = [client.expect("GET", f"/v1/writes/{dot}") for dot in _last_writes(client, arguments)]
+    writes = [client.request_json("GET", f"/v1/writes/{dot}") for dot in _last_writes(client, arguments)]
     if arguments.output == "json":
         print_json({"key": arguments.key, "writes": writes})
         return ExitCode.OK
     rows = []
     for write in writes:
         for member in write["members"]:
-            answer = _ANSWERS[member["has_it"]]
-            rows.append((str(write["dot"]), member["name"], member["zone"] or "–", member["state"], answer))
+            label = _HAS_WRITE_LABELS[member["has_it"]]
+            rows.append((str(write["dot"]), member["name"], member["zone"] or "–", member["state"], label))
     print_rows(arguments.output, HEADER, rows)
     return ExitCode.OK
 
@@ -50,14 +50,16 @@ def _last_writes(client: "Client", arguments: argparse.Namespace) -> list[str]:
     from json import loads
 
     from kvgossip.cli.client.client import key_target
-    from kvgossip.cli.keys.hints import explain_missing, note_wrong_type
+    from kvgossip.cli.keys.hints import explain_missing, print_wrong_type_hint
 
     reply = client.request("GET", key_target(key_kind(arguments), arguments.key))
     if reply.status == 300:
         return [sibling["dot"] for sibling in loads(reply.body)]
     dot = reply.headers.get("Kv-Dot")
     if dot is None:
-        raise explain_missing(reply.refusal(), arguments.url, arguments.key, key_kind(arguments), "trace")
+        raise explain_missing(
+            reply.to_command_error(), arguments.url, arguments.key, key_kind(arguments), "trace"
+        )
     if reply.status == 404:  # the last write is a delete
-        note_wrong_type(arguments.url, arguments.key, key_kind(arguments), "trace")
+        print_wrong_type_hint(arguments.url, arguments.key, key_kind(arguments), "trace")
     return [dot]

@@ -27,7 +27,7 @@ class TypedValue(NamedTuple):
         return {"Content-Type": self.content_type} if self.content_type else {}
 
 
-def names_input(text: str) -> bool:
+def is_input_reference(text: str) -> bool:
     """True if other tools would read this argument from stdin (``-``), or from a file (``@name``)."""
     return text == "-" or (text.startswith("@") and Path(text[1:]).is_file())
 
@@ -49,7 +49,7 @@ def from_json(name: str) -> TypedValue:
     """The value that ``kvgossip get -o json`` printed, with its type and expiry. Raises ``CommandError``."""
     from json import loads
 
-    from kvgossip.cli.terminal.output import bytes_in
+    from kvgossip.cli.terminal.output import body_from_json
     from kvgossip.config import VALUE_BYTES_MAX
 
     try:
@@ -62,7 +62,7 @@ def from_json(name: str) -> TypedValue:
             )
         (value,) = siblings
         expires_ms = int(value["expires_ms"]) if "expires_ms" in value else None
-        return TypedValue(bytes_in(value), header_text(value["type"]), expires_ms)
+        return TypedValue(body_from_json(value), header_text(value["type"]), expires_ms)
     except (AttributeError, KeyError, TypeError, ValueError, ArgumentTypeError):
         raise CommandError(
             "--from-json expects the output of `kvgossip get KEY -o json`; to store other JSON, use"
@@ -71,11 +71,11 @@ def from_json(name: str) -> TypedValue:
 
 
 def _read(name: str, bytes_max: int) -> bytes:
-    from kvgossip.cli.terminal.output import tell_who_types
+    from kvgossip.cli.terminal.output import prompt_for_stdin
 
     try:
         if name == "-":
-            tell_who_types("the value")
+            prompt_for_stdin("the value")
             body = sys.stdin.buffer.read(bytes_max + 1)
         else:
             with Path(name).open("rb") as file:

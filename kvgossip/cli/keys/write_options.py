@@ -54,7 +54,7 @@ def add_write_flags(parser: argparse.ArgumentParser) -> None:
     add_url(parser)
 
 
-def run_write(arguments: argparse.Namespace, given: "TypedValue") -> ExitCode:
+def run_write(arguments: argparse.Namespace, value: "TypedValue") -> ExitCode:
     """Write ``given`` as the flags say, and print the new context of an ``mv`` key."""
     check_context(arguments.parser, arguments)
     headers = {}
@@ -65,29 +65,29 @@ def run_write(arguments: argparse.Namespace, given: "TypedValue") -> ExitCode:
     if arguments.context is not None:
         headers["Kv-Context"] = arguments.context
     if arguments.type is not None:
-        given = given._replace(content_type=arguments.type)
-    reply = write(arguments, given, headers, ttl=arguments.ttl, copies=arguments.copies)
+        value = value._replace(content_type=arguments.type)
+    reply = write(arguments, value, headers, ttl=arguments.ttl, copies=arguments.copies)
     if reply.context is not None:
         print(reply.context)
     if reply.status != 204:  # 204: the key existed already
-        after_write(arguments, arguments.key, key_kind(arguments))
+        print_write_hints(arguments, arguments.key, key_kind(arguments))
     if reply.status == 202:
-        print(_describe_spread(arguments.copies, reply.headers.get("Kv-Copies", "1/1")), file=sys.stderr)
-        return ExitCode.SPREADING
+        print(_describe_replication(arguments.copies, reply.headers.get("Kv-Copies", "1/1")), file=sys.stderr)
+        return ExitCode.UNDER_REPLICATED
     return ExitCode.OK
 
 
-def after_write(arguments: argparse.Namespace, name: str, kind: str) -> None:
+def print_write_hints(arguments: argparse.Namespace, name: str, kind: str) -> None:
     """On a terminal, mention the other types that use the name that was written."""
     if is_interactive():
-        from kvgossip.cli.keys.hints import note_namesakes
+        from kvgossip.cli.keys.hints import print_same_name_hint
 
-        note_namesakes(arguments.url, name, kind)
+        print_same_name_hint(arguments.url, name, kind)
 
 
 def write(
     arguments: argparse.Namespace,
-    given: "TypedValue",
+    value: "TypedValue",
     headers: dict[str, str],
     *,
     ttl: str | None = None,
@@ -98,16 +98,16 @@ def write(
     Raises ``CommandError``.
     """
     from kvgossip.cli.client.client import Client, key_target
-    from kvgossip.cli.client.expiry import left_ms
+    from kvgossip.cli.client.expiry import remaining_ttl_ms
 
-    if ttl is None and given.expires_ms is not None:
-        ttl = _seconds(left_ms(Client(arguments.url), given.expires_ms))
+    if ttl is None and value.expires_ms is not None:
+        ttl = _seconds(remaining_ttl_ms(Client(arguments.url), value.expires_ms))
     wait = None if copies is None else f"{min(COPIES_WAIT_S, arguments.timeout / 2):g}"
     target = key_target(key_kind(arguments), arguments.key, ttl=ttl, copies=copies, **{"max-wait": wait})
-    reply = Client(arguments.url).request("PUT", target, body=given.body, headers=given.headers | headers)
+    reply = Client(arguments.url).request("PUT", target, body=value.body, headers=value.headers | headers)
     if reply.status not in (201, 202, 204):
-        refusal = reply.refusal()
-        raise CommandError(str(refusal).replace("send If-None-Match: *", "use --if-absent"), refusal.code)
+        rejection = reply.to_command_error()
+        raise CommandError(str(rejection).replace("send If-None-Match: *", "use --if-absent"), rejection.code)
     return reply
 
 
@@ -119,8 +119,8 @@ def _copies(text: str) -> str:
     return header_text(text)
 
 
-def _describe_spread(goal: str, found: str) -> str:
-    count, _, all_count = found.partition("/")
+def _describe_replication(goal: str, copies_header: str) -> str:
+    count, _, all_count = copies_header.partition("/")
     written = f"written, and stored on {count} of {all_count} nodes so far"
     if goal.isdigit() and int(goal) > int(all_count):
         return f"{written}; the cluster has fewer than {goal} nodes"

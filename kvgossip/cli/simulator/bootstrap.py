@@ -3,7 +3,7 @@
 import argparse
 from typing import Any
 
-from kvgossip.cli.simulator import jobs as sim_jobs
+from kvgossip.cli.simulator import jobs
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -13,12 +13,12 @@ def add_action(actions: Any) -> None:
         help="simulate adding a site; exits with code 1 on a violation",
         epilog="example: kvgossip sim bootstrap new_site --seeds 200 -j 2",
     )
-    sim_jobs.add_experiment(parser)
-    sim_jobs.add_arguments(parser, seed_count=20)
+    jobs.add_experiment(parser)
+    jobs.add_arguments(parser, seed_count=20)
     parser.set_defaults(run=run_bootstrap)
 
 
 def run_bootstrap(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.sim.bootstrap import EXPERIMENTS, run
 
-    return sim_jobs.run_experiments(arguments, "bootstrap", EXPERIMENTS, run)
+    return jobs.run_experiments(arguments, "bootstrap", EXPERIMENTS, run)

@@ -3,7 +3,7 @@
 import argparse
 from typing import Any
 
-from kvgossip.cli.simulator import jobs as sim_jobs
+from kvgossip.cli.simulator import jobs
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -13,12 +13,12 @@ def add_action(actions: Any) -> None:
         help="simulate counters, sets and maps; exits with code 1 on a violation",
         epilog="example: kvgossip sim tallies one_server --seeds 200 -j 2",
     )
-    sim_jobs.add_experiment(parser)
-    sim_jobs.add_arguments(parser, seed_count=20)
-    parser.set_defaults(run=run_tallies)
+    jobs.add_experiment(parser)
+    jobs.add_arguments(parser, seed_count=20)
+    parser.set_defaults(run=run_datatypes)
 
 
-def run_tallies(arguments: argparse.Namespace) -> ExitCode:
+def run_datatypes(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.sim.datatypes.runner import EXPERIMENTS, run
 
-    return sim_jobs.run_experiments(arguments, "tallies", EXPERIMENTS, run)
+    return jobs.run_experiments(arguments, "tallies", EXPERIMENTS, run)

@@ -20,13 +20,13 @@ from kvgossip.cli.terminal.extras import install_advice
 if TYPE_CHECKING:
     from concurrent.futures import Executor
 
-    from kvgossip.sim.experiments.result import Row
+    from kvgossip.sim.experiments.result import ResultRow
 
-FOLDER = "docs/experiments"
+RESULTS_DIRECTORY = "docs/experiments"
 PAGE = "docs/experiments/README.md"
 NODES = "10,100,1000,10000,100000"
 ZONES_MAX = 8
-OF_NODES = {
+NODE_COUNT_EXPERIMENTS = {
     "partition": (
         "6,12,24",
         "partition a cluster, write to both sides, and measure the time to converge after the heal",
@@ -57,8 +57,10 @@ def add_actions(actions: Commands) -> None:
         help="simulate complete replicas instead of only gossip; up to 1,000 nodes",
     )
     _add_common(spread, run_spread)
-    for name, (nodes, what) in OF_NODES.items():
-        parser = actions.add_parser(name, help=what, epilog=f"example: kvgossip sim {name} --nodes {nodes}")
+    for name, (nodes, help_text) in NODE_COUNT_EXPERIMENTS.items():
+        parser = actions.add_parser(
+            name, help=help_text, epilog=f"example: kvgossip sim {name} --nodes {nodes}"
+        )
         _add_nodes(parser, nodes)
         _add_common(parser, partial(run_sweep, name, "nodes"))
     crossings = actions.add_parser(
@@ -86,7 +88,7 @@ def add_actions(actions: Commands) -> None:
         metavar="S",
         help="the CPU time limit per table row (default: 600)",
     )
-    _add_folder(demers)
+    _add_output_directory(demers)
     demers.set_defaults(run=run_demers)
     report = actions.add_parser(
         "report",
@@ -97,9 +99,9 @@ def add_actions(actions: Commands) -> None:
         "--from",
         dest="folder",
         type=Path,
-        default=Path(FOLDER),
+        default=Path(RESULTS_DIRECTORY),
         metavar="FOLDER",
-        help=f"the directory with the results (default: {FOLDER})",
+        help=f"the directory with the results (default: {RESULTS_DIRECTORY})",
     )
     report.add_argument(
         "--out", type=Path, default=Path(PAGE), metavar="FILE", help=f"the output file (default: {PAGE})"
@@ -108,37 +110,40 @@ def add_actions(actions: Commands) -> None:
 
 
 def run_spread(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.sim.experiments import full_replicas as whole
-    from kvgossip.sim.experiments import spread, sweep
+    from kvgossip.sim.experiments import full_replicas, spread, sweep
 
     nodes, fanout = arguments.nodes, arguments.fanout
     tasks = spread.tasks(nodes, fanout, arguments.seeds or spread.SEEDS)
     command = f"kvgossip sim spread --nodes {','.join(map(str, nodes))} --fanout {fanout}"
     if arguments.whole:
-        rows = (whole.run_task(task) for task in tasks if spread.loses_interest(task.setting))
-        return _conduct(arguments, "whole", f"whole-fanout-{fanout}", f"{command} --whole", lambda _: rows)
+        rows = (full_replicas.run_task(task) for task in tasks if spread.loses_interest(task.setting))
+        return _run_experiment(
+            arguments, "whole", f"whole-fanout-{fanout}", f"{command} --whole", lambda _: rows
+        )
     name = f"spread-fanout-{fanout}"
-    return _conduct(arguments, "spread", name, command, lambda pool: sweep.sweep(spread.run, tasks, pool))
+    return _run_experiment(
+        arguments, "spread", name, command, lambda pool: sweep.sweep(spread.run, tasks, pool)
+    )
 
 
 def run_sweep(name: str, flag: str, arguments: argparse.Namespace) -> ExitCode:
     """Run an experiment once for each size that ``flag`` lists."""
-    from kvgossip.sim.experiments import cross_zone as crossings
-    from kvgossip.sim.experiments import failure_detection as detect
-    from kvgossip.sim.experiments import loss, partition, sweep
+    from kvgossip.sim.experiments import cross_zone, failure_detection, loss, partition, sweep
 
-    module = {"partition": partition, "loss": loss, "detect": detect, "crossings": crossings}[name]
+    module = {"partition": partition, "loss": loss, "detect": failure_detection, "crossings": cross_zone}[
+        name
+    ]
     sizes = getattr(arguments, flag)
     tasks = module.tasks(sizes, arguments.seeds or module.SEEDS)
     command = f"kvgossip sim {name} --{flag} {','.join(map(str, sizes))}"
-    return _conduct(arguments, name, name, command, partial(sweep.sweep, module.run, tasks))
+    return _run_experiment(arguments, name, name, command, partial(sweep.sweep, module.run, tasks))
 
 
 def run_demers(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.sim.experiments import demers
 
-    rows = (demers.run_until_sure(setting, arguments.seconds) for setting in demers.settings())
-    return _conduct(arguments, "demers", "demers", "kvgossip sim demers", lambda _: rows)
+    rows = (demers.run_until_precise(setting, arguments.seconds) for setting in demers.settings())
+    return _run_experiment(arguments, "demers", "demers", "kvgossip sim demers", lambda _: rows)
 
 
 def run_report(arguments: argparse.Namespace) -> ExitCode:
@@ -155,11 +160,11 @@ def run_report(arguments: argparse.Namespace) -> ExitCode:
     if not results:
         raise CommandError(f"there are no results in {arguments.folder}")
     page: Path = arguments.out
-    with _writing():
+    with _reporting_write_errors():
         page.parent.mkdir(parents=True, exist_ok=True)
         page.write_text(report.page(results, os.path.relpath(arguments.folder, page.parent)))
         for result in results.values():
-            files.draw_beside(result, arguments.folder)
+            files.write_plot(result, arguments.folder)
     return ExitCode.OK
 
 
@@ -175,7 +180,7 @@ def _add_common(
         help=f"the number of seeds per setting (default: {seeds_default})",
     )
     add_jobs(parser)
-    _add_folder(parser)
+    _add_output_directory(parser)
     parser.set_defaults(run=run)
 
 
@@ -184,7 +189,7 @@ def _add_nodes(parser: argparse.ArgumentParser, default: str) -> None:
     parser.add_argument("--nodes", type=_sizes, default=_sizes(default), metavar="N,N", help=text)
 
 
-def _add_folder(parser: argparse.ArgumentParser) -> None:
+def _add_output_directory(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--out",
         type=Path,
@@ -205,45 +210,48 @@ def _zone_counts(text: str) -> tuple[int, ...]:
     return _sizes(text)
 
 
-def _conduct(
+def _run_experiment(
     arguments: argparse.Namespace,
     experiment: str,
     name: str,
     command: str,
-    rows: "Callable[[Executor | None], Iterable[Row]]",
+    rows: "Callable[[Executor | None], Iterable[ResultRow]]",
 ) -> ExitCode:
     """Run an experiment, print its table, and write its files."""
     import time
     from concurrent.futures import ProcessPoolExecutor
 
-    from kvgossip.sim.experiments.files import made_with, write
+    from kvgossip.sim.experiments.files import describe_environment, write
     from kvgossip.sim.experiments.markdown import result_table
     from kvgossip.sim.experiments.result import Result
 
     jobs = getattr(arguments, "jobs", 1)
     pool = ProcessPoolExecutor(jobs) if jobs > 1 else None
-    began_s, found = time.monotonic(), []
+    started_s, completed_rows = time.monotonic(), []
     try:
         for row in rows(pool):
-            found.append(row)
+            completed_rows.append(row)
             print(
-                f"{row.setting}: {row.seed_count} seeds, {time.monotonic() - began_s:.0f} s", file=sys.stderr
+                f"{row.setting}: {row.seed_count} seeds, {time.monotonic() - started_s:.0f} s",
+                file=sys.stderr,
             )
     finally:
         if pool is not None:
             pool.shutdown(cancel_futures=True)
     today = time.strftime("%Y-%m-%d", time.gmtime())
-    took_s = round(time.monotonic() - began_s, 1)
-    result = Result(experiment, name, command, made_with(), today, took_s, tuple(found))
+    elapsed_s = round(time.monotonic() - started_s, 1)
+    result = Result(
+        experiment, name, command, describe_environment(), today, elapsed_s, tuple(completed_rows)
+    )
     print(result_table(result), end="")
     if arguments.out is not None:
-        with _writing():
+        with _reporting_write_errors():
             write(result, arguments.out)
     return ExitCode.OK
 
 
 @contextmanager
-def _writing() -> Iterator[None]:
+def _reporting_write_errors() -> Iterator[None]:
     """What keeps a page or a plot from being written ends the command."""
     try:
         yield

@@ -38,7 +38,7 @@ def run_glomers(arguments: argparse.Namespace) -> ExitCode:
     from pathlib import Path
 
     from kvgossip.sim.glomers import SETTINGS, Game, play
-    from kvgossip.sim.glomers_report import PLAN, as_json, line, with_figures
+    from kvgossip.sim.glomers_report import PLAN, as_json, line, with_table
 
     if arguments.setting not in SETTINGS:
         raise CommandError(f"unknown setting {arguments.setting}; choose from {', '.join(SETTINGS)}")
@@ -55,6 +55,6 @@ def run_glomers(arguments: argparse.Namespace) -> ExitCode:
             scores.append(score)
     if arguments.report:
         page = Path(PAGE)
-        page.write_text(with_figures(page.read_text(), scores))
+        page.write_text(with_table(page.read_text(), scores))
         Path(FIGURES).write_text(as_json(scores))
     return ExitCode.FAILURE if any(score.lost_count for score in scores) else ExitCode.OK

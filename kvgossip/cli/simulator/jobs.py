@@ -94,8 +94,10 @@ def run_mutated(arguments: argparse.Namespace, *flags: str) -> ExitCode:
             command += [f"--{name}", str(value)]
     try:
         with mutated_package(find_mutant(arguments.mutant)) as (directory, environment):
-            given = {name: text for name, text in environment.items() if not name.startswith(PREFIX)}
-            return ExitCode(subprocess.run(command, env=given, cwd=directory).returncode)
+            child_environment = {
+                name: text for name, text in environment.items() if not name.startswith(PREFIX)
+            }
+            return ExitCode(subprocess.run(command, env=child_environment, cwd=directory).returncode)
     except MutantError as error:
         raise CommandError(str(error)) from None
 
@@ -110,14 +112,14 @@ def run_experiments(
     if arguments.mutant is not None:
         return run_mutated(arguments)
     names = chosen_experiments(arguments, experiments)
-    seeds, is_broken = range(arguments.first, arguments.first + arguments.seeds), False
+    seeds, has_violation = range(arguments.first, arguments.first + arguments.seeds), False
     with open_executor(arguments) as pool:
         for name in names:
-            found = list(zip(seeds, pool.map(partial(run, name), seeds), strict=True))
-            broken = [(seed, violation) for seed, violation in found if violation is not None]
-            print(f"{name}: {len(found)} seeds, {len(broken)} broken", flush=True)
-            for seed, violation in broken:
-                is_broken = True
-                print(f"  seed {seed}: {violation.promise} is broken: {violation.saw}")
+            results = list(zip(seeds, pool.map(partial(run, name), seeds), strict=True))
+            violations = [(seed, violation) for seed, violation in results if violation is not None]
+            print(f"{name}: {len(results)} seeds, {len(violations)} broken", flush=True)
+            for seed, violation in violations:
+                has_violation = True
+                print(f"  seed {seed}: {violation.invariant} is broken: {violation.detail}")
                 print(f"  again: kvgossip sim {action} {name} --first {seed} --seeds 1")
-    return ExitCode.FAILURE if is_broken else ExitCode.OK
+    return ExitCode.FAILURE if has_violation else ExitCode.OK

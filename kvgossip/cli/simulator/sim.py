@@ -11,24 +11,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.simulator import bootstrap as sim_bootstrap
-from kvgossip.cli.simulator import datatypes as sim_tallies
-from kvgossip.cli.simulator import experiments
-from kvgossip.cli.simulator import glomers as sim_glomers
-from kvgossip.cli.simulator import jobs as sim_jobs
-from kvgossip.cli.simulator import members as sim_members
-from kvgossip.cli.simulator import replay as sim_watch
+from kvgossip.cli.simulator import bootstrap, datatypes, experiments, glomers, jobs, members, replay
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from kvgossip.sim.mutant_runner import Caught
+    from kvgossip.sim.mutant_runner import MutantResult
     from kvgossip.sim.run import Report
-    from kvgossip.sim.sweep_results import Kept
+    from kvgossip.sim.sweep_results import SavedResult
     from kvgossip.sim.sweep_totals import Totals
 
-OUT = "docs/simulation/mutants.md"
+MUTANTS_PAGE = "docs/simulation/mutants.md"
 RESULTS = "docs/simulation/seeds.json"
 REPORT = "docs/simulation/seeds.md"
 REPORT_SEEDS = 20
@@ -47,7 +41,7 @@ def add_command(commands: Commands) -> None:
         help="run seeds and check every guarantee; exits with code 1 on a violation",
         epilog="example: kvgossip sim check --seeds 100 -j 2",
     )
-    sim_jobs.add_arguments(check, seed_count=25)
+    jobs.add_arguments(check, seed_count=25)
     check.add_argument(
         "--windows",
         type=_numbers,
@@ -72,11 +66,11 @@ def add_command(commands: Commands) -> None:
     )
     check.add_argument("--trace", action="store_true", help="print every event of each run; uses one process")
     check.set_defaults(run=run_check)
-    sim_members.add_action(actions)
-    sim_tallies.add_action(actions)
-    sim_bootstrap.add_action(actions)
-    sim_glomers.add_action(actions)
-    sim_watch.add_action(actions)
+    members.add_action(actions)
+    datatypes.add_action(actions)
+    bootstrap.add_action(actions)
+    glomers.add_action(actions)
+    replay.add_action(actions)
     mutants = actions.add_parser(
         "mutants",
         help="inject known bugs one at a time, and report which checker catches each",
@@ -85,18 +79,18 @@ def add_command(commands: Commands) -> None:
     mutants.add_argument(
         "files", nargs="*", metavar="FILE", help="run only the mutants of these source files or directories"
     )
-    sim_jobs.add_jobs(mutants)
+    jobs.add_jobs(mutants)
     table = mutants.add_mutually_exclusive_group()
     table.add_argument(
         "--replay",
         action="store_true",
-        help=f"run only the seed that {OUT} records for each mutant, and require the same checker",
+        help=f"run only the seed that {MUTANTS_PAGE} records for each mutant, and require the same checker",
     )
     table.add_argument(
         "--out",
         type=Path,
         metavar="FILE",
-        help=f"the output file for the table (default: {OUT}, but only if all mutants run)",
+        help=f"the output file for the table (default: {MUTANTS_PAGE}, but only if all mutants run)",
     )
     mutants.set_defaults(run=run_mutants)
     experiments.add_actions(actions)
@@ -104,22 +98,22 @@ def add_command(commands: Commands) -> None:
 
 def run_check(arguments: argparse.Namespace) -> ExitCode:
     if arguments.mutant is not None:
-        return sim_jobs.run_mutated(arguments, "trace", "writes", "windows", "clients", "history")
+        return jobs.run_mutated(arguments, "trace", "writes", "windows", "clients", "history")
     from kvgossip.sim.sweep_totals import Totals
 
-    totals, took_s, commits = Totals(), 0.0, dict[str, None]()
+    totals, elapsed_s, commits = Totals(), 0.0, dict[str, None]()
     for report, commit, seconds in _with_progress(_results(arguments), arguments.seeds):
         totals.add(report)
-        took_s += seconds
+        elapsed_s += seconds
         commits[commit] = None
         if report.violation is not None:
-            _explain(report)
+            _explain_violation(report)
         if arguments.report and (
             totals.seed_count % REPORT_SEEDS == 0 or totals.seed_count == arguments.seeds
         ):
-            _write_report(arguments, totals, ", ".join(commits), took_s)
-    print(totals.text(took_s))
-    return ExitCode.FAILURE if totals.broken_count else ExitCode.OK
+            _write_report(arguments, totals, ", ".join(commits), elapsed_s)
+    print(totals.text(elapsed_s))
+    return ExitCode.FAILURE if totals.failed_count else ExitCode.OK
 
 
 def run_mutants(arguments: argparse.Namespace) -> ExitCode:
@@ -128,7 +122,7 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.sim.mutant_runner import mutants_of, recorded_mutants, table, try_mutant
     from kvgossip.sim.world.mutant import Mutant, MutantError
 
-    def attempt(mutant: Mutant) -> "Caught | MutantError":
+    def attempt(mutant: Mutant) -> "MutantResult | MutantError":
         try:
             return try_mutant(mutant, 1) if arguments.replay else try_mutant(mutant)
         except MutantError as error:
@@ -137,10 +131,10 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     try:
         mutants = mutants_of(arguments.files)
         if arguments.replay:
-            mutants = recorded_mutants(mutants, Path(OUT))
+            mutants = recorded_mutants(mutants, Path(MUTANTS_PAGE))
     except MutantError as error:
         raise CommandError(str(error)) from None
-    results: list[Caught] = []
+    results: list[MutantResult] = []
     broken = []
     with ThreadPoolExecutor(arguments.jobs) as pool:  # each runs in a process of its own
         for mutant, result in zip(mutants, pool.map(attempt, mutants), strict=True):
@@ -153,13 +147,15 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     if broken:
         raise CommandError(f"these mutants did not run; update them to fit the code: {', '.join(broken)}")
     if arguments.replay:
-        if changed := [one.mutant.name for one in results if one.promise != one.mutant.promise]:
+        if changed := [
+            caught.mutant.name for caught in results if caught.invariant != caught.mutant.invariant
+        ]:
             raise CommandError(f"not caught as recorded: {', '.join(changed)}; omit --replay to search again")
     elif arguments.out or not arguments.files:
-        out = arguments.out or Path(OUT)
+        out = arguments.out or Path(MUTANTS_PAGE)
         out.parent.mkdir(parents=True, exist_ok=True)
         out.write_text(table(results))
-    survivors = [caught.mutant.name for caught in results if caught.promise is None]
+    survivors = [caught.mutant.name for caught in results if caught.invariant is None]
     caught_count = len(results) - len(survivors)
     print(
         f"{caught_count} of {len(results)} mutants were caught" if results else "these files have no mutants"
@@ -167,27 +163,27 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.FAILURE if survivors else ExitCode.OK
 
 
-def _results(arguments: argparse.Namespace) -> "Iterator[Kept]":
+def _results(arguments: argparse.Namespace) -> "Iterator[SavedResult]":
     """The results of all seeds, in order: those that were kept, and those of the seeds that are run now."""
     import time
 
-    from kvgossip.sim.sweep_results import Kept, keep, read_kept
+    from kvgossip.sim.sweep_results import SavedResult, load_results, save_result
     from kvgossip.sim.world.mutant import PACKAGE
 
-    before = {} if arguments.keep is None else read_kept(arguments.keep)
+    saved = {} if arguments.keep is None else load_results(arguments.keep)
     seeds = range(arguments.first, arguments.first + arguments.seeds)
-    reports = _reports(arguments, [seed for seed in seeds if seed not in before])
+    reports = _reports(arguments, [seed for seed in seeds if seed not in saved])
     commit, last_s = _commit(PACKAGE), time.monotonic()
     for seed in seeds:
-        if seed in before:
-            yield before[seed]
+        if seed in saved:
+            yield saved[seed]
             continue
         report, now_s = next(reports), time.monotonic()
         print(_line(report), flush=True)
-        result = Kept(report, commit, now_s - last_s)
+        result = SavedResult(report, commit, now_s - last_s)
         last_s = now_s
         if arguments.keep is not None and report.violation is None:
-            keep(arguments.keep, result)
+            save_result(arguments.keep, result)
         yield result
 
 
@@ -209,7 +205,7 @@ def _reports(arguments: argparse.Namespace, seeds: "Sequence[int]") -> "Iterator
         for case in cases:
             yield run_case(case, print if arguments.trace else None)
         return
-    with sim_jobs.open_executor(arguments) as executor:
+    with jobs.open_executor(arguments) as executor:
         yield from executor.map(run_case, cases)
 
 
@@ -223,31 +219,31 @@ def _write_report(arguments: argparse.Namespace, totals: "Totals", commits: str,
 
     command = f"kvgossip sim check --first {arguments.first} --seeds {arguments.seeds} -j {arguments.jobs}"
     command += " --history" * arguments.history
-    where: dict[str, object] = {
+    environment: dict[str, object] = {
         "date": datetime.now(UTC).strftime("%Y-%m-%d"),
         "commit": commits,
         "cores": os.cpu_count(),
         "python": platform.python_version(),
         "kernel": platform.release(),
     }
-    figures = totals.figures(command, where, real_s)
+    figures = totals.summary(command, environment, real_s)
     for name, text in ((RESULTS, json.dumps(figures, indent=1) + "\n"), (REPORT, page(figures))):
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text)
 
 
-def _commit(folder: Path) -> str:
+def _commit(directory: Path) -> str:
     """The commit of the checkout that the package runs from; ``unknown`` if it runs from elsewhere."""
     import subprocess
 
-    command = ["git", "-C", str(folder), "rev-parse", "--short=10", "HEAD"]
+    command = ["git", "-C", str(directory), "rev-parse", "--short=10", "HEAD"]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
     except (OSError, subprocess.CalledProcessError):
         return "unknown"
 
 
-def _with_progress(results: "Iterator[Kept]", count: int) -> "Iterator[Kept]":
+def _with_progress(results: "Iterator[SavedResult]", count: int) -> "Iterator[SavedResult]":
     """Show a progress bar on stderr, if that is a terminal."""
     import sys
 
@@ -260,22 +256,24 @@ def _with_progress(results: "Iterator[Kept]", count: int) -> "Iterator[Kept]":
     yield from track(results, "seeds", total=count, console=Console(stderr=True))
 
 
-def _explain(report: "Report") -> None:
+def _explain_violation(report: "Report") -> None:
     """Print what broke, and a small part of the seed in which it still breaks."""
     from kvgossip.sim.mutant_runner import is_programming_error
     from kvgossip.sim.shrink import command, shrink
 
     assert report.violation is not None
     if is_programming_error(report.violation):
-        print(f"  ERROR in the code, not a finding of a checker: {report.violation.saw}", flush=True)
+        print(f"  ERROR in the code, not a finding of a checker: {report.violation.detail}", flush=True)
     else:
-        print(f"  {report.violation.promise} is broken: {report.violation.saw}", flush=True)
-    small = shrink(report)
-    assert small.violation is not None
+        print(f"  {report.violation.invariant} is broken: {report.violation.detail}", flush=True)
+    shrunk = shrink(report)
+    assert shrunk.violation is not None
     print(f"  again: {command(report.case)}")
-    if small.case != report.case:
-        print(f"  small: {command(small.case)}")
-        print(f"    {small.operation_count} writes, {_faults(small)}: {small.violation.saw}", flush=True)
+    if shrunk.case != report.case:
+        print(f"  small: {command(shrunk.case)}")
+        print(
+            f"    {shrunk.operation_count} writes, {_faults(shrunk)}: {shrunk.violation.detail}", flush=True
+        )
 
 
 def _numbers(text: str) -> tuple[int, ...]:
@@ -303,9 +301,9 @@ def _faults(report: "Report") -> str:
     return " ".join(f"{fault.value} {count}" for fault, count in report.injected.items()) or "no faults"
 
 
-def _mutant_line(caught: "Caught") -> str:
+def _mutant_line(caught: "MutantResult") -> str:
     name = caught.mutant.name
-    if caught.promise is None:
+    if caught.invariant is None:
         return f"{name}: SURVIVED {caught.seed} seeds in {caught.seconds:.1f} s"
-    note = "" if caught.promise == caught.mutant.promise else f" (aimed at {caught.mutant.promise})"
-    return f"{name}: caught by {caught.promise}{note} with seed {caught.seed} in {caught.seconds:.1f} s"
+    note = "" if caught.invariant == caught.mutant.invariant else f" (aimed at {caught.mutant.invariant})"
+    return f"{name}: caught by {caught.invariant}{note} with seed {caught.seed} in {caught.seconds:.1f} s"

@@ -8,7 +8,7 @@ from threading import Thread
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
-def end_with_reader() -> None:
+def exit_when_pipe_closes() -> None:
     """End this process once nobody reads its output any more, also while it has nothing to write.
 
     Else ``kvgossip watch --key KEY | head -n 1`` would go on until the next change. Only for commands that
@@ -23,7 +23,7 @@ def end_with_reader() -> None:
 
 
 def _wait() -> None:
-    output = select.poll()
-    output.register(1, 0)  # the end of the reader is told without being asked for
-    output.poll()
+    poller = select.poll()
+    poller.register(1, 0)  # the end of the reader is told without being asked for
+    poller.poll()
     os._exit(ExitCode.FAILURE)  # as if the next line had failed

@@ -15,7 +15,7 @@ class ExitCode(IntEnum):
     UNHEALTHY = 5
     """The node cannot do its work, or the nodes are not converged."""
     CONFLICT = 6
-    SPREADING = 7
+    UNDER_REPLICATED = 7
     """Written, but not on as many nodes yet as ``--copies`` asks for, or as ``leave`` needs."""
     SKIPPED = 8
     """An import from Redis ran to its end, but there was data that it could not copy."""

@@ -8,7 +8,7 @@ _UNITS = (
 )
 
 
-def duration(ms: int, *, is_short: bool = False) -> str:
+def format_duration(ms: int, *, is_short: bool = False) -> str:
     """``2 hours``, or ``2 h`` where a table has little room."""
     for unit_ms, unit, short in _UNITS:
         if ms >= 2 * unit_ms:
@@ -19,6 +19,6 @@ def duration(ms: int, *, is_short: bool = False) -> str:
 # MERGED: A count with its noun in the right number.
 
 
-def counted(count: int, singular: str, plural: str | None = None) -> str:
+def pluralize(count: int, singular: str, plural: str | None = None) -> str:
     """For example ``1 key`` or ``1,200 keys``. ``plural`` is needed unless it is ``singular`` with an s."""
     return f"{count:,} {singular if count == 1 else plural or singular + 's'}"

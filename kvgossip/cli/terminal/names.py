@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from kvgossip.cli.terminal.output import print_array
 
-_BYTE = 0xDC00
+_SURROGATE_BASE = 0xDC00
 """Python decodes a byte that is not UTF-8 to this and its value."""
 
 
@@ -36,10 +36,10 @@ def escape_fully(text: str) -> str:
 
     A backslash is always doubled. If stdout is not UTF-8, all characters beyond ASCII are escaped.
     """
-    has_all = (sys.stdout.encoding or "utf-8").lower() in ("utf-8", "utf8")
+    is_utf_8 = (sys.stdout.encoding or "utf-8").lower() in ("utf-8", "utf8")
     return "".join(
         character
-        if character.isprintable() and character != "\\" and (has_all or character.isascii())
+        if character.isprintable() and character != "\\" and (is_utf_8 or character.isascii())
         else _escape(character)
         for character in text
     )
@@ -49,6 +49,6 @@ def _escape(character: str) -> str:
     code = ord(character)
     if code < 0x80:
         return character.encode("unicode_escape").decode()
-    if _BYTE + 0x80 <= code <= _BYTE + 0xFF:
-        return f"\\x{code - _BYTE:02x}"
+    if _SURROGATE_BASE + 0x80 <= code <= _SURROGATE_BASE + 0xFF:
+        return f"\\x{code - _SURROGATE_BASE:02x}"
     return f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"

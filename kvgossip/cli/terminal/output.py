@@ -69,9 +69,9 @@ def table_lines(header: Sequence[str], rows: Sequence[Sequence[str]], width: int
     widths = [max(map(display_width, column)) for column in zip(*cells, strict=True)]
     if width is None or sum(widths) + 2 * len(widths) - 2 <= width:
         return [_aligned(row, widths) for row in cells]
-    left = width - sum(widths[:-1]) - 2 * len(widths) + 2
-    if left >= LAST_WIDTH_MIN or not header:
-        return [line for row in cells for line in _folded(row, widths, max(left, LAST_WIDTH_MIN))]
+    last_width = width - sum(widths[:-1]) - 2 * len(widths) + 2
+    if last_width >= LAST_WIDTH_MIN or not header:
+        return [line for row in cells for line in _folded(row, widths, max(last_width, LAST_WIDTH_MIN))]
     return [line for row in cells[1:] for line in _block(header, row)][:-1]
 
 
@@ -89,7 +89,7 @@ def print_array(items: Iterable[object]) -> int:
     return count
 
 
-def note(message: str) -> None:
+def print_note(message: str) -> None:
     """Print a hint or a warning on stderr, after what has been printed on stdout."""
     sys.stdout.flush()
     print(f"kvgossip: {escape(message)}", file=sys.stderr)
@@ -100,10 +100,10 @@ def is_interactive() -> bool:
     return sys.stdout.isatty() and sys.stderr.isatty()
 
 
-def tell_who_types(what: str) -> None:
+def prompt_for_stdin(description: str) -> None:
     """Tell a person at a terminal that the command reads from there, and how to end that."""
     if sys.stdin.buffer.isatty():
-        print(f"type {what}, then press Ctrl-D on an empty line", file=sys.stderr)
+        print(f"type {description}, then press Ctrl-D on an empty line", file=sys.stderr)
 
 
 def confirm(question: str) -> bool:
@@ -138,11 +138,11 @@ def value_json(body: bytes) -> dict[str, str]:
         return {"value_base64": b64encode(body).decode()}
 
 
-def bytes_in(shown: Mapping[str, str]) -> bytes:
+def body_from_json(fields: Mapping[str, str]) -> bytes:
     """The value that ``value_json`` or a node shows. Raises ``KeyError`` or ``ValueError`` without one."""
     from base64 import b64decode
 
-    return shown["value"].encode() if "value" in shown else b64decode(shown["value_base64"])
+    return fields["value"].encode() if "value" in fields else b64decode(fields["value_base64"])
 
 
 def _escaped(character: str) -> str:
@@ -167,12 +167,12 @@ def _aligned(row: Sequence[str], widths: Sequence[int]) -> str:
     return "  ".join(padded).rstrip()
 
 
-def _folded(row: Sequence[str], widths: Sequence[int], left: int) -> Iterator[str]:
+def _folded(row: Sequence[str], widths: Sequence[int], last_width: int) -> Iterator[str]:
     """The lines of a row whose last cell gets ``left`` columns."""
     from textwrap import wrap
 
     *others, last = row
-    for part in wrap(last, left, break_long_words=False, break_on_hyphens=False) or [""]:
+    for part in wrap(last, last_width, break_long_words=False, break_on_hyphens=False) or [""]:
         yield _aligned([*others, part], [*widths[:-1], 0])
         others = [""] * len(others)
 

@@ -14,17 +14,17 @@ from typing import IO
 
 from kvgossip.cli.terminal.exit_code import CommandError
 
-STOP_S = 10.0
+STOP_TIMEOUT_S = 10.0
 """How long they have to end after SIGTERM."""
-LOOK_S = 0.02
+POLL_INTERVAL_S = 0.02
 
 
-class Child:
+class ChildProcess:
     """One run of a command."""
 
     def __init__(
         self,
-        words: Sequence[str],
+        argv: Sequence[str],
         environment: Mapping[bytes, bytes],
         *,
         stdin: int | IO[bytes] | None,
@@ -33,10 +33,10 @@ class Child:
         """``executable`` is the file to run, if not the first word. Raises ``CommandError`` if that fails."""
         try:
             self._process = subprocess.Popen(
-                words, executable=executable, stdin=stdin, env=environment, process_group=0
+                argv, executable=executable, stdin=stdin, env=environment, process_group=0
             )
         except OSError as error:
-            raise CommandError(f"{words[0]} cannot be run: {error.strerror}") from None
+            raise CommandError(f"{argv[0]} cannot be run: {error.strerror}") from None
 
     def wait(self) -> int:
         """Its exit code, once it has ended; 128 and the number of the signal that ended it, as in a shell."""
@@ -47,34 +47,34 @@ class Child:
         """Its exit code, or None while it runs."""
         return None if self._process.poll() is None else self.wait()
 
-    def send(self, number: int) -> None:
+    def send_signal(self, signum: int) -> None:
         """Send a signal to the command itself, which tells its processes what they must know."""
-        self._process.send_signal(number)
+        self._process.send_signal(signum)
 
-    def end(self) -> None:
+    def terminate(self) -> None:
         """End the command and all that it has started: by SIGTERM, and ``STOP_S`` later by SIGKILL."""
-        until_s = time.monotonic() + STOP_S
-        self._send_all(signal.SIGTERM)
+        deadline_s = time.monotonic() + STOP_TIMEOUT_S
+        self._signal_group(signal.SIGTERM)
         try:
-            while self._is_left() and time.monotonic() < until_s:
-                time.sleep(LOOK_S)
+            while self._is_group_alive() and time.monotonic() < deadline_s:
+                time.sleep(POLL_INTERVAL_S)
         finally:
-            self._send_all(signal.SIGKILL)
+            self._signal_group(signal.SIGKILL)
             with suppress(subprocess.TimeoutExpired):  # one that runs as another user goes on
-                self._process.wait(STOP_S)
+                self._process.wait(STOP_TIMEOUT_S)
 
-    def _is_left(self) -> bool:
+    def _is_group_alive(self) -> bool:
         if self._process.poll() is None:
             return True
         with suppress(ChildProcessError):  # as the first process of a container, this one inherits the others
             while os.waitpid(-self._process.pid, os.WNOHANG)[0]:
                 pass
-        return self._send_all(0)
+        return self._signal_group(0)
 
-    def _send_all(self, number: int) -> bool:
+    def _signal_group(self, signum: int) -> bool:
         """False if none of them is left that this process may end."""
         try:
-            os.killpg(self._process.pid, number)
+            os.killpg(self._process.pid, signum)
         except (ProcessLookupError, PermissionError):
             return False
         return True

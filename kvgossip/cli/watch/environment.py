@@ -11,7 +11,7 @@ import sys
 from collections.abc import Collection, Iterable, Mapping
 from shlex import quote
 
-from kvgossip.cli.terminal.output import bytes_in, escape
+from kvgossip.cli.terminal.output import body_from_json, escape
 from kvgossip.cli.watch.pending_changes import Event
 
 VARIABLE_BYTES_MAX = 128 << 10
@@ -53,11 +53,11 @@ class EnvironmentBuilder:
         return environment
 
     def _variables(self, prefix: str, items: Iterable[Event], warnings: list[str]) -> dict[bytes, bytes]:
-        found: dict[bytes, bytes] = {}
+        variables: dict[bytes, bytes] = {}
         for item in items:
             name = re.sub(r"[^A-Za-z0-9_]", "_", item["key"][len(prefix) :].strip("/"))
             name = name.upper() if self._upcase else name
-            key, value = escape(item["key"]), bytes_in(item)
+            key, value = escape(item["key"]), body_from_json(item)
             if not name:
                 if value:  # an empty one is a folder that was imported from Consul
                     warnings.append(f"{key} is skipped because nothing follows the prefix {escape(prefix)}")
@@ -67,12 +67,12 @@ class EnvironmentBuilder:
                     f"{key} is skipped because a variable cannot exceed 128 KiB or contain NUL bytes"
                 )
                 continue
-            if name.encode() in found:
+            if name.encode() in variables:
                 warnings.append(f"{key} overrides another key that also maps to {name}")
             if _LOADS_CODE.fullmatch(name) and name not in self._allowed:
                 warnings.append(
                     f"{key} sets {name}, so anyone who can write this key can run code as the program;"
                     f" delete the key, or accept this with --allow-env {quote(name)}"
                 )
-            found[name.encode()] = value
-        return found
+            variables[name.encode()] = value
+        return variables

@@ -21,7 +21,7 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
 from kvgossip.client.errors import NoNode, NotReached, Refused, RequestError
-from kvgossip.client.following.reconnect_policy import Interrupted, Reconnecting
+from kvgossip.client.following.reconnect_policy import Interrupted, ReconnectPolicy
 from kvgossip.client.following.subscription import Event, Subscription
 from kvgossip.client.following.watch_loop import read_forever
 from kvgossip.client.http.request import Request
@@ -52,13 +52,13 @@ class Consumer(Protocol):
     def stop(self) -> None: ...
 
 
-def serve(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler]) -> NoReturn:
+def run_consumer(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler]) -> NoReturn:
     """Watch each target of ``handlers`` until this process is stopped. Raises ``CommandError``.
 
     A thread reads each stream. The handlers and ``consumer`` run in the main thread.
     """
     queue: SimpleQueue[tuple[Handler, Event] | Exception | None] = SimpleQueue()
-    outage = Outage()
+    outage = OutageReporter()
 
     def read(client: Client, target: str) -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they must wake the main thread
@@ -68,7 +68,7 @@ def serve(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler]) -> 
         except Exception as error:
             queue.put(error)
 
-    end_in_order()
+    exit_cleanly_on_signals()
     signal.signal(signal.SIGCHLD, lambda *_: queue.put(None))
     for target in handlers:
         Thread(target=read, args=(Client(nodes), target), daemon=True).start()
@@ -87,26 +87,26 @@ def serve(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler]) -> 
         consumer.stop()
 
 
-def end_in_order() -> None:
+def exit_cleanly_on_signals() -> None:
     """Let SIGTERM and SIGHUP end this process like an exception, so that its commands end, too.
 
     Only the first one counts: a terminal that is closed may send several. A signal that is ignored, as under
     nohup, or that is forwarded to a child process, stays so.
     """
-    numbers = [
-        number for number in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(number) is signal.SIG_DFL
+    signums = [
+        signum for signum in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(signum) is signal.SIG_DFL
     ]
 
-    def end(number: int, _: object) -> NoReturn:
-        for other in numbers:
+    def handle_signal(signum: int, _: object) -> NoReturn:
+        for other in signums:
             signal.signal(other, signal.SIG_IGN)
-        sys.exit(128 + number)
+        sys.exit(128 + signum)
 
-    for number in numbers:
-        signal.signal(number, end)
+    for signum in signums:
+        signal.signal(signum, handle_signal)
 
 
-class Outage:
+class OutageReporter:
     """Reports an outage once on stderr, however many watches and retries it affects.
 
     A rejected account and an incomplete node each get a line of their own, because they may need an operator.
@@ -132,28 +132,28 @@ class Outage:
                 with suppress(OSError):  # a closed stderr must not stop the program under `run`
                     print(f"kvgossip: {escape(str(error))}; trying again", file=sys.stderr)
 
-    def end(self, target: str) -> None:
+    def record_recovery(self, target: str) -> None:
         with self._lock:
             self._targets.discard(target)
             self._is_reported = self._is_reported and bool(self._targets)
 
 
 def follow(
-    client: Client, target: str, *, only_new: bool = False, outage: Outage | None = None
+    client: Client, target: str, *, only_new: bool = False, outage: OutageReporter | None = None
 ) -> Iterator[Event]:
     """The events of ``target``. ``only_new``: without what is there at the beginning.
 
     Raises ``CommandError`` only before the first event.
     """
     outage, events, reconnecting = (
-        outage or Outage(),
+        outage or OutageReporter(),
         _Events(target, only_new),
-        Reconnecting(client.asker.turn),
+        ReconnectPolicy(client.pool.node_order),
     )
-    for step in read_forever(client.asker, events, reconnecting):
+    for step in read_forever(client.pool, events, reconnecting):
         if isinstance(step, list):
             if step[-1]["event"] in ("present", "mark"):
-                outage.end(target)
+                outage.record_recovery(target)
             yield from step
         elif isinstance(step, Interrupted):
             error = step.error
@@ -166,7 +166,7 @@ def follow(
                 outage.report(target, _explain(client, error), is_incomplete=is_incomplete)
                 client.reload_credentials()
             jitter = random.uniform(0.5, 1.0)  # so that clients do not all return at once
-            time.sleep(reconnecting.pause_s(events, error) * jitter)
+            time.sleep(reconnecting.next_delay_s(events, error) * jitter)
 
 
 class _Events(Subscription[Event]):
@@ -174,7 +174,7 @@ class _Events(Subscription[Event]):
 
     def __init__(self, target: str, only_new: bool) -> None:
         super().__init__(f"{target}&only-new" if only_new else target)
-        self._later_target = target
+        self._resume_target = target
         self._needs_reset = False
         self._rejection_count = 0
 
@@ -186,7 +186,7 @@ class _Events(Subscription[Event]):
         self._rejection_count += getattr(error, "status", 0) in _REJECTS_TOKEN
         return self._rejection_count >= TOKEN_REJECTIONS_MAX
 
-    def _items_of(self, event: Event) -> list[Event]:
+    def _handle_event(self, event: Event) -> list[Event]:
         kind = event["event"]
         texts = (kind, event.get("token", ""), event["key"] if kind in _KEY_EVENTS else "")
         if not all(isinstance(text, str) for text in texts):
@@ -194,7 +194,7 @@ class _Events(Subscription[Event]):
         if kind == "end":
             return []
         resets = [{"event": "reset", "reason": "the watch has no token to resume from"}] * self._needs_reset
-        self.target, self._needs_reset, self._rejection_count = self._later_target, False, 0
+        self.target, self._needs_reset, self._rejection_count = self._resume_target, False, 0
         return [*resets, event]
 
 

@@ -25,37 +25,37 @@ from xxhash import xxh3_64_hexdigest
 
 from kvgossip.cli.terminal.exit_code import CommandError
 
-LIST = ".kvgossip-watch"
+MANIFEST = ".kvgossip-watch"
 NAME_CHARS_MAX = 200
-LINES_MORE_MAX = 1_000
+MANIFEST_SLACK_LINES = 1_000
 """The list is written anew when it has this many lines more than twice the number of files."""
 
 
-def file_name(rest: str) -> str:
+def file_name(key_suffix: str) -> str:
     """The name of the file for a key that goes on with ``rest`` behind the prefix."""
-    name = quote(rest, safe="") or "%"
+    name = quote(key_suffix, safe="") or "%"
     if name.startswith("."):
         name = f"%2E{name[1:]}"
     if len(name) > NAME_CHARS_MAX:
-        name = f"{name[:NAME_CHARS_MAX]}~{xxh3_64_hexdigest(rest.encode())}"
+        name = f"{name[:NAME_CHARS_MAX]}~{xxh3_64_hexdigest(key_suffix.encode())}"
     return name
 
 
-class KeptFiles:
+class DirectoryMirror:
     """The files of one watch, until it is closed."""
 
-    def __init__(self, folder: Path, source: str) -> None:
+    def __init__(self, directory: Path, source: str) -> None:
         """``source`` names what is watched. Raises ``CommandError`` if the folder belongs to another one."""
-        self._folder = folder
+        self._directory = directory
         self._source = source
         try:
-            folder.mkdir(parents=True, exist_ok=True)
-            self._lock = os.open(folder, os.O_RDONLY)
+            directory.mkdir(parents=True, exist_ok=True)
+            self._lock = os.open(directory, os.O_RDONLY)
             self._take_lock()
-            self._names = self._read_list()
-            self._write_list()
+            self._names = self._read_manifest()
+            self._write_manifest()
         except OSError as error:
-            raise self._cannot_write(error) from None
+            raise self._write_error(error) from None
         self._stale: set[str] = set(self._names)
         """Files of before that have not been shown again."""
 
@@ -63,92 +63,100 @@ class KeptFiles:
         """Leave the folder to another watch."""
         os.close(self._lock)
 
-    def begin_anew(self) -> None:
+    def start_resync(self) -> None:
         self._stale = set(self._names)
 
-    def put(self, rest: str, value: bytes) -> bool:
+    def put(self, key_suffix: str, value: bytes) -> bool:
         """Store a value. True if the file did not have it. Raises ``CommandError``."""
-        name = file_name(rest)
+        name = file_name(key_suffix)
         self._stale.discard(name)
-        path = self._folder / name
+        path = self._directory / name
         try:
             if name not in self._names:
                 if os.path.lexists(path):
                     raise CommandError(f"{path} exists but was not written by this watch; move it elsewhere")
-                self._note({"file": name})  # before the file, so that none is left behind unlisted
+                self._append_to_manifest(
+                    {"file": name}
+                )  # before the file, so that none is left behind unlisted
                 self._names.add(name)
             elif path.exists() and path.read_bytes() == value:
                 return False
             self._write(name, value)
         except OSError as error:
-            raise self._cannot_write(error) from None
+            raise self._write_error(error) from None
         return True
 
-    def delete(self, rest: str) -> bool:
+    def delete(self, key_suffix: str) -> bool:
         """True if there was a file."""
-        return self._remove([file_name(rest)])
+        return self._remove([file_name(key_suffix)])
 
-    def end_walk(self) -> bool:
+    def finish_resync(self) -> bool:
         """Everything was shown: remove what was not. True if there was something."""
         stale, self._stale = self._stale, set()
         return self._remove(sorted(stale))
 
     def _remove(self, names: Iterable[str]) -> bool:
-        gone = [name for name in names if name in self._names]
+        removed = [name for name in names if name in self._names]
         try:
-            for name in gone:
-                (self._folder / name).unlink(missing_ok=True)
-                self._note({"gone": name})
+            for name in removed:
+                (self._directory / name).unlink(missing_ok=True)
+                self._append_to_manifest({"gone": name})
                 self._names.discard(name)
-            if self._line_count > 2 * len(self._names) + LINES_MORE_MAX:
-                self._write_list()
+            if self._line_count > 2 * len(self._names) + MANIFEST_SLACK_LINES:
+                self._write_manifest()
         except OSError as error:
-            raise self._cannot_write(error) from None
-        return bool(gone)
+            raise self._write_error(error) from None
+        return bool(removed)
 
     def _take_lock(self) -> None:
         try:
             flock(self._lock, LOCK_EX | LOCK_NB)
         except BlockingIOError:
             self.close()
-            raise CommandError(f"another watch is using {self._folder}; choose another directory") from None
+            raise CommandError(
+                f"another watch is using {self._directory}; choose another directory"
+            ) from None
 
-    def _read_list(self) -> set[str]:
+    def _read_manifest(self) -> set[str]:
         try:
-            *lines, _ = (self._folder / LIST).read_text().split("\n")  # a crash may have cut the last one off
-            first, *rest = [json.loads(line) for line in lines]
+            *lines, _ = (
+                (self._directory / MANIFEST).read_text().split("\n")
+            )  # a crash may have cut the last one off
+            first, *entries = [json.loads(line) for line in lines]
             source = first["source"]
             names: set[str] = set()
-            for line in rest:
+            for line in entries:
                 names.discard(line.get("gone", ""))
                 names |= {str(line["file"])} if "file" in line else set()
         except FileNotFoundError:
-            if any(self._folder.iterdir()):
-                raise CommandError(f"{self._folder} is not empty; choose a new or empty directory") from None
+            if any(self._directory.iterdir()):
+                raise CommandError(
+                    f"{self._directory} is not empty; choose a new or empty directory"
+                ) from None
             return set()
         except (ValueError, KeyError, TypeError, AttributeError):
-            raise CommandError(f"{self._folder / LIST} is corrupt; empty the directory") from None
+            raise CommandError(f"{self._directory / MANIFEST} is corrupt; empty the directory") from None
         if source != self._source:
             raise CommandError(
-                f"{self._folder} already mirrors {source}; empty it, or choose another directory"
+                f"{self._directory} already mirrors {source}; empty it, or choose another directory"
             )
-        return {name for name in names if "/" not in name and name not in (LIST, ".", "..")}
+        return {name for name in names if "/" not in name and name not in (MANIFEST, ".", "..")}
 
-    def _write_list(self) -> None:
+    def _write_manifest(self) -> None:
         lines = [{"source": self._source}, *({"file": name} for name in sorted(self._names))]
         self._line_count = len(lines)
-        self._write(LIST, "".join(f"{json.dumps(line)}\n" for line in lines).encode())
+        self._write(MANIFEST, "".join(f"{json.dumps(line)}\n" for line in lines).encode())
 
-    def _note(self, line: dict[str, str]) -> None:
-        with (self._folder / LIST).open("a") as file:
+    def _append_to_manifest(self, line: dict[str, str]) -> None:
+        with (self._directory / MANIFEST).open("a") as file:
             file.write(f"{json.dumps(line)}\n")
         self._line_count += 1
 
     def _write(self, name: str, data: bytes) -> None:
         """Have readers see the old content or the new one."""
-        beside = self._folder / f"{LIST}.new"
-        beside.write_bytes(data)
-        os.replace(beside, self._folder / name)
+        temporary = self._directory / f"{MANIFEST}.new"
+        temporary.write_bytes(data)
+        os.replace(temporary, self._directory / name)
 
-    def _cannot_write(self, error: OSError) -> CommandError:
-        return CommandError(f"{self._folder} cannot be written: {error.strerror or error}")
+    def _write_error(self, error: OSError) -> CommandError:
+        return CommandError(f"{self._directory} cannot be written: {error.strerror or error}")

@@ -4,7 +4,7 @@ import argparse
 import os
 from typing import NoReturn
 
-from kvgossip.cli.flags.arguments import Commands, Extend, add_url, several
+from kvgossip.cli.flags.arguments import Commands, Extend, add_url, comma_separated
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 
@@ -38,7 +38,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument(
         "--allow-env",
         metavar="NAME",
-        type=several,
+        type=comma_separated,
         action=Extend,
         default=(),
         help="do not warn when a key sets this code-loading variable, such as PATH, LD_PRELOAD or"
@@ -56,8 +56,8 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client, raw
     from kvgossip.cli.watch.environment import EnvironmentBuilder
-    from kvgossip.cli.watch.event_stream import serve
-    from kvgossip.cli.watch.runner import Runner
+    from kvgossip.cli.watch.event_stream import run_consumer
+    from kvgossip.cli.watch.runner import ProgramRunner
     from kvgossip.client import listings
     from kvgossip.client.http.urls import FLAG, prefix_target
 
@@ -75,15 +75,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         items = {
             prefix: client.iterate(listings.items("kv", raw(prefix), values=FLAG)) for prefix in prefixes
         }
-        _become(executable, arguments.words, builder.build(items))
-    runner = Runner(executable, arguments.words, prefixes, builder, forwards_hup=arguments.forward_hup)
-    handlers = {prefix_target("kv", raw(one), {"watch": FLAG}): runner.handler(one) for one in prefixes}
-    serve(runner, arguments.url, handlers)
+        _exec(executable, arguments.words, builder.build(items))
+    runner = ProgramRunner(executable, arguments.words, prefixes, builder, forwards_hup=arguments.forward_hup)
+    handlers = {
+        prefix_target("kv", raw(prefix), {"watch": FLAG}): runner.handler(prefix) for prefix in prefixes
+    }
+    run_consumer(runner, arguments.url, handlers)
 
 
-def _prefixes(given: str | list[str] | None) -> list[str]:
+def _prefixes(setting: str | list[str] | None) -> list[str]:
     """Each prefix once, at its last position; none if one is empty. A variable or file gives a string."""
-    prefixes = [given] if isinstance(given, str) else given or []
+    prefixes = [setting] if isinstance(setting, str) else setting or []
     return list(dict.fromkeys(reversed(prefixes)))[::-1] if all(prefixes) else []
 
 
@@ -91,21 +93,21 @@ def _find_executable(program: str) -> str:
     """Search the ``PATH`` of this process, which no key can change. Raises ``CommandError``."""
     from shutil import which
 
-    found = program if os.sep in program else which(program)
-    if found is None:
+    path = program if os.sep in program else which(program)
+    if path is None:
         raise CommandError(
             f"{program} cannot be run because it is not in the PATH of `kvgossip run`; give its full path"
         )
-    return os.path.join(os.curdir, found) if os.sep not in found else found
+    return os.path.join(os.curdir, path) if os.sep not in path else path
 
 
-def _become(executable: str, words: list[str], environment: dict[bytes, bytes]) -> NoReturn:
+def _exec(executable: str, argv: list[str], environment: dict[bytes, bytes]) -> NoReturn:
     """Raises ``CommandError`` if the program cannot be run."""
     from signal import SIG_DFL, SIGPIPE, SIGXFSZ, signal
 
-    for number in (SIGPIPE, SIGXFSZ):  # Python ignores them, and a program would inherit that
-        signal(number, SIG_DFL)
+    for signum in (SIGPIPE, SIGXFSZ):  # Python ignores them, and a program would inherit that
+        signal(signum, SIG_DFL)
     try:
-        os.execve(executable, words, environment)
+        os.execve(executable, argv, environment)
     except OSError as error:
-        raise CommandError(f"{words[0]} cannot be run: {error.strerror}") from None
+        raise CommandError(f"{argv[0]} cannot be run: {error.strerror}") from None

@@ -8,38 +8,38 @@ from subprocess import DEVNULL
 
 from kvgossip.cli.watch.environment import EnvironmentBuilder
 from kvgossip.cli.watch.event_stream import Handler
-from kvgossip.cli.watch.pending_changes import Held
+from kvgossip.cli.watch.pending_changes import ChangeTracker
 from kvgossip.cli.watch.supervisor import Supervisor
 
 
-class Runner:
+class ProgramRunner:
     """Consumes one watch per prefix. The program is only started when all of them have caught up."""
 
     def __init__(
         self,
         executable: str,
-        words: Sequence[str],
+        argv: Sequence[str],
         prefixes: Sequence[str],
         builder: EnvironmentBuilder,
         *,
         forwards_hup: bool,
     ) -> None:
         self._executable = executable
-        self._words = words
+        self._argv = argv
         self._builder = builder
-        self._held = {prefix: Held(keeps_events=True) for prefix in prefixes}
+        self._trackers = {prefix: ChangeTracker(keeps_events=True) for prefix in prefixes}
         self._environment: dict[bytes, bytes] | None = None
         self._supervisor = Supervisor()
         self._supervisor.forward_signals([signal.SIGHUP] if forwards_hup else [])
 
     def handler(self, prefix: str) -> Handler:
         """The function that takes the events of this prefix."""
-        return lambda event: self._held[prefix].take(event["event"], event)
+        return lambda event: self._trackers[prefix].handle_event(event["event"], event)
 
     def wait_s(self) -> float | None:
-        if not all(held.is_present for held in self._held.values()):
+        if not all(tracker.is_caught_up for tracker in self._trackers.values()):
             return None
-        waits_s = [held.wait_s() for held in self._held.values()]
+        waits_s = [tracker.wait_s() for tracker in self._trackers.values()]
         return min((wait_s for wait_s in waits_s if wait_s is not None), default=None)
 
     def react(self) -> None:
@@ -50,16 +50,16 @@ class Runner:
         if self.wait_s() != 0.0:
             return
         items = {}
-        for prefix, held in self._held.items():
-            held.skip()
-            items[prefix] = [event for _, event in sorted((held.events or {}).items())]
+        for prefix, tracker in self._trackers.items():
+            tracker.mark_reported()
+            items[prefix] = [event for _, event in sorted((tracker.events or {}).items())]
         environment = self._builder.build(items)
         if environment == self._environment:
             return  # only a content type or an overridden key has changed
         self.stop()
         self._environment = environment
         stdin = DEVNULL if os.isatty(0) else None
-        self._supervisor.start(self._words, environment, stdin=stdin, executable=self._executable)
+        self._supervisor.start(self._argv, environment, stdin=stdin, executable=self._executable)
 
     def stop(self) -> None:
         self._supervisor.stop()

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import IO
 
-from kvgossip.cli.watch.child_process import Child
+from kvgossip.cli.watch.child_process import ChildProcess
 
 _FORWARDED = "QUIT USR1 USR2 WINCH ALRM VTALRM PROF ABRT TRAP SYS IO PWR STKFLT XCPU"
 
@@ -22,34 +22,34 @@ class Supervisor:
     """The current child process, if there is one. Only the main thread may use it."""
 
     def __init__(self) -> None:
-        self.child: Child | None = None
+        self.child: ChildProcess | None = None
         self._deferred: list[int] | None = None
         """Signals that arrived while a child was being started; None at other times."""
 
-    def forward_signals(self, more: Iterable[int] = ()) -> None:
+    def forward_signals(self, extra: Iterable[int] = ()) -> None:
         """Install the handlers. A signal that this process inherited as ignored stays ignored."""
         named = [getattr(signal, f"SIG{name}", None) for name in _FORWARDED.split()]
         real_time = range(getattr(signal, "SIGRTMIN", 1), getattr(signal, "SIGRTMAX", 0) + 1)
-        for number in (*filter(None, named), *real_time, *more):
-            if signal.getsignal(number) is not signal.SIG_IGN:
-                signal.signal(number, self._handle)
+        for signum in (*filter(None, named), *real_time, *extra):
+            if signal.getsignal(signum) is not signal.SIG_IGN:
+                signal.signal(signum, self._handle)
 
     def start(
         self,
-        words: Sequence[str],
+        argv: Sequence[str],
         environment: Mapping[bytes, bytes],
         *,
         stdin: int | IO[bytes] | None,
         executable: str | None = None,
-    ) -> Child:
+    ) -> ChildProcess:
         """Raises ``CommandError`` if the program cannot be run."""
         self._deferred = []
         try:
-            self.child = Child(words, environment, stdin=stdin, executable=executable)
+            self.child = ChildProcess(argv, environment, stdin=stdin, executable=executable)
         finally:
             deferred, self._deferred = self._deferred, None
-        for number in deferred:
-            self.child.send(number)
+        for signum in deferred:
+            self.child.send_signal(signum)
         return self.child
 
     def poll(self) -> int | None:
@@ -60,13 +60,13 @@ class Supervisor:
         """Terminate the child and its process group, if there is a child."""
         child, self.child = self.child, None
         if child is not None:
-            child.end()
+            child.terminate()
 
-    def _handle(self, number: int, _: object) -> None:
+    def _handle(self, signum: int, _: object) -> None:
         """Without a child only SIGQUIT counts: a signal to reload could kill one that has just started."""
         if self._deferred is not None:
-            self._deferred.append(number)
+            self._deferred.append(signum)
         elif self.child is not None:
-            self.child.send(number)
-        elif number == signal.SIGQUIT:
-            sys.exit(128 + number)
+            self.child.send_signal(signum)
+        elif signum == signal.SIGQUIT:
+            sys.exit(128 + signum)

@@ -62,47 +62,47 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.broken_pipe import end_with_reader
-    from kvgossip.cli.watch.event_stream import end_in_order, follow, serve
+    from kvgossip.cli.terminal.broken_pipe import exit_when_pipe_closes
+    from kvgossip.cli.watch.event_stream import exit_cleanly_on_signals, follow, run_consumer
 
-    _check(arguments)
+    _check_flags(arguments)
     target = _target(arguments)
     if is_interactive():
-        _note_other_types(arguments)
+        _print_type_hints(arguments)
     if arguments.files is not None or arguments.command is not None:
-        from kvgossip.cli.watch.sync_loop import Keeper
+        from kvgossip.cli.watch.sync_loop import WatchSync
 
-        keeper = Keeper(arguments)
-        serve(keeper, arguments.url, {target: keeper.take})
-    end_in_order()
-    end_with_reader()
+        sync = WatchSync(arguments)
+        run_consumer(sync, arguments.url, {target: sync.handle_event})
+    exit_cleanly_on_signals()
+    exit_when_pipe_closes()
     target = f"{target}&keys" if arguments.keys else target
     for event in follow(Client(arguments.url), target, only_new=arguments.only_new):
         _print(event, arguments.output)
     return ExitCode.OK
 
 
-def _check(arguments: argparse.Namespace) -> None:
+def _check_flags(arguments: argparse.Namespace) -> None:
     """End the command if its arguments do not go together."""
-    refuse = arguments.parser.error
+    usage_error = arguments.parser.error
     if arguments.key is not None and arguments.prefix:
-        refuse("--key and PREFIX cannot be combined")
+        usage_error("--key and PREFIX cannot be combined")
     if (arguments.restart or arguments.signal) and arguments.command is None:
-        refuse("--restart and --signal require --exec")
+        usage_error("--restart and --signal require --exec")
     if arguments.files and (arguments.mv or arguments.keys):
-        refuse("--files cannot be combined with --mv or --keys")
+        usage_error("--files cannot be combined with --mv or --keys")
     if arguments.only_new and (arguments.files or arguments.restart or arguments.signal):
-        refuse("--only-new cannot be combined with --files, --restart or --signal")
+        usage_error("--only-new cannot be combined with --files, --restart or --signal")
 
 
-def _note_other_types(arguments: argparse.Namespace) -> None:
+def _print_type_hints(arguments: argparse.Namespace) -> None:
     """Mention what this watch will never show."""
-    from kvgossip.cli.keys.hints import note_namesakes, note_other_types
+    from kvgossip.cli.keys.hints import print_other_types_hint, print_same_name_hint
 
     if arguments.key is not None:
-        note_namesakes(arguments.url, arguments.key, key_kind(arguments), "is not watched")
+        print_same_name_hint(arguments.url, arguments.key, key_kind(arguments), "is not watched")
     else:
-        note_other_types(arguments.url, arguments.prefix, key_kind(arguments), "watched")
+        print_other_types_hint(arguments.url, arguments.prefix, key_kind(arguments), "watched")
 
 
 def _target(arguments: argparse.Namespace) -> str:
@@ -118,7 +118,7 @@ def _print(event: "Event", output: str) -> None:
     from datetime import datetime
 
     from kvgossip.cli.terminal.names import escape_fully
-    from kvgossip.cli.terminal.output import bytes_in
+    from kvgossip.cli.terminal.output import body_from_json
 
     kind = event["event"]
     if output == "json":
@@ -128,7 +128,7 @@ def _print(event: "Event", output: str) -> None:
         return
     key = escape_fully(str(event.get("key", event.get("reason", ""))))
     values = event.get("values", [event] if "type" in event else [])
-    for body in [bytes_in(value) for value in values] or [b""]:
+    for body in [body_from_json(value) for value in values] or [b""]:
         value = escape_fully(body.decode("utf-8", "surrogateescape"))
         line = f"{kind}\t{key}\t{value}" if output == "plain" else f"{kind:<8}  {key}  {value}".rstrip()
         print(line if output == "plain" else f"{datetime.now():%H:%M:%S}  {line}", flush=True)

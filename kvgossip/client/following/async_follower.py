@@ -8,13 +8,13 @@ from math import inf
 from typing import Any, Self
 
 from kvgossip.client.following.async_watch_loop import read_forever
-from kvgossip.client.following.live_mapping import LiveCopy
-from kvgossip.client.following.reconnect_policy import Interrupted, Reconnecting
+from kvgossip.client.following.live_mapping import LiveMapping
+from kvgossip.client.following.reconnect_policy import Interrupted, ReconnectPolicy
 from kvgossip.client.fork import abandon
-from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.async_pool import AsyncConnectionPool
 
 
-class AsyncFollower(LiveCopy):
+class AsyncFollower(LiveMapping):
     """The result of ``AsyncClient.follow``: a read-only mapping that a background task keeps up to date.
 
     It is updated inside its ``async with`` block, and raises ``RuntimeError`` if it is read before that.
@@ -22,7 +22,7 @@ class AsyncFollower(LiveCopy):
 
     def __init__(
         self,
-        asker: AsyncAsker,
+        asker: AsyncConnectionPool,
         prefix: str,
         *,
         json: bool = False,
@@ -31,7 +31,7 @@ class AsyncFollower(LiveCopy):
         wait_s: float,
     ) -> None:
         super().__init__(prefix, json=json, on_change=on_change, saved=saved)
-        self._asker = asker
+        self._pool = asker
         self._wait_s = wait_s
         self._task: asyncio.Task[None] | None = None
         self._pid: int | None = None
@@ -48,7 +48,7 @@ class AsyncFollower(LiveCopy):
                 await asyncio.wait_for(is_ready.wait(), self._wait_s)
             if self.age == inf:
                 await self.close()
-                raise self._why_empty(self._asker.turn)
+                raise self._initial_load_error(self._pool.node_order)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -75,24 +75,24 @@ class AsyncFollower(LiveCopy):
                 )
             if self._task is not None and _has_running_loop():  # a forked process needs a task of its own
                 abandon(self._task)
-                self._begin_anew()
+                self._reset_tracker()
                 self._start()
         return self._values
 
     def _start(self) -> asyncio.Event:
         is_ready = asyncio.Event()
-        self._pid, self._task = os.getpid(), asyncio.create_task(self._read(is_ready))
+        self._pid, self._task = os.getpid(), asyncio.create_task(self._read_stream(is_ready))
         return is_ready
 
-    async def _read(self, is_ready: asyncio.Event) -> None:
-        reconnecting = Reconnecting(self._asker.turn)
-        async for step in read_forever(self._asker, self._mirror, reconnecting):
+    async def _read_stream(self, is_ready: asyncio.Event) -> None:
+        reconnect_policy = ReconnectPolicy(self._pool.node_order)
+        async for step in read_forever(self._pool, self._tracker, reconnect_policy):
             if isinstance(step, list):
                 self._apply(step)
-                if self._mirror.is_present:
+                if self._tracker.has_initial_keys:
                     is_ready.set()
             elif isinstance(step, Interrupted):
-                pause_s = self._interrupted(reconnecting, step.error)
+                pause_s = self._on_interrupted(reconnect_policy, step.error)
                 if self._is_misconfigured:
                     is_ready.set()
                 await asyncio.sleep(pause_s)

@@ -5,48 +5,48 @@ from collections.abc import AsyncGenerator
 from typing import TypeVar
 
 from kvgossip.client.errors import RequestError
-from kvgossip.client.following.reconnect_policy import Connected, Interrupted, Reconnecting
+from kvgossip.client.following.reconnect_policy import Connected, Interrupted, ReconnectPolicy
 from kvgossip.client.following.subscription import Subscription
-from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.async_pool import AsyncConnectionPool
 
 T = TypeVar("T")
 
 
 async def read_forever(
-    asker: AsyncAsker, subscription: Subscription[T], reconnecting: Reconnecting
+    pool: AsyncConnectionPool, subscription: Subscription[T], reconnect_policy: ReconnectPolicy
 ) -> AsyncGenerator[Connected | list[T] | Interrupted, None]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
     After ``Interrupted``, the caller either gives up or waits for ``reconnecting.pause_s``.
     """
     while True:
-        broken = None
+        failure = None
         try:
-            reply = await asker.ask(subscription.request())
-            if reply.stream is None:
-                raise reply.error()
-            reconnecting.connected()
-            yield Connected(reply.stream)
-            async for line in reply.stream:
+            response = await pool.send(subscription.request())
+            if response.stream is None:
+                raise response.error()
+            reconnect_policy.on_connected()
+            yield Connected(response.stream)
+            async for line in response.stream:
                 event_count = subscription.event_count
-                items = subscription.take(line)
+                items = subscription.handle_line(line)
                 if subscription.has_ended:
                     break
                 if subscription.event_count != event_count:
                     yield items
         except RequestError as error:
-            broken = error
-        yield Interrupted(broken)
+            failure = error
+        yield Interrupted(failure)
 
 
-async def watch(asker: AsyncAsker, subscription: Subscription[T]) -> AsyncGenerator[T, None]:
+async def watch(pool: AsyncConnectionPool, subscription: Subscription[T]) -> AsyncGenerator[T, None]:
     """Yield the items. Raises ``RequestError`` if the first request fails, and retries forever after that."""
-    reconnecting = Reconnecting(asker.turn)
-    async for step in read_forever(asker, subscription, reconnecting):
+    reconnect_policy = ReconnectPolicy(pool.node_order)
+    async for step in read_forever(pool, subscription, reconnect_policy):
         if isinstance(step, list):
             for item in step:
                 yield item
         elif isinstance(step, Interrupted):
-            if step.error is not None and not reconnecting.has_worked:
+            if step.error is not None and not reconnect_policy.has_connected:
                 raise step.error
-            await asyncio.sleep(reconnecting.pause_s(subscription, step.error))
+            await asyncio.sleep(reconnect_policy.next_delay_s(subscription, step.error))

@@ -18,23 +18,23 @@ from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from kvgossip.client.durations import Duration, seconds_or_forever
-from kvgossip.client.following.live_mapping import LiveCopy
-from kvgossip.client.following.reconnect_policy import Connected, Interrupted, Reconnecting
+from kvgossip.client.following.live_mapping import LiveMapping
+from kvgossip.client.following.reconnect_policy import Connected, Interrupted, ReconnectPolicy
 from kvgossip.client.following.watch_loop import read_forever
 from kvgossip.client.fork import abandon, call_after_fork, is_uwsgi_loader
 from kvgossip.client.http.connection import Stream
-from kvgossip.client.http.pool import Asker
+from kvgossip.client.http.pool import ConnectionPool
 
-CLOSE_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 """How long ``close`` waits for the thread, which may be within ``on_change``, or connecting to a node."""
-CATCH_UP_S = 1.0
+CATCH_UP_TIMEOUT_S = 1.0
 """How long reads in a new process wait for current values, before they return those of its parent."""
-POLL_S = 0.002
-PAUSE_POLL_S = 0.05
+POLL_INTERVAL_S = 0.002
+BACKOFF_POLL_INTERVAL_S = 0.05
 
 
 @dataclass(slots=True)
-class _Reader:
+class _ReaderThread:
     """The state of one thread."""
 
     pid: int = field(default_factory=os.getpid)
@@ -44,11 +44,11 @@ class _Reader:
     has_stopped: bool = False
 
     @property
-    def is_wanted(self) -> bool:
+    def should_run(self) -> bool:
         return not self.should_stop and self.pid == os.getpid()
 
 
-class Follower(LiveCopy):
+class Follower(LiveMapping):
     """The result of ``Client.follow``: a read-only mapping that a background thread keeps up to date.
 
     Reading it sends no request. It is updated until ``close`` is called, in forked processes as well.
@@ -58,7 +58,7 @@ class Follower(LiveCopy):
 
     def __init__(
         self,
-        asker: Asker,
+        asker: ConnectionPool,
         prefix: str,
         *,
         json: bool = False,
@@ -72,11 +72,11 @@ class Follower(LiveCopy):
         It returns immediately if there is a saved copy, or if ``wait_s`` is 0.
         """
         super().__init__(prefix, json=json, on_change=on_change, saved=saved)
-        self._asker = asker
+        self._pool = asker
         self._is_closed = False
-        self._reader: _Reader | None = None
-        self._owner = _own_id()
-        self._claims: dict[int, object] = {}
+        self._reader: _ReaderThread | None = None
+        self._owner_pid = _effective_pid()
+        self._restart_claims: dict[int, object] = {}
         self._catch_up_until_s = 0.0
         _FOLLOWERS[id(self)] = self
         _restart_after_forks()
@@ -91,19 +91,19 @@ class Follower(LiveCopy):
 
     def wait(self, seconds: Duration | None) -> None:
         """Wait for the initial keys, and raise ``RequestError`` after ``seconds``. None means no limit."""
-        limit_s = seconds_or_forever(seconds)
+        timeout_s = seconds_or_forever(seconds)
         if self.age < inf:
             return
-        is_on_loan = self._reader is None and not self._is_closed  # uWSGI's loader keeps no thread
-        if is_on_loan:
+        is_temporary = self._reader is None and not self._is_closed  # uWSGI's loader keeps no thread
+        if is_temporary:
             self._start()
         try:
-            _poll(lambda: self.age < inf or self._is_misconfigured or self._is_closed, limit_s)
+            _poll_until(lambda: self.age < inf or self._is_misconfigured or self._is_closed, timeout_s)
         finally:
-            if is_on_loan:
+            if is_temporary:
                 self._stop()
         if self.age == inf:
-            raise self._why_empty(self._asker.turn)
+            raise self._initial_load_error(self._pool.node_order)
 
     def close(self) -> None:
         """Stop following changes. The mapping stays readable, with the values that it has now."""
@@ -117,40 +117,40 @@ class Follower(LiveCopy):
         self.close()
 
     def _current_values(self) -> dict[str, Any]:
-        if self._owner != os.getpid():
-            self._restart()
+        if self._owner_pid != os.getpid():
+            self._restart_if_forked()
         if self._catch_up_until_s:
             self._catch_up()
         return self._values
 
-    def _restart(self) -> None:
+    def _restart_if_forked(self) -> None:
         """Start a reader if this is a new process. Of several threads that notice it, one does."""
-        pid, claim = _own_id(), object()
-        if self._owner == pid or self._claims.setdefault(pid, claim) is not claim:
+        pid, claim = _effective_pid(), object()
+        if self._owner_pid == pid or self._restart_claims.setdefault(pid, claim) is not claim:
             return
         inherited, self._reader = self._reader, None
         abandon(inherited)
         if not self._is_closed:
-            self._begin_anew()
+            self._reset_tracker()
             if not is_uwsgi_loader():
-                self._catch_up_until_s = time.monotonic() + CATCH_UP_S
+                self._catch_up_until_s = time.monotonic() + CATCH_UP_TIMEOUT_S
                 self._start()
-        self._owner, self._claims = pid, {pid: claim}
+        self._owner_pid, self._restart_claims = pid, {pid: claim}
 
     def _catch_up(self) -> None:
         """Wait briefly for the new reader: the parent's values are old if it was not reading."""
         reader = self._reader
         if reader is not None and reader.thread_id == _thread.get_ident():
             return  # within ``on_change``
-        left_s = self._catch_up_until_s - time.monotonic()
-        _poll(lambda: self._mirror.is_present or self._problem is not None, left_s)
+        remaining_s = self._catch_up_until_s - time.monotonic()
+        _poll_until(lambda: self._tracker.has_initial_keys or self._last_error is not None, remaining_s)
         self._catch_up_until_s = 0.0
 
     def _start(self) -> None:
-        self._reader = reader = _Reader()
+        self._reader = reader = _ReaderThread()
         # Not threading.Thread: its start waits, which in a fork hook would run the parent's event loop, and
         # a green one that ends in a forked process raises KeyError.
-        _thread.start_new_thread(self._read, (reader,))
+        _thread.start_new_thread(self._read_stream, (reader,))
 
     def _stop(self) -> None:
         reader = self._reader
@@ -161,22 +161,26 @@ class Follower(LiveCopy):
         if stream is not None:
             stream.shut_down()
         if reader.thread_id != _thread.get_ident():  # else ``on_change`` has called it
-            _poll(lambda: reader.has_stopped, CLOSE_S)
+            _poll_until(lambda: reader.has_stopped, CLOSE_TIMEOUT_S)
         self._reader = None
 
-    def _read(self, reader: _Reader) -> None:
+    def _read_stream(self, reader: _ReaderThread) -> None:
         """The thread, which alone changes and saves the copy."""
         reader.thread_id = _thread.get_ident()
-        reconnecting = Reconnecting(self._asker.turn)
-        steps, step = read_forever(self._asker, self._mirror, reconnecting), None
-        while reader.is_wanted:
+        reconnect_policy = ReconnectPolicy(self._pool.node_order)
+        steps, step = read_forever(self._pool, self._tracker, reconnect_policy), None
+        while reader.should_run:
             match step := next(steps):
                 case Connected(stream):
                     reader.stream = stream
                 case list(changes):  # even after ``close``: the token that is saved already covers them
                     self._apply(changes)
-                case Interrupted(error) if reader.is_wanted:
-                    _poll(lambda: not reader.is_wanted, self._interrupted(reconnecting, error), PAUSE_POLL_S)
+                case Interrupted(error) if reader.should_run:
+                    _poll_until(
+                        lambda: not reader.should_run,
+                        self._on_interrupted(reconnect_policy, error),
+                        BACKOFF_POLL_INTERVAL_S,
+                    )
         if isinstance(step, Connected):  # ``close`` came before the first line
             step.stream.close()
         steps.close()
@@ -196,17 +200,17 @@ def _restart_after_forks() -> None:
     def restart_all() -> None:
         for follower in list(_FOLLOWERS.values()):
             if follower._on_change is not None:  # the others wait for a read, which may never come
-                follower._restart()
+                follower._restart_if_forked()
 
     call_after_fork(restart_all)
 
 
-def _own_id() -> int:
+def _effective_pid() -> int:
     """The process id. It is 0 in uWSGI's loader, which without a master becomes the first worker itself."""
     return 0 if is_uwsgi_loader() else os.getpid()
 
 
-def _poll(is_done: Callable[[], bool], limit_s: float, step_s: float = POLL_S) -> None:
-    until_s = time.monotonic() + limit_s
-    while not is_done() and (left_s := until_s - time.monotonic()) > 0:
-        time.sleep(min(step_s, left_s))
+def _poll_until(is_done: Callable[[], bool], timeout_s: float, interval_s: float = POLL_INTERVAL_S) -> None:
+    deadline_s = time.monotonic() + timeout_s
+    while not is_done() and (remaining_s := deadline_s - time.monotonic()) > 0:
+        time.sleep(min(interval_s, remaining_s))

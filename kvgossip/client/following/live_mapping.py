@@ -10,22 +10,22 @@ from typing import Any, ClassVar
 
 from kvgossip.client.entry import Change, Entry
 from kvgossip.client.errors import NoNode, NotReached, RequestError, Unavailable
-from kvgossip.client.following.change_tracker import Mirror
-from kvgossip.client.following.reconnect_policy import Reconnecting
-from kvgossip.client.following.snapshot_file import SavedCopy, read_copy, write_copy
+from kvgossip.client.following.change_tracker import ChangeTracker
+from kvgossip.client.following.reconnect_policy import ReconnectPolicy
+from kvgossip.client.following.snapshot_file import FollowerSnapshot, read_snapshot, write_snapshot
 from kvgossip.client.http.node_order import NodeOrder
 
-SAVE_S = 1.0
+SAVE_INTERVAL_S = 1.0
 """The pause between two times that the file is written."""
 
-_NOT_JSON = (
+_NOT_JSON_WARNING = (
     "the value of %r is not JSON, so it is returned as stored. Any non-empty text is truthy, even off."
     " Write true or false for a flag, and put strings in double quotes"
 )
 _log = logging.getLogger("kvgossip.client")
 
 
-class LiveCopy(Mapping[str, Any]):
+class LiveMapping(Mapping[str, Any]):
     """A local, read-only mapping of the keys under a prefix. Its keys do not include the prefix.
 
     Reading it sends no request. While no node is reachable, it keeps the last values that it received.
@@ -42,23 +42,23 @@ class LiveCopy(Mapping[str, Any]):
         on_change: Callable[[str, Any], object] | None,
         saved: str | os.PathLike[str] | None,
     ) -> None:
-        self._mirror = Mirror(prefix)
+        self._tracker = ChangeTracker(prefix)
         self._values: dict[str, Any] = {}
         self._entries: dict[str, Entry] = {}
         """What the file has, and what expires."""
         self._is_json = json
-        self._not_json: set[str] = set()
+        self._warned_keys: set[str] = set()
         """The keys that a warning has named."""
-        self._problem: RequestError | None = None
+        self._last_error: RequestError | None = None
         """Why no node reports changes now."""
         self._on_change = on_change
-        self._heard_s = -inf
+        self._confirmed_at_s = -inf
         """When a node last said that this is all."""
-        self._file = None if saved is None else os.fspath(saved)
+        self._snapshot_path = None if saved is None else os.fspath(saved)
         self._has_unsaved = False
-        self._saved_s = -inf
-        if self._file is not None:
-            self._load(self._file)
+        self._saved_at_s = -inf
+        if self._snapshot_path is not None:
+            self._load(self._snapshot_path)
 
     # -- reading
 
@@ -79,7 +79,7 @@ class LiveCopy(Mapping[str, Any]):
         return len(self._current_values())
 
     def __repr__(self) -> str:
-        return f"<{self._mirror.prefix!r}: {self._values}>"
+        return f"<{self._tracker.prefix!r}: {self._values}>"
 
     @property
     def age(self) -> float:
@@ -89,7 +89,7 @@ class LiveCopy(Mapping[str, Any]):
         arrived.
         """
         self._current_values()
-        return max(time.monotonic() - self._heard_s, 0.0)
+        return max(time.monotonic() - self._confirmed_at_s, 0.0)
 
     def _current_values(self) -> dict[str, Any]:
         """Every read goes through here, so that a subclass can make sure that a stream is being read."""
@@ -98,35 +98,37 @@ class LiveCopy(Mapping[str, Any]):
     @property
     def _is_misconfigured(self) -> bool:
         """Whether the last request failed for a reason that waiting seldom removes, such as a wrong token."""
-        problem = self._problem
-        if isinstance(problem, NoNode):
-            return problem.status != 429  # the rate limit of a proxy
-        return problem is not None and not isinstance(problem, NotReached | Unavailable)
+        error = self._last_error
+        if isinstance(error, NoNode):
+            return error.status != 429  # the rate limit of a proxy
+        return error is not None and not isinstance(error, NotReached | Unavailable)
 
-    def _why_empty(self, turn: NodeOrder) -> RequestError:
-        return self._problem or NotReached(f"{turn.first.shown}: timed out waiting for the initial keys")
+    def _initial_load_error(self, node_order: NodeOrder) -> RequestError:
+        return self._last_error or NotReached(
+            f"{node_order.first.redacted}: timed out waiting for the initial keys"
+        )
 
     # -- what the stream says
 
     def _apply(self, changes: list[Change]) -> None:
         """Apply the changes of one event. Even an event without any confirms that the copy is current."""
-        self._problem = None
+        self._last_error = None
         for key, entry in changes:
-            self._change(key.removeprefix(self._mirror.prefix), entry)
+            self._apply_change(key.removeprefix(self._tracker.prefix), entry)
         self._has_unsaved |= bool(changes)
-        if self._mirror.is_present:
-            self._heard_s = time.monotonic()
-            if self._heard_s - self._saved_s >= SAVE_S:
+        if self._tracker.has_initial_keys:
+            self._confirmed_at_s = time.monotonic()
+            if self._confirmed_at_s - self._saved_at_s >= SAVE_INTERVAL_S:
                 self._save()
 
-    def _interrupted(self, reconnecting: Reconnecting, error: RequestError | None) -> float:
+    def _on_interrupted(self, reconnect_policy: ReconnectPolicy, error: RequestError | None) -> float:
         """Note that a stream has ended or could not be opened. Returns the pause before the next attempt."""
-        had_token = bool(self._mirror.token)
-        pause_s = reconnecting.pause_s(self._mirror, error)
-        if had_token == bool(self._mirror.token):  # else the watch starts over at once
-            self._problem = error
-        self._end_expired()
-        return pause_s
+        had_token = bool(self._tracker.token)
+        delay_s = reconnect_policy.next_delay_s(self._tracker, error)
+        if had_token == bool(self._tracker.token):  # else the watch starts over at once
+            self._last_error = error
+        self._remove_expired()
+        return delay_s
 
     def _decode(self, name: str, entry: Entry) -> Any:
         if not self._is_json:
@@ -134,42 +136,42 @@ class LiveCopy(Mapping[str, Any]):
         try:
             value = loads(entry.body)  # whatever its type: ``curl -d true`` stores a form
         except (ValueError, RecursionError):
-            if name not in self._not_json:
-                self._not_json.add(name)
-                _log.warning(_NOT_JSON, entry.key)
+            if name not in self._warned_keys:
+                self._warned_keys.add(name)
+                _log.warning(_NOT_JSON_WARNING, entry.key)
             return entry.value
-        self._not_json.discard(name)
+        self._warned_keys.discard(name)
         return value
 
-    def _begin_anew(self) -> None:
+    def _reset_tracker(self) -> None:
         """Ask for everything again: whoever took the last line may have stopped in the middle of it."""
-        prefix, self._problem = self._mirror.prefix, None
-        self._mirror = Mirror(prefix)
-        self._mirror.etags = {prefix + name: "" for name in self._values}
+        prefix, self._last_error = self._tracker.prefix, None
+        self._tracker = ChangeTracker(prefix)
+        self._tracker.etags = {prefix + name: "" for name in self._values}
 
-    def _end_expired(self) -> None:
+    def _remove_expired(self) -> None:
         """While no node answers, values expire by the clock of this machine."""
         now_ms = time.time() * 1_000
         for name in [name for name, entry in self._entries.items() if (entry.expires_ms or inf) <= now_ms]:
-            self._change(name, None)
+            self._apply_change(name, None)
 
-    def _change(self, name: str, entry: Entry | None) -> None:
+    def _apply_change(self, name: str, entry: Entry | None) -> None:
         """``on_change`` hears nothing of a value that is written again, as it is to renew its time."""
-        before = self._values.get(name, self)  # no key has this value
+        previous = self._values.get(name, self)  # no key has this value
         if entry is None:
-            if before is self:
+            if previous is self:
                 return
             del self._values[name]
             self._entries.pop(name, None)
-            self._not_json.discard(name)
+            self._warned_keys.discard(name)
             value = None
         else:
             value = self._values[name] = self._decode(name, entry)
-            if self._file is not None or entry.expires_ms is not None:
+            if self._snapshot_path is not None or entry.expires_ms is not None:
                 self._entries[name] = entry
             else:
                 self._entries.pop(name, None)
-            if self._on_change is not None and before is not self and repr(before) == repr(value):
+            if self._on_change is not None and previous is not self and repr(previous) == repr(value):
                 return
         if self._on_change is not None:
             try:
@@ -181,29 +183,35 @@ class LiveCopy(Mapping[str, Any]):
 
     def _save(self) -> None:
         """Write the copy if it has news. A disk that fails does not stop the stream."""
-        if self._file is None or not self._has_unsaved or self._heard_s == -inf:  # never a part of the keys
+        if (
+            self._snapshot_path is None or not self._has_unsaved or self._confirmed_at_s == -inf
+        ):  # never a part of the keys
             return
-        self._saved_s, self._has_unsaved = time.monotonic(), False
-        age_s = self._saved_s - self._heard_s
+        self._saved_at_s, self._has_unsaved = time.monotonic(), False
+        age_s = self._saved_at_s - self._confirmed_at_s
         try:
-            write_copy(self._file, self._mirror.prefix, SavedCopy(self._mirror.token, age_s, self._entries))
+            write_snapshot(
+                self._snapshot_path,
+                self._tracker.prefix,
+                FollowerSnapshot(self._tracker.token, age_s, self._entries),
+            )
         except OSError as error:
             self._has_unsaved = True
-            _log.warning("the saved copy %s cannot be written: %s", self._file, error.strerror)
+            _log.warning("the saved copy %s cannot be written: %s", self._snapshot_path, error.strerror)
 
-    def _load(self, file: str) -> None:
+    def _load(self, path: str) -> None:
         """Begin with the copy, if there is one of these keys."""
         try:
-            copy = read_copy(file, self._mirror.prefix)
+            snapshot = read_snapshot(path, self._tracker.prefix)
         except (OSError, ValueError) as error:
-            _log.warning("ignoring the saved copy %s: %s", file, error)
+            _log.warning("ignoring the saved copy %s: %s", path, error)
             return
-        if copy is None:
+        if snapshot is None:
             return
-        for name, entry in copy.entries.items():
-            self._mirror.etags[entry.key] = entry.etag
+        for name, entry in snapshot.entries.items():
+            self._tracker.etags[entry.key] = entry.etag
             self._values[name] = self._decode(name, entry)
             self._entries[name] = entry
-        self._mirror.token = copy.token
-        self._heard_s = time.monotonic() - copy.age_s
-        self._end_expired()
+        self._tracker.token = snapshot.token
+        self._confirmed_at_s = time.monotonic() - snapshot.age_s
+        self._remove_expired()

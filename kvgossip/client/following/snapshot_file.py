@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 from kvgossip.client.entry import Entry
 
-FORMAT = 1
+FORMAT_VERSION = 1
 
 
-class SavedCopy(NamedTuple):
+class FollowerSnapshot(NamedTuple):
     token: str
     """Where a node goes on."""
     age_s: float
@@ -22,13 +22,13 @@ class SavedCopy(NamedTuple):
     """By the names of the keys without the prefix."""
 
 
-def write_copy(file: str, prefix: str, copy: SavedCopy) -> None:
+def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
     """Write it in place of an older one, and for the owner alone. Raises ``OSError``."""
     document = {
-        "format": FORMAT,
+        "format": FORMAT_VERSION,
         "prefix": prefix,
-        "token": copy.token,
-        "heard_ms": int((time.time() - copy.age_s) * 1_000),
+        "token": snapshot.token,
+        "heard_ms": int((time.time() - snapshot.age_s) * 1_000),
         "items": {
             name: {
                 "value_base64": b64encode(entry.body).decode(),
@@ -36,32 +36,32 @@ def write_copy(file: str, prefix: str, copy: SavedCopy) -> None:
                 "etag": entry.etag,
                 "expires_ms": entry.expires_ms,
             }
-            for name, entry in copy.entries.items()
+            for name, entry in snapshot.entries.items()
         },
     }
-    temporary = f"{file}.{os.getpid()}"  # several processes may keep the same copy
+    temporary_path = f"{path}.{os.getpid()}"  # several processes may keep the same copy
     try:
-        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as opened:
-            json.dump(document, opened)
-        os.replace(temporary, file)
+        with open(os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as stream:
+            json.dump(document, stream)
+        os.replace(temporary_path, path)
     except OSError:
         with suppress(OSError):
-            os.unlink(temporary)
+            os.unlink(temporary_path)
         raise
 
 
-def read_copy(file: str, prefix: str) -> SavedCopy | None:
+def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
     """None if there is none, or one of other keys. Raises ``OSError``, or ``ValueError`` for another file."""
     try:
-        with open(file, encoding="utf-8") as opened:
-            document = json.load(opened)
+        with open(path, encoding="utf-8") as stream:
+            document = json.load(stream)
     except FileNotFoundError:
         return None
     try:
-        if document["format"] != FORMAT or document["prefix"] != prefix:
+        if document["format"] != FORMAT_VERSION or document["prefix"] != prefix:
             return None
         entries = {name: Entry.of_json(prefix + name, item) for name, item in document["items"].items()}
         age_s = max(time.time() - document["heard_ms"] / 1_000, 0.0)
-        return SavedCopy(str(document["token"]), age_s, entries)
+        return FollowerSnapshot(str(document["token"]), age_s, entries)
     except (KeyError, TypeError, AttributeError):
         raise ValueError("the file was not written by follow()") from None

@@ -31,13 +31,13 @@ class Subscription(ABC, Generic[T]):
         """Return the request for the next stream."""
         self.has_ended = False
         target = f"{self.target}&token={quote(self.token)}" if self.token else self.target
-        return Request("GET", target, is_streamed=True, is_answered_at_once=True)
+        return Request("GET", target, is_streamed=True, fail_fast=True)
 
-    def take(self, line: bytes | Event) -> list[T]:
+    def handle_line(self, line: bytes | Event) -> list[T]:
         """Return the items of a line. Raises ``RequestError`` if it reports an error or is not an event."""
         try:
             event = line if isinstance(line, dict) else json.loads(line)
-            kind, items = event["event"], self._items_of(event)
+            kind, items = event["event"], self._handle_event(event)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             raise NoNode("the server is not a kvgossip node; correct the URL", status=200) from None
         self.token = str(event.get("token", "" if kind == "reset" else self.token))
@@ -56,5 +56,5 @@ class Subscription(ABC, Generic[T]):
         """Called once for each outage of a watch that has worked before."""
 
     @abstractmethod
-    def _items_of(self, event: Event) -> list[T]:
+    def _handle_event(self, event: Event) -> list[T]:
         """For a malformed event, raise the built-in error that reading it causes, such as ``KeyError``."""

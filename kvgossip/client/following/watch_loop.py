@@ -7,47 +7,47 @@ from collections.abc import Generator
 from typing import TypeVar
 
 from kvgossip.client.errors import RequestError
-from kvgossip.client.following.reconnect_policy import Connected, Interrupted, Reconnecting
+from kvgossip.client.following.reconnect_policy import Connected, Interrupted, ReconnectPolicy
 from kvgossip.client.following.subscription import Subscription
-from kvgossip.client.http.pool import Asker
+from kvgossip.client.http.pool import ConnectionPool
 
 T = TypeVar("T")
 
 
 def read_forever(
-    asker: Asker, subscription: Subscription[T], reconnecting: Reconnecting
+    pool: ConnectionPool, subscription: Subscription[T], reconnect_policy: ReconnectPolicy
 ) -> Generator[Connected | list[T] | Interrupted, None, None]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
     After ``Interrupted``, the caller either gives up or waits for ``reconnecting.pause_s``.
     """
     while True:
-        broken = None
+        failure = None
         try:
-            reply = asker.ask(subscription.request())
-            if reply.stream is None:
-                raise reply.error()
-            reconnecting.connected()
-            yield Connected(reply.stream)
-            for line in reply.stream:
+            response = pool.send(subscription.request())
+            if response.stream is None:
+                raise response.error()
+            reconnect_policy.on_connected()
+            yield Connected(response.stream)
+            for line in response.stream:
                 event_count = subscription.event_count
-                items = subscription.take(line)
+                items = subscription.handle_line(line)
                 if subscription.has_ended:
                     break
                 if subscription.event_count != event_count:
                     yield items
         except RequestError as error:
-            broken = error
-        yield Interrupted(broken)
+            failure = error
+        yield Interrupted(failure)
 
 
-def watch(asker: Asker, subscription: Subscription[T]) -> Generator[T, None, None]:
+def watch(pool: ConnectionPool, subscription: Subscription[T]) -> Generator[T, None, None]:
     """Yield the items. Raises ``RequestError`` if the first request fails, and retries forever after that."""
-    reconnecting = Reconnecting(asker.turn)
-    for step in read_forever(asker, subscription, reconnecting):
+    reconnect_policy = ReconnectPolicy(pool.node_order)
+    for step in read_forever(pool, subscription, reconnect_policy):
         if isinstance(step, list):
             yield from step
         elif isinstance(step, Interrupted):
-            if step.error is not None and not reconnecting.has_worked:
+            if step.error is not None and not reconnect_policy.has_connected:
                 raise step.error
-            time.sleep(reconnecting.pause_s(subscription, step.error))
+            time.sleep(reconnect_policy.next_delay_s(subscription, step.error))

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 
-from kvgossip.client.async_handles import Do
+from kvgossip.client.async_handles import Execute
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
 from kvgossip.client.history import calls
@@ -21,8 +21,8 @@ class AsyncHistory:
     a ``timedelta``, a number of seconds, or a string such as ``"10m"``.
     """
 
-    def __init__(self, do: Do, kind: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, kind: str) -> None:
+        self._execute = do
         self._kind = kind
 
     async def enable(self, prefix: str, *, keep: Duration | str, versions: int | None = None) -> None:
@@ -35,18 +35,18 @@ class AsyncHistory:
 
         This needs the permission ``operate``.
         """
-        await self._do(calls.set_policy(self._kind, prefix, keep, versions))
+        await self._execute(calls.set_policy(self._kind, prefix, keep, versions))
 
     async def disable(self, prefix: str) -> None:
         """Switch history off for a prefix. Existing versions expire as scheduled.
 
         The policies of longer prefixes stay in effect. This needs the permission ``operate``.
         """
-        await self._do(calls.set_policy(self._kind, prefix, "off", None))
+        await self._execute(calls.set_policy(self._kind, prefix, "off", None))
 
     async def policies(self) -> list[HistoryPolicy]:
         """Return the policies for this type of key, sorted by prefix."""
-        return [policy for policy in await self._do(calls.policies()) if policy.kind == self._kind]
+        return [policy for policy in await self._execute(calls.policies()) if policy.kind == self._kind]
 
     async def versions(
         self, key: str, *, since: Moment | None = None, conflicts: bool = False, values: bool = True
@@ -58,8 +58,8 @@ class AsyncHistory:
             conflicts: Return only the writes that lost to a concurrent one. It does not apply to ``mv`` keys.
             values: With False, the values are left out, which is faster if they are large.
         """
-        page = await self._do(calls.versions(self._kind, key, since, conflicts=conflicts))
-        return [version async for version in self._complete(page.versions, values=values)]
+        page = await self._execute(calls.versions(self._kind, key, since, conflicts=conflicts))
+        return [version async for version in self._fetch_missing_values(page.versions, values=values)]
 
     async def scan(
         self, prefix: str = "", *, since: Moment | None = None, conflicts: bool = False, values: bool = True
@@ -69,8 +69,8 @@ class AsyncHistory:
         The versions of a key come together, newest first. The arguments are those of ``versions``.
         """
         for call in calls.version_pages(self._kind, prefix, since, conflicts=conflicts):
-            page = await self._do(call)
-            async for version in self._complete(page.versions, values=values):
+            page = await self._execute(call)
+            async for version in self._fetch_missing_values(page.versions, values=values):
                 yield version
 
     async def get(self, key: str, version: Version | str) -> Entry:
@@ -78,7 +78,7 @@ class AsyncHistory:
 
         Raises ``Conflict`` if it is a delete or was purged, and ``Refused`` if there is no such version.
         """
-        entry: Entry = await self._do(calls.get(self._kind, key, version))
+        entry: Entry = await self._execute(calls.get(self._kind, key, version))
         return entry
 
     async def revert(
@@ -94,7 +94,7 @@ class AsyncHistory:
             ttl: A new TTL for the version. One that has expired since needs it, or ``Conflict`` is raised.
             dry_run: Report what would be done, and change nothing.
         """
-        result: Reverted = await self._do(calls.revert(self._kind, key, to, ttl, dry_run=dry_run))
+        result: Reverted = await self._execute(calls.revert(self._kind, key, to, ttl, dry_run=dry_run))
         return result
 
     async def revert_prefix(self, prefix: str, to: Moment, *, dry_run: bool = False) -> Reverted:
@@ -104,7 +104,7 @@ class AsyncHistory:
         all keys. Raises ``Conflict`` if history was switched on after that time.
         """
         pages = calls.revert_pages(self._kind, prefix, to, dry_run=dry_run)
-        return calls.join([await self._do(call) for call in pages])
+        return calls.join([await self._execute(call) for call in pages])
 
     async def purge(self, key: str) -> None:
         """Erase all values in the history of a key, on every node. Authors and times stay.
@@ -112,13 +112,15 @@ class AsyncHistory:
         The current value is not changed, and old backups keep the bytes. This needs the permission
         ``operate``.
         """
-        await self._do(calls.purge(self._kind, key))
+        await self._execute(calls.purge(self._kind, key))
 
-    async def _complete(self, listed: Iterable[Version], *, values: bool) -> AsyncIterator[Version]:
+    async def _fetch_missing_values(
+        self, versions: Iterable[Version], *, values: bool
+    ) -> AsyncIterator[Version]:
         """Fetch the values that are too large for a listing."""
-        for version in listed:
-            found: Version | None = version if values else replace(version, body=None)
+        for version in versions:
+            resolved: Version | None = version if values else replace(version, body=None)
             if values and calls.is_missing_body(version):
-                found = await self._do(calls.get_body(self._kind, version.key, version))
-            if found is not None:
-                yield found
+                resolved = await self._execute(calls.get_body(self._kind, version.key, version))
+            if resolved is not None:
+                yield resolved

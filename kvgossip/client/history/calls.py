@@ -16,8 +16,8 @@ from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import InvalidArgument
 from kvgossip.client.history.results import HistoryPolicy, Reverted, Version, VersionPage
-from kvgossip.client.http.operation import Action, Operation
-from kvgossip.client.http.request import Call, Reply, Request, expect
+from kvgossip.client.http.operation import Action, ClientOperation
+from kvgossip.client.http.request import Call, HttpResponse, Request, expect_status
 from kvgossip.client.http.urls import FLAG, RawText, Text, prefix_text, query_of, target_of
 
 T = TypeVar("T")
@@ -32,7 +32,7 @@ NO_VALUE_PROBLEMS = ("no-version-value", "unknown-version")
 
 
 def policies() -> Call[list[HistoryPolicy]]:
-    request = Request("GET", "/v1/history", operation=Operation("policies", "", ""))
+    request = Request("GET", "/v1/history", operation=ClientOperation("policies", "", ""))
     return _json_call(request, lambda document: [*map(HistoryPolicy.of_json, document["policies"])])
 
 
@@ -42,7 +42,7 @@ def set_policy(
     """``keep`` may be ``off``. The result is the policy that now applies to the prefix."""
     parameters = {"keep": duration_text("keep", keep), "versions": None if limit is None else str(limit)}
     request = _prefix_request("PUT", "set-policy", f"history/{kind}", prefix, parameters)
-    return _json_call(request._replace(may_repeat=True), _policy_in)
+    return _json_call(request._replace(may_repeat=True), _parse_policy)
 
 
 def purge(kind: str, key: Text) -> Call[None]:
@@ -53,15 +53,17 @@ def versions(
     kind: str, key: Text, since: Moment | None = None, *, conflicts: bool = False
 ) -> Call[VersionPage]:
     """List the versions of a key, newest first. Those that are ``is_missing_body`` need ``get_body``."""
-    parameters = _selection(kind, since, conflicts=conflicts)
-    return _json_call(_key_request("GET", "versions", f"history/{kind}", key, parameters), _version_page)
+    parameters = _filter_parameters(kind, since, conflicts=conflicts)
+    return _json_call(
+        _key_request("GET", "versions", f"history/{kind}", key, parameters), _parse_version_page
+    )
 
 
 def version_pages(
     kind: str, prefix: Text, since: Moment | None = None, *, conflicts: bool = False
 ) -> Iterator[Call[VersionPage]]:
     """List the versions of the keys with a prefix. Send each call before you take the next one."""
-    parameters = {**_selection(kind, since, conflicts=conflicts), "limit": listings.PAGE_MAX}
+    parameters = {**_filter_parameters(kind, since, conflicts=conflicts), "limit": listings.PAGE_MAX}
 
     def finish(page: VersionPage) -> VersionPage:
         parameters.update(since=page.since, cursor=page.cursor)
@@ -69,7 +71,7 @@ def version_pages(
 
     while True:
         request = _prefix_request("GET", "scan-versions", f"history/{kind}", prefix, parameters)
-        yield _json_call(request, lambda document: finish(_version_page(document)), finish)
+        yield _json_call(request, lambda document: finish(_parse_version_page(document)), finish)
         if parameters["cursor"] is None:
             return
 
@@ -78,13 +80,13 @@ def get(kind: str, key: Text, version: Version | str) -> Call[Entry]:
     """Read the value of one version."""
     if not isinstance(version, Version | str):
         raise TypeError(f"version must be a Version or its ID, not {type(version).__name__}")
-    request = _key_request("GET", "version", f"history/{kind}", key, {"version": _id_of(key, version)})
+    request = _key_request("GET", "version", f"history/{kind}", key, {"version": _version_id(key, version)})
     read_entry = entry_call(key if isinstance(key, str) else key.decode(errors="replace"), request).read
 
-    def read(reply: Reply) -> Entry:
-        entry = read_entry(reply)
+    def read(response: HttpResponse) -> Entry:
+        entry = read_entry(response)
         if entry is None:
-            raise reply.error()
+            raise response.error()
         return entry
 
     return Call(request, read)
@@ -100,19 +102,19 @@ def get_body(kind: str, key: Text, version: Version) -> Call[Version | None]:
     call = get(kind, key, version)
     operation = call.request.operation and call.request.operation._replace(is_optional=True)
 
-    def finish(found: Entry | str) -> Version | None:
-        if isinstance(found, Entry):
-            return replace(version, body=found.body)
-        return replace(version, is_purged=True, size=0) if found == "no-version-value" else None
+    def finish(result: Entry | str) -> Version | None:
+        if isinstance(result, Entry):
+            return replace(version, body=result.body)
+        return replace(version, is_purged=True, size=0) if result == "no-version-value" else None
 
-    def read(reply: Reply) -> Version | None:
-        return finish(reply.problem if reply.problem in NO_VALUE_PROBLEMS else call.read(reply))
+    def read(response: HttpResponse) -> Version | None:
+        return finish(response.problem if response.problem in NO_VALUE_PROBLEMS else call.read(response))
 
     return Call(call.request._replace(operation=operation), read, finish)
 
 
 def revert(kind: str, key: Text, to: Version | Moment, ttl: object, *, dry_run: bool) -> Call[Reverted]:
-    target = _id_of(key, to) if isinstance(to, Version) else _moment_text("to", to)
+    target = _version_id(key, to) if isinstance(to, Version) else _moment_text("to", to)
     parameters = {"to": target, "ttl": ttl_text(ttl), "dry-run": FLAG if dry_run else None}
     request = _key_request("POST", "revert", f"revert/{kind}", key, parameters)
     return _json_call(request._replace(may_repeat=True, wait_s=REVERT_WAIT_S), Reverted.of_json)
@@ -143,7 +145,7 @@ def join(pages: Sequence[Reverted]) -> Reverted:
     return replace(pages[0], keys=tuple(key for page in pages for key in page.keys))
 
 
-def _selection(kind: str, since: Moment | None, *, conflicts: bool) -> Parameters:
+def _filter_parameters(kind: str, since: Moment | None, *, conflicts: bool) -> Parameters:
     if conflicts and kind == "mv":
         message = "conflicts does not apply to mv keys, which keep concurrent writes as siblings"
         raise InvalidArgument(message, status=400, problem="bad-parameter")
@@ -164,7 +166,7 @@ def _moment_text(argument: str, moment: object) -> str:
         raise TypeError(f"{argument} must be {forms}, not {type(moment).__name__}") from None
 
 
-def _id_of(key: Text, version: Version | str) -> str:
+def _version_id(key: Text, version: Version | str) -> str:
     if isinstance(version, str):
         return version
     if isinstance(key, str) and version.key != key:
@@ -186,26 +188,26 @@ def _prefix_request(method: str, action: Action, path: str, prefix: Text, parame
 def _request(
     method: str, target: str, action: Action, path: str, key: Text, parameters: Parameters
 ) -> Request:
-    given = {name: value for name, value in parameters.items() if value is not None}
+    query = {name: value for name, value in parameters.items() if value is not None}
     return Request(
-        method, target, operation=Operation(action, path.rpartition("/")[2], key, parameters=given)
+        method, target, operation=ClientOperation(action, path.rpartition("/")[2], key, parameters=query)
     )
 
 
 def _json_call(
     request: Request, convert: Callable[[dict[str, Any]], T], finish: Callable[[Any], T] | None = None
 ) -> Call[T]:
-    def read(reply: Reply) -> T:
-        expect(reply, 200)
-        return convert(reply.json())
+    def read(response: HttpResponse) -> T:
+        expect_status(response, 200)
+        return convert(response.json())
 
     return Call(request, read, finish)
 
 
-def _version_page(document: dict[str, Any]) -> VersionPage:
-    found = [*map(Version.of_json, document["versions"])]
-    return VersionPage(found, _policy_in(document), document["since"], document["cursor"])
+def _parse_version_page(document: dict[str, Any]) -> VersionPage:
+    parsed = [*map(Version.of_json, document["versions"])]
+    return VersionPage(parsed, _parse_policy(document), document["since"], document["cursor"])
 
 
-def _policy_in(document: dict[str, Any]) -> HistoryPolicy | None:
+def _parse_policy(document: dict[str, Any]) -> HistoryPolicy | None:
     return None if document["policy"] is None else HistoryPolicy.of_json(document["policy"])

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
-from kvgossip.client.handles import Do
+from kvgossip.client.handles import Execute
 from kvgossip.client.history import calls
 from kvgossip.client.history.calls import Moment
 from kvgossip.client.history.results import HistoryPolicy, Reverted, Version
@@ -23,8 +23,8 @@ class History:
     a ``timedelta``, a number of seconds, or a string such as ``"10m"``.
     """
 
-    def __init__(self, do: Do, kind: str) -> None:
-        self._do = do
+    def __init__(self, do: Execute, kind: str) -> None:
+        self._execute = do
         self._kind = kind
 
     def enable(self, prefix: str, *, keep: Duration | str, versions: int | None = None) -> None:
@@ -37,18 +37,18 @@ class History:
 
         This needs the permission ``operate``.
         """
-        self._do(calls.set_policy(self._kind, prefix, keep, versions))
+        self._execute(calls.set_policy(self._kind, prefix, keep, versions))
 
     def disable(self, prefix: str) -> None:
         """Switch history off for a prefix. Existing versions expire as scheduled.
 
         The policies of longer prefixes stay in effect. This needs the permission ``operate``.
         """
-        self._do(calls.set_policy(self._kind, prefix, "off", None))
+        self._execute(calls.set_policy(self._kind, prefix, "off", None))
 
     def policies(self) -> list[HistoryPolicy]:
         """Return the policies for this type of key, sorted by prefix."""
-        return [policy for policy in self._do(calls.policies()) if policy.kind == self._kind]
+        return [policy for policy in self._execute(calls.policies()) if policy.kind == self._kind]
 
     def versions(
         self, key: str, *, since: Moment | None = None, conflicts: bool = False, values: bool = True
@@ -60,8 +60,8 @@ class History:
             conflicts: Return only the writes that lost to a concurrent one. It does not apply to ``mv`` keys.
             values: With False, the values are left out, which is faster if they are large.
         """
-        page = self._do(calls.versions(self._kind, key, since, conflicts=conflicts))
-        return list(self._complete(page.versions, values=values))
+        page = self._execute(calls.versions(self._kind, key, since, conflicts=conflicts))
+        return list(self._fetch_missing_values(page.versions, values=values))
 
     def scan(
         self, prefix: str = "", *, since: Moment | None = None, conflicts: bool = False, values: bool = True
@@ -71,15 +71,15 @@ class History:
         The versions of a key come together, newest first. The arguments are those of ``versions``.
         """
         for call in calls.version_pages(self._kind, prefix, since, conflicts=conflicts):
-            page = self._do(call)
-            yield from self._complete(page.versions, values=values)
+            page = self._execute(call)
+            yield from self._fetch_missing_values(page.versions, values=values)
 
     def get(self, key: str, version: Version | str) -> Entry:
         """Return the value of one version with its content type and expiry time.
 
         Raises ``Conflict`` if it is a delete or was purged, and ``Refused`` if there is no such version.
         """
-        entry: Entry = self._do(calls.get(self._kind, key, version))
+        entry: Entry = self._execute(calls.get(self._kind, key, version))
         return entry
 
     def revert(
@@ -95,7 +95,7 @@ class History:
             ttl: A new TTL for the version. One that has expired since needs it, or ``Conflict`` is raised.
             dry_run: Report what would be done, and change nothing.
         """
-        result: Reverted = self._do(calls.revert(self._kind, key, to, ttl, dry_run=dry_run))
+        result: Reverted = self._execute(calls.revert(self._kind, key, to, ttl, dry_run=dry_run))
         return result
 
     def revert_prefix(self, prefix: str, to: Moment, *, dry_run: bool = False) -> Reverted:
@@ -105,7 +105,7 @@ class History:
         all keys. Raises ``Conflict`` if history was switched on after that time.
         """
         pages = calls.revert_pages(self._kind, prefix, to, dry_run=dry_run)
-        return calls.join([self._do(call) for call in pages])
+        return calls.join([self._execute(call) for call in pages])
 
     def purge(self, key: str) -> None:
         """Erase all values in the history of a key, on every node. Authors and times stay.
@@ -113,13 +113,13 @@ class History:
         The current value is not changed, and old backups keep the bytes. This needs the permission
         ``operate``.
         """
-        self._do(calls.purge(self._kind, key))
+        self._execute(calls.purge(self._kind, key))
 
-    def _complete(self, listed: Iterable[Version], *, values: bool) -> Iterator[Version]:
+    def _fetch_missing_values(self, versions: Iterable[Version], *, values: bool) -> Iterator[Version]:
         """Fetch the values that are too large for a listing."""
-        for version in listed:
-            found: Version | None = version if values else replace(version, body=None)
+        for version in versions:
+            resolved: Version | None = version if values else replace(version, body=None)
             if values and calls.is_missing_body(version):
-                found = self._do(calls.get_body(self._kind, version.key, version))
-            if found is not None:
-                yield found
+                resolved = self._execute(calls.get_body(self._kind, version.key, version))
+            if resolved is not None:
+                yield resolved

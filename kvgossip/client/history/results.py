@@ -150,12 +150,12 @@ class Reverted:
     @property
     def written(self) -> tuple[RevertedKey, ...]:
         """The keys that were restored or deleted."""
-        return tuple(one for one in self.keys if one.action in ("restore", "delete"))
+        return tuple(item for item in self.keys if item.action in ("restore", "delete"))
 
     @property
     def failed(self) -> tuple[RevertedKey, ...]:
         """The keys that could not be reverted. A key whose old value has expired since is not among them."""
-        return tuple(one for one in self.keys if one.action in _FAILURES)
+        return tuple(item for item in self.keys if item.action in _FAILURES)
 
     @property
     def is_complete(self) -> bool:
@@ -165,14 +165,14 @@ class Reverted:
     @classmethod
     def of_json(cls, document: Mapping[str, Any]) -> "Reverted":
         keys = (
-            RevertedKey(one["key"], one["action"], tuple(one["versions"]), one.get("unrecorded", False))
-            for one in document["keys"]
+            RevertedKey(item["key"], item["action"], tuple(item["versions"]), item.get("unrecorded", False))
+            for item in document["keys"]
         )
         return cls(
             document["to"] and datetime.fromisoformat(document["to"]),
             tuple(keys),
             tuple(document["unsynchronized"]),
-            tuple((one["kind"], one["key"]) for one in document["not_covered"]),
+            tuple((item["kind"], item["key"]) for item in document["not_covered"]),
             document["is_beyond_retention"],
             document["is_partly_covered"],
         )

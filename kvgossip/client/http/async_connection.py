@@ -3,19 +3,19 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
-from kvgossip.client.http.connection_errors import not_reached
-from kvgossip.client.http.request import Reply, Request
+from kvgossip.client.http.connection_errors import connection_error
+from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.request_encoder import RequestEncoder
-from kvgossip.client.http.response_parser import ResponseError, ResponseParser, parse_whole
+from kvgossip.client.http.response_parser import ResponseError, ResponseParser, parse_simple_response
 from kvgossip.client.http.streams import stream_timeout_s, take_lines
 from kvgossip.client.http.transport import wait_for_socket
-from kvgossip.client.nodes.credentials import Access
+from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
 READ_BYTES = 256 << 10
 
 
-class _Reader(asyncio.StreamReader):
+class _CountingReader(asyncio.StreamReader):
     """Counts the bytes that the event loop has taken from the socket, and ``read`` has not returned yet."""
 
     unread_bytes = 0
@@ -35,32 +35,32 @@ class AsyncConnection:
 
     _encoder: RequestEncoder
 
-    def __init__(self, url: NodeUrl, timeout_s: float, access: Access) -> None:
+    def __init__(self, url: NodeUrl, timeout_s: float, credentials: ClientCredentials) -> None:
         self.url = url
         self._timeout_s = timeout_s
-        self._access = access
-        self._reader: _Reader | None = None
+        self._credentials = credentials
+        self._reader: _CountingReader | None = None
         self._writer: asyncio.StreamWriter | None = None
 
-    async def ask(self, request: Request, *, connect_s: float) -> Reply:
+    async def send(self, request: Request, *, connect_timeout_s: float) -> HttpResponse:
         """Raises ``NotReached``.
 
         If a kept connection turns out to be broken, a read is sent again over a new one.
         """
-        is_kept = self.is_open
-        if not is_kept:
-            await self._connect(connect_s, may_be_done=False)
+        is_reused = self.is_open
+        if not is_reused:
+            await self._connect(connect_timeout_s, may_be_done=False)
         try:
-            return await self._exchange(request, connect_s)
+            return await self._round_trip(request, connect_timeout_s)
         except (OSError, ResponseError) as error:
             is_broken = isinstance(error, ConnectionError | ResponseError)
-            if not (is_kept and is_broken and request.is_harmless):
-                raise not_reached(self.url, self._access, error) from None
-        await self._connect(connect_s, may_be_done=True)
+            if not (is_reused and is_broken and request.is_retryable):
+                raise connection_error(self.url, self._credentials, error) from None
+        await self._connect(connect_timeout_s, may_be_done=True)
         try:
-            return await self._exchange(request, connect_s)
+            return await self._round_trip(request, connect_timeout_s)
         except (OSError, ResponseError) as error:
-            raise not_reached(self.url, self._access, error) from None
+            raise connection_error(self.url, self._credentials, error) from None
 
     @property
     def is_open(self) -> bool:
@@ -77,79 +77,85 @@ class AsyncConnection:
             self._writer.close()
             self._writer = None
 
-    async def _connect(self, limit_s: float, *, may_be_done: bool) -> None:
+    async def _connect(self, timeout_s: float, *, may_be_done: bool) -> None:
         self.close()
-        self._access.warn_if_readable(self.url)
-        context = self._access.context if self.url.is_encrypted else None
+        self._credentials.warn_if_unencrypted(self.url)
+        context = self._credentials.tls_context if self.url.is_encrypted else None
         try:
-            self._encoder = RequestEncoder(self.url, self._access)
-            loop, reader = asyncio.get_running_loop(), _Reader(READ_BYTES)
-            async with asyncio.timeout(limit_s):
+            self._encoder = RequestEncoder(self.url, self._credentials)
+            loop, reader = asyncio.get_running_loop(), _CountingReader(READ_BYTES)
+            async with asyncio.timeout(timeout_s):
                 transport, protocol = await loop.create_connection(
                     lambda: asyncio.StreamReaderProtocol(reader), self.url.host, self.url.port, ssl=context
                 )
             self._reader, self._writer = reader, asyncio.StreamWriter(transport, protocol, reader, loop)
         except (OSError, UnicodeError) as error:
-            raise not_reached(self.url, self._access, error, may_be_done=may_be_done) from None
+            raise connection_error(self.url, self._credentials, error, may_be_done=may_be_done) from None
 
-    async def _exchange(self, request: Request, connect_s: float) -> Reply:
+    async def _round_trip(self, request: Request, connect_timeout_s: float) -> HttpResponse:
         """After an error, or if the task is cancelled, the connection is closed."""
         assert self._writer is not None
         transport, is_done = self._writer.transport, False
         try:
-            limit_s = self._timeout_s + request.wait_s
-            silent_s = connect_s if request.is_answered_at_once else limit_s
+            timeout_s = self._timeout_s + request.wait_s
+            idle_timeout_s = connect_timeout_s if request.fail_fast else timeout_s
             now = asyncio.get_running_loop().time
-            deadline_s = now() + limit_s
-            async with asyncio.timeout(silent_s) as limit:
-                body = request.body if request.parts is None else b"".join(request.parts)
+            deadline_s = now() + timeout_s
+            async with asyncio.timeout(idle_timeout_s) as timeout:
+                body = request.body if request.body_chunks is None else b"".join(request.body_chunks)
                 # No drain: the results of a batch, and a proxy's 413, arrive before the body is sent.
                 transport.write(self._encoder.encode(request, body))
-                reply = await self._read(request, lambda: limit.reschedule(min(now() + silent_s, deadline_s)))
-            if reply.stream is None and not transport.is_closing() and transport.get_write_buffer_size():
+                response = await self._read_response(
+                    request, lambda: timeout.reschedule(min(now() + idle_timeout_s, deadline_s))
+                )
+            if response.stream is None and not transport.is_closing() and transport.get_write_buffer_size():
                 transport.abort()  # the next request would queue behind the rest of this one
             is_done = True
-            return reply
+            return response
         finally:
             if not is_done:
                 self.close()
 
-    async def _read(self, request: Request, on_progress: Callable[[], None]) -> Reply:
+    async def _read_response(self, request: Request, on_progress: Callable[[], None]) -> HttpResponse:
         """Raises ``OSError`` or ``ResponseError``."""
         reader = self._reader
         assert reader is not None
         data = await reader.read(READ_BYTES)
-        if not request.is_streamed and (reply := parse_whole(request.method, data)) is not None:
-            return reply
-        response = ResponseParser(request.method)
-        body = response.feed(data)
-        while not response.status:
-            body = response.feed(await reader.read(READ_BYTES))
-        if request.is_streamed and response.status == 200:
-            silent_s = stream_timeout_s(request, self._timeout_s)
-            stream = AsyncStream(self, _read_body(reader, response, body), self._access, silent_s)
-            return Reply(200, response.headers, b"", stream)
-        if not response.is_complete:
-            parts = []
-            async for part in _read_body(reader, response, body):
-                parts.append(part)
+        if not request.is_streamed and (response := parse_simple_response(request.method, data)) is not None:
+            return response
+        parser = ResponseParser(request.method)
+        body = parser.feed(data)
+        while not parser.status:
+            body = parser.feed(await reader.read(READ_BYTES))
+        if request.is_streamed and parser.status == 200:
+            idle_timeout_s = stream_timeout_s(request, self._timeout_s)
+            stream = AsyncStream(self, _read_body(reader, parser, body), self._credentials, idle_timeout_s)
+            return HttpResponse(200, parser.headers, b"", stream)
+        if not parser.is_complete:
+            chunks = []
+            async for chunk in _read_body(reader, parser, body):
+                chunks.append(chunk)
                 on_progress()
-            body = b"".join(parts)
-        if not response.is_reusable:
+            body = b"".join(chunks)
+        if not parser.is_reusable:
             self.close()
-        return Reply(response.status, response.headers, body)
+        return HttpResponse(parser.status, parser.headers, body)
 
 
 class AsyncStream:
     """The lines of a 200 as they come."""
 
     def __init__(
-        self, connection: AsyncConnection, body: AsyncIterator[bytes], access: Access, timeout_s: float
+        self,
+        connection: AsyncConnection,
+        body: AsyncIterator[bytes],
+        credentials: ClientCredentials,
+        timeout_s: float,
     ) -> None:
         self._timeout_s = timeout_s
         self._connection = connection
         self._body = body
-        self._access = access
+        self._credentials = credentials
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         """Raises ``NotReached`` if the connection breaks. Then, and at the end, it is closed."""
@@ -157,15 +163,15 @@ class AsyncStream:
         try:
             while True:
                 async with asyncio.timeout(self._timeout_s):
-                    part = await anext(self._body, None)
-                if part is None:
+                    chunk = await anext(self._body, None)
+                if chunk is None:
                     break
-                for line in take_lines(pending, part):
+                for line in take_lines(pending, chunk):
                     yield line
             if pending:
                 yield bytes(pending)
         except (OSError, ResponseError) as error:
-            raise not_reached(self._connection.url, self._access, error) from None
+            raise connection_error(self._connection.url, self._credentials, error) from None
         finally:
             self.close()
 
@@ -174,9 +180,9 @@ class AsyncStream:
 
 
 async def _read_body(
-    reader: asyncio.StreamReader, response: ResponseParser, first: bytes
+    reader: asyncio.StreamReader, parser: ResponseParser, first: bytes
 ) -> AsyncIterator[bytes]:
     """Yield the part of the body that came with the headers, and then the others as they arrive."""
     yield first
-    while not response.is_complete:
-        yield response.feed(await reader.read(READ_BYTES))
+    while not parser.is_complete:
+        yield parser.feed(await reader.read(READ_BYTES))

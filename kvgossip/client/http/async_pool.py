@@ -7,89 +7,91 @@ from dataclasses import dataclass, field
 from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import abandon
 from kvgossip.client.http.async_connection import AsyncConnection
-from kvgossip.client.http.connection_errors import check_is_node
-from kvgossip.client.http.failover import Asking, Attempt, Outcome, ask
+from kvgossip.client.http.connection_errors import check_response_origin
+from kvgossip.client.http.failover import Attempt, AttemptResult, Attempts, send_with_failover
 from kvgossip.client.http.node_order import NodeOrder
-from kvgossip.client.http.request import Reply, Request
+from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.session import Session
-from kvgossip.client.nodes.credentials import Access
+from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
-REQUESTS_MAX = 64
+CONCURRENT_REQUESTS_MAX = 64
 """Requests at a time. Others wait, so that a program may begin thousands at once."""
 
 
 @dataclass(slots=True)
-class _Pool:
+class _LoopPool:
     """The connections of one event loop, which alone can use and close them."""
 
-    places: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
+    request_slots: asyncio.Semaphore = field(
+        default_factory=lambda: asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    )
     idle: dict[NodeUrl, list[AsyncConnection]] = field(default_factory=dict)
 
 
-class AsyncAsker:
+class AsyncConnectionPool:
     """Requests to some nodes, one after the other until one answers."""
 
-    def __init__(self, turn: NodeOrder, *, timeout_s: float, access: Access) -> None:
-        self.turn = turn
+    def __init__(self, node_order: NodeOrder, *, timeout_s: float, credentials: ClientCredentials) -> None:
+        self.node_order = node_order
         self.timeout_s = timeout_s
-        self._access = access
+        self._credentials = credentials
         self._pid = os.getpid()
-        self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
+        self._pools: dict[asyncio.AbstractEventLoop, _LoopPool] = {}
 
-    async def ask(self, request: Request) -> Reply:
+    async def send(self, request: Request) -> HttpResponse:
         """Raises ``RequestError`` if no node answers."""
-        return await self._go_through(ask(self.turn, request, self.timeout_s))
+        return await self._run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
 
-    async def ask_in_session(self, session: Session, request: Request) -> Reply:
+    async def send_in_session(self, session: Session, request: Request) -> HttpResponse:
         """Raises ``RequestError`` if no node answers."""
-        return await self._go_through(session.ask(self.turn, request, self.timeout_s))
+        return await self._run_attempts(session.send(self.node_order, request, self.timeout_s))
 
     def close(self) -> None:
         """Close the connections that nobody uses. Another request opens new ones."""
-        pool = self._pool()
+        pool = self._current_pool()
         idle, pool.idle = pool.idle, {}
         for connections in idle.values():
             for connection in connections:
                 connection.close()
 
-    async def _go_through(self, asking: Asking) -> Reply:
+    async def _run_attempts(self, attempts: Attempts) -> HttpResponse:
         """Do what ``asking`` says, and return its answer. Raises ``RequestError``."""
-        outcome: Outcome | None = None
+        outcome: AttemptResult | None = None
         while True:
             try:
-                attempt = asking.send(outcome)  # type: ignore[arg-type]  # None begins it
-            except StopIteration as end:
-                reply: Reply = end.value
-                return reply
+                attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None begins it
+            except StopIteration as stop:
+                response: HttpResponse = stop.value
+                return response
             try:
-                outcome = await self._try(attempt)
+                outcome = await self._send_attempt(attempt)
             except RequestError as error:
                 outcome = error
 
-    async def _try(self, attempt: Attempt) -> Reply:
-        pool, url = self._pool(), attempt.url
-        async with pool.places:
+    async def _send_attempt(self, attempt: Attempt) -> HttpResponse:
+        pool, url = self._current_pool(), attempt.url
+        async with pool.request_slots:
             idle = pool.idle.get(url)
-            connection = idle.pop() if idle else AsyncConnection(url, self.timeout_s, self._access)
-            reply = await connection.ask(attempt.request, connect_s=attempt.connect_s)
-            if reply.stream is None:
+            connection = idle.pop() if idle else AsyncConnection(url, self.timeout_s, self._credentials)
+            response = await connection.send(attempt.request, connect_timeout_s=attempt.connect_timeout_s)
+            if response.stream is None:
                 pool.idle.setdefault(url, []).append(connection)
         try:
-            check_is_node(url, self._access, attempt.request, reply)
+            check_response_origin(url, self._credentials, attempt.request, response)
         except RequestError:
-            if reply.stream is not None:
+            if response.stream is not None:
                 connection.close()
             raise
-        return reply
+        return response
 
-    def _pool(self) -> _Pool:
+    def _current_pool(self) -> _LoopPool:
         if self._pid != os.getpid():
             abandon(self._pools)
             self._pools, self._pid = {}, os.getpid()
         loop = asyncio.get_running_loop()
         pool = self._pools.get(loop)
         if pool is None:
-            self._pools = {one: pool for one, pool in self._pools.items() if not one.is_closed()}
-            pool = self._pools[loop] = _Pool()
+            self._pools = {owner: pool for owner, pool in self._pools.items() if not owner.is_closed()}
+            pool = self._pools[loop] = _LoopPool()
         return pool

@@ -23,10 +23,10 @@ from typing import NamedTuple
 from kvgossip.client.errors import NotReached, RequestError
 from kvgossip.client.http.connection_errors import ForeignResponse, TimedOut
 from kvgossip.client.http.node_order import NodeOrder
-from kvgossip.client.http.request import Reply, Request
+from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
-CONNECT_S = 2.0
+FAILOVER_TIMEOUT_S = 2.0
 """How long a node may be silent while there is another one to ask. A node may wait 1 s for a session."""
 _INCOMPLETE_LINE = b'"problem":{"type":"/problems/incomplete"'
 
@@ -34,136 +34,140 @@ _INCOMPLETE_LINE = b'"problem":{"type":"/problems/incomplete"'
 class Attempt(NamedTuple):
     url: NodeUrl
     request: Request
-    connect_s: float
+    connect_timeout_s: float
 
 
-Outcome = Reply | RequestError
-Asking = Generator[Attempt, Outcome, Reply]
+AttemptResult = HttpResponse | RequestError
+Attempts = Generator[Attempt, AttemptResult, HttpResponse]
 
 
-def ask(turn: NodeOrder, request: Request, timeout_s: float) -> Asking:
+def send_with_failover(node_order: NodeOrder, request: Request, timeout_s: float) -> Attempts:
     """Send a request to one node after the other until one serves it. Raises ``RequestError`` if none does.
 
     A write that a node may apply in part goes to the first one that is ready, and then to no other. A node
     that is behind the request's session ends the search: ``Session`` decides what follows.
     """
-    pinned = turn.pinned_node(request)
+    pinned = node_order.pinned_node(request)
     if pinned is not None:
-        outcome = yield from _ask_again(turn, Attempt(pinned, request, timeout_s))
-        if isinstance(outcome, Reply):
+        outcome = yield from _retry_on_same_node(node_order, Attempt(pinned, request, timeout_s))
+        if isinstance(outcome, HttpResponse):
             return outcome
         if outcome is not None:
-            raise _unknown_outcome(outcome, request)
-    if request.is_in_parts and not request.is_harmless and len(turn.order()) > 1:
+            raise _unknown_outcome_error(outcome, request)
+    if request.may_apply_partially and not request.is_retryable and len(node_order.order()) > 1:
         probe = Request("GET", "/readyz", must_be_from_node=request.must_be_from_node)
-        ready = yield from ask(turn, probe, timeout_s)
+        ready = yield from send_with_failover(node_order, probe, timeout_s)
         if ready.status != 200:
             return ready
-    return (yield from ask_in_order(turn, turn.order(), request, timeout_s))
+    return (yield from send_in_order(node_order, node_order.order(), request, timeout_s))
 
 
 def first_attempt(urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Attempt:
     """Return the attempt at the first of ``urls``, which gets less time if there are others."""
     if len(urls) == 1:
         return Attempt(urls[0], request, timeout_s)
-    hurried = request._replace(is_answered_at_once=True) if request.is_quick else request
-    return Attempt(urls[0], hurried, min(CONNECT_S, timeout_s))
+    fail_fast_request = request._replace(fail_fast=True) if request.is_quick else request
+    return Attempt(urls[0], fail_fast_request, min(FAILOVER_TIMEOUT_S, timeout_s))
 
 
-def ask_briefly(
-    turn: NodeOrder, url: NodeUrl, request: Request, timeout_s: float
-) -> Generator[Attempt, Outcome, Outcome]:
+def probe_node(
+    node_order: NodeOrder, url: NodeUrl, request: Request, timeout_s: float
+) -> Generator[Attempt, AttemptResult, AttemptResult]:
     """Send a request to one node, and wait no longer than ``CONNECT_S`` for it."""
-    outcome = yield Attempt(url, request._replace(is_answered_at_once=True), min(CONNECT_S, timeout_s))
+    outcome = yield Attempt(url, request._replace(fail_fast=True), min(FAILOVER_TIMEOUT_S, timeout_s))
     if isinstance(outcome, TimedOut):
-        turn.avoid(url)
+        node_order.avoid(url)
     return outcome
 
 
-def ask_in_order(turn: NodeOrder, urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Asking:
+def send_in_order(
+    node_order: NodeOrder, urls: Sequence[NodeUrl], request: Request, timeout_s: float
+) -> Attempts:
     """Like ``ask``, for a request that is not tied to a node, and with ``urls`` as the order of the nodes."""
-    refusal: Reply | None = None
+    rejection: HttpResponse | None = None
     errors: dict[NodeUrl, RequestError] = {}
     attempts = [first_attempt(urls[index:], request, timeout_s) for index in range(len(urls))]
     for attempt in attempts:  # grows by second attempts
         url = attempt.url
         outcome = yield attempt
         if isinstance(outcome, RequestError):
-            _note_failure(turn, url, outcome)
-            if isinstance(outcome, NotReached) and outcome.may_be_done and not request.is_harmless:
-                return (yield from _settle(turn, attempt, outcome))
-            if isinstance(outcome, TimedOut) and attempt.connect_s < timeout_s:
+            _record_failure(node_order, url, outcome)
+            if isinstance(outcome, NotReached) and outcome.may_be_done and not request.is_retryable:
+                return (yield from _resolve_lost_write(node_order, attempt, outcome))
+            if isinstance(outcome, TimedOut) and attempt.connect_timeout_s < timeout_s:
                 attempts.append(Attempt(url, request, timeout_s))
             errors[url] = outcome
         elif _is_final(outcome, request):
-            turn.begin_with(url)
+            node_order.prefer(url)
             return outcome
         else:
-            refusal = outcome
-    if refusal is not None:
-        return refusal
-    raise _combine(list(errors.values()))
+            rejection = outcome
+    if rejection is not None:
+        return rejection
+    raise _combine_errors(list(errors.values()))
 
 
-def _is_final(reply: Reply, request: Request) -> bool:
+def _is_final(response: HttpResponse, request: Request) -> bool:
     """Whether another node must not get the request, or would answer the same."""
-    if request.target == "/v1/batch" and request.is_harmless and _INCOMPLETE_LINE in reply.body:
+    if request.target == "/v1/batch" and request.is_retryable and _INCOMPLETE_LINE in response.body:
         return False
-    if reply.status == 503 and reply.problem == "incomplete":  # nothing was stored, not even a part
+    if response.status == 503 and response.problem == "incomplete":  # nothing was stored, not even a part
         return False
-    if reply.status not in (500, 503) or reply.is_behind:
+    if response.status not in (500, 503) or response.is_behind:
         return True
-    return not request.is_harmless and (reply.has_begun or request.is_in_parts)
+    return not request.is_retryable and (response.may_be_applied or request.may_apply_partially)
 
 
-def _note_failure(turn: NodeOrder, url: NodeUrl, error: RequestError) -> None:
+def _record_failure(node_order: NodeOrder, url: NodeUrl, error: RequestError) -> None:
     if isinstance(error, TimedOut):
-        turn.avoid(url)
-    turn.pass_over(url)
+        node_order.avoid(url)
+    node_order.rotate_past(url)
 
 
-def _settle(turn: NodeOrder, attempt: Attempt, error: NotReached) -> Asking:
+def _resolve_lost_write(node_order: NodeOrder, attempt: Attempt, error: NotReached) -> Attempts:
     """Find out what became of a write whose response was lost, if that is safe. Else raise ``NotReached``."""
     request = attempt.request
     if request.idempotency_key is not None:
-        turn.pin(request, attempt.url)
-        if not isinstance(error, TimedOut) and request.parts is None:
-            outcome = yield from _ask_again(turn, attempt)
-            if isinstance(outcome, Reply) and outcome.status < 400:
+        node_order.pin(request, attempt.url)
+        if not isinstance(error, TimedOut) and request.body_chunks is None:
+            outcome = yield from _retry_on_same_node(node_order, attempt)
+            if isinstance(outcome, HttpResponse) and outcome.status < 400:
                 return outcome
-    raise _unknown_outcome(error, request)
+    raise _unknown_outcome_error(error, request)
 
 
-def _ask_again(turn: NodeOrder, attempt: Attempt) -> Generator[Attempt, Outcome, Reply | NotReached | None]:
+def _retry_on_same_node(
+    node_order: NodeOrder, attempt: Attempt
+) -> Generator[Attempt, AttemptResult, HttpResponse | NotReached | None]:
     """Repeat a named increment at its node. None if nothing listens there, so that others may take over."""
     outcome = yield attempt
-    if isinstance(outcome, Reply):
+    if isinstance(outcome, HttpResponse):
         if outcome.status < 400:
-            turn.unpin(attempt.request)
+            node_order.unpin(attempt.request)
         return outcome
     if not isinstance(outcome, NotReached):
         raise outcome
-    _note_failure(turn, attempt.url, outcome)
+    _record_failure(node_order, attempt.url, outcome)
     return outcome if outcome.may_be_done or isinstance(outcome, TimedOut) else None
 
 
-def _unknown_outcome(error: NotReached, request: Request) -> NotReached:
-    is_named = request.idempotency_key is not None
-    remedy = "retry it with the same name" if is_named else "check before you retry it"
-    kind = ForeignResponse if isinstance(error, ForeignResponse) else NotReached
-    return kind(
+def _unknown_outcome_error(error: NotReached, request: Request) -> NotReached:
+    has_idempotency_key = request.idempotency_key is not None
+    remedy = "retry it with the same name" if has_idempotency_key else "check before you retry it"
+    error_class = ForeignResponse if isinstance(error, ForeignResponse) else NotReached
+    return error_class(
         f"{error}; the write may have been applied, so {remedy}", may_be_done=True, status=error.status
     )
 
 
-def _combine(errors: list[RequestError]) -> RequestError:
+def _combine_errors(errors: list[RequestError]) -> RequestError:
     """One error for all nodes. What the user must correct, such as a token, comes before an outage."""
-    silent = [error for error in errors if isinstance(error, NotReached)]
-    if len(silent) < len(errors):
+    unreachable = [error for error in errors if isinstance(error, NotReached)]
+    if len(unreachable) < len(errors):
         return next(error for error in errors if not isinstance(error, NotReached))
-    foreign = [error for error in silent if isinstance(error, ForeignResponse)]
+    foreign = [error for error in unreachable if isinstance(error, ForeignResponse)]
     return (ForeignResponse if foreign else NotReached)(
-        "; ".join(map(str, silent)),
-        may_be_done=any(error.may_be_done for error in silent),
-        status=(foreign or silent)[-1].status,
+        "; ".join(map(str, unreachable)),
+        may_be_done=any(error.may_be_done for error in unreachable),
+        status=(foreign or unreachable)[-1].status,
     )

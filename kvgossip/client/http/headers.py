@@ -36,7 +36,7 @@ class Headers:
 
     def get_all(self, name: str) -> list[str]:
         """Return all values of a header, in the order of their lines."""
-        return [value for one, value in self._fields() if one.lower() == name.lower()]
+        return [value for field_name, value in self._fields() if field_name.lower() == name.lower()]
 
     @property
     def media_type(self) -> str:

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
-AVOID_S = 30.0
+AVOID_DURATION_S = 30.0
 """For this long, a node that has timed out is tried last."""
-PIN_S = 60.0
+PIN_DURATION_S = 60.0
 """For this long, a named increment with an unknown outcome waits for its node, which may be gone for good."""
 PINS_MAX = 4_096
 
@@ -22,12 +22,12 @@ class NodeOrder:
 
     def __init__(self, urls: Sequence[NodeUrl]) -> None:
         self._urls = tuple(urls)
-        self._first = 0
+        self._first_index = 0
         self._avoided_until_s: dict[NodeUrl, float] = {}
         self._pins: dict[tuple[str | None, str], tuple[NodeUrl, float]] = {}
 
     def order(self) -> tuple[NodeUrl, ...]:
-        first = self._first
+        first = self._first_index
         urls = self._urls[first:] + self._urls[:first]
         return tuple(sorted(urls, key=self.is_avoided)) if self._avoided_until_s else urls
 
@@ -35,30 +35,30 @@ class NodeOrder:
     def first(self) -> NodeUrl:
         return self.order()[0]
 
-    def begin_with(self, url: NodeUrl) -> None:
-        self._first = self._urls.index(url)
+    def prefer(self, url: NodeUrl) -> None:
+        self._first_index = self._urls.index(url)
         if self._avoided_until_s:
             self._avoided_until_s.pop(url, None)
 
-    def pass_over(self, url: NodeUrl) -> None:
+    def rotate_past(self, url: NodeUrl) -> None:
         """Begin with the next one, if ``url`` is the first."""
-        if self.first == url or self._urls[self._first] == url:
-            self._first = (self._urls.index(url) + 1) % len(self._urls)
+        if self.first == url or self._urls[self._first_index] == url:
+            self._first_index = (self._urls.index(url) + 1) % len(self._urls)
 
     def avoid(self, url: NodeUrl) -> None:
         """Remember that a node has timed out, so that later requests do not wait for it, too."""
-        self._avoided_until_s[url] = time.monotonic() + AVOID_S
+        self._avoided_until_s[url] = time.monotonic() + AVOID_DURATION_S
 
     def is_avoided(self, url: NodeUrl) -> bool:
-        until_s = self._avoided_until_s.get(url)
-        return until_s is not None and time.monotonic() < until_s
+        deadline_s = self._avoided_until_s.get(url)
+        return deadline_s is not None and time.monotonic() < deadline_s
 
     def pin(self, request: Request, url: NodeUrl) -> None:
         """Remember which node may have applied a request with an ``Idempotency-Key``."""
         if len(self._pins) >= PINS_MAX:
-            for name in list(self._pins)[: PINS_MAX // 2]:
-                self._pins.pop(name, None)
-        self._pins[request.idempotency_key, request.target] = url, time.monotonic() + PIN_S
+            for pin_key in list(self._pins)[: PINS_MAX // 2]:
+                self._pins.pop(pin_key, None)
+        self._pins[request.idempotency_key, request.target] = url, time.monotonic() + PIN_DURATION_S
 
     def unpin(self, request: Request) -> None:
         self._pins.pop((request.idempotency_key, request.target), None)

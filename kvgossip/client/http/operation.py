@@ -12,7 +12,7 @@ Action = Literal[
 ]  # fmt: skip
 
 
-class Operation(NamedTuple):
+class ClientOperation(NamedTuple):
     """The result of an action is an ``Entry`` or None, ``Siblings``, a ``Written``, a number or a bool.
 
     ``batch`` and ``write`` return the results of their ``parts``, and the listings a list and a cursor. The
@@ -38,6 +38,6 @@ class Operation(NamedTuple):
     is_optional: bool = False
     """If the precondition fails, the result is None and not an error."""
     copies: int | str | None = None
-    parts: Sequence["Operation"] = ()
+    parts: Sequence["ClientOperation"] = ()
     parameters: Mapping[str, Any] = {}
     """For a ``HistoryAction``, the query parameters of its endpoint that are given."""

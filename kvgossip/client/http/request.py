@@ -4,14 +4,14 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from kvgossip.client.errors import Refused, RequestError, refused
+from kvgossip.client.errors import Refused, RequestError, rejection_error
 from kvgossip.client.http.headers import Headers
-from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.operation import ClientOperation
 
 T = TypeVar("T")
 PROBLEM_TYPE = "application/problem+json"
 QUICK_BYTES_MAX = 64 << 10
-_OF_ONE_KEY = ("/v1/kv/", "/v1/mv/", "/v1/set/", "/v1/map/", "/readyz")
+_QUICK_PATHS = ("/v1/kv/", "/v1/mv/", "/v1/set/", "/v1/map/", "/readyz")
 
 
 class Request(NamedTuple):
@@ -20,33 +20,46 @@ class Request(NamedTuple):
     """Path and query, as they are sent."""
     body: bytes | None = None
     headers: Mapping[str, str] | None = None
-    parts: Iterable[bytes] | None = None
+    body_chunks: Iterable[bytes] | None = None
     """A body that is sent while the answer comes."""
     is_streamed: bool = False
     """Whether the body of a 200 is left to be read as it comes."""
-    is_answered_at_once: bool = False
+    fail_fast: bool = False
     """Whether a node that says nothing for as long as a connection may take is passed over."""
     may_repeat: bool = False
     """Whether a write may be done twice."""
     must_be_from_node: bool = False
     """Whether a success counts only if it shows that a node sent it, and not a proxy's error page."""
-    operation: Operation | None = None
+    operation: ClientOperation | None = None
     session: str = ""
     """The value of ``Kv-Session``, or empty to send none."""
     wait_s: float = 0.0
     """How long the node may wait for its peers before it responds. This is added to the time-out."""
 
-    def in_session(self, session: str) -> "Request":
+    def with_session(self, session: str) -> "Request":
         """Return the request as a Python client sends it. This is several times faster than ``_replace``."""
-        method, target, body, headers, parts, is_streamed, at_once, may_repeat, _, operation, _, wait_s = self
+        (
+            method,
+            target,
+            body,
+            headers,
+            body_chunks,
+            is_streamed,
+            fail_fast,
+            may_repeat,
+            _,
+            operation,
+            _,
+            wait_s,
+        ) = self
         fields = (
             method,
             target,
             body,
             headers,
-            parts,
+            body_chunks,
             is_streamed,
-            at_once,
+            fail_fast,
             may_repeat,
             True,
             operation,
@@ -62,25 +75,27 @@ class Request(NamedTuple):
     @property
     def is_quick(self) -> bool:
         """Whether a healthy node answers it at once, and another node may get it instead."""
-        if not self.is_harmless or self.parts is not None or len(self.body or b"") > QUICK_BYTES_MAX:
+        if not self.is_retryable or self.body_chunks is not None or len(self.body or b"") > QUICK_BYTES_MAX:
             return False
-        return self.target == "/v1/batch" or (self.target.startswith(_OF_ONE_KEY) and not self.is_in_parts)
+        return self.target == "/v1/batch" or (
+            self.target.startswith(_QUICK_PATHS) and not self.may_apply_partially
+        )
 
     @property
-    def is_harmless(self) -> bool:
+    def is_retryable(self) -> bool:
         """Whether it may be sent again, although a node may have done it."""
         return self.may_repeat or self.method in ("GET", "HEAD")
 
     @property
-    def is_in_parts(self) -> bool:
+    def may_apply_partially(self) -> bool:
         """Whether a node that refuses it may have done a part: of a batch, or of a delete by prefix."""
-        is_of_many = self.target.startswith(("/v1/kv?", "/v1/mv?"))
+        is_multi_key = self.target.startswith(("/v1/kv?", "/v1/mv?"))
         if self.target.startswith(("/v1/set/", "/v1/map/")):
-            is_of_many = "?" not in self.target  # else it names one member or field
-        return self.target == "/v1/batch" or (self.method == "DELETE" and is_of_many)
+            is_multi_key = "?" not in self.target  # else it names one member or field
+        return self.target == "/v1/batch" or (self.method == "DELETE" and is_multi_key)
 
 
-class Reply(NamedTuple):
+class HttpResponse(NamedTuple):
     status: int
     headers: Headers
     body: bytes
@@ -97,14 +112,14 @@ class Reply(NamedTuple):
         token = self.headers.get("Kv-Session")
         if token is not None:
             return token
-        last = self.body[self.body.rfind(b"\n", 0, -1) + 1 :]
-        return json.loads(last)["session"] if last.startswith(b'{"session":') else None
+        last_line = self.body[self.body.rfind(b"\n", 0, -1) + 1 :]
+        return json.loads(last_line)["session"] if last_line.startswith(b'{"session":') else None
 
     @property
     def is_problem(self) -> bool:
         """Whether a node refused the request. Else a 4xx or 5xx comes from something in front of it."""
-        is_labelled = self.headers.media_type == PROBLEM_TYPE  # other servers use that type, too
-        return is_labelled and (not self.body or b'"/problems/' in self.body)
+        has_problem_type = self.headers.media_type == PROBLEM_TYPE  # other servers use that type, too
+        return has_problem_type and (not self.body or b'"/problems/' in self.body)
 
     @property
     def problem(self) -> str:
@@ -128,7 +143,7 @@ class Reply(NamedTuple):
         return self.status == 503 and self.problem == "behind"
 
     @property
-    def has_begun(self) -> bool:
+    def may_be_applied(self) -> bool:
         """False if the node says that it cannot serve now, and has certainly stored nothing."""
         return self.status != 503 or self.problem == "outcome-unknown"
 
@@ -148,30 +163,30 @@ class Reply(NamedTuple):
                 message = "the node runs an older release that does not support this request; upgrade it"
         except (ValueError, KeyError, RequestError):
             message = f"the node sent an unexpected response (HTTP status {self.status})"
-        return refused(message, status=self.status, problem=self.problem)
+        return rejection_error(message, status=self.status, problem=self.problem)
 
 
 class Call(NamedTuple, Generic[T]):
     request: Request
-    read: Callable[[Reply], T]
+    read: Callable[[HttpResponse], T]
     """Raises ``RequestError`` if the node refused it."""
     finish: Callable[[Any], T] | None = None
     """Turns the result of the request's ``operation`` into that of the call, if they differ."""
 
 
-def number_call(request: Request, field: str) -> Call[int]:
+def integer_call(request: Request, field: str) -> Call[int]:
     """Return a call whose result is one integer field of the JSON response."""
 
-    def read(reply: Reply) -> int:
-        expect(reply, 200)
-        return int(reply.json()[field])
+    def read(response: HttpResponse) -> int:
+        expect_status(response, 200)
+        return int(response.json()[field])
 
     return Call(request, read)
 
 
-def expect(reply: Reply, *statuses: int) -> None:
-    if reply.status not in statuses:
-        raise reply.error()
+def expect_status(response: HttpResponse, *statuses: int) -> None:
+    if response.status not in statuses:
+        raise response.error()
 
 
 def describe_problem(problem: Mapping[str, object]) -> str:

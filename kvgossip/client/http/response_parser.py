@@ -19,7 +19,7 @@ import re
 from collections.abc import Callable
 
 from kvgossip.client.http.headers import Headers
-from kvgossip.client.http.request import PROBLEM_TYPE, Reply
+from kvgossip.client.http.request import PROBLEM_TYPE, HttpResponse
 
 HEAD_BYTES_MAX = 256 << 10
 """The limit on the status line and the headers. A session token can take 65 KiB of it."""
@@ -41,14 +41,14 @@ _CHUNK_SIZE = re.compile(rb"([0-9A-Fa-f]{1,16})[ \t]*(?:;.*|\r?)")
 _LENGTH_DIGITS_MAX = 19
 _VERSION_START = b"HTTP/1."
 
-_USUAL_FIELDS = (
+_SIMPLE_FIELDS = (
     rb"(?:[ABD-SU-Zabd-su-z][!-9;-~]*+:[ -~]*+\r\n"
     rb"|Content-(?:Security-Policy|Type):[ -~]*+\r\n|Cache-Control:[ -~]*+\r\n|Connection: keep-alive\r\n)*"
 )
 """Headers that do not frame or encode the body, or close the connection. Those that do begin with C or T."""
-_USUAL_HEAD = re.compile(
+_SIMPLE_HEAD = re.compile(
     rb"HTTP/1\.1 ([2-5][0-9][0-9]) [ -~]*+\r\n%b(?:Content-Length: ([0-9]{1,9})\r\n%b)?\r\n"
-    % (_USUAL_FIELDS, _USUAL_FIELDS)
+    % (_SIMPLE_FIELDS, _SIMPLE_FIELDS)
 )
 
 
@@ -71,16 +71,18 @@ class EncodedResponse(ResponseError):
         super().__init__(f"{header} {', '.join(codings)[:80]!r}")
 
 
-def parse_whole(method: str, data: bytes) -> Reply | None:
+def parse_simple_response(method: str, data: bytes) -> HttpResponse | None:
     """Return the response if ``data`` is exactly one of the usual form, which leaves the connection open."""
-    head = _USUAL_HEAD.match(data, 0, HEAD_BYTES_MAX)
+    head = _SIMPLE_HEAD.match(data, 0, HEAD_BYTES_MAX)
     if head is None:
         return None
     status, body = int(head[1]), data[head.end() :]
     length = 0 if method == "HEAD" or status in (204, 304) else head[2]
     if length is None or int(length) != len(body):
         return None
-    return tuple.__new__(Reply, (status, Headers(head[0].decode("latin-1")), body, None))  # saves a call
+    return tuple.__new__(
+        HttpResponse, (status, Headers(head[0].decode("latin-1")), body, None)
+    )  # saves a call
 
 
 class ResponseParser:
@@ -89,8 +91,8 @@ class ResponseParser:
     __slots__ = (
         "_interim_count",
         "_is_head",
-        "_left",
         "_pending",
+        "_remaining",
         "_step",
         "headers",
         "is_complete",
@@ -110,9 +112,9 @@ class ResponseParser:
         self._interim_count = 0
         self._pending = bytearray()
         """The start of a head, or of a line of a chunked body."""
-        self._left = 0
+        self._remaining = 0
         """The bytes that remain of the body or the chunk, or the number of trailers that may still follow."""
-        self._step: _Step = ResponseParser._read_head
+        self._step: _ParserStep = ResponseParser._read_head
 
     def feed(self, data: bytes) -> bytes:
         """Take the next bytes of the connection, and return the part of the body that they contain.
@@ -121,17 +123,17 @@ class ResponseParser:
         ``ConnectionResetError`` if it did so without sending anything.
         """
         if not data:
-            self._end_connection()
+            self._handle_eof()
         parts: list[bytes] = []
-        at, end = 0, len(data)
-        while at < end:
+        offset, end = 0, len(data)
+        while offset < end:
             if self.is_complete:  # the rest is not a response to any request
                 self.is_reusable = False
                 break
-            at = self._step(self, data, at, parts)
+            offset = self._step(self, data, offset, parts)
         return b"".join(parts)
 
-    def _end_connection(self) -> None:
+    def _handle_eof(self) -> None:
         self.is_reusable = False
         if self.is_complete or self._step is ResponseParser._read_until_closed:
             self.is_complete = True
@@ -142,30 +144,30 @@ class ResponseParser:
 
     # Each step consumes some of ``data`` from the index ``at`` on, and returns the index of the rest.
 
-    def _read_head(self, data: bytes, at: int, parts: list[bytes]) -> int:
-        head, at = self._collect_head(data, at)
+    def _read_head(self, data: bytes, offset: int, parts: list[bytes]) -> int:
+        head, offset = self._collect_head(data, offset)
         if head is None:
-            return at
+            return offset
         status = int(head[2])
         if status >= 200:
             self.status, self.headers = status, Headers(head[0].decode("latin-1"))
             self._begin_body(is_http_1_0=head[1] == b"0")
-            return at
+            return offset
         self._interim_count += 1
         if status == 101 or self._interim_count > INTERIM_RESPONSES_MAX:  # 101 switches to another protocol
             raise NotHttp
-        return at
+        return offset
 
-    def _collect_head(self, data: bytes, at: int) -> tuple[re.Match[bytes] | None, int]:
+    def _collect_head(self, data: bytes, offset: int) -> tuple[re.Match[bytes] | None, int]:
         """Return the unfolded head, or None until it ends, and the index of the rest."""
         pending = self._pending
-        known = len(pending)
-        pending += data[at : at + HEAD_BYTES_MAX - known]
+        buffered = len(pending)
+        pending += data[offset : offset + HEAD_BYTES_MAX - buffered]
         if not _VERSION_START.startswith(pending[: len(_VERSION_START)]):
             raise NotHttp
-        end = _HEAD_END.search(pending, max(known - 2, 0))
+        end = _HEAD_END.search(pending, max(buffered - 2, 0))
         if end is None:
-            ends_first_line = pending.find(b"\n", known) >= 0 and pending.find(b"\n", 0, known) < 0
+            ends_first_line = pending.find(b"\n", buffered) >= 0 and pending.find(b"\n", 0, buffered) < 0
             if len(pending) >= HEAD_BYTES_MAX or (ends_first_line and not _HEAD_START.match(pending)):
                 raise NotHttp
             return None, len(data)
@@ -174,7 +176,7 @@ class ResponseParser:
         if head is None:
             raise NotHttp
         pending.clear()
-        return head, at + size - known
+        return head, offset + size - buffered
 
     def _begin_body(self, *, is_http_1_0: bool) -> None:
         length = None
@@ -204,8 +206,8 @@ class ResponseParser:
         elif length is None:
             self._step = ResponseParser._read_until_closed
         elif length.isdecimal() and len(length) <= _LENGTH_DIGITS_MAX:
-            self._left, self._step = int(length), ResponseParser._read_counted
-            self.is_complete = not self._left
+            self._remaining, self._step = int(length), ResponseParser._read_fixed_length
+            self.is_complete = not self._remaining
         else:
             raise NotHttp
 
@@ -213,64 +215,64 @@ class ResponseParser:
         """Whether this is a proxy's own error or redirect, of which callers use only status and headers."""
         return self.status > 300 and self.headers.media_type != PROBLEM_TYPE
 
-    def _read_counted(self, data: bytes, at: int, parts: list[bytes]) -> int:
-        part = data[at : at + self._left]
+    def _read_fixed_length(self, data: bytes, offset: int, parts: list[bytes]) -> int:
+        part = data[offset : offset + self._remaining]
         parts.append(part)
-        self._left -= len(part)
-        self.is_complete = not self._left
-        return at + len(part)
+        self._remaining -= len(part)
+        self.is_complete = not self._remaining
+        return offset + len(part)
 
-    def _read_until_closed(self, data: bytes, at: int, parts: list[bytes]) -> int:
-        parts.append(data[at:])
+    def _read_until_closed(self, data: bytes, offset: int, parts: list[bytes]) -> int:
+        parts.append(data[offset:])
         return len(data)
 
-    def _read_chunk_size(self, data: bytes, at: int, parts: list[bytes]) -> int:
-        line, at = self._collect_line(data, at)
+    def _read_chunk_size(self, data: bytes, offset: int, parts: list[bytes]) -> int:
+        line, offset = self._collect_line(data, offset)
         if line is not None:
             size = _CHUNK_SIZE.fullmatch(line)
             if size is None:
                 raise BrokenResponse
-            self._left, self._step = int(size[1], 16), ResponseParser._read_chunk
-            if not self._left:
-                self._left, self._step = TRAILERS_MAX, ResponseParser._read_trailer
-        return at
+            self._remaining, self._step = int(size[1], 16), ResponseParser._read_chunk
+            if not self._remaining:
+                self._remaining, self._step = TRAILERS_MAX, ResponseParser._read_trailer
+        return offset
 
-    def _read_chunk(self, data: bytes, at: int, parts: list[bytes]) -> int:
-        part = data[at : at + self._left]
+    def _read_chunk(self, data: bytes, offset: int, parts: list[bytes]) -> int:
+        part = data[offset : offset + self._remaining]
         parts.append(part)
-        self._left -= len(part)
-        if not self._left:
+        self._remaining -= len(part)
+        if not self._remaining:
             self._step = ResponseParser._read_chunk_end
-        return at + len(part)
+        return offset + len(part)
 
-    def _read_chunk_end(self, data: bytes, at: int, parts: list[bytes]) -> int:
-        line, at = self._collect_line(data, at)
+    def _read_chunk_end(self, data: bytes, offset: int, parts: list[bytes]) -> int:
+        line, offset = self._collect_line(data, offset)
         if (self._pending if line is None else line) not in (b"", b"\r"):
             raise BrokenResponse
         if line is not None:
             self._step = ResponseParser._read_chunk_size
-        return at
+        return offset
 
-    def _read_trailer(self, data: bytes, at: int, parts: list[bytes]) -> int:
-        line, at = self._collect_line(data, at)
+    def _read_trailer(self, data: bytes, offset: int, parts: list[bytes]) -> int:
+        line, offset = self._collect_line(data, offset)
         if line in (b"", b"\r"):
             self.is_complete = True
         elif line is not None:
-            self._left -= 1
-            if self._left < 0:
+            self._remaining -= 1
+            if self._remaining < 0:
                 raise BrokenResponse
-        return at
+        return offset
 
-    def _collect_line(self, data: bytes, at: int) -> tuple[bytes | None, int]:
+    def _collect_line(self, data: bytes, offset: int) -> tuple[bytes | None, int]:
         """Return a line without its line feed, or None until that arrives, and the index of the rest."""
         pending = self._pending
-        end = data.find(b"\n", at)
-        if len(pending) + (len(data) if end < 0 else end) - at > CHUNK_LINE_BYTES_MAX:
+        end = data.find(b"\n", offset)
+        if len(pending) + (len(data) if end < 0 else end) - offset > CHUNK_LINE_BYTES_MAX:
             raise BrokenResponse
         if end < 0:
-            pending += data[at:]
+            pending += data[offset:]
             return None, len(data)
-        line = bytes(pending) + data[at:end]
+        line = bytes(pending) + data[offset:end]
         pending.clear()
         return line, end + 1
 
@@ -279,5 +281,5 @@ def _codings_of(value: str) -> list[str]:
     return [coding for coding in map(str.strip, value.split(",")) if coding != "identity"]
 
 
-_Step = Callable[[ResponseParser, bytes, int, list[bytes]], int]
+_ParserStep = Callable[[ResponseParser, bytes, int, list[bytes]], int]
 """An unbound method, because a bound one would make every parser a reference cycle."""

@@ -12,15 +12,15 @@ WATCH_TIMEOUT_S = 20.0
 
 def stream_timeout_s(request: Request, timeout_s: float) -> float:
     """How long the body of a streamed response may be silent."""
-    return WATCH_TIMEOUT_S if request.is_answered_at_once else max(timeout_s, STREAM_TIMEOUT_S)
+    return WATCH_TIMEOUT_S if request.fail_fast else max(timeout_s, STREAM_TIMEOUT_S)
 
 
-def take_lines(pending: bytearray, part: bytes) -> list[bytes]:
+def take_lines(pending: bytearray, chunk: bytes) -> list[bytes]:
     """Return the lines that ``part`` completes, with their line feeds. ``pending`` keeps the rest."""
-    end = part.rfind(b"\n") + 1
+    end = chunk.rfind(b"\n") + 1
     if not end:
-        pending += part
+        pending += chunk
         return []
-    lines = BytesIO(pending + part[:end]).readlines()
-    pending[:] = part[end:]
+    lines = BytesIO(pending + chunk[:end]).readlines()
+    pending[:] = chunk[end:]
     return lines

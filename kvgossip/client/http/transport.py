@@ -27,27 +27,27 @@ T = TypeVar("T")
 RECEIVE_BYTES = 64 << 10
 """More than a TLS record, so that OpenSSL never keeps decrypted bytes, which a wait would not notice."""
 _WOULD_BLOCK = (BlockingIOError, SSLWantReadError, SSLWantWriteError)
-_INHERITED = "the connection belongs to the parent process"
+_INHERITED_MESSAGE = "the connection belongs to the parent process"
 
 
 class Transport:
     """Sends and receives bytes. Its calls raise ``OSError``."""
 
-    def __init__(self, connected: socket.socket, timeout_s: float) -> None:
-        connected.setblocking(False)  # eventlet's TLS sockets ignore settimeout(0)
+    def __init__(self, sock: socket.socket, timeout_s: float) -> None:
+        sock.setblocking(False)  # eventlet's TLS sockets ignore settimeout(0)
         self.timeout_s = timeout_s
         """How long a call waits for progress before it raises ``TimeoutError``."""
         self.deadline_s = inf
         """The monotonic time after which no call waits any more."""
-        self._socket = connected
+        self._socket = sock
         self._pid = os.getpid()
         self._lock = threading.Lock()
         self._poll = getattr(select, "poll", None)
-        self._readable = None
+        self._read_poller = None
         """A reusable poll object, unless it would be gevent's, which cannot check without waiting."""
         if isinstance(self._poll, BuiltinFunctionType):
-            self._readable = select.poll()
-            self._readable.register(connected.fileno(), select.POLLIN)
+            self._read_poller = select.poll()
+            self._read_poller.register(sock.fileno(), select.POLLIN)
 
     @property
     def is_inherited(self) -> bool:
@@ -56,7 +56,7 @@ class Transport:
 
     def is_idle(self) -> bool:
         """False if the other side has closed the connection, or has sent something unasked."""
-        if self._readable is not None and not self._readable.poll(0):
+        if self._read_poller is not None and not self._read_poller.poll(0):
             return True
         if self.is_inherited:
             return False
@@ -70,11 +70,11 @@ class Transport:
 
     def send(self, data: bytes) -> None:
         """Send all of ``data``, in one system call if the socket has room for it."""
-        left: bytes | memoryview = data
-        while (sent := self._call(self._socket.send, left, is_send=True)) < len(left):
+        remaining: bytes | memoryview = data
+        while (sent := self._call(self._socket.send, remaining, is_send=True)) < len(remaining):
             if not sent:  # gevent's way to say that TLS would block
                 self._wait(is_send=True)
-            left = memoryview(left)[sent:]
+            remaining = memoryview(remaining)[sent:]
 
     def receive(self) -> bytes:
         """Return the next bytes, or none if the other side has closed the connection."""
@@ -85,23 +85,23 @@ class Transport:
 
         It waits before it reads, because a read right after a request would only fail.
         """
-        connected, readable = self._socket, self._readable
+        sock, read_poller = self._socket, self._read_poller
         if self._pid != os.getpid():
-            raise ConnectionAbortedError(_INHERITED)
+            raise ConnectionAbortedError(_INHERITED_MESSAGE)
         try:
-            sent = connected.send(request)
+            sent = sock.send(request)
         except _WOULD_BLOCK:
             sent = 0
         if sent < len(request):
             with suppress(BrokenPipeError, ConnectionResetError, SSLEOFError):
                 self.send(request[sent:])  # a proxy may respond with 413 and close before it has read all
-        if readable is None or getattr(select, "poll", None) is not self._poll:
+        if read_poller is None or getattr(select, "poll", None) is not self._poll:
             self._wait(is_send=False)
-        elif not readable.poll((self.timeout_s if self.deadline_s == inf else self._wait_s()) * 1_000):
+        elif not read_poller.poll((self.timeout_s if self.deadline_s == inf else self._wait_s()) * 1_000):
             raise TimeoutError
         if self._pid == os.getpid():
             try:
-                return connected.recv(RECEIVE_BYTES)
+                return sock.recv(RECEIVE_BYTES)
             except _WOULD_BLOCK:  # TLS has received only a part of a record, or a message of its own
                 pass
         return self.receive()
@@ -119,19 +119,19 @@ class Transport:
     def _call(self, operation: Callable[[Any], T], data: Any, *, is_send: bool) -> T:
         while True:
             if self.is_inherited:
-                raise ConnectionAbortedError(_INHERITED)
+                raise ConnectionAbortedError(_INHERITED_MESSAGE)
             with self._lock:
                 try:
                     return operation(data)
                 except BlockingIOError:
-                    needs_room = is_send
+                    wants_write = is_send
                 except SSLWantReadError:
-                    needs_room = False
+                    wants_write = False
                 except SSLWantWriteError:
-                    needs_room = True
+                    wants_write = True
                 except ValueError:  # another thread has shut TLS down
                     raise ConnectionAbortedError from None
-            self._wait(is_send=needs_room)
+            self._wait(is_send=wants_write)
 
     def _wait(self, *, is_send: bool) -> None:
         descriptor = self._socket.fileno()
@@ -142,31 +142,31 @@ class Transport:
 
     def _wait_s(self) -> float:
         """How long the next wait may take. Raises ``TimeoutError`` after the deadline."""
-        left_s = self.deadline_s - time.monotonic()
-        if left_s < 0:
+        remaining_s = self.deadline_s - time.monotonic()
+        if remaining_s < 0:
             raise TimeoutError
-        return min(self.timeout_s, left_s)
+        return min(self.timeout_s, remaining_s)
 
 
 def connect(host: str, port: int, context: SSLContext | None, timeout_s: float) -> Transport:
     """Open a connection, with TLS if there is a ``context``. Raises ``OSError`` or ``UnicodeError``."""
-    connected = socket.create_connection((host, port), timeout_s)
+    sock = socket.create_connection((host, port), timeout_s)
     try:
         with suppress(OSError):  # not every platform has the option
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
-            connected = context.wrap_socket(connected, server_hostname=host)
-        return Transport(connected, timeout_s)
+            sock = context.wrap_socket(sock, server_hostname=host)
+        return Transport(sock, timeout_s)
     except BaseException:
-        connected.close()
+        sock.close()
         raise
 
 
 def wait_for_socket(descriptor: int, timeout_s: float, *, is_send: bool = False) -> bool:
     """Wait until a socket can be read, or written with ``is_send``. False after the time-out."""
     if hasattr(select, "poll"):  # select() fails in a process with more than 1,024 open files
-        waiting = select.poll()
-        waiting.register(descriptor, select.POLLOUT if is_send else select.POLLIN)
-        return bool(waiting.poll(timeout_s * 1_000))
-    wanted = [descriptor]  # Windows and eventlet have no poll(), and no such limit
-    return any(select.select([] if is_send else wanted, wanted if is_send else [], [], timeout_s))
+        poller = select.poll()
+        poller.register(descriptor, select.POLLOUT if is_send else select.POLLIN)
+        return bool(poller.poll(timeout_s * 1_000))
+    descriptors = [descriptor]  # Windows and eventlet have no poll(), and no such limit
+    return any(select.select([] if is_send else descriptors, descriptors if is_send else [], [], timeout_s))

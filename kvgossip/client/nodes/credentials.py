@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from kvgossip.client.errors import SettingError
 from kvgossip.client.nodes.node_url import NodeUrl
-from kvgossip.client.nodes.text_encoding import text_start
+from kvgossip.client.nodes.text_encoding import utf8_start_offset
 
 TOKEN_VARIABLE = "KVGOSSIP_TOKEN"
 """Has a token itself. It is no setting, so that no file of settings has a secret, and nothing prints it."""
@@ -21,15 +21,15 @@ FILE_BYTES_MAX = 1 << 20
 _LOOPBACK = re.compile(r"localhost|127\.[\d.]+|::1")
 _TOKEN = re.compile(r"[!-~]+")
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
-_DER = b"\x30\x82"
+_DER_PREFIX = b"\x30\x82"
 """How a certificate begins that is not saved as text."""
 
-_UNKNOWN_AUTHORITY, _OTHER_NAME = (2, 18, 19, 20, 21), (62, 64)
-_NOT_BEGUN, _ENDED = 9, 10
+_UNKNOWN_AUTHORITY, _NAME_MISMATCH = (2, 18, 19, 20, 21), (62, 64)
+_NOT_YET_VALID, _EXPIRED = 9, 10
 """Why OpenSSL does not trust a certificate (X509_STORE_CTX_get_error(3))."""
 
 
-class Names(NamedTuple):
+class SettingNames(NamedTuple):
     """What errors call the settings: what somebody has to write to mend them."""
 
     url: str = "url"
@@ -37,37 +37,37 @@ class Names(NamedTuple):
     token: str = f"token or {TOKEN_VARIABLE}"
 
 
-class Access:
+class ClientCredentials:
     def __init__(
         self,
-        names: Names = Names(),  # noqa: B008 (it cannot change)
+        setting_names: SettingNames = SettingNames(),  # noqa: B008 (it cannot change)
         *,
         ca_file: Path | None = None,
-        own_certificate: Path | None = None,
+        pinned_certificate: Path | None = None,
         token: str | None = None,
-        is_anybody: bool = False,
+        skip_verification: bool = False,
     ) -> None:
         """``own_certificate``: that of the node on this machine, by whatever name it is reached.
 
         ``is_anybody``: trust every certificate, and show no secret.
         """
-        self.names = names
+        self.setting_names = setting_names
         self.ca_file = ca_file
         self.has_token = token is not None
-        self._own_certificate = own_certificate
+        self._pinned_certificate = pinned_certificate
         self._token = token
-        self._is_anybody = is_anybody
+        self._skip_verification = skip_verification
         self._has_warned = False
         self._context: ssl.SSLContext | None = None
 
     @property
-    def scheme(self) -> str:
+    def default_scheme(self) -> str:
         """That of an address without one: who names an authority wants it to be asked."""
         return "http" if self.ca_file is None else "https"
 
     def headers(self, url: NodeUrl) -> dict[str, str]:
         """The headers that say to a node who asks."""
-        if self._is_anybody:
+        if self._skip_verification:
             return {}
         if url.credentials is not None:
             from base64 import b64encode
@@ -76,61 +76,61 @@ class Access:
         return {} if self._token is None else {"Authorization": f"Bearer {self._token}"}
 
     @property
-    def context(self) -> ssl.SSLContext:
+    def tls_context(self) -> ssl.SSLContext:
         """Raises ``SettingError`` if a file has no certificate."""
         if not isinstance(self._context, ssl.SSLContext):  # gevent replaces that class when it patches ssl
             self._context = self._make_context()
         return self._context
 
     def _make_context(self) -> ssl.SSLContext:
-        if self._is_anybody:
+        if self._skip_verification:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         elif self.ca_file is not None:
             # Also a certificate that a node has signed itself, or whose authority is not at hand.
-            context = _trusting("ca-file", self.ca_file)
-        elif self._own_certificate is not None:
-            context = _trusting("tls-cert", self._own_certificate, first_alone=True)
+            context = _context_from_file("ca-file", self.ca_file)
+        elif self._pinned_certificate is not None:
+            context = _context_from_file("tls-cert", self._pinned_certificate, leaf_only=True)
             context.check_hostname = False
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it is the one, however it was made
         else:
             context = ssl.create_default_context()
         return context
 
-    def why_no_tls(self, error: ssl.SSLError) -> str:
+    def describe_tls_error(self, error: ssl.SSLError) -> str:
         """Why there is no encrypted connection, and what to do."""
         if not isinstance(error, ssl.SSLCertVerificationError):
-            _, is_alert, said = (error.reason or "").partition("ALERT_")
+            _, is_alert, detail = (error.reason or "").partition("ALERT_")
             if is_alert:
-                said = said.replace("_", " ").lower()
-                return f"the server rejected the TLS handshake ({said}); check that this is the client port"
+                detail = detail.replace("_", " ").lower()
+                return f"the server rejected the TLS handshake ({detail}); check that this is the client port"
             return "the server does not speak TLS; use http:// instead of https://"
-        said, code = error.verify_message.rstrip("."), error.verify_code
+        detail, code = error.verify_message.rstrip("."), error.verify_code
         if code in _UNKNOWN_AUTHORITY:
             if self.ca_file is not None:
-                return f"its certificate is not trusted ({said}); {self.ca_file} does not contain its CA"
-            if self._own_certificate is not None:
-                return f"its certificate differs from {self._own_certificate}; see the node's log for why"
-            return f"its certificate is not trusted ({said}); pass its CA with {self.names.ca_file}"
-        if code in _OTHER_NAME:
-            return f"{said}; use a name that the certificate lists, or reissue it with this name"
-        if code == _ENDED:
+                return f"its certificate is not trusted ({detail}); {self.ca_file} does not contain its CA"
+            if self._pinned_certificate is not None:
+                return f"its certificate differs from {self._pinned_certificate}; see the node's log for why"
+            return f"its certificate is not trusted ({detail}); pass its CA with {self.setting_names.ca_file}"
+        if code in _NAME_MISMATCH:
+            return f"{detail}; use a name that the certificate lists, or reissue it with this name"
+        if code == _EXPIRED:
             return "its certificate has expired; renew it, or correct this host's clock"
-        if code == _NOT_BEGUN:
+        if code == _NOT_YET_VALID:
             return "its certificate is not valid yet; check this host's clock"
-        return f"its certificate is invalid ({said}); reissue it"
+        return f"its certificate is invalid ({detail}); reissue it"
 
-    def how_to_show_an_account(self, url: NodeUrl) -> str:
+    def authentication_hint(self, url: NodeUrl) -> str:
         """What to do if a node does not know who asks."""
         if url.credentials is not None:
-            return f"check the user name and password in {self.names.url}"
+            return f"check the user name and password in {self.setting_names.url}"
         if self.has_token:
             return "check the token"
-        with_password = url.shown.replace("://", "://user:password@", 1)
-        return f"pass a token with {self.names.token}, or a password with {self.names.url} {with_password}"
+        with_password = url.redacted.replace("://", "://user:password@", 1)
+        return f"pass a token with {self.setting_names.token}, or a password with {self.setting_names.url} {with_password}"
 
-    def warn_if_readable(self, url: NodeUrl) -> None:
+    def warn_if_unencrypted(self, url: NodeUrl) -> None:
         """Say once to a person that a secret is sent in a way that others can read.
 
         Scripts are left alone: nobody there would act, and some take any message for a failure.
@@ -139,20 +139,20 @@ class Access:
         if is_private or self._has_warned or not self.headers(url) or not sys.stderr.isatty():
             return
         self._has_warned = True
-        what = "token" if url.credentials is None else "password"
+        secret_kind = "token" if url.credentials is None else "password"
         print(
-            f"kvgossip: the {what} is sent to {url.shown} unencrypted, so an eavesdropper can read it;"
+            f"kvgossip: the {secret_kind} is sent to {url.redacted} unencrypted, so an eavesdropper can read it;"
             " use https:// if the node has a certificate",
             file=sys.stderr,
         )
 
 
-def find_token(file: Path | None, variable: str) -> str | None:
+def find_token(file: Path | None, environment_value: str) -> str | None:
     """The token of ``file``, or else the text of ``TOKEN_VARIABLE``. Raises ``SettingError`` without it."""
-    text, source = variable.strip(), TOKEN_VARIABLE
+    text, source = environment_value.strip(), TOKEN_VARIABLE
     if file is not None:
         content = _read(file, "token-file")
-        text, source = content[text_start(file, content) :].decode(errors="replace").strip(), str(file)
+        text, source = content[utf8_start_offset(file, content) :].decode(errors="replace").strip(), str(file)
         if not text:
             raise SettingError(f"{file} is empty; it must contain a token")
     if text and not _TOKEN.fullmatch(text):
@@ -161,17 +161,17 @@ def find_token(file: Path | None, variable: str) -> str | None:
     return text or None
 
 
-def _trusting(setting: str, file: Path, *, first_alone: bool = False) -> ssl.SSLContext:
+def _context_from_file(setting: str, file: Path, *, leaf_only: bool = False) -> ssl.SSLContext:
     """Trusts the certificates of a file, or only the first: further ones are those of its authority.
 
     Raises ``SettingError`` if there are none.
     """
     content = _read(file, setting)
-    if not content.startswith(_DER):
-        text_start(file, content)  # names UTF-16
+    if not content.startswith(_DER_PREFIX):
+        utf8_start_offset(file, content)  # names UTF-16
     try:
-        found = [ssl.PEM_cert_to_DER_cert(pem.decode()) for pem in _CERTIFICATE.findall(content)]
-        trusted = found[0] if found and first_alone else b"".join(found) or content
+        certificates = [ssl.PEM_cert_to_DER_cert(pem.decode()) for pem in _CERTIFICATE.findall(content)]
+        trusted = certificates[0] if certificates and leaf_only else b"".join(certificates) or content
         context = ssl.create_default_context(cadata=trusted)
     except (ValueError, ssl.SSLError):
         raise SettingError(f"{setting} {file} contains no certificate") from None
@@ -181,7 +181,7 @@ def _trusting(setting: str, file: Path, *, first_alone: bool = False) -> ssl.SSL
 
 def _read(file: Path, setting: str) -> bytes:
     try:
-        with file.open("rb") as opened:
-            return opened.read(FILE_BYTES_MAX)
+        with file.open("rb") as stream:
+            return stream.read(FILE_BYTES_MAX)
     except OSError as error:
         raise SettingError(f"{setting} {file} cannot be read: {error.strerror}") from None

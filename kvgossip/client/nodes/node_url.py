@@ -15,10 +15,10 @@ _SECRET = re.compile(r"(?<=://)(?:(?!,\s*\w+://).)*@")
 _SECRET_WITHOUT_SCHEME = re.compile(r"(?<![^\s,='\"/])[\w.%+~-]+:(?!//)\S+@")
 """``user:password@`` where somebody forgot the scheme before it."""
 _INVITATION_KEY = re.compile(r"(?<=\b[0-9a-fA-F]{8})[0-9a-fA-F]{32}(?=@)")
-_COMMA = re.compile(r",(?=\s*(?:\w+://|[\w.-]+:\d+\s*(?:,|$)))|,\s*$")
+_URL_SEPARATOR = re.compile(r",(?=\s*(?:\w+://|[\w.-]+:\d+\s*(?:,|$)))|,\s*$")
 _HOST_AND_PORT = re.compile(r"[\w.-]+:\d+")
-_PORTS = {"http": 80, "https": 443}
-_SAFE = "/%:!$&'()*+,;=~"
+_DEFAULT_PORTS = {"http": 80, "https": 443}
+_SAFE_PATH_CHARACTERS = "/%:!$&'()*+,;=~"
 
 
 class NodeUrl(NamedTuple):
@@ -29,7 +29,7 @@ class NodeUrl(NamedTuple):
     """What a proxy needs before the path of a request; without a slash at the end."""
     credentials: str | None
     """``user:password``"""
-    shown: str
+    redacted: str
     """The URL for people."""
 
 
@@ -38,7 +38,7 @@ def parse_urls(text: str, scheme: str = "http", *, setting: str = "url") -> list
 
     Raises ``SettingError`` if a URL cannot be used.
     """
-    parts = [part.strip() for part in _COMMA.split(text)]
+    parts = [part.strip() for part in _URL_SEPARATOR.split(text)]
     return [_parse(part, scheme, setting) for part in parts if part] or [_parse(text, scheme, setting)]
 
 
@@ -47,7 +47,7 @@ def is_host_and_port(text: str) -> bool:
     return _HOST_AND_PORT.fullmatch(text) is not None
 
 
-def without_secrets(text: str) -> str:
+def redact_secrets(text: str) -> str:
     """``text`` with ``***`` in place of every ``user:password`` in a URL, also in one without a scheme.
 
     And in place of the key of an invitation.
@@ -58,28 +58,30 @@ def without_secrets(text: str) -> str:
 def _parse(url: str, scheme: str, setting: str) -> NodeUrl:
     if is_host_and_port(url):
         url = f"{scheme}://{url}"
-    shown = without_secrets(url)
+    redacted = redact_secrets(url)
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError:  # its message could hold a part of the password
-        raise _bad(shown, setting) from None
-    if parts.scheme not in _PORTS or not host or port == 0 or parts.query or parts.fragment:
-        raise _bad(shown, setting)
+        raise _invalid_url_error(redacted, setting) from None
+    if parts.scheme not in _DEFAULT_PORTS or not host or port == 0 or parts.query or parts.fragment:
+        raise _invalid_url_error(redacted, setting)
     if "@" in parts.path or re.search(r"\s", url):
-        raise _bad(shown, setting)
+        raise _invalid_url_error(redacted, setting)
     if parts.username == "***":
         reason = "this URL was printed with its credentials hidden; replace *** with user:password"
-        raise SettingError(f"{setting} {shown}: {reason}")
+        raise SettingError(f"{setting} {redacted}: {reason}")
     credentials = None
     if parts.username is not None:
         credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-    path = quote(parts.path.rstrip("/"), safe=_SAFE)
-    return NodeUrl(parts.scheme == "https", host, port or _PORTS[parts.scheme], path, credentials, shown)
+    path = quote(parts.path.rstrip("/"), safe=_SAFE_PATH_CHARACTERS)
+    return NodeUrl(
+        parts.scheme == "https", host, port or _DEFAULT_PORTS[parts.scheme], path, credentials, redacted
+    )
 
 
-def _bad(shown: str, setting: str) -> SettingError:
+def _invalid_url_error(redacted: str, setting: str) -> SettingError:
     advice = "expected http://host:port, or several such URLs separated by commas"
-    if "@" in shown:
+    if "@" in redacted:
         advice = "expected https://user:password@host; percent-encode the password (%40 for @, %2F for /)"
-    return SettingError(f"{setting} {shown}: {advice}")
+    return SettingError(f"{setting} {redacted}: {advice}")

@@ -37,12 +37,12 @@ class Dot(NamedTuple):
 
 def parse_dot(text: str) -> Dot:
     """The dot that ``str`` wrote. Raises ``EncodingError``."""
-    found = _DOT.fullmatch(text)
-    if found is None or int(found[2]) > COUNTER_MAX:
+    match = _DOT.fullmatch(text)
+    if match is None or int(match[2]) > COUNTER_MAX:
         raise EncodingError(
             "a dot consists of 16 hexadecimal digits, a hyphen and a number, as in the Kv-Dot header"
         )
-    return Dot(ReplicaId(int(found[1], 16)), int(found[2]))
+    return Dot(ReplicaId(int(match[1], 16)), int(match[2]))
 
 
 def first_counter(last: int, wall_ms: int) -> int:
@@ -50,6 +50,6 @@ def first_counter(last: int, wall_ms: int) -> int:
     return max(last + 1, wall_ms << START_BITS)
 
 
-def begins_start(counter: int) -> bool:
+def is_restart_counter(counter: int) -> bool:
     """True if a start began at ``counter``: the hole below it then misses no dots."""
     return counter % (1 << START_BITS) == 0

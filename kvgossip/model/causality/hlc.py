@@ -14,34 +14,34 @@ from kvgossip.config import STAMP_MS_MAX
 
 Stamp = NewType("Stamp", int)
 
-LOGIC_BITS = 16
+LOGICAL_BITS = 16
 STAMP_ZERO = Stamp(0)
-STAMP_MAX = Stamp((STAMP_MS_MAX << LOGIC_BITS) - 1)
+STAMP_MAX = Stamp((STAMP_MS_MAX << LOGICAL_BITS) - 1)
 
 
 def stamp_at(wall_ms: int) -> Stamp:
     """The smallest stamp of the millisecond ``wall_ms``."""
-    return Stamp(wall_ms << LOGIC_BITS)
+    return Stamp(wall_ms << LOGICAL_BITS)
 
 
 def stamp_ms(stamp: Stamp) -> int:
     """The wall time of a stamp, in milliseconds."""
-    return stamp >> LOGIC_BITS
+    return stamp >> LOGICAL_BITS
 
 
 def next_stamp(last: Stamp, *, wall_ms: int, above: Stamp = STAMP_ZERO) -> Stamp:
     """The stamp of a new write: above the ``last`` one and that of the entry it replaces (``above``), and not
     behind the wall clock."""
-    return Stamp(max(last + 1, above + 1, wall_ms << LOGIC_BITS))
+    return Stamp(max(last + 1, above + 1, wall_ms << LOGICAL_BITS))
 
 
-def observe_stamp(last: Stamp, seen: Stamp, *, wall_ms: int, drift_ms_max: int) -> Stamp:
+def observe_stamp(last: Stamp, remote: Stamp, *, wall_ms: int, drift_ms_max: int) -> Stamp:
     """The clock after ``seen`` came from a peer. A stamp too far ahead of ``wall_ms`` does not move it."""
-    if seen <= last or stamp_ms(seen) > wall_ms + drift_ms_max:
+    if remote <= last or stamp_ms(remote) > wall_ms + drift_ms_max:
         return last
-    return seen
+    return remote
 
 
 def format_stamp(stamp: Stamp) -> str:
     """``milliseconds.logic``: a string, because 64 bits do not fit a JavaScript number."""
-    return f"{stamp >> LOGIC_BITS}.{stamp & 0xFFFF}"
+    return f"{stamp >> LOGICAL_BITS}.{stamp & 0xFFFF}"

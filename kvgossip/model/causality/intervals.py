@@ -7,48 +7,48 @@ ascending, disjoint and never adjacent, so equal sets have equal runs.
 from bisect import bisect_right
 from collections.abc import Sequence
 
-Runs = tuple[tuple[int, int], ...]
+Intervals = tuple[tuple[int, int], ...]
 
-_BEYOND = 1 << 64
+_ABOVE_ALL_COUNTERS = 1 << 64
 """Above every counter."""
 
 
-def holds(runs: Runs, counter: int) -> bool:
+def contains(intervals: Intervals, counter: int) -> bool:
     """True if ``counter`` is in one of the ``runs``, of which there is at least one."""
-    first, last = runs[0]
+    first, last = intervals[0]
     if counter <= last:  # nearly always: a replica's dots arrive in order
         return first <= counter
-    return runs[bisect_right(runs, (counter, _BEYOND)) - 1][1] >= counter
+    return intervals[bisect_right(intervals, (counter, _ABOVE_ALL_COUNTERS)) - 1][1] >= counter
 
 
-def holds_all(runs: Runs, others: Runs) -> bool:
+def contains_all(intervals: Intervals, others: Intervals) -> bool:
     """True if every counter of ``others`` is in ``runs``."""
-    return runs == others or all(
-        any(first <= low and high <= last for first, last in runs) for low, high in others
+    return intervals == others or all(
+        any(first <= low and high <= last for first, last in intervals) for low, high in others
     )
 
 
-def count_within(runs: Runs, first: int, last: int) -> int:
+def count_within(intervals: Intervals, first: int, last: int) -> int:
     """How many counters of ``runs`` are from ``first`` to ``last``."""
-    return sum(max(min(high, last) - max(low, first) + 1, 0) for low, high in runs)
+    return sum(max(min(high, last) - max(low, first) + 1, 0) for low, high in intervals)
 
 
-def extended(runs: Runs, first: int, last: int) -> Runs:
+def add_interval(intervals: Intervals, first: int, last: int) -> Intervals:
     """``runs`` with the counters from ``first`` to ``last`` added."""
-    if not runs:
+    if not intervals:
         return ((first, last),)
-    low, high = runs[-1]
+    low, high = intervals[-1]
     if low <= first and last <= high:
-        return runs
+        return intervals
     if low <= first == high + 1:  # the next dot of a replica: the common case
-        return (*runs[:-1], (low, last))
-    return united(runs, ((first, last),))
+        return (*intervals[:-1], (low, last))
+    return union(intervals, ((first, last),))
 
 
-def united(runs: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]) -> Runs:
+def union(intervals: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]) -> Intervals:
     """The union of two sets of runs. Each is in order, so sorting them together takes linear time."""
     merged: list[tuple[int, int]] = []
-    for low, high in sorted([*runs, *others]):
+    for low, high in sorted([*intervals, *others]):
         if merged and low <= merged[-1][1] + 1:
             if high > merged[-1][1]:
                 merged[-1] = (merged[-1][0], high)
@@ -57,8 +57,8 @@ def united(runs: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]) -
     return tuple(merged)
 
 
-def check_runs(runs: Runs) -> None:
+def check_intervals(intervals: Intervals) -> None:
     """Assert the invariant."""
-    assert runs
-    assert all(1 <= first <= last for first, last in runs)
-    assert all(runs[i][1] + 1 < runs[i + 1][0] for i in range(len(runs) - 1))
+    assert intervals
+    assert all(1 <= first <= last for first, last in intervals)
+    assert all(intervals[i][1] + 1 < intervals[i + 1][0] for i in range(len(intervals) - 1))

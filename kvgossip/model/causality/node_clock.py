@@ -16,15 +16,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from kvgossip.config import CLOCK_RANGES_MAX
-from kvgossip.model.causality.dot import Dot, begins_start
+from kvgossip.model.causality.dot import Dot, is_restart_counter
 from kvgossip.model.causality.intervals import (
-    Runs,
-    check_runs,
+    Intervals,
+    add_interval,
+    check_intervals,
+    contains,
+    contains_all,
     count_within,
-    extended,
-    holds,
-    holds_all,
-    united,
+    union,
 )
 from kvgossip.model.ids import ReplicaId
 
@@ -33,30 +33,32 @@ from kvgossip.model.ids import ReplicaId
 class NodeClock:
     """An immutable set of dots, stored as ranges."""
 
-    ranges: Mapping[ReplicaId, Runs] = field(default_factory=dict)
+    ranges: Mapping[ReplicaId, Intervals] = field(default_factory=dict)
 
     def covers(self, dot: Dot) -> bool:
         ranges = self.ranges.get(dot.writer)
-        return ranges is not None and holds(ranges, dot.counter)
+        return ranges is not None and contains(ranges, dot.counter)
 
     def uncovered(self, dots: Iterable[Dot]) -> list[Dot]:
         """Those of ``dots`` that it does not cover."""
-        find = self.ranges.get
+        ranges_of = self.ranges.get
         return [
             dot
             for dot in dots
-            if not (runs := find(dot[0])) or dot[1] > runs[-1][1] or not holds(runs, dot[1])
+            if not (intervals := ranges_of(dot[0]))
+            or dot[1] > intervals[-1][1]
+            or not contains(intervals, dot[1])
         ]
 
-    def with_room_for(self, dots: list[Dot]) -> list[Dot]:
+    def recordable_dots(self, dots: list[Dot]) -> list[Dot]:
         """``dots`` without those between the last two ranges of a writer with ``CLOCK_RANGES_MAX`` ranges.
 
         They would be left out, like nearly all dots of a first copy. One that adjoins a range stays.
         """
         gaps = {
-            writer: range(runs[-2][1] + 2, runs[-1][0] - 1)
+            writer: range(intervals[-2][1] + 2, intervals[-1][0] - 1)
             for writer in {dot[0] for dot in dots}
-            if len(runs := self.ranges.get(writer, ())) == CLOCK_RANGES_MAX
+            if len(intervals := self.ranges.get(writer, ())) == CLOCK_RANGES_MAX
         }
         return [dot for dot in dots if dot[1] not in gaps.get(dot[0], ())] if gaps else dots
 
@@ -66,35 +68,39 @@ class NodeClock:
     def includes(self, other: "NodeClock") -> bool:
         """True if this clock covers every dot that ``other`` covers."""
         return all(
-            holds_all(self.ranges.get(replica, ()), theirs) for replica, theirs in other.ranges.items()
+            contains_all(self.ranges.get(replica, ()), remote) for replica, remote in other.ranges.items()
         )
 
     def count_beyond(self, other: "NodeClock") -> int:
         """How many dots this clock covers and ``other`` does not."""
         return sum(
             last - first + 1 - count_within(other.ranges.get(replica, ()), first, last)
-            for replica, runs in self.ranges.items()
-            for first, last in runs
+            for replica, intervals in self.ranges.items()
+            for first, last in intervals
         )
 
-    def greatest(self, replica: ReplicaId) -> int:
+    def max_counter(self, replica: ReplicaId) -> int:
         """The greatest counter covered of ``replica``; 0 if there is none."""
         ranges = self.ranges.get(replica)
         return ranges[-1][1] if ranges else 0
 
     def dots(self, count_max: int) -> tuple[Dot, ...]:
         """All dots that it covers; none if there are more than ``count_max``."""
-        runs = [(replica, *run) for replica, runs in self.ranges.items() for run in runs]
-        if sum(last - first + 1 for _, first, last in runs) > count_max:
+        intervals = [
+            (replica, *interval) for replica, intervals in self.ranges.items() for interval in intervals
+        ]
+        if sum(last - first + 1 for _, first, last in intervals) > count_max:
             return ()
         return tuple(
-            Dot(replica, number) for replica, first, last in runs for number in range(first, last + 1)
+            Dot(replica, counter) for replica, first, last in intervals for counter in range(first, last + 1)
         )
 
-    def hole_count(self) -> int:
+    def gap_count(self) -> int:
         """How many gaps there are in which dots may be missing, all replicas together."""
         return sum(
-            first != 1 and not begins_start(first) for ranges in self.ranges.values() for first, _ in ranges
+            first != 1 and not is_restart_counter(first)
+            for ranges in self.ranges.values()
+            for first, _ in ranges
         )
 
     def with_dots(self, dots: Iterable[Dot]) -> "NodeClock":
@@ -103,14 +109,14 @@ class NodeClock:
         counters: dict[ReplicaId, list[int]] = {}
         for replica, counter in dots:
             counters.setdefault(replica, []).append(counter)
-        changed: dict[ReplicaId, Runs] = {}
+        changed: dict[ReplicaId, Intervals] = {}
         for replica, new in counters.items():
             old = self.ranges.get(replica, ())
             first, last = min(new), max(new)
             if first == last or last - first + 1 == len(set(new)):  # without a gap, as writes mostly come
-                ranges = _bounded(extended(old, first, last))
+                ranges = _limit_ranges(add_interval(old, first, last))
             else:
-                ranges = _bounded(united(old, [(counter, counter) for counter in sorted(new)]))
+                ranges = _limit_ranges(union(old, [(counter, counter) for counter in sorted(new)]))
             if ranges != old:
                 changed[replica] = ranges
         if not changed:
@@ -119,13 +125,13 @@ class NodeClock:
 
     def join(self, other: "NodeClock") -> "NodeClock":
         """Every dot of either; the same object if ``other`` brings nothing."""
-        changed: dict[ReplicaId, Runs] = {}
-        for replica, theirs in other.ranges.items():
-            mine = self.ranges.get(replica, ())
-            if mine == theirs:
+        changed: dict[ReplicaId, Intervals] = {}
+        for replica, remote in other.ranges.items():
+            local = self.ranges.get(replica, ())
+            if local == remote:
                 continue
-            joined = _bounded(united(mine, theirs))
-            if joined != mine:
+            joined = _limit_ranges(union(local, remote))
+            if joined != local:
                 changed[replica] = joined
         if not changed:
             return self
@@ -141,11 +147,11 @@ class NodeClock:
 
     def check_invariants(self) -> None:
         for ranges in self.ranges.values():
-            check_runs(ranges)
+            check_intervals(ranges)
             assert len(ranges) <= CLOCK_RANGES_MAX
 
 
-def _bounded(ranges: Runs) -> Runs:
+def _limit_ranges(ranges: Intervals) -> Intervals:
     """At most ``CLOCK_RANGES_MAX`` of ``ranges``: the lowest ones, and the highest."""
     if len(ranges) <= CLOCK_RANGES_MAX:
         return ranges

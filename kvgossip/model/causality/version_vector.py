@@ -21,7 +21,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.intervals import Runs, check_runs, extended, holds, holds_all, united
+from kvgossip.model.causality.intervals import (
+    Intervals,
+    add_interval,
+    check_intervals,
+    contains,
+    contains_all,
+    union,
+)
 from kvgossip.model.ids import ReplicaId
 
 
@@ -29,7 +36,7 @@ from kvgossip.model.ids import ReplicaId
 class VersionVector:
     """An immutable set of dots of one key."""
 
-    runs: Mapping[ReplicaId, Runs] = field(default_factory=dict)
+    intervals: Mapping[ReplicaId, Intervals] = field(default_factory=dict)
 
     @staticmethod
     def up_to(dots: Iterable[Dot]) -> "VersionVector":
@@ -41,13 +48,15 @@ class VersionVector:
         return VersionVector({replica: ((1, counter),) for replica, counter in counters.items()})
 
     def __bool__(self) -> bool:
-        return bool(self.runs)
+        return bool(self.intervals)
 
     @property
     def vector(self) -> tuple[Dot, ...]:
         """The last dot of each run that begins at 1, in order of replica."""
         return tuple(
-            Dot(replica, runs[0][1]) for replica, runs in sorted(self.runs.items()) if runs[0][0] == 1
+            Dot(replica, intervals[0][1])
+            for replica, intervals in sorted(self.intervals.items())
+            if intervals[0][0] == 1
         )
 
     @property
@@ -55,67 +64,76 @@ class VersionVector:
         """(replica, first, last) of every other run, in order."""
         return tuple(
             (replica, first, last)
-            for replica in sorted(self.runs)
-            for first, last in self.runs[replica]
+            for replica in sorted(self.intervals)
+            for first, last in self.intervals[replica]
             if first > 1
         )
 
     def covers(self, dot: Dot) -> bool:
-        runs = self.runs.get(dot[0])
-        return runs is not None and holds(runs, dot[1])
+        intervals = self.intervals.get(dot[0])
+        return intervals is not None and contains(intervals, dot[1])
 
     def includes(self, other: "VersionVector") -> bool:
         """True if this covers every dot that ``other`` covers."""
-        return all(holds_all(self.runs.get(replica, ()), runs) for replica, runs in other.runs.items())
+        return all(
+            contains_all(self.intervals.get(replica, ()), intervals)
+            for replica, intervals in other.intervals.items()
+        )
 
-    def greatest(self, replica: ReplicaId) -> int:
+    def max_counter(self, replica: ReplicaId) -> int:
         """The greatest counter covered of ``replica``; 0 if there is none."""
-        runs = self.runs.get(replica)
-        return runs[-1][1] if runs else 0
+        intervals = self.intervals.get(replica)
+        return intervals[-1][1] if intervals else 0
 
     def last_dots(self) -> list[Dot]:
         """The last dot of each run: the only one in a run that is certainly a write of this key."""
-        return [Dot(replica, last) for replica, runs in self.runs.items() for _, last in runs]
+        return [Dot(replica, last) for replica, intervals in self.intervals.items() for _, last in intervals]
 
     def join(self, other: "VersionVector") -> "VersionVector":
         """The dots of both; the same object if ``other`` brings nothing."""
-        changed: dict[ReplicaId, Runs] = {}
-        for replica, theirs in other.runs.items():
-            mine = self.runs.get(replica, ())
-            if mine != theirs:
-                joined = united(mine, theirs)
-                if joined != mine:
+        changed: dict[ReplicaId, Intervals] = {}
+        for replica, remote in other.intervals.items():
+            local = self.intervals.get(replica, ())
+            if local != remote:
+                joined = union(local, remote)
+                if joined != local:
                     changed[replica] = joined
-        return VersionVector({**self.runs, **changed}) if changed else self
+        return VersionVector({**self.intervals, **changed}) if changed else self
 
-    def with_run(self, replica: ReplicaId, first: int, last: int) -> "VersionVector":
+    def with_interval(self, replica: ReplicaId, first: int, last: int) -> "VersionVector":
         """This cover with the dots of ``replica`` from ``first`` to ``last`` added."""
-        return VersionVector({**self.runs, replica: extended(self.runs.get(replica, ()), first, last)})
+        return VersionVector(
+            {**self.intervals, replica: add_interval(self.intervals.get(replica, ()), first, last)}
+        )
 
     def with_dots(self, dots: Iterable[Dot]) -> "VersionVector":
         """This cover with ``dots`` added, but not the dots below them."""
-        cover = self
+        result = self
         for replica, counter in dots:
-            cover = cover.with_run(replica, counter, counter)
-        return cover
+            result = result.with_interval(replica, counter, counter)
+        return result
 
-    def bounded(self, cloud_runs_max: int, *, newest_of: ReplicaId) -> "VersionVector":
+    def bounded(self, cloud_size_max: int, *, newest_of: ReplicaId) -> "VersionVector":
         """This cover with at most ``cloud_runs_max`` runs in its cloud.
 
         The lowest runs are dropped, but never the newest run of the replica ``newest_of``.
         """
         cloud = self.cloud
-        excess = len(cloud) - cloud_runs_max
+        excess = len(cloud) - cloud_size_max
         if excess <= 0:
             return self
-        newest = (newest_of, *self.runs.get(newest_of, ((0, 0),))[-1])
-        dropped = set([run for run in sorted(cloud, key=lambda run: run[2]) if run != newest][:excess])
+        newest = (newest_of, *self.intervals.get(newest_of, ((0, 0),))[-1])
+        dropped = set(
+            [interval for interval in sorted(cloud, key=lambda interval: interval[2]) if interval != newest][
+                :excess
+            ]
+        )
         kept = {
-            replica: tuple(run for run in runs if (replica, *run) not in dropped)
-            for replica, runs in self.runs.items()
+            replica: tuple(interval for interval in intervals if (replica, *interval) not in dropped)
+            for replica, intervals in self.intervals.items()
         }
-        return VersionVector({replica: runs for replica, runs in kept.items() if runs})
+        return VersionVector({replica: intervals for replica, intervals in kept.items() if intervals})
 
     def check_invariants(self) -> None:
-        for runs in self.runs.values():
-            check_runs(runs)
+        for intervals in self.intervals.values():
+            check_intervals(intervals)

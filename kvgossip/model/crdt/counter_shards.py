@@ -22,7 +22,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.ids import ReplicaId
 
 
-class Part(NamedTuple):
+class CounterShard(NamedTuple):
     """What one writer has added."""
 
     writer: ReplicaId
@@ -44,72 +44,74 @@ class Part(NamedTuple):
         return Dot(self.writer, self.reset + 1)
 
     @property
-    def is_dead(self) -> bool:
+    def is_reset(self) -> bool:
         return self.last <= self.reset
 
     @property
-    def worth(self) -> int:
+    def net_total(self) -> int:
         return self.total - self.reset_total
 
-    def dead(self) -> "Part":
+    def after_reset(self) -> "CounterShard":
         """This part as a PUT or DELETE leaves it; the same object if it was dead."""
-        return self if self.is_dead else self._replace(reset=self.last, reset_total=self.total)
+        return self if self.is_reset else self._replace(reset=self.last, reset_total=self.total)
 
-    def merge(self, other: "Part") -> "Part":
+    def merge(self, other: "CounterShard") -> "CounterShard":
         """Of each of the two readings the later one.
 
         A new part may begin right behind the last add of an earlier life. Both then have a reading as of that
         add, and that of the new part, which is 0, is right.
         """
-        last = max(self, other, key=lambda part: (part.last, part.stamp, part.total))
-        reset = max(self, other, key=lambda part: (part.reset, part.reset_total == 0, part.reset_total))
-        return Part(*last[:4], *reset[4:])
+        last = max(self, other, key=lambda shard: (shard.last, shard.stamp, shard.total))
+        reset = max(self, other, key=lambda shard: (shard.reset, shard.reset_total == 0, shard.reset_total))
+        return CounterShard(*last[:4], *reset[4:])
 
 
-Tally = tuple[Part, ...]
+CounterShards = tuple[CounterShard, ...]
 """In order of writer, each at most once."""
 
 
-def merge_tallies(mine: Tally, theirs: Tally) -> Tally:
+def merge_shards(local: CounterShards, remote: CounterShards) -> CounterShards:
     """The join of two tallies; the object ``mine`` exactly if ``theirs`` was no news."""
-    if not mine or not theirs:
-        return mine or theirs
-    merged = {part.writer: part for part in mine}
-    for part in theirs:
-        held = merged.get(part.writer)
-        merged[part.writer] = part if held is None else held.merge(part)
+    if not local or not remote:
+        return local or remote
+    merged = {shard.writer: shard for shard in local}
+    for shard in remote:
+        existing = merged.get(shard.writer)
+        merged[shard.writer] = shard if existing is None else existing.merge(shard)
     joined = tuple(merged[writer] for writer in sorted(merged))
-    return mine if joined == mine else joined
+    return local if joined == local else joined
 
 
-def dead_tally(parts: Tally, *, before: Stamp | None = None) -> Tally:
+def reset_shards(shards: CounterShards, *, before: Stamp | None = None) -> CounterShards:
     """All parts dead, or those with a stamp before ``before``; the same object if that changes nothing."""
-    if all(part.is_dead or (before is not None and part.stamp >= before) for part in parts):
-        return parts
-    return tuple(part.dead() if before is None or part.stamp < before else part for part in parts)
+    if all(shard.is_reset or (before is not None and shard.stamp >= before) for shard in shards):
+        return shards
+    return tuple(shard.after_reset() if before is None or shard.stamp < before else shard for shard in shards)
 
 
-def with_add(parts: Tally, dot: Dot, stamp: Stamp, amount: int, *, over: Stamp) -> Tally:
+def with_increment(
+    shards: CounterShards, dot: Dot, stamp: Stamp, amount: int, *, cutoff: Stamp
+) -> CounterShards:
     """The tally after an add. What has a stamp before ``over`` has ended: the part of this writer then begins
     anew, with a total that goes on from the last one.
 
     A dead part is not continued. It may be an older copy that a returning node has brought, and a reset
     record elsewhere may hold a later total, which the new one would not include.
     """
-    others = [part for part in parts if part.writer != dot.writer]
-    mine = next((part for part in parts if part.writer == dot.writer), None)
-    if mine is None or mine.is_dead:
-        mine = Part(dot.writer, dot.counter, amount, stamp, dot.counter - 1, 0)
+    others = [shard for shard in shards if shard.writer != dot.writer]
+    own = next((shard for shard in shards if shard.writer == dot.writer), None)
+    if own is None or own.is_reset:
+        own = CounterShard(dot.writer, dot.counter, amount, stamp, dot.counter - 1, 0)
     else:
-        (mine,) = dead_tally((mine,), before=over)
-        mine = mine._replace(last=dot.counter, total=_wrapped(mine.total + amount), stamp=stamp)
-    return tuple(sorted([*others, mine]))
+        (own,) = reset_shards((own,), before=cutoff)
+        own = own._replace(last=dot.counter, total=_wrap_int64(own.total + amount), stamp=stamp)
+    return tuple(sorted([*others, own]))
 
 
-def worth_of(parts: Iterable[Part]) -> int:
-    return _wrapped(sum(part.worth for part in parts))
+def sum_shards(shards: Iterable[CounterShard]) -> int:
+    return _wrap_int64(sum(shard.net_total for shard in shards))
 
 
-def _wrapped(number: int) -> int:
+def _wrap_int64(number: int) -> int:
     """The signed 64-bit integer that equals ``number`` modulo 2^64."""
     return (number + (1 << 63)) % (1 << 64) - (1 << 63)

@@ -5,7 +5,7 @@ bytes in ``encoding.py``. Above this layer local writes (``node/write_path/``), 
 to know it; stores and protocols do not.
 """
 
-from kvgossip.model.crdt.counter import CounterEntry, merge_counted
+from kvgossip.model.crdt.counter import CounterEntry, merge_counters
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -14,22 +14,22 @@ from kvgossip.model.crdt.value import Value
 Entry = LwwRegister | MvRegister | CounterEntry | CollectionExpiry
 
 
-def merge_entries(mine: Entry | None, theirs: Entry) -> Entry:
+def merge_entries(local: Entry | None, remote: Entry) -> Entry:
     """The join of two entries of one key. Returns the object ``mine`` exactly if ``theirs`` was no news.
 
     Commutative, associative, idempotent. The answer to "was this news?" is what keeps gossip from echoing.
     """
-    if mine is None:
-        return theirs
-    if isinstance(mine, LwwRegister) and isinstance(theirs, LwwRegister):
-        return mine.merge(theirs)
-    if isinstance(mine, MvRegister) and isinstance(theirs, MvRegister):
-        return mine.merge(theirs)
-    if isinstance(mine, CollectionExpiry):
-        assert isinstance(theirs, CollectionExpiry)  # the key tells what is a whole
-        return mine.merge(theirs)
-    assert not isinstance(theirs, CollectionExpiry)
-    return merge_counted(mine, theirs)
+    if local is None:
+        return remote
+    if isinstance(local, LwwRegister) and isinstance(remote, LwwRegister):
+        return local.merge(remote)
+    if isinstance(local, MvRegister) and isinstance(remote, MvRegister):
+        return local.merge(remote)
+    if isinstance(local, CollectionExpiry):
+        assert isinstance(remote, CollectionExpiry)  # the key tells what is a whole
+        return local.merge(remote)
+    assert not isinstance(remote, CollectionExpiry)
+    return merge_counters(local, remote)
 
 
 def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
@@ -42,8 +42,8 @@ def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
     return tuple(sibling.value for sibling in live if sibling.value is not None)
 
 
-def is_renewal(mine: Entry | None, merged: Entry) -> bool:
+def is_ttl_change(local: Entry | None, merged: Entry) -> bool:
     """True if ``merged`` took the place of ``mine``, and nothing has changed but when the value expires."""
-    if mine is None or isinstance(merged, MvRegister | CollectionExpiry):
+    if local is None or isinstance(merged, MvRegister | CollectionExpiry):
         return False
-    return mine.unrenewed() == merged.unrenewed()
+    return local.without_touch() == merged.without_touch()

@@ -16,7 +16,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at, stamp_ms
 
 
-class End(NamedTuple):
+class Expiry(NamedTuple):
     """Written by ``dot`` with ``stamp``."""
 
     dot: Dot
@@ -25,16 +25,16 @@ class End(NamedTuple):
     """0 for never."""
     before: Stamp
 
-    def cut(self, wall_ms: int) -> Stamp:
+    def cutoff(self, wall_ms: int) -> Stamp:
         """At ``wall_ms`` all is over that has an earlier stamp than this one."""
-        has_come = 0 < self.at_ms <= wall_ms
-        return max(self.before, stamp_at(self.at_ms)) if has_come else self.before
+        has_passed = 0 < self.at_ms <= wall_ms
+        return max(self.before, stamp_at(self.at_ms)) if has_passed else self.before
 
-    def is_before(self, other: "End") -> bool:
+    def loses_to(self, other: "Expiry") -> bool:
         """True if ``other`` decides the time when both are merged."""
         return self._rank() < other._rank()
 
-    def revoked(self) -> "End":
+    def revoked(self) -> "Expiry":
         """An end without a time that wins every merge with this one. All nodes make the same one.
 
         Its stamp is not above that of the write that replaced this end, whichever that was.
@@ -45,29 +45,29 @@ class End(NamedTuple):
         return (self.stamp, self.dot, self.at_ms)
 
 
-def merge_ends(mine: End | None, theirs: End | None) -> End | None:
+def merge_expiries(local: Expiry | None, remote: Expiry | None) -> Expiry | None:
     """The join of two ends; the object ``mine`` exactly if ``theirs`` was no news."""
-    if mine is None or theirs is None:
-        return mine or theirs
-    last, before = (theirs if theirs._rank() > mine._rank() else mine), max(mine.before, theirs.before)
-    return last if last.before == before else last._replace(before=before)
+    if local is None or remote is None:
+        return local or remote
+    winner, before = (remote if remote._rank() > local._rank() else local), max(local.before, remote.before)
+    return winner if winner.before == before else winner._replace(before=before)
 
 
-def next_end(old: End | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_ms: int) -> End:
+def next_expiry(old: Expiry | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_ms: int) -> Expiry:
     """The end that a write gives: at ``at_ms``, 0 for never. What had ended by then stays so.
 
     It comes after the stamp of the write, which may be ahead of the clock.
     """
     at_ms = max(at_ms, stamp_ms(stamp) + 1) if at_ms else 0
-    written = End(dot, stamp, at_ms, STAMP_ZERO if old is None else old.cut(wall_ms))
-    merged = merge_ends(old, written)
+    written = Expiry(dot, stamp, at_ms, STAMP_ZERO if old is None else old.cutoff(wall_ms))
+    merged = merge_expiries(old, written)
     assert merged is not None
     return merged
 
 
-def is_passed(end: End | None, stamp: Stamp, wall_ms: int) -> bool:
+def is_stamp_past_expiry(expiry: Expiry | None, stamp: Stamp, wall_ms: int) -> bool:
     """True if an end is still ahead, and a write with ``stamp`` would come after it all the same."""
-    return end is not None and wall_ms < end.at_ms and stamp >= stamp_at(end.at_ms)
+    return expiry is not None and wall_ms < expiry.at_ms and stamp >= stamp_at(expiry.at_ms)
 
 
 # MERGED: The row of a set or map as a whole: when it ends. One that never had an end has no such row.
@@ -77,11 +77,11 @@ def is_passed(end: End | None, stamp: Stamp, wall_ms: int) -> bool:
 class CollectionExpiry:
     """An entry that has an end and no value."""
 
-    end: End
+    expiry: Expiry
 
     @property
     def stamp(self) -> Stamp:
-        return self.end.stamp
+        return self.expiry.stamp
 
     @property
     def last_stamp(self) -> Stamp:
@@ -91,14 +91,14 @@ class CollectionExpiry:
     @property
     def is_tombstone(self) -> bool:
         """True if it only says that something is over."""
-        return not self.end.at_ms
+        return not self.expiry.at_ms
 
     def dots(self) -> tuple[Dot, ...]:
-        return (self.end.dot,)
+        return (self.expiry.dot,)
 
     def value_dots(self) -> tuple[Dot, ...]:
         """The write that has deleted all of the set or map, if one has. An end alone changes no value."""
-        return (self.end.dot,) if self.end.before == self.end.stamp else ()
+        return (self.expiry.dot,) if self.expiry.before == self.expiry.stamp else ()
 
     def known_dots(self) -> tuple[Dot, ...]:
         """The writes that a node may count as seen because it holds this entry."""
@@ -106,8 +106,8 @@ class CollectionExpiry:
 
     def merge(self, other: "CollectionExpiry") -> "CollectionExpiry":
         """The join; ``self`` if ``other`` brings nothing."""
-        end = merge_ends(self.end, other.end)
-        return self if end is None or end == self.end else CollectionExpiry(end)
+        expiry = merge_expiries(self.expiry, other.expiry)
+        return self if expiry is None or expiry == self.expiry else CollectionExpiry(expiry)
 
     def live(self, wall_ms: int) -> None:
         """A read sees no value here."""
@@ -116,8 +116,8 @@ class CollectionExpiry:
         """There is no value to lose."""
         return self
 
-    def unrenewed(self) -> "CollectionExpiry":
+    def without_touch(self) -> "CollectionExpiry":
         return self
 
-    def version(self, name: str, wall_ms: int) -> str:
-        return name
+    def version(self, stored_version: str, wall_ms: int) -> str:
+        return stored_version

@@ -21,7 +21,7 @@ class Touch(NamedTuple):
 
     dot: Dot
     stamp: Stamp
-    written_ms: int
+    original_expires_ms: int
     """When the value would expire without it: as it was written. 0 for never, and once the value is gone."""
 
 
@@ -79,34 +79,34 @@ class LwwRegister(NamedTuple):
 
     def without_value(self) -> "LwwRegister":
         """The same write and touch, as a tombstone."""
-        touch = None if self.touch is None else self.touch._replace(written_ms=0)
+        touch = None if self.touch is None else self.touch._replace(original_expires_ms=0)
         return LwwRegister(self.dot, self.stamp, None, touch)
 
-    def touched(self, dot: Dot, stamp: Stamp, expires_ms: int) -> "LwwRegister":
+    def with_touch(self, dot: Dot, stamp: Stamp, expires_ms: int) -> "LwwRegister":
         """This value with another expiry, 0 for never."""
         assert self.value is not None
-        written_ms = self.value.expires_ms if self.touch is None else self.touch.written_ms
+        original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
         value = self.value._replace(expires_ms=expires_ms)
-        return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, written_ms))
+        return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, original_expires_ms))
 
-    def unrenewed(self) -> "LwwRegister":
+    def without_touch(self) -> "LwwRegister":
         """This entry as it was written."""
         if self.touch is None:
             return self
         value = self.value
         if value is not None:
-            value = value._replace(expires_ms=self.touch.written_ms)
+            value = value._replace(expires_ms=self.touch.original_expires_ms)
         return LwwRegister(self.dot, self.stamp, value)
 
-    def version(self, name: str, wall_ms: int) -> str:
+    def version(self, stored_version: str, wall_ms: int) -> str:
         """The version that a read at ``wall_ms`` sees: always ``name``, the version of the entry's bytes."""
-        return name
+        return stored_version
 
     def _rank(self) -> tuple[object, ...]:
         touch = self.touch or _UNTOUCHED
         return (
             *(self.stamp, self.dot.writer, touch.stamp, touch.dot),
-            *(self.is_tombstone, self.value or Value(b""), self.dot.counter, touch.written_ms),
+            *(self.is_tombstone, self.value or Value(b""), self.dot.counter, touch.original_expires_ms),
         )
 
 

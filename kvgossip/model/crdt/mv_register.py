@@ -48,7 +48,7 @@ class Sibling:
 class MvRegister:
     """All that a node knows of one key."""
 
-    cover: VersionVector
+    version_vector: VersionVector
     siblings: tuple[Sibling, ...]
 
     @property
@@ -76,43 +76,47 @@ class MvRegister:
     def known_dots(self) -> tuple[Dot, ...]:
         """The writes that a node may count as seen because it holds this entry: the siblings, and the
         superseded dots that are certainly writes of this key."""
-        return (*self.dots(), *self.cover.last_dots())
+        return (*self.dots(), *self.version_vector.last_dots())
 
     def live(self, wall_ms: int) -> tuple[Sibling, ...]:
         """The siblings that a read at ``wall_ms`` sees. Of equal values it sees one."""
         live = [s for s in self.siblings if s.value is not None and not s.value.is_expired(wall_ms)]
         return tuple(live) if len(live) < 2 else _distinct(live)
 
-    def version(self, name: str, wall_ms: int) -> str:
+    def version(self, stored_version: str, wall_ms: int) -> str:
         """The version of what a read at ``wall_ms`` sees; ``name`` is the version of the entry's bytes.
 
         When one of several values expires, the bytes stay as they are but a read shows something else. So the
         number of expired values is appended, unless all have expired and there is nothing to show.
         """
         are_expired = [s.value.is_expired(wall_ms) for s in self.siblings if s.value is not None]
-        return name if all(are_expired) or not any(are_expired) else f"{name}-{sum(are_expired)}"
+        return (
+            stored_version
+            if all(are_expired) or not any(are_expired)
+            else f"{stored_version}-{sum(are_expired)}"
+        )
 
     def merge(self, other: "MvRegister") -> "MvRegister":
         """Keep what neither side has superseded; ``self`` if ``other`` brings nothing."""
-        mine = {sibling.dot: sibling for sibling in self.siblings}
-        theirs = {sibling.dot: sibling for sibling in other.siblings}
+        local = {sibling.dot: sibling for sibling in self.siblings}
+        remote = {sibling.dot: sibling for sibling in other.siblings}
         kept: list[Sibling] = []
-        for dot, sibling in mine.items():
-            twin = theirs.get(dot)
-            if twin is not None:
+        for dot, sibling in local.items():
+            counterpart = remote.get(dot)
+            if counterpart is not None:
                 # One dot, two values: only a faulty replica issues this. All nodes still pick the same one.
-                kept.append(max(sibling, twin, key=Sibling._rank))
-            elif not other.cover.covers(dot):
+                kept.append(max(sibling, counterpart, key=Sibling._rank))
+            elif not other.version_vector.covers(dot):
                 kept.append(sibling)
-        kept += [s for dot, s in theirs.items() if dot not in mine and not self.cover.covers(dot)]
+        kept += [s for dot, s in remote.items() if dot not in local and not self.version_vector.covers(dot)]
         kept.sort(key=lambda sibling: sibling.dot)
-        merged = MvRegister(self.cover.join(other.cover), tuple(kept))
+        merged = MvRegister(self.version_vector.join(other.version_vector), tuple(kept))
         return self if merged == self else merged
 
     def without_expired(self, wall_ms: int) -> "MvRegister":
         """This entry with its expired values superseded."""
         kept = tuple(s for s in self.siblings if s.value is None or not s.value.is_expired(wall_ms))
-        return MvRegister(self.cover, kept)
+        return MvRegister(self.version_vector, kept)
 
     def after_expiry(self, expired_ms: int) -> "MvRegister":
         """This entry without the values that had expired by ``expired_ms``; the same object if there are
@@ -123,36 +127,38 @@ class MvRegister:
         """
         if not any(s.value is not None and s.value.is_expired(expired_ms) for s in self.siblings):
             return self
-        return MvRegister(self.cover, tuple(sibling.after_expiry(expired_ms) for sibling in self.siblings))
+        return MvRegister(
+            self.version_vector, tuple(sibling.after_expiry(expired_ms) for sibling in self.siblings)
+        )
 
-    def closed(self, cut: Stamp) -> "MvRegister":
+    def delete_before(self, cutoff: Stamp) -> "MvRegister":
         """This entry without the values that were written before ``cut``, as if each had been deleted; the
         same object if there are none."""
-        if not any(s.value is not None and s.stamp < cut for s in self.siblings):
+        if not any(s.value is not None and s.stamp < cutoff for s in self.siblings):
             return self
-        siblings = (Sibling(s.dot, s.stamp, None) if s.stamp < cut else s for s in self.siblings)
-        return MvRegister(self.cover, tuple(siblings))
+        siblings = (Sibling(s.dot, s.stamp, None) if s.stamp < cutoff else s for s in self.siblings)
+        return MvRegister(self.version_vector, tuple(siblings))
 
-    def unrenewed(self) -> "MvRegister":
+    def without_touch(self) -> "MvRegister":
         """This entry as it was written: nothing renews it."""
         return self
 
     def check_invariants(self) -> None:
-        self.cover.check_invariants()
-        assert all(self.cover.runs[dot.writer][0][0] == 1 for dot in self.dots())
-        assert all(self.cover.runs[dot.writer][0][1] >= dot.counter for dot in self.dots())
+        self.version_vector.check_invariants()
+        assert all(self.version_vector.intervals[dot.writer][0][0] == 1 for dot in self.dots())
+        assert all(self.version_vector.intervals[dot.writer][0][1] >= dot.counter for dot in self.dots())
         assert list(self.siblings) == sorted(self.siblings, key=lambda sibling: sibling.dot)
 
 
-NOTHING_SEEN = VersionVector()
-_NEW = MvRegister(NOTHING_SEEN, ())
-CONTEXT_RUNS_MAX = 32
+EMPTY_CONTEXT = VersionVector()
+_EMPTY_REGISTER = MvRegister(EMPTY_CONTEXT, ())
+CONTEXT_CLOUD_MAX = 32
 """Runs in the cloud of an answer's context, of 24 bytes each. This node has already replaced the writes that
 are left out. At worst a node that lags shows an old value of the client beside its new one, until the two
 nodes have synchronized."""
 
 
-def find_repeated(
+def find_duplicate_write(
     entry: MvRegister | None, context: VersionVector | None, value: Value | None
 ) -> tuple[Sibling, VersionVector] | None:
     """Find the sibling that an equal write left here, if this write would change nothing.
@@ -165,14 +171,14 @@ def find_repeated(
     if entry is None or (value is not None and value.expires_ms):
         return None
     if context is None and value is None:
-        return (entry.siblings[-1], entry.cover) if entry.siblings and entry.is_tombstone else None
-    seen = context or NOTHING_SEEN
-    if any(seen.covers(dot) for dot in entry.dots()) or not entry.cover.includes(seen):
+        return (entry.siblings[-1], entry.version_vector) if entry.siblings and entry.is_tombstone else None
+    seen = context or EMPTY_CONTEXT
+    if any(seen.covers(dot) for dot in entry.dots()) or not entry.version_vector.includes(seen):
         return None
     for sibling in reversed(entry.siblings):
         if sibling.value == value:
             is_alone = all(other is sibling or other.value is None for other in entry.siblings)
-            return sibling, entry.cover if is_alone else seen.with_dots((sibling.dot,))
+            return sibling, entry.version_vector if is_alone else seen.with_dots((sibling.dot,))
     return None
 
 
@@ -186,26 +192,28 @@ def write_mv(
     concurrent with everything, and a delete deletes what this node holds. The write also replaces tombstones,
     which nobody sees, and values equal to one that is replaced or written.
     """
-    old = current or _NEW
+    old = current or _EMPTY_REGISTER
     if context is None:
-        context = old.cover if written.value is None else NOTHING_SEEN
+        context = old.version_vector if written.value is None else EMPTY_CONTEXT
     seen = [sibling.value for sibling in old.siblings if context.covers(sibling.dot)]
     known = [value for value in (*seen, written.value) if value is not None]
-    left: list[Sibling] = []
+    concurrent: list[Sibling] = []
     replaced: list[Sibling] = []
     for sibling in old.siblings:
-        is_replaced = context.covers(sibling.dot) or _is_known(sibling.value, known)
-        (replaced if is_replaced else left).append(sibling)
+        is_replaced = context.covers(sibling.dot) or _is_redundant(sibling.value, known)
+        (replaced if is_replaced else concurrent).append(sibling)
     replica, counter = written.dot
-    first = old.cover.greatest(replica) + 1
+    first = old.version_vector.max_counter(replica) + 1
     assert first <= counter, "a dot that its own writer has covered already"
     # The entry has the effect of all earlier dots of its writer, also if it has forgotten them.
-    cover = old.cover.join(context).with_run(replica, 1, counter)
-    entry = MvRegister(cover, tuple(sorted([*left, written], key=lambda sibling: sibling.dot)))
-    if not left:
-        return entry, cover
-    shown = context.with_dots(sibling.dot for sibling in replaced).with_run(replica, first, counter)
-    return entry, shown.bounded(CONTEXT_RUNS_MAX, newest_of=replica)
+    version_vector = old.version_vector.join(context).with_interval(replica, 1, counter)
+    entry = MvRegister(version_vector, tuple(sorted([*concurrent, written], key=lambda sibling: sibling.dot)))
+    if not concurrent:
+        return entry, version_vector
+    next_context = context.with_dots(sibling.dot for sibling in replaced).with_interval(
+        replica, first, counter
+    )
+    return entry, next_context.bounded(CONTEXT_CLOUD_MAX, newest_of=replica)
 
 
 def _distinct(siblings: Iterable[Sibling]) -> tuple[Sibling, ...]:
@@ -213,12 +221,12 @@ def _distinct(siblings: Iterable[Sibling]) -> tuple[Sibling, ...]:
     kept: dict[tuple[bytes, str], Sibling] = {}
     for sibling in siblings:
         assert sibling.value is not None
-        name = sibling.value[:2]
-        other = kept.get(name)
+        content = sibling.value[:2]
+        other = kept.get(content)
         if other is None or other.value is None or sibling.value.outlives(other.value):
-            kept[name] = sibling
+            kept[content] = sibling
     return tuple(sorted(kept.values(), key=lambda sibling: sibling.dot))
 
 
-def _is_known(value: Value | None, known: Iterable[Value]) -> bool:
+def _is_redundant(value: Value | None, known: Iterable[Value]) -> bool:
     return value is None or any(other.outlives(value) for other in known)

@@ -10,64 +10,74 @@ import struct
 from collections.abc import Callable
 
 from kvgossip.config import STAMP_MS_MAX
-from kvgossip.model.crdt.counter import CounterEntry, Plain
-from kvgossip.model.crdt.counter_shards import Part
-from kvgossip.model.crdt.expiry import CollectionExpiry, End
-from kvgossip.model.encoding.registers import ascending, checked_dot, checked_stamp, require, require_format
+from kvgossip.model.crdt.counter import CounterEntry, Register
+from kvgossip.model.crdt.counter_shards import CounterShard
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
+from kvgossip.model.encoding.registers import (
+    checked_dot,
+    checked_stamp,
+    is_ascending,
+    require,
+    require_format,
+)
 from kvgossip.model.ids import ReplicaId
 
-COUNTED_FORMAT = 3
-END_ROW_FORMAT = 4
+COUNTER_FORMAT = 3
+COLLECTION_EXPIRY_FORMAT = 4
 
-_HAS_END = 1
-_END = struct.Struct(">QQQQQ")
-_PART = struct.Struct(">QQqQQq")
+_HAS_EXPIRY = 1
+_EXPIRY = struct.Struct(">QQQQQ")
+_SHARD = struct.Struct(">QQqQQq")
 _U32 = struct.Struct(">I")
 
 
-def encode_counted(entry: CounterEntry, encode_plain: Callable[[Plain], bytes]) -> bytes:
-    end, plain = entry.end, entry.plain
-    head = bytes([COUNTED_FORMAT, end is not None]) + (b"" if end is None else _encode_end(end))
-    parts = [_PART.pack(*part) for part in entry.parts]
-    return b"".join([head, _U32.pack(len(parts)), *parts, b"" if plain is None else encode_plain(plain)])
+def encode_counter(entry: CounterEntry, encode_register: Callable[[Register], bytes]) -> bytes:
+    expiry, register = entry.expiry, entry.register
+    header = bytes([COUNTER_FORMAT, expiry is not None]) + (b"" if expiry is None else _encode_expiry(expiry))
+    shards = [_SHARD.pack(*shard) for shard in entry.shards]
+    return b"".join(
+        [header, _U32.pack(len(shards)), *shards, b"" if register is None else encode_register(register)]
+    )
 
 
-def decode_counted(data: bytes, decode_plain: Callable[[bytes], Plain]) -> CounterEntry:
+def decode_counter(data: bytes, decode_register: Callable[[bytes], Register]) -> CounterEntry:
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
-    require(data[1] <= _HAS_END, "unknown flags")
-    end, start = (_decode_end(data, 2), 2 + _END.size) if data[1] else (None, 2)
+    require(data[1] <= _HAS_EXPIRY, "unknown flags")
+    expiry, start = (_decode_expiry(data, 2), 2 + _EXPIRY.size) if data[1] else (None, 2)
     (count,) = _U32.unpack_from(data, start)
     start += 4
-    stop = start + count * _PART.size
+    stop = start + count * _SHARD.size
     require(stop <= len(data), "the tally is longer than the entry")
-    parts = tuple(_checked_part(*fields) for fields in _PART.iter_unpack(data[start:stop]))
-    require(bool(parts) or end is not None, "a plain entry is encoded as a counted one")
-    require(ascending([part.writer for part in parts]), "the tally is not in order of writer")
-    return CounterEntry(decode_plain(data[stop:]) if stop < len(data) else None, parts, end)
+    shards = tuple(_checked_shard(*fields) for fields in _SHARD.iter_unpack(data[start:stop]))
+    require(bool(shards) or expiry is not None, "a plain entry is encoded as a counted one")
+    require(is_ascending([shard.writer for shard in shards]), "the tally is not in order of writer")
+    return CounterEntry(decode_register(data[stop:]) if stop < len(data) else None, shards, expiry)
 
 
-def encode_end_row(row: CollectionExpiry) -> bytes:
-    return bytes([END_ROW_FORMAT]) + _encode_end(row.end)
+def encode_collection_expiry(row: CollectionExpiry) -> bytes:
+    return bytes([COLLECTION_EXPIRY_FORMAT]) + _encode_expiry(row.expiry)
 
 
-def decode_end_row(data: bytes) -> CollectionExpiry:
+def decode_collection_expiry(data: bytes) -> CollectionExpiry:
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
-    require_format(data[0], END_ROW_FORMAT, "end")
-    require(len(data) == 1 + _END.size, "bytes follow the end")
-    return CollectionExpiry(_decode_end(data, 1))
+    require_format(data[0], COLLECTION_EXPIRY_FORMAT, "end")
+    require(len(data) == 1 + _EXPIRY.size, "bytes follow the end")
+    return CollectionExpiry(_decode_expiry(data, 1))
 
 
-def _encode_end(end: End) -> bytes:
-    return _END.pack(end.stamp, *end.dot, end.at_ms, end.before)
+def _encode_expiry(expiry: Expiry) -> bytes:
+    return _EXPIRY.pack(expiry.stamp, *expiry.dot, expiry.at_ms, expiry.before)
 
 
-def _decode_end(data: bytes, start: int) -> End:
-    stamp, writer, counter, at_ms, before = _END.unpack_from(data, start)
+def _decode_expiry(data: bytes, start: int) -> Expiry:
+    stamp, writer, counter, at_ms, before = _EXPIRY.unpack_from(data, start)
     require(at_ms <= STAMP_MS_MAX, "the end is beyond the year 3000")
-    return End(checked_dot(writer, counter), checked_stamp(stamp), at_ms, checked_stamp(before))
+    return Expiry(checked_dot(writer, counter), checked_stamp(stamp), at_ms, checked_stamp(before))
 
 
-def _checked_part(writer: int, count: int, total: int, stamp: int, reset: int, reset_total: int) -> Part:
-    checked_dot(writer, count)
-    require(reset <= count, "a part is reset beyond its last add")
-    return Part(ReplicaId(writer), count, total, checked_stamp(stamp), reset, reset_total)
+def _checked_shard(
+    writer: int, last: int, total: int, stamp: int, reset: int, reset_total: int
+) -> CounterShard:
+    checked_dot(writer, last)
+    require(reset <= last, "a part is reset beyond its last add")
+    return CounterShard(ReplicaId(writer), last, total, checked_stamp(stamp), reset, reset_total)

@@ -23,34 +23,34 @@ from collections.abc import Callable
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.intervals import Runs
+from kvgossip.model.causality.intervals import Intervals
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.counter import CounterEntry, Plain
+from kvgossip.model.crdt.counter import CounterEntry, Register
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.counters import (
-    COUNTED_FORMAT,
-    decode_counted,
-    decode_end_row,
-    encode_counted,
-    encode_end_row,
+    COUNTER_FORMAT,
+    decode_collection_expiry,
+    decode_counter,
+    encode_collection_expiry,
+    encode_counter,
 )
 from kvgossip.model.encoding.registers import (
-    ascending,
     decode_kv,
     decode_mv,
     encode_kv,
     encode_mv,
+    is_ascending,
     require,
     require_format,
 )
-from kvgossip.model.ids import Key, Kind, ReplicaId, is_whole
+from kvgossip.model.ids import Key, Kind, ReplicaId, is_collection_key
 
 CLOCK_FORMAT = 1
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
-_COUNTED = bytes([COUNTED_FORMAT])
+_COUNTER_PREFIX = bytes([COUNTER_FORMAT])
 _NO_STAMP = bytes(8)
 _RANGE = struct.Struct(">QQ")
 _REPLICA_RANGES = struct.Struct(">QH")
@@ -62,25 +62,29 @@ def encode_entry(entry: Entry) -> bytes:
     if isinstance(entry, LwwRegister):
         return encode_kv(entry)
     if isinstance(entry, CounterEntry):
-        return encode_counted(entry, _encode_plain)
-    return encode_end_row(entry) if isinstance(entry, CollectionExpiry) else encode_mv(entry)
+        return encode_counter(entry, _encode_register)
+    return encode_collection_expiry(entry) if isinstance(entry, CollectionExpiry) else encode_mv(entry)
 
 
 def decode_entry(key: Key, data: bytes) -> Entry:
     """The entry of ``key`` in ``data``. Raises ``EncodingError``."""
     try:
-        decode_plain = _PLAIN_DECODERS[key[0]]
-        if data[0] == COUNTED_FORMAT:
-            return decode_counted(data, decode_plain)
-        return decode_end_row(data) if key[0] > _MV and is_whole(key) else decode_plain(data)
+        decode_register = _REGISTER_DECODERS[key[0]]
+        if data[0] == COUNTER_FORMAT:
+            return decode_counter(data, decode_register)
+        return (
+            decode_collection_expiry(data)
+            if key[0] > _MV and is_collection_key(key)
+            else decode_register(data)
+        )
     except (struct.error, IndexError, UnicodeDecodeError) as error:
         raise EncodingError(f"the entry ends early or is garbled: {error}") from None
 
 
-def written_bytes(entry: Entry, data: bytes) -> bytes:
+def encode_without_touch(entry: Entry, data: bytes) -> bytes:
     """The bytes by which clients tell versions of an entry apart: ``data``, its own, without renewals."""
-    written = entry.unrenewed()
-    return data if written is entry else encode_entry(written)
+    untouched = entry.without_touch()
+    return data if untouched is entry else encode_entry(untouched)
 
 
 def peek_stamp(key: Key, data: bytes) -> Stamp:
@@ -93,7 +97,7 @@ def peek_stamp(key: Key, data: bytes) -> Stamp:
 
 def peek_stamp_bytes(key: Key, data: bytes) -> bytes:
     """The eight bytes of what ``peek_stamp`` returns, big-endian."""
-    if key[0] != _KV or data[:1] == _COUNTED:
+    if key[0] != _KV or data[:1] == _COUNTER_PREFIX:
         return _NO_STAMP
     return data[2:10].rjust(8, b"\0")
 
@@ -117,11 +121,11 @@ def decode_clock(data: bytes) -> NodeClock:
     return clock
 
 
-def _encode_plain(entry: Plain) -> bytes:
+def _encode_register(entry: Register) -> bytes:
     return encode_kv(entry) if isinstance(entry, LwwRegister) else encode_mv(entry)
 
 
-_PLAIN_DECODERS: dict[int, Callable[[bytes], Plain]] = {
+_REGISTER_DECODERS: dict[int, Callable[[bytes], Register]] = {
     Kind.KV.value: decode_kv,
     Kind.MV.value: decode_mv,
     Kind.SET.value: decode_mv,
@@ -138,7 +142,7 @@ def _decode_clock(data: bytes) -> tuple[NodeClock, int]:
     require_format(data[0], CLOCK_FORMAT, "clock")
     (count,) = _U32.unpack_from(data, 1)
     end = 5
-    clock: dict[ReplicaId, Runs] = {}
+    clock: dict[ReplicaId, Intervals] = {}
     previous = 0
     for _ in range(count):
         replica, range_count = _REPLICA_RANGES.unpack_from(data, end)
@@ -148,7 +152,7 @@ def _decode_clock(data: bytes) -> tuple[NodeClock, int]:
         ranges = tuple(_RANGE.unpack_from(data, end + i * _RANGE.size) for i in range(range_count))
         end += range_count * _RANGE.size
         bounds = [bound for first, last in ranges for bound in (first, last + 1)]
-        require(bounds[0] > 0 and ascending(bounds), "ranges overlap, touch or are reversed")
+        require(bounds[0] > 0 and is_ascending(bounds), "ranges overlap, touch or are reversed")
         clock[ReplicaId(replica)] = ranges
         previous = replica
     return NodeClock(clock), end

@@ -15,27 +15,27 @@ from kvgossip.model.member import TAGS_MAX, Member, MemberClaim, MemberRow, Memb
 
 MEMBER_FORMAT = 2
 
-_HEAD = struct.Struct(">BBBQIQIQH")
+_HEADER = struct.Struct(">BBBQIQIQH")
 _LENGTH = struct.Struct(">H")
 _FIXED_TEXTS = 5
 
 
 def encode_member(row: MemberRow) -> bytes:
-    member, standing = row.member, row.standing
-    head = _HEAD.pack(
+    member, claim = row.member, row.claim
+    header = _HEADER.pack(
         MEMBER_FORMAT,
-        standing.state,
+        claim.state,
         len(member.tags),
         member.replica,
-        standing.generation,
+        claim.generation,
         member.version,
-        standing.incarnation,
+        claim.incarnation,
         row.since_wall_ms,
         member.features,
     )
     tag_texts = [text for tag in member.tags for text in tag]
     texts = (member.name, member.peer, member.api, member.software, member.zone, *tag_texts)
-    return head + b"".join(_encode_text(text) for text in texts)
+    return header + b"".join(_encode_text(text) for text in texts)
 
 
 def decode_member(data: bytes) -> MemberRow:
@@ -49,10 +49,10 @@ def decode_member(data: bytes) -> MemberRow:
 def _decode(data: bytes) -> MemberRow:
     if data[0] != MEMBER_FORMAT:
         raise EncodingError(f"member format {data[0]} is unknown: this version reads {MEMBER_FORMAT}")
-    _, state, tag_count, replica, generation, version, incarnation, since, wire = _HEAD.unpack_from(data)
+    _, state, tag_count, replica, generation, version, incarnation, since, wire = _HEADER.unpack_from(data)
     if tag_count > TAGS_MAX:
         raise EncodingError(f"{tag_count} tags: at most {TAGS_MAX} are allowed")
-    end = _HEAD.size
+    end = _HEADER.size
     texts: list[str] = []
     for _ in range(_FIXED_TEXTS + 2 * tag_count):
         text, end = _decode_text(data, end)
@@ -72,10 +72,10 @@ def _decode(data: bytes) -> MemberRow:
         wire,
         tuple(zip(tag_texts[::2], tag_texts[1::2], strict=True)),
     )
-    standing = MemberClaim(Generation(generation), incarnation, MemberState(state))
+    claim = MemberClaim(Generation(generation), incarnation, MemberState(state))
     member.check()
-    standing.check()
-    return MemberRow(member, standing, since)
+    claim.check()
+    return MemberRow(member, claim, since)
 
 
 def _encode_text(text: str) -> bytes:

@@ -7,7 +7,7 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
-from kvgossip.model.causality.intervals import Runs
+from kvgossip.model.causality.intervals import Intervals
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister, Touch
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
@@ -24,15 +24,15 @@ TOUCH_FLAG = 4
 
 _new = tuple.__new__
 """Makes a named tuple in a third of the time: every read and merge decodes an entry."""
-_KV_HEAD = struct.Struct(">BBQQQ")
+_KV_HEADER = struct.Struct(">BBQQQ")
 _TOUCH_BYTES = struct.Struct(">QQQQ")
 _MV_SIBLING = struct.Struct(">QQQB")
 _DOT = struct.Struct(">QQ")
-_RUN = struct.Struct(">QQQ")
+_INTERVAL = struct.Struct(">QQQ")
 _U64 = struct.Struct(">Q")
 _U32 = struct.Struct(">I")
 _ONE = _U32.pack(1)
-_LASTING = bytes([ENTRY_FORMAT, 0])
+_NO_FLAGS_PREFIX = bytes([ENTRY_FORMAT, 0])
 
 
 # -- kv --------------------------------------------------------------------------------------------------
@@ -43,33 +43,33 @@ def encode_kv(entry: LwwRegister) -> bytes:
     if touch is not None:
         return _encode_touched(entry, touch)
     if value is None:
-        return _KV_HEAD.pack(ENTRY_FORMAT, TOMBSTONE_FLAG, entry.stamp, dot.writer, dot.counter)
+        return _KV_HEADER.pack(ENTRY_FORMAT, TOMBSTONE_FLAG, entry.stamp, dot.writer, dot.counter)
     if not value.expires_ms and not value.content_type:  # as in most values
-        return _KV_HEAD.pack(ENTRY_FORMAT, 0, entry.stamp, dot.writer, dot.counter) + b"\0" + value.body
-    head = _KV_HEAD.pack(ENTRY_FORMAT, _flags(value), entry.stamp, dot.writer, dot.counter)
-    return head + _encode_attributes(value) + value.body
+        return _KV_HEADER.pack(ENTRY_FORMAT, 0, entry.stamp, dot.writer, dot.counter) + b"\0" + value.body
+    header = _KV_HEADER.pack(ENTRY_FORMAT, _flags(value), entry.stamp, dot.writer, dot.counter)
+    return header + _encode_attributes(value) + value.body
 
 
 def _encode_touched(entry: LwwRegister, touch: Touch) -> bytes:
     """The value as it was written, with the touch before its content type."""
     value, dot = entry.value, entry.dot
-    expires = b"" if not touch.written_ms else _U64.pack(touch.written_ms)
+    expires = b"" if not touch.original_expires_ms else _U64.pack(touch.original_expires_ms)
     flags = TOUCH_FLAG | (TOMBSTONE_FLAG if value is None else _EXPIRES if expires else 0)
-    renewed_ms = 0 if value is None else value.expires_ms
-    head = _KV_HEAD.pack(ENTRY_FORMAT, flags, entry.stamp, dot.writer, dot.counter)
-    touched = _TOUCH_BYTES.pack(touch.stamp, *touch.dot, renewed_ms)
+    touch_expires_ms = 0 if value is None else value.expires_ms
+    header = _KV_HEADER.pack(ENTRY_FORMAT, flags, entry.stamp, dot.writer, dot.counter)
+    touched = _TOUCH_BYTES.pack(touch.stamp, *touch.dot, touch_expires_ms)
     rest = b"" if value is None else _encode_type(value) + value.body
-    return head + expires + touched + rest
+    return header + expires + touched + rest
 
 
 def decode_kv(data: bytes) -> LwwRegister:
-    version, flags, stamp, replica, counter = _KV_HEAD.unpack_from(data)
+    version, flags, stamp, replica, counter = _KV_HEADER.unpack_from(data)
     if version != ENTRY_FORMAT or not replica or not counter or stamp > STAMP_MAX:
         require_format(version, ENTRY_FORMAT, "entry")
         checked_dot(replica, counter)
         checked_stamp(stamp)
     dot = _new(Dot, (replica, counter))
-    end = _KV_HEAD.size
+    end = _KV_HEADER.size
     if flags == 0 and data[end] == 0:  # neither expiry nor content type, as in most values
         return _new(LwwRegister, (dot, stamp, _new(Value, (data[end + 1 :], "", 0)), None))
     if flags == TOMBSTONE_FLAG:
@@ -81,10 +81,10 @@ def decode_kv(data: bytes) -> LwwRegister:
     return _new(LwwRegister, (dot, stamp, _new(Value, (data[end:], content_type, expires_ms)), None))
 
 
-def peek_lasting(data: bytes) -> Stamp | None:
+def peek_persistent_stamp(data: bytes) -> Stamp | None:
     """The stamp of a ``kv`` entry with a value that neither expires nor was touched, as most are; None for
     any other, which has to be decoded. ``data`` is canonical, so there is nothing to check."""
-    if data[:2] != _LASTING or len(data) <= _KV_HEAD.size:
+    if data[:2] != _NO_FLAGS_PREFIX or len(data) <= _KV_HEADER.size:
         return None
     stamp: Stamp = _U64.unpack_from(data, 2)[0]
     return stamp
@@ -92,28 +92,28 @@ def peek_lasting(data: bytes) -> Stamp | None:
 
 def _decode_touched(data: bytes, flags: int, entry: LwwRegister, start: int) -> LwwRegister:
     require(flags in (0, TOMBSTONE_FLAG, _EXPIRES), "unknown flags")
-    written_ms, end = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
-    stamp, writer, counter, renewed_ms = _TOUCH_BYTES.unpack_from(data, end)
-    require(renewed_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
-    touch = Touch(checked_dot(writer, counter), checked_stamp(stamp), written_ms)
+    original_expires_ms, end = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
+    stamp, writer, counter, touch_expires_ms = _TOUCH_BYTES.unpack_from(data, end)
+    require(touch_expires_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
+    touch = Touch(checked_dot(writer, counter), checked_stamp(stamp), original_expires_ms)
     end += _TOUCH_BYTES.size
     if flags == TOMBSTONE_FLAG:
-        require(len(data) == end and not renewed_ms, "bytes follow a tombstone, or it expires")
+        require(len(data) == end and not touch_expires_ms, "bytes follow a tombstone, or it expires")
         return entry._replace(touch=touch)
     content_type, end = _decode_type(data, end)
-    return LwwRegister(entry.dot, entry.stamp, Value(data[end:], content_type, renewed_ms), touch)
+    return LwwRegister(entry.dot, entry.stamp, Value(data[end:], content_type, touch_expires_ms), touch)
 
 
 # -- mv --------------------------------------------------------------------------------------------------
 
 
 def encode_mv(entry: MvRegister) -> bytes:
-    vector, cloud = entry.cover.vector, entry.cover.cloud
+    vector, cloud = entry.version_vector.vector, entry.version_vector.cloud
     parts = [bytes([CLOUD_FORMAT if cloud else ENTRY_FORMAT]), _U32.pack(len(vector))]
     parts += [_DOT.pack(*dot) for dot in vector]
     if cloud:
         parts.append(_U32.pack(len(cloud)))
-        parts += [_RUN.pack(*run) for run in cloud]
+        parts += [_INTERVAL.pack(*interval) for interval in cloud]
     parts.append(_U32.pack(len(entry.siblings)))
     for sibling in entry.siblings:
         value = sibling.value
@@ -132,10 +132,10 @@ def decode_mv(data: bytes) -> MvRegister:
     require(count * _DOT.size <= len(data), "the vector is longer than the entry")
     dots = tuple(checked_dot(*_DOT.unpack_from(data, end + i * _DOT.size)) for i in range(count))
     end += count * _DOT.size
-    require(ascending([dot.writer for dot in dots]), "the vector is not in order of replica")
-    runs: dict[ReplicaId, Runs] = {replica: ((1, counter),) for replica, counter in dots}
+    require(is_ascending([dot.writer for dot in dots]), "the vector is not in order of replica")
+    intervals: dict[ReplicaId, Intervals] = {replica: ((1, counter),) for replica, counter in dots}
     if data[0] == CLOUD_FORMAT:
-        end = _decode_cloud(data, end, runs)
+        end = _decode_cloud(data, end, intervals)
     (count,) = _U32.unpack_from(data, end)
     end += 4
     siblings: list[Sibling] = []
@@ -143,23 +143,23 @@ def decode_mv(data: bytes) -> MvRegister:
         sibling, end = _decode_sibling(data, end)
         siblings.append(sibling)
     require(end == len(data), "bytes follow the last sibling")
-    require(ascending([sibling.dot for sibling in siblings]), "siblings are not in order of dot")
+    require(is_ascending([sibling.dot for sibling in siblings]), "siblings are not in order of dot")
     counters = dict(dots)
     require(all(counters.get(r, 0) >= c for r, c in (s.dot for s in siblings)), "a sibling above the vector")
-    return MvRegister(VersionVector(runs), tuple(siblings))
+    return MvRegister(VersionVector(intervals), tuple(siblings))
 
 
-def _decode_cloud(data: bytes, start: int, runs: dict[ReplicaId, Runs]) -> int:
+def _decode_cloud(data: bytes, start: int, intervals: dict[ReplicaId, Intervals]) -> int:
     """Add the cloud at ``start`` to ``runs`` and return where it ends. Refuses runs out of order."""
     count: int = _U32.unpack_from(data, start)[0]
-    end = start + 4 + count * _RUN.size
+    end = start + 4 + count * _INTERVAL.size
     require(count > 0 and end <= len(data), "the cloud is empty, or longer than the entry")
     previous = 0
-    for replica, first, last in _RUN.iter_unpack(data[start + 4 : end]):
-        below = runs.get(replica, ())
-        touches = first <= (below[-1][1] if below else 0) + 1
-        require(previous <= replica > 0 and not touches and first <= last, "the cloud is not in order")
-        runs[replica] = (*below, (first, last))
+    for replica, first, last in _INTERVAL.iter_unpack(data[start + 4 : end]):
+        below = intervals.get(replica, ())
+        is_adjacent = first <= (below[-1][1] if below else 0) + 1
+        require(previous <= replica > 0 and not is_adjacent and first <= last, "the cloud is not in order")
+        intervals[replica] = (*below, (first, last))
         previous = replica
     return end
 
@@ -190,14 +190,14 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
     return None if flags == _EXPIRES else (_new(Dot, (writer, counter)), stamp, not flags)
 
 
-def removed_element(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, bytes]:
+def element_tombstone(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, bytes]:
     """The tombstone of an element that ``peek_sibling`` can read, and its bytes, without decoding it."""
     vector = dict(_DOT.iter_unpack(data[5 : 5 + _DOT.size * int.from_bytes(data[1:5], "big")]))
     vector[dot.writer] = dot.counter
-    cover = VersionVector({writer: ((1, counter),) for writer, counter in vector.items()})
+    version_vector = VersionVector({writer: ((1, counter),) for writer, counter in vector.items()})
     packed = b"".join([_DOT.pack(*last) for last in sorted(vector.items())])
     sibling = _MV_SIBLING.pack(*dot, stamp, TOMBSTONE_FLAG)
-    return MvRegister(cover, (Sibling(dot, stamp, None),)), data[:1] + _U32.pack(
+    return MvRegister(version_vector, (Sibling(dot, stamp, None),)), data[:1] + _U32.pack(
         len(vector)
     ) + packed + _ONE + sibling
 
@@ -253,15 +253,15 @@ def checked_stamp(stamp: int) -> Stamp:
     return Stamp(stamp)
 
 
-def ascending(items: Sequence[int] | Sequence[Dot]) -> bool:
+def is_ascending(items: Sequence[int] | Sequence[Dot]) -> bool:
     return all(items[i] < items[i + 1] for i in range(len(items) - 1))  # type: ignore[operator]
 
 
-def require_format(version: int, known: int, what: str) -> None:
-    if version != known:
-        raise EncodingError(f"{what} format {version} is unknown: this version reads {known}")
+def require_format(version: int, supported: int, subject: str) -> None:
+    if version != supported:
+        raise EncodingError(f"{subject} format {version} is unknown: this version reads {supported}")
 
 
-def require(claim: bool, otherwise: str) -> None:
-    if not claim:
-        raise EncodingError(otherwise)
+def require(condition: bool, message: str) -> None:
+    if not condition:
+        raise EncodingError(message)

@@ -14,51 +14,51 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 
 NEVER = 0
-DUE_MAX = (1 << 64) - 1
-TOMBSTONE = 1 << 63
+GC_DEADLINE_MAX = (1 << 64) - 1
+TOMBSTONE_BIT = 1 << 63
 """The bit by which the dues of tombstones differ from those of values."""
-END = 1 << 62
+SHARED_EXPIRY_BIT = 1 << 62
 """The bit by which ends differ."""
 
 
 def gc_deadline_of(entry: Entry) -> int:
     if isinstance(entry, LwwRegister):
-        return entry.value.expires_ms if entry.value is not None else due_of_tombstone(entry.last_stamp)
+        return entry.value.expires_ms if entry.value is not None else tombstone_deadline(entry.last_stamp)
     if isinstance(entry, MvRegister) and len(entry.siblings) == 1:  # nearly always
-        only = entry.siblings[0]
-        return due_of_tombstone(only.stamp) if only.value is None else only.value.expires_ms
+        sibling = entry.siblings[0]
+        return tombstone_deadline(sibling.stamp) if sibling.value is None else sibling.value.expires_ms
     if isinstance(entry, CollectionExpiry):
-        return due_of_end(entry.end.at_ms or stamp_ms(entry.stamp) + 1)
+        return shared_expiry_deadline(entry.expiry.at_ms or stamp_ms(entry.stamp) + 1)
     if entry.is_tombstone:
-        return due_of_tombstone(entry.last_stamp)
+        return tombstone_deadline(entry.last_stamp)
     if isinstance(entry, CounterEntry):
         return (
-            _due_of_tally(entry)
-            if entry.plain is None or entry.plain.is_tombstone
-            else gc_deadline_of(entry.plain)
+            _shards_deadline(entry)
+            if entry.register is None or entry.register.is_tombstone
+            else gc_deadline_of(entry.register)
         )
     return min((s.value.expires_ms for s in entry.siblings if s.value and s.value.expires_ms), default=NEVER)
 
 
-def due_of_end(at_ms: int) -> int:
-    return END | at_ms
+def shared_expiry_deadline(at_ms: int) -> int:
+    return SHARED_EXPIRY_BIT | at_ms
 
 
-def _due_of_tally(entry: CounterEntry) -> int:
+def _shards_deadline(entry: CounterEntry) -> int:
     """When all that was added is over."""
-    end = entry.end
-    alive = [part.stamp for part in entry.parts if not part.is_dead]
-    if end is None:
+    expiry = entry.expiry
+    live_stamps = [shard.stamp for shard in entry.shards if not shard.is_reset]
+    if expiry is None:
         return NEVER
-    if max(alive) < end.before:
-        return due_of_tombstone(entry.last_stamp)
-    return due_of_end(end.at_ms) if max(alive) < stamp_at(end.at_ms) else NEVER
+    if max(live_stamps) < expiry.before:
+        return tombstone_deadline(entry.last_stamp)
+    return shared_expiry_deadline(expiry.at_ms) if max(live_stamps) < stamp_at(expiry.at_ms) else NEVER
 
 
-def tombstone_ms(due: int) -> int:
+def tombstone_ms(gc_deadline: int) -> int:
     """The time of the tombstone with this due."""
-    return due & ~TOMBSTONE
+    return gc_deadline & ~TOMBSTONE_BIT
 
 
-def due_of_tombstone(stamp: Stamp) -> int:
-    return TOMBSTONE | stamp_ms(stamp)
+def tombstone_deadline(stamp: Stamp) -> int:
+    return TOMBSTONE_BIT | stamp_ms(stamp)

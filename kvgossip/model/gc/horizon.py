@@ -29,15 +29,15 @@ from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 
-FRONTIER_FORMAT = 1
-ENDS_FORMAT = 2
+HORIZON_FORMAT = 1
+HORIZON_WITH_EXPIRY_FORMAT = 2
 """The format of a frontier by which something may go that has ended."""
-NUMBER_MAX = (1 << 32) - 1
-NO_FRONTIER = 0
+HORIZON_NUMBER_MAX = (1 << 32) - 1
+NO_HORIZON = 0
 """Names no frontier."""
 
-_HEAD = struct.Struct(">BIQ")
-_ENDS = struct.Struct(">QQ")
+_HEADER = struct.Struct(">BIQ")
+_EXPIRY_TIMES = struct.Struct(">QQ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,50 +47,52 @@ class GcHorizon:
     number: int
     seen: NodeClock = field(default_factory=NodeClock)
     until: Stamp = STAMP_ZERO
-    ended_ms: int = 0
+    expired_ms: int = 0
     """What ended by then is over for good; 0 if nothing is."""
-    closed_ms: int = 0
+    cleared_ms: int = 0
     """All members have removed the elements of sets and maps that had ended by then."""
-    name: int = field(init=False, compare=False)
+    id: int = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "name", self.number << 32 | xxh3_64_intdigest(self.encode()) >> 32)
+        object.__setattr__(self, "id", self.number << 32 | xxh3_64_intdigest(self.encode()) >> 32)
 
-    def retires(self, entry: Entry) -> bool:
+    def can_collect(self, entry: Entry) -> bool:
         """True if ``entry`` is a tombstone that nobody needs any more, or something that is over for good."""
         if isinstance(entry, LwwRegister) and entry.value is not None:  # nearly always
             return False
-        is_over = entry.is_tombstone or (bool(self.ended_ms) and self._is_over(entry))
+        is_garbage = entry.is_tombstone or (bool(self.expired_ms) and self._is_expired_counter(entry))
         if isinstance(entry, CollectionExpiry):
-            is_over = entry.end.at_ms <= self.closed_ms and entry.stamp < stamp_at(self.closed_ms)
-        return is_over and entry.last_stamp <= self.until and self.seen.covers_all(entry.known_dots())
+            is_garbage = entry.expiry.at_ms <= self.cleared_ms and entry.stamp < stamp_at(self.cleared_ms)
+        return is_garbage and entry.last_stamp <= self.until and self.seen.covers_all(entry.known_dots())
 
-    def _is_over(self, entry: Entry) -> bool:
-        return isinstance(entry, CounterEntry) and entry.is_gone(self.ended_ms)
+    def _is_expired_counter(self, entry: Entry) -> bool:
+        return isinstance(entry, CounterEntry) and entry.is_empty_at(self.expired_ms)
 
     def encode(self) -> bytes:
         clock = encode_clock(self.seen)
-        if not self.ended_ms:
-            return _HEAD.pack(FRONTIER_FORMAT, self.number, self.until) + clock
-        ends = _ENDS.pack(self.ended_ms, self.closed_ms)
-        return _HEAD.pack(ENDS_FORMAT, self.number, self.until) + ends + clock
+        if not self.expired_ms:
+            return _HEADER.pack(HORIZON_FORMAT, self.number, self.until) + clock
+        expiry_times = _EXPIRY_TIMES.pack(self.expired_ms, self.cleared_ms)
+        return _HEADER.pack(HORIZON_WITH_EXPIRY_FORMAT, self.number, self.until) + expiry_times + clock
 
     @staticmethod
     def decode(data: bytes) -> "GcHorizon":
         """Raises ``EncodingError``."""
         try:
-            format_, number, until = _HEAD.unpack_from(data)
-            has_ends = format_ == ENDS_FORMAT
-            ended_ms, closed_ms = _ENDS.unpack_from(data, _HEAD.size) if has_ends else (0, 0)
+            format_, number, until = _HEADER.unpack_from(data)
+            has_expiry_times = format_ == HORIZON_WITH_EXPIRY_FORMAT
+            expired_ms, cleared_ms = (
+                _EXPIRY_TIMES.unpack_from(data, _HEADER.size) if has_expiry_times else (0, 0)
+            )
         except struct.error:
             raise EncodingError("the frontier ends early") from None
-        if format_ not in (FRONTIER_FORMAT, ENDS_FORMAT) or not number or until > STAMP_MAX:
+        if format_ not in (HORIZON_FORMAT, HORIZON_WITH_EXPIRY_FORMAT) or not number or until > STAMP_MAX:
             raise EncodingError("not a frontier that this version knows")
-        if has_ends and not (ended_ms and closed_ms <= ended_ms <= STAMP_MS_MAX):
+        if has_expiry_times and not (expired_ms and cleared_ms <= expired_ms <= STAMP_MS_MAX):
             raise EncodingError("the ends of the frontier are out of order, or beyond the year 3000")
-        clock = decode_clock(data[_HEAD.size + has_ends * _ENDS.size :])
-        return GcHorizon(number, clock, Stamp(until), ended_ms, closed_ms)
+        clock = decode_clock(data[_HEADER.size + has_expiry_times * _EXPIRY_TIMES.size :])
+        return GcHorizon(number, clock, Stamp(until), expired_ms, cleared_ms)
 
 
-FIRST = GcHorizon(1)
+INITIAL_HORIZON = GcHorizon(1)
 """Forgets nothing. Each node begins with it."""

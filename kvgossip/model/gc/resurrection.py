@@ -17,22 +17,22 @@ from collections.abc import Callable, Collection
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.counter import NOTHING, CounterEntry, Plain, as_counter
+from kvgossip.model.crdt.counter import EMPTY_COUNTER, CounterEntry, Register, as_counter
 from kvgossip.model.crdt.entry import Entry, live_values
-from kvgossip.model.crdt.expiry import CollectionExpiry, End
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.gc.horizon import GcHorizon
 
-ALIVE = 0
-DEAD = 1
+ROW_VALID = 0
+ROW_DELETED = 1
 """The entry has to go, and there is nothing in its place."""
-REPLACED = 2
+ROW_REPLACED = 2
 """The entry, or a part of it, has to go. What takes its place must be fetched."""
 
 
 def find_deleted_dots(
-    mine: Entry | None, theirs: Entry, has_seen: Callable[[Dot], bool], *, is_rumor: bool = False
+    local: Entry | None, remote: Entry, has_seen: Callable[[Dot], bool], *, is_rumor: bool = False
 ) -> frozenset[Dot]:
     """The writes in ``theirs`` that are dead. ``mine``: what is held of the key.
 
@@ -41,98 +41,114 @@ def find_deleted_dots(
     compared anything, so a part whose beginning was forgotten here is not taken either. An exchange brings
     the rest of it.
     """
-    if isinstance(theirs, CollectionExpiry):
-        end = mine.end if isinstance(mine, CollectionExpiry) else None
-        return frozenset(theirs.dots() if _is_outdated(end, theirs.end, has_seen) else ())
-    if isinstance(theirs, LwwRegister) and (mine is None or isinstance(mine, LwwRegister)):
-        return _dead_value(mine, theirs, has_seen)
-    held, come = _three(mine), as_counter(theirs)
-    parts = {part.writer for part in held.parts}
-    dead = {
-        part.dot
-        for part in come.parts
-        if part.writer not in parts
-        and not part.is_dead
-        and (has_seen(part.dot) or (is_rumor and has_seen(part.first_dot)))
+    if isinstance(remote, CollectionExpiry):
+        expiry = local.expiry if isinstance(local, CollectionExpiry) else None
+        return frozenset(remote.dots() if _is_outdated(expiry, remote.expiry, has_seen) else ())
+    if isinstance(remote, LwwRegister) and (local is None or isinstance(local, LwwRegister)):
+        return _deleted_lww_dots(local, remote, has_seen)
+    local_counter, remote_counter = _counter_or_empty(local), as_counter(remote)
+    local_writers = {shard.writer for shard in local_counter.shards}
+    deleted = {
+        shard.dot
+        for shard in remote_counter.shards
+        if shard.writer not in local_writers
+        and not shard.is_reset
+        and (has_seen(shard.dot) or (is_rumor and has_seen(shard.first_dot)))
     }
-    if isinstance(come.plain, LwwRegister):
-        dead |= frozenset() if come.plain.is_tombstone else _dead_value(held.plain, come.plain, has_seen)
-    elif come.plain is not None:
-        cover = held.plain.cover if isinstance(held.plain, MvRegister) else None
-        seen = (dot for dot in come.plain.dots() if has_seen(dot))
-        dead |= {dot for dot in seen if cover is None or not cover.covers(dot)}
-    return frozenset(dead)
+    if isinstance(remote_counter.register, LwwRegister):
+        deleted |= (
+            frozenset()
+            if remote_counter.register.is_tombstone
+            else _deleted_lww_dots(local_counter.register, remote_counter.register, has_seen)
+        )
+    elif remote_counter.register is not None:
+        version_vector = (
+            local_counter.register.version_vector if isinstance(local_counter.register, MvRegister) else None
+        )
+        seen = (dot for dot in remote_counter.register.dots() if has_seen(dot))
+        deleted |= {dot for dot in seen if version_vector is None or not version_vector.covers(dot)}
+    return frozenset(deleted)
 
 
-def without_deleted(entry: Entry, dead: frozenset[Dot]) -> Entry | None:
+def without_deleted(entry: Entry, deleted: frozenset[Dot]) -> Entry | None:
     """What is left of an entry; None if that is nothing.
 
     If something is left of a number, the rest stays as a tombstone: its sender keeps its row, and learns of
     it by a merge.
     """
     if isinstance(entry, LwwRegister):
-        return None if entry.dot in dead else entry
+        return None if entry.dot in deleted else entry
     if isinstance(entry, MvRegister):
-        alive = tuple(sibling for sibling in entry.siblings if sibling.dot not in dead)
-        return MvRegister(entry.cover, alive) if alive else None
-    return None if dead and dead >= frozenset(entry.value_dots()) else with_tombstones(entry, dead)
+        alive = tuple(sibling for sibling in entry.siblings if sibling.dot not in deleted)
+        return MvRegister(entry.version_vector, alive) if alive else None
+    return None if deleted and deleted >= frozenset(entry.value_dots()) else with_tombstones(entry, deleted)
 
 
-def with_tombstones(entry: Entry, dead: Collection[Dot]) -> Entry:
+def with_tombstones(entry: Entry, deleted: Collection[Dot]) -> Entry:
     """The entry with a tombstone in the place of each dead write. It kills the write wherever it is
     merged."""
     if isinstance(entry, LwwRegister):
-        return entry.without_value() if entry.dot in dead else entry
+        return entry.without_value() if entry.dot in deleted else entry
     if isinstance(entry, MvRegister):
-        siblings = (Sibling(s.dot, s.stamp, None) if s.dot in dead else s for s in entry.siblings)
-        return MvRegister(entry.cover, tuple(siblings))
+        siblings = (Sibling(s.dot, s.stamp, None) if s.dot in deleted else s for s in entry.siblings)
+        return MvRegister(entry.version_vector, tuple(siblings))
     if isinstance(entry, CollectionExpiry):
-        return CollectionExpiry(entry.end.revoked()) if entry.end.dot in dead else entry
-    plain = None if entry.plain is None else with_tombstones(entry.plain, dead)
-    assert plain is None or isinstance(plain, LwwRegister | MvRegister)
-    parts = tuple(part.dead() if part.dot in dead else part for part in entry.parts)
-    return CounterEntry(plain, parts, entry.end)
+        return CollectionExpiry(entry.expiry.revoked()) if entry.expiry.dot in deleted else entry
+    register = None if entry.register is None else with_tombstones(entry.register, deleted)
+    assert register is None or isinstance(register, LwwRegister | MvRegister)
+    shards = tuple(shard.after_reset() if shard.dot in deleted else shard for shard in entry.shards)
+    return CounterEntry(register, shards, entry.expiry)
 
 
-def without_outdated_end(mine: Entry | None, theirs: CounterEntry, frontier: GcHorizon) -> CounterEntry:
+def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon: GcHorizon) -> CounterEntry:
     """A peer's number with its end revoked, if that is outdated and the number has begun anew here without
     one; else the same object.
 
     This holds for any peer: one that has the frontier may not have removed its old row yet. The parts that
     only the peer has, and that the end had ended for good, stay gone.
     """
-    held, end = _three(mine), theirs.end
-    if end is None or not _is_outdated(held.end, end, frontier.seen.covers):
-        return theirs
-    if held.plain is not None and end.dot in held.plain.dots():
-        return theirs  # an add has taken it over from the value that is held here
-    lasting = [value for value in live_values(held.plain, 0) if not value.expires_ms] if held.plain else []
-    is_ahead = end.at_ms > frontier.ended_ms
-    if not (lasting and is_ahead) and all(p.is_dead or p.stamp >= stamp_at(end.at_ms) for p in held.parts):
-        return theirs
-    writers, cut = {part.writer for part in held.parts}, end.cut(frontier.ended_ms)
-    parts = tuple(p.dead() if p.writer not in writers and p.stamp < cut else p for p in theirs.parts)
-    return CounterEntry(theirs.plain, parts, end.revoked())
+    local_counter, expiry = _counter_or_empty(local), remote.expiry
+    if expiry is None or not _is_outdated(local_counter.expiry, expiry, gc_horizon.seen.covers):
+        return remote
+    if local_counter.register is not None and expiry.dot in local_counter.register.dots():
+        return remote  # an add has taken it over from the value that is held here
+    persistent = (
+        [value for value in live_values(local_counter.register, 0) if not value.expires_ms]
+        if local_counter.register
+        else []
+    )
+    is_pending = expiry.at_ms > gc_horizon.expired_ms
+    if not (persistent and is_pending) and all(
+        p.is_reset or p.stamp >= stamp_at(expiry.at_ms) for p in local_counter.shards
+    ):
+        return remote
+    writers, cutoff = {shard.writer for shard in local_counter.shards}, expiry.cutoff(gc_horizon.expired_ms)
+    shards = tuple(
+        p.after_reset() if p.writer not in writers and p.stamp < cutoff else p for p in remote.shards
+    )
+    return CounterEntry(remote.register, shards, expiry.revoked())
 
 
-def has_outlived(element: Entry, end: End, seen: NodeClock) -> bool:
+def has_outlived_expiry(element: Entry, expiry: Expiry, seen: NodeClock) -> bool:
     """True if an element has a write in ``seen`` that would be gone had ``end`` been in force when it
     passed."""
-    held, cut = _three(element), stamp_at(end.at_ms)
-    writes = [(part.dot, part.stamp) for part in held.parts if not part.is_dead]
-    if isinstance(held.plain, MvRegister):
-        writes += [(s.dot, s.stamp) for s in held.plain.siblings if s.value is not None]
-    return any(stamp < cut and seen.covers(dot) for dot, stamp in writes)
+    counter, cutoff = _counter_or_empty(element), stamp_at(expiry.at_ms)
+    writes = [(shard.dot, shard.stamp) for shard in counter.shards if not shard.is_reset]
+    if isinstance(counter.register, MvRegister):
+        writes += [(s.dot, s.stamp) for s in counter.register.siblings if s.value is not None]
+    return any(stamp < cutoff and seen.covers(dot) for dot, stamp in writes)
 
 
-def _is_outdated(mine: End | None, theirs: End, has_seen: Callable[[Dot], bool]) -> bool:
-    return bool(theirs.at_ms) and (mine is None or mine.is_before(theirs)) and has_seen(theirs.dot)
+def _is_outdated(local: Expiry | None, remote: Expiry, has_seen: Callable[[Dot], bool]) -> bool:
+    return bool(remote.at_ms) and (local is None or local.loses_to(remote)) and has_seen(remote.dot)
 
 
-def _dead_value(mine: Plain | None, theirs: LwwRegister, has_seen: Callable[[Dot], bool]) -> frozenset[Dot]:
-    is_known = isinstance(mine, LwwRegister) and (mine.dot == theirs.dot or mine.merge(theirs) is mine)
-    return frozenset() if is_known or not has_seen(theirs.dot) else frozenset((theirs.dot,))
+def _deleted_lww_dots(
+    local: Register | None, remote: LwwRegister, has_seen: Callable[[Dot], bool]
+) -> frozenset[Dot]:
+    is_known = isinstance(local, LwwRegister) and (local.dot == remote.dot or local.merge(remote) is local)
+    return frozenset() if is_known or not has_seen(remote.dot) else frozenset((remote.dot,))
 
 
-def _three(mine: Entry | None) -> CounterEntry:
-    return NOTHING if mine is None or isinstance(mine, CollectionExpiry) else as_counter(mine)
+def _counter_or_empty(entry: Entry | None) -> CounterEntry:
+    return EMPTY_COUNTER if entry is None or isinstance(entry, CollectionExpiry) else as_counter(entry)

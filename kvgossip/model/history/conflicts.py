@@ -18,19 +18,19 @@ def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionI
 
     ``records`` has one record for each version: the one that was stored with its write, if there is one.
     """
-    writes = {version: one for version, one in records.items() if one.source is not Source.SNAPSHOT}
+    writes = {version: entry for version, entry in records.items() if entry.source is not Source.SNAPSHOT}
     if not writes:
         return {}
-    line, gap = [max(writes)], max(_gap_before(record, writes) for record in writes.values())
-    while (parent := _parent_of(writes[line[-1]])) is not None and parent in writes:
-        line.append(parent)
-    line.reverse()
+    lineage, gap = [max(writes)], max(_gap_before(record, writes) for record in writes.values())
+    while (parent := _parent_of(writes[lineage[-1]])) is not None and parent in writes:
+        lineage.append(parent)
+    lineage.reverse()
     replaced = {parent.id for record in records.values() for parent in record.parents}
     return {
-        version: line[bisect_right(line, version)]
+        version: lineage[bisect_right(lineage, version)]
         for version, record in writes.items()
         if record.source is Source.WRITE and version not in replaced and gap <= version.stamp
-        if version < line[-1]
+        if version < lineage[-1]
     }
 
 

@@ -1,7 +1,7 @@
 """The versions that an entry holds, as records: what a write replaces, and what is current."""
 
 from kvgossip.model.causality.hlc import stamp_ms
-from kvgossip.model.crdt.counter import CounterEntry, shown_value
+from kvgossip.model.crdt.counter import CounterEntry, visible_value
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -10,29 +10,43 @@ from kvgossip.model.history.record import Parent, Record, Retention, Source, Ver
 
 def writes_in(entry: Entry | None, retention: Retention) -> list[Record]:
     """Late records of the PUTs and DELETEs that an entry holds, with their values as they were written."""
-    plain = entry.plain if isinstance(entry, CounterEntry) else entry
-    if isinstance(plain, LwwRegister):
-        return [Record(VersionId(plain.stamp, plain.dot), Source.LATE, plain.unrenewed().value, retention)]
-    siblings = plain.siblings if isinstance(plain, MvRegister) else ()
-    return [Record(VersionId(one.stamp, one.dot), Source.LATE, one.value, retention) for one in siblings]
+    register = entry.register if isinstance(entry, CounterEntry) else entry
+    if isinstance(register, LwwRegister):
+        return [
+            Record(
+                VersionId(register.stamp, register.dot),
+                Source.LATE,
+                register.without_touch().value,
+                retention,
+            )
+        ]
+    siblings = register.siblings if isinstance(register, MvRegister) else ()
+    return [
+        Record(VersionId(sibling.stamp, sibling.dot), Source.LATE, sibling.value, retention)
+        for sibling in siblings
+    ]
 
 
 def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Record | None:
     """The value that a read returns, if increments or touches have changed it since it was written."""
     if not isinstance(entry, LwwRegister | CounterEntry):
         return None
-    plain = entry.plain if isinstance(entry, CounterEntry) else entry
-    assert not isinstance(plain, MvRegister), "only a kv key is incremented or touched"
-    touch = None if plain is None else plain.touch
+    register = entry.register if isinstance(entry, CounterEntry) else entry
+    assert not isinstance(register, MvRegister), "only a kv key is incremented or touched"
+    touch = None if register is None else register.touch
     changes = [] if touch is None else [VersionId(touch.stamp, touch.dot)]
     if isinstance(entry, CounterEntry):
-        changes += [VersionId(part.stamp, part.dot) for part in entry.parts if not part.is_dead]
-        if entry.end is not None and (plain is None or entry.end.dot != plain.dot):
-            changes.append(VersionId(entry.end.stamp, entry.end.dot))
-    value = shown_value(entry, wall_ms) if changes else None
-    if value is None or (plain is not None and value == plain.unrenewed().value):
+        changes += [VersionId(shard.stamp, shard.dot) for shard in entry.shards if not shard.is_reset]
+        if entry.expiry is not None and (register is None or entry.expiry.dot != register.dot):
+            changes.append(VersionId(entry.expiry.stamp, entry.expiry.dot))
+    value = visible_value(entry, wall_ms) if changes else None
+    if value is None or (register is not None and value == register.without_touch().value):
         return None
-    parents = () if plain is None else (Parent(VersionId(plain.stamp, plain.dot), plain.value is not None),)
+    parents = (
+        ()
+        if register is None
+        else (Parent(VersionId(register.stamp, register.dot), register.value is not None),)
+    )
     return Record(max(changes), Source.SNAPSHOT, value, retention, parents=parents)
 
 
@@ -41,15 +55,15 @@ def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> 
 
     ``is_seen``: the node's version vector covers the write. Otherwise it may still be on its way.
     """
-    plain = entry.plain if isinstance(entry, CounterEntry) else entry
-    if isinstance(plain, LwwRegister):
-        return plain.dot != version.dot and (is_seen or (plain.stamp, plain.dot) > version)
-    if isinstance(plain, MvRegister):
-        return (is_seen or plain.cover.covers(version.dot)) and version.dot not in plain.dots()
+    register = entry.register if isinstance(entry, CounterEntry) else entry
+    if isinstance(register, LwwRegister):
+        return register.dot != version.dot and (is_seen or (register.stamp, register.dot) > version)
+    if isinstance(register, MvRegister):
+        return (is_seen or register.version_vector.covers(version.dot)) and version.dot not in register.dots()
     return is_seen
 
 
-def ended_ms(record: Record) -> int:
+def value_ends_ms(record: Record) -> int:
     """When a version stops having a value without being replaced; 0 for never."""
     written_ms = stamp_ms(record.id.stamp)
     if record.value is None:

@@ -11,7 +11,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.history.record import Record, Source, VersionId
 
 
-class Doubt(Enum):
+class UnknownReason(Enum):
     """Why the records do not show what a key held."""
 
     NOT_REACHED = "not-reached"
@@ -27,7 +27,7 @@ def versions_at(
     is_multi_value: bool,
     is_complete: bool,
     is_trimmed: bool,
-) -> list[Record] | Doubt:
+) -> list[Record] | UnknownReason:
     """The versions that were current at ``until``, deletes included. None of them means no value.
 
     ``is_complete``: the time is within the retention period, so no record of it has expired.
@@ -35,32 +35,36 @@ def versions_at(
     """
     earlier = {version: record for version, record in records.items() if version.stamp <= until}
     later = [records[version] for version in sorted(records) if version.stamp > until]
-    crossing = [parent for record in later for parent in record.parents if parent.id.stamp <= until]
+    replaced_later = [parent for record in later for parent in record.parents if parent.id.stamp <= until]
     if is_multi_value:
         replaced = {parent.id for record in earlier.values() for parent in record.parents}
         current = [record for version, record in sorted(earlier.items()) if version not in replaced]
-        missing = [parent for parent in crossing if parent.id not in earlier]
+        missing = [parent for parent in replaced_later if parent.id not in earlier]
     else:
         current = [earlier[max(earlier)]] if earlier else []
-        missing = [parent for parent in crossing if not current or parent.id > current[0].id]
+        missing = [parent for parent in replaced_later if not current or parent.id > current[0].id]
         if missing:  # the latest of them was current, and only that one matters
             current, missing = [], [max(missing)]
-    is_cut_off = is_trimmed and (min(records).stamp > until or (is_multi_value and bool(missing)))
-    if is_cut_off or any(parent.had_value for parent in missing):
-        return Doubt.NOT_REACHED
+    is_truncated = is_trimmed and (min(records).stamp > until or (is_multi_value and bool(missing)))
+    if is_truncated or any(parent.had_value for parent in missing):
+        return UnknownReason.NOT_REACHED
     was_created = bool(later) and not later[0].parents and later[0].source is Source.WRITE
-    if not (crossing or (is_complete and (current or was_created))):
-        return Doubt.INCREMENTED if later and later[0].source is Source.SNAPSHOT else Doubt.NOT_REACHED
+    if not (replaced_later or (is_complete and (current or was_created))):
+        return (
+            UnknownReason.INCREMENTED
+            if later and later[0].source is Source.SNAPSHOT
+            else UnknownReason.NOT_REACHED
+        )
     if is_multi_value:
         return current
     return _with_snapshot(current, later)
 
 
-def _with_snapshot(current: list[Record], later: list[Record]) -> list[Record] | Doubt:
+def _with_snapshot(current: list[Record], later: list[Record]) -> list[Record] | UnknownReason:
     """A touch that came later still says how long the value lasted. An increment leaves the value unknown."""
     if not later or later[0].source is not Source.SNAPSHOT:
         return current
-    snapshot, held = later[0], current[0].value if current else None
-    if snapshot.value is None or held is None or snapshot.value.body != held.body:
-        return Doubt.INCREMENTED
-    return [current[0]._replace(value=held._replace(expires_ms=snapshot.value.expires_ms))]
+    snapshot, value = later[0], current[0].value if current else None
+    if snapshot.value is None or value is None or snapshot.value.body != value.body:
+        return UnknownReason.INCREMENTED
+    return [current[0]._replace(value=value._replace(expires_ms=snapshot.value.expires_ms))]

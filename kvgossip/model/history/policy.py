@@ -34,7 +34,7 @@ class Policy(NamedTuple):
     """When history was switched on."""
     extended_ms: int = 0
     """When the retention period was last extended; 0 if it never was."""
-    shorter_ms: int = 0
+    previous_keep_ms: int = 0
     """The shortest period before that. Versions that were replaced under it still expire by it."""
 
     def is_complete(self, at_ms: int, wall_ms: int) -> bool:
@@ -43,8 +43,8 @@ class Policy(NamedTuple):
 
     def complete_since_ms(self, wall_ms: int) -> int:
         """Earlier versions may have no record: history was off, or their retention period is over."""
-        under_shorter_ms = min(self.extended_ms, wall_ms - self.shorter_ms)
-        return max(self.since_ms, wall_ms - self.retention.keep_ms, under_shorter_ms)
+        under_previous_ms = min(self.extended_ms, wall_ms - self.previous_keep_ms)
+        return max(self.since_ms, wall_ms - self.retention.keep_ms, under_previous_ms)
 
 
 class Policies:
@@ -52,7 +52,9 @@ class Policies:
 
     def __init__(self, policies: Iterable[Policy] = ()) -> None:
         self.by_prefix = {policy.prefix: policy for policy in sorted(policies)}
-        self.prefixes = tuple(prefix for prefix, one in self.by_prefix.items() if one.retention.keep_ms)
+        self.prefixes = tuple(
+            prefix for prefix, candidate in self.by_prefix.items() if candidate.retention.keep_ms
+        )
         """A key that starts with none of these has no history."""
         self._lengths = sorted({len(prefix) for prefix in self.by_prefix}, reverse=True)
 
@@ -66,12 +68,20 @@ class Policies:
 
     def covers_all(self, prefix: Key) -> bool:
         """True if every key with this prefix is recorded."""
-        exempt = (one for one, policy in self.by_prefix.items() if not policy.retention.keep_ms)
-        return self.find(prefix) is not None and not any(one.startswith(prefix) for one in exempt)
+        exempt = (
+            exempt_prefix for exempt_prefix, policy in self.by_prefix.items() if not policy.retention.keep_ms
+        )
+        return self.find(prefix) is not None and not any(
+            exempt_prefix.startswith(prefix) for exempt_prefix in exempt
+        )
 
     def overlapping(self, prefix: Key) -> list[Policy]:
         """The policies that record some key with this prefix."""
-        longer = [self.by_prefix[one] for one in self.prefixes if one.startswith(prefix) and one != prefix]
+        longer = [
+            self.by_prefix[candidate]
+            for candidate in self.prefixes
+            if candidate.startswith(prefix) and candidate != prefix
+        ]
         covering = self.find(prefix)
         return longer if covering is None else [covering, *longer]
 
@@ -85,9 +95,9 @@ def purge_key(key: Key) -> Key:
 
 
 def encode_policy(
-    keep_ms: int, versions_max: int, since_ms: int, extended_ms: int = 0, shorter_ms: int = 0
+    keep_ms: int, versions_max: int, since_ms: int, extended_ms: int = 0, previous_keep_ms: int = 0
 ) -> bytes:
-    return _BODY.pack(keep_ms, versions_max, since_ms, extended_ms, shorter_ms)
+    return _BODY.pack(keep_ms, versions_max, since_ms, extended_ms, previous_keep_ms)
 
 
 def decode_policy(row_key: Key, entry: LwwRegister) -> Policy | None:

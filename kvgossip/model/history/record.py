@@ -25,7 +25,7 @@ from kvgossip.model.ids import RECORD_SUFFIX_BYTES, Key, Kind, ReplicaId
 FORMAT = 1
 _RECORD = bytes([Kind.RECORD])
 _SUFFIX = struct.Struct(">BQQQB")
-_HEAD = struct.Struct(">BI")
+_HEADER = struct.Struct(">BI")
 _SEPARATOR = 0xFF
 _DEPTH_FIELD = 7
 
@@ -80,7 +80,7 @@ class Record(NamedTuple):
     is_purged: bool = False
 
     @property
-    def written(self) -> Stamp:
+    def value_stamp(self) -> Stamp:
         """When the bytes were written, which is what a purge goes by. A touch does not renew a secret."""
         return self.parents[0].id.stamp if self.source is Source.SNAPSHOT and self.parents else self.id.stamp
 
@@ -96,12 +96,12 @@ def record_key(key: Key, version: VersionId, source: Source) -> Key:
     return Key(_RECORD + key + _SUFFIX.pack(_SEPARATOR, stamp, writer, counter, source))
 
 
-def records_of(key: Key) -> tuple[Key, Key]:
+def record_bounds(key: Key) -> tuple[Key, Key]:
     """The bounds of the records of one key."""
     return Key(_RECORD + key + b"\xff"), Key(_RECORD + key + b"\xff\xff")
 
 
-def records_under(prefix: Key) -> tuple[Key, Key]:
+def record_bounds_for_prefix(prefix: Key) -> tuple[Key, Key]:
     """The bounds of the records of all keys that start with ``prefix``, which includes the kind."""
     return Key(_RECORD + prefix), Key(_RECORD + prefix + b"\xff\xff")
 
@@ -133,13 +133,15 @@ def encode_record(record: Record) -> bytes:
             *policy_dot,
         )
     )
-    return b"".join((_HEAD.pack(FORMAT, len(header)), header, b"" if value is None else value.body))
+    return b"".join((_HEADER.pack(FORMAT, len(header)), header, b"" if value is None else value.body))
 
 
 def depth_of(body: bytes) -> int:
     """The ``depth`` of a record, at a fraction of the cost of decoding it; 1 if the record is garbled."""
     try:
-        depth = msgpack.unpackb(body[_HEAD.size : _HEAD.size + _HEAD.unpack_from(body)[1]])[_DEPTH_FIELD]
+        depth = msgpack.unpackb(body[_HEADER.size : _HEADER.size + _HEADER.unpack_from(body)[1]])[
+            _DEPTH_FIELD
+        ]
     except (struct.error, ValueError, TypeError, LookupError):
         return 1
     return depth if type(depth) is int and 0 < depth < 1 << 62 else 1
@@ -148,12 +150,18 @@ def depth_of(body: bytes) -> int:
 def decode_record(row_key: Key, body: bytes) -> Record:
     """Raises ``EncodingError``. Header fields that a later release appends are ignored."""
     try:
-        format_, size = _HEAD.unpack_from(body)
-        end = _HEAD.size + size
-        fields = msgpack.unpackb(body[_HEAD.size : end], use_list=False)
-        node, account, content_type, expires_ms, is_purged, replaced, floor, depth, *limits = fields[:12]
+        format_, size = _HEADER.unpack_from(body)
+        end = _HEADER.size + size
+        fields = msgpack.unpackb(body[_HEADER.size : end], use_list=False)
+        node, account, content_type, expires_ms, is_purged, raw_parents, floor, depth, *limits = fields[:12]
         keep_ms, versions_max, writer, counter = limits
-        numbers = (expires_ms, floor, depth, *limits, *(number for one in replaced for number in one[:3]))
+        numbers = (
+            expires_ms,
+            floor,
+            depth,
+            *limits,
+            *(number for parent in raw_parents for number in parent[:3]),
+        )
         is_valid = (
             format_ == FORMAT
             and {type(number) for number in numbers} == {int}
@@ -162,7 +170,12 @@ def decode_record(row_key: Key, body: bytes) -> Record:
             and type(node) is type(account) is str
             and (content_type is None or (content_type.isascii() and content_type.isprintable()))
         )
-        parents = tuple([Parent(VersionId(at, Dot(who, n)), bool(had)) for at, who, n, had in replaced])
+        parents = tuple(
+            [
+                Parent(VersionId(stamp, Dot(actor, seq)), bool(had_value))
+                for stamp, actor, seq, had_value in raw_parents
+            ]
+        )
     except (struct.error, ValueError, TypeError, KeyError, AttributeError) as error:
         raise EncodingError(f"a history record is garbled: {error}") from None
     if not is_valid:

@@ -29,19 +29,19 @@ CONTEXT_CHARS_MAX = 64 << 10
 
 _COUNT = struct.Struct(">I")
 _DOT = struct.Struct(">QQ")
-_RUN = struct.Struct(">QQQ")
+_INTERVAL = struct.Struct(">QQQ")
 _MAC_BYTES = 16
 
 
-def encode_context(secret: ClusterSecret, key: Key, cover: VersionVector) -> str:
-    vector, cloud = cover.vector, cover.cloud
+def encode_context(secret: ClusterSecret, key: Key, version_vector: VersionVector) -> str:
+    vector, cloud = version_vector.vector, version_vector.cloud
     body = b"".join(_DOT.pack(*dot) for dot in vector)
     if cloud:
-        runs = b"".join(_RUN.pack(*run) for run in cloud)
-        body = bytes([CLOUD_FORMAT]) + _COUNT.pack(len(vector)) + body + runs
+        intervals = b"".join(_INTERVAL.pack(*interval) for interval in cloud)
+        body = bytes([CLOUD_FORMAT]) + _COUNT.pack(len(vector)) + body + intervals
     else:
         body = bytes([VECTOR_FORMAT]) + body
-    return urlsafe_b64encode(body + mac(secret.context_key, _bound(key, body))).decode()
+    return urlsafe_b64encode(body + mac(secret.context_key, _mac_input(key, body))).decode()
 
 
 def decode_context(secret: ClusterSecret, key: Key, text: str) -> VersionVector:
@@ -56,8 +56,8 @@ def decode_context(secret: ClusterSecret, key: Key, text: str) -> VersionVector:
         raise ContextError(
             "the context is not valid base64; send the value of Kv-Context back unchanged"
         ) from None
-    body, code = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
-    if not any(mac_is_valid(own, _bound(key, body), code) for own in secret.context_keys):
+    body, signature = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
+    if not any(mac_is_valid(mac_key, _mac_input(key, body), signature) for mac_key in secret.context_keys):
         raise ContextError(
             "the context was issued for another key, data type or cluster, or before the cluster secret was"
             " changed; read the key again"
@@ -76,11 +76,11 @@ def _decode(body: bytes) -> VersionVector:
         raise struct.error
     start = 1 + _COUNT.size
     end = start + _COUNT.unpack(body[1:start])[0] * _DOT.size
-    cover = VersionVector.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[start:end]))
-    for replica, first, last in _RUN.iter_unpack(body[end:]):
-        cover = cover.with_run(ReplicaId(replica), first, last)
-    return cover
+    version_vector = VersionVector.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[start:end]))
+    for replica, first, last in _INTERVAL.iter_unpack(body[end:]):
+        version_vector = version_vector.with_interval(ReplicaId(replica), first, last)
+    return version_vector
 
 
-def _bound(key: Key, body: bytes) -> bytes:
+def _mac_input(key: Key, body: bytes) -> bytes:
     return b"%d:%b%b" % (len(key), key, body)

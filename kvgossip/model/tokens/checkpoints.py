@@ -31,24 +31,24 @@ class Checkpoints:
         """Names and clocks, the most recently used first."""
         return iter(list(reversed(self._clocks.items())))
 
-    def take(self, clock: NodeClock) -> int:
+    def add(self, clock: NodeClock) -> int:
         """Remember ``clock``, and return its name."""
-        name = _name_of(clock)
-        self._clocks[name] = clock
-        self.note_used(name)
+        checkpoint_id = _id_of(clock)
+        self._clocks[checkpoint_id] = clock
+        self.mark_used(checkpoint_id)
         if len(self._clocks) > CHECKPOINTS_MAX:
             del self._clocks[next(iter(self._clocks))]
-        return name
+        return checkpoint_id
 
-    def note_used(self, name: int) -> None:
-        self._clocks[name] = self._clocks.pop(name)
+    def mark_used(self, checkpoint_id: int) -> None:
+        self._clocks[checkpoint_id] = self._clocks.pop(checkpoint_id)
 
-    def find(self, name: int, present: NodeClock) -> NodeClock | None:
+    def find(self, checkpoint_id: int, current: NodeClock) -> NodeClock | None:
         """The clock with this name, among the checkpoints and the node's ``present`` clock."""
-        if name not in self._clocks and name == _name_of(present):
-            self.take(present)
-        return self._clocks.get(name)
+        if checkpoint_id not in self._clocks and checkpoint_id == _id_of(current):
+            self.add(current)
+        return self._clocks.get(checkpoint_id)
 
 
-def _name_of(clock: NodeClock) -> int:
+def _id_of(clock: NodeClock) -> int:
     return UNKNOWN_CHECKPOINT - 1 - (xxh3_64_intdigest(encode_clock(clock)) >> 2)

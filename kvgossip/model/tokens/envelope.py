@@ -28,8 +28,8 @@ def unseal(secret: ClusterSecret, label: bytes, text: str) -> bytes:
         raw = b64decode(text.encode("ascii") + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
     except (Base64Error, ValueError):
         raise TokenError("the token was not issued by a kvgossip node; send tokens back unchanged") from None
-    body, code = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
-    if not any(mac_is_valid(own, label + body, code) for own in secret.context_keys):
+    body, signature = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
+    if not any(mac_is_valid(mac_key, label + body, signature) for mac_key in secret.context_keys):
         raise TokenError(
             "the token was issued by another cluster, or before the cluster secret was changed; restart the"
             " watch without a token, or start a new session with Kv-Session: new"

@@ -24,17 +24,17 @@ import msgpack
 
 from kvgossip.errors import TokenError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.intervals import Runs, holds_all, united
+from kvgossip.model.causality.intervals import Intervals, contains_all, union
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.gc.horizon import NO_FRONTIER, GcHorizon
+from kvgossip.model.gc.horizon import NO_HORIZON, GcHorizon
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.tokens.envelope import seal, unseal
 
 SESSION_FORMAT = 1
 BODY_BYTES_MAX = 1_500
 """2,022 characters with the MAC."""
-RUNS_MAX = 16
+INTERVALS_MAX = 16
 """Runs of one replica, before they are folded."""
 _LABEL = b"session:"
 
@@ -43,51 +43,51 @@ _LABEL = b"session:"
 class Session:
     """The writes that a client was shown."""
 
-    shown: NodeClock = field(default_factory=NodeClock)
-    frontier: int = NO_FRONTIER
+    observed: NodeClock = field(default_factory=NodeClock)
+    gc_horizon_id: int = NO_HORIZON
     """The name of a frontier that covers all others."""
 
-    def with_dots(self, dots: Iterable[Dot], clock: NodeClock, frontier: GcHorizon) -> "Session":
+    def with_dots(self, dots: Iterable[Dot], clock: NodeClock, gc_horizon: GcHorizon) -> "Session":
         """This session after a node with this clock, and this frontier in effect, has shown ``dots``.
 
         What else the client has asked for is not there. The same object, if that says nothing new.
         """
-        known, name = frontier.seen, frontier.name
+        stable, horizon_id = gc_horizon.seen, gc_horizon.id
         new: dict[ReplicaId, list[int]] = {}
         for dot in dots:
-            if not (self.shown.covers(dot) or known.covers(dot)):
+            if not (self.observed.covers(dot) or stable.covers(dot)):
                 new.setdefault(dot.writer, []).append(dot.counter)
         if not new:
-            return self.needing(name)
-        shown = dict(self.shown.ranges)
+            return self.requiring_horizon(horizon_id)
+        observed = dict(self.observed.ranges)
         for replica, counters in new.items():
-            runs = united(shown.pop(replica, ()), [(counter, counter) for counter in sorted(counters)])
-            shown[replica] = _folded(runs, clock.ranges.get(replica, ()))
-        return Session(NodeClock(shown), max(name, self.frontier))
+            intervals = union(observed.pop(replica, ()), [(counter, counter) for counter in sorted(counters)])
+            observed[replica] = _coalesce(intervals, clock.ranges.get(replica, ()))
+        return Session(NodeClock(observed), max(horizon_id, self.gc_horizon_id))
 
     def join(self, other: "Session") -> "Session":
         """The session of a client that was shown what both say."""
-        return Session(self.shown.join(other.shown), max(self.frontier, other.frontier))
+        return Session(self.observed.join(other.observed), max(self.gc_horizon_id, other.gc_horizon_id))
 
-    def needing(self, frontier: int) -> "Session":
+    def requiring_horizon(self, gc_horizon_id: int) -> "Session":
         """This session of a client that was shown what was left with the frontier of this name."""
-        return Session(self.shown, frontier) if frontier > self.frontier else self
+        return Session(self.observed, gc_horizon_id) if gc_horizon_id > self.gc_horizon_id else self
 
-    def is_held(self, clock: NodeClock, frontier: GcHorizon) -> bool:
+    def is_satisfied_by(self, clock: NodeClock, gc_horizon: GcHorizon) -> bool:
         """True if a node with this clock, and this frontier in effect, shows nothing older."""
-        return self.frontier <= frontier.name and clock.includes(self.shown)
+        return self.gc_horizon_id <= gc_horizon.id and clock.includes(self.observed)
 
 
-def encode_session(secret: ClusterSecret, session: Session, frontier: GcHorizon) -> str:
+def encode_session(secret: ClusterSecret, session: Session, gc_horizon: GcHorizon) -> str:
     """``frontier``: the one in effect at this node, which holds the session."""
-    known, name = frontier.seen, max(frontier.name, session.frontier)
+    stable, horizon_id = gc_horizon.seen, max(gc_horizon.id, session.gc_horizon_id)
     rows = []
-    for replica, runs in session.shown.ranges.items():
-        seen = known.ranges.get(replica, ())
-        left = [run for run in runs if not holds_all(seen, (run,))]
-        if left:
-            rows.append([replica, *(number for first, last in left for number in (last, last - first))])
-    while len(body := msgpack.packb([SESSION_FORMAT, name, *rows])) > BODY_BYTES_MAX:
+    for replica, intervals in session.observed.ranges.items():
+        stable_intervals = stable.ranges.get(replica, ())
+        remaining = [interval for interval in intervals if not contains_all(stable_intervals, (interval,))]
+        if remaining:
+            rows.append([replica, *(number for first, last in remaining for number in (last, last - first))])
+    while len(body := msgpack.packb([SESSION_FORMAT, horizon_id, *rows])) > BODY_BYTES_MAX:
         rows.pop(0)
     return seal(secret, _LABEL, body)
 
@@ -97,27 +97,27 @@ def decode_session(secret: ClusterSecret, text: str) -> Session:
     format_, *fields = msgpack.unpackb(unseal(secret, _LABEL, text))
     if format_ != SESSION_FORMAT:
         raise TokenError("the session token has an unknown format version; start a new session")
-    name, *rows = fields
-    runs: dict[ReplicaId, Runs] = {}
+    horizon_id, *rows = fields
+    intervals: dict[ReplicaId, Intervals] = {}
     for replica, *numbers in rows:
         pairs = zip(numbers[::2], numbers[1::2], strict=True)
-        runs[ReplicaId(replica)] = tuple((last - length, last) for last, length in pairs)
-    return Session(NodeClock(runs), name)
+        intervals[ReplicaId(replica)] = tuple((last - length, last) for last, length in pairs)
+    return Session(NodeClock(intervals), horizon_id)
 
 
-def _folded(runs: Runs, held: Runs) -> Runs:
+def _coalesce(intervals: Intervals, applied: Intervals) -> Intervals:
     """At most ``RUNS_MAX`` of ``runs``, the older ones folded where ``held`` has all between them.
 
     A start of a replica counts on far above the last one, and no node will ever hold what lies between.
     """
-    excess = len(runs) - RUNS_MAX
+    excess = len(intervals) - INTERVALS_MAX
     if excess <= 0:
-        return runs
-    folded: list[tuple[int, int]] = []
-    for first, last in runs:
-        if excess > 0 and folded and holds_all(held, ((folded[-1][0], last),)):
-            folded[-1] = folded[-1][0], last
+        return intervals
+    coalesced: list[tuple[int, int]] = []
+    for first, last in intervals:
+        if excess > 0 and coalesced and contains_all(applied, ((coalesced[-1][0], last),)):
+            coalesced[-1] = coalesced[-1][0], last
             excess -= 1
         else:
-            folded.append((first, last))
-    return tuple(folded[-RUNS_MAX:])
+            coalesced.append((first, last))
+    return tuple(coalesced[-INTERVALS_MAX:])

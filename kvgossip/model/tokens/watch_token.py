@@ -25,7 +25,7 @@ import msgpack
 from kvgossip.errors import TokenError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.gc.horizon import FIRST, NO_FRONTIER, GcHorizon
+from kvgossip.model.gc.horizon import INITIAL_HORIZON, NO_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.checkpoints import UNKNOWN_CHECKPOINT, Checkpoints
 from kvgossip.model.tokens.envelope import seal, unseal
@@ -38,7 +38,7 @@ _LABEL = b"seen:"
 """No context begins like that (``model/tokens/causal_context.py``), so neither can stand in for the other."""
 _WRITER_BYTES_MIN = 12
 """What a writer with a random id takes in a token at least."""
-_Clocks = tuple[list[list[int]], list[list[int]] | None]
+_ClockDeltas = tuple[list[list[int]], list[list[int]] | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,25 +54,25 @@ class WatchToken:
     """When the last one of the values that were shown expires; 0 if none does."""
     after: Key | None = None
     """If this is not None, only the keys below it were shown."""
-    needed: NodeClock | None = None
+    required: NodeClock | None = None
     """Some of these writes were shown as well. A node that lacks one might show something older."""
 
 
 def encode_token(
-    secret: ClusterSecret, seen: WatchToken, frontier: GcHorizon, checkpoints: Checkpoints | None = None
+    secret: ClusterSecret, token: WatchToken, gc_horizon: GcHorizon, checkpoints: Checkpoints | None = None
 ) -> str:
     """``frontier``: the one in effect at this node. The token of a client that lacks some of it is longer.
 
     ``checkpoints``: those of this node. Without them, a token that would be too long restarts its watch.
     """
-    known, name = NodeClock(), NO_FRONTIER
-    if frontier != FIRST and seen.clock.includes(frontier.seen):
-        known, name = frontier.seen, frontier.name
-    clocks = _clocks_beyond(seen, known)
+    base, base_id = NodeClock(), NO_HORIZON
+    if gc_horizon != INITIAL_HORIZON and token.clock.includes(gc_horizon.seen):
+        base, base_id = gc_horizon.seen, gc_horizon.id
+    clocks = _clock_deltas(token, base)
     if clocks is None:
-        name, clocks = _by_checkpoint(seen, checkpoints or Checkpoints())
-    times = seen.wall_ms, seen.expires_ms
-    body: bytes = msgpack.packb([TOKEN_FORMAT, seen.scope, name, *times, seen.after, *clocks])
+        base_id, clocks = _relative_to_checkpoint(token, checkpoints or Checkpoints())
+    times = token.wall_ms, token.expires_ms
+    body: bytes = msgpack.packb([TOKEN_FORMAT, token.scope, base_id, *times, token.after, *clocks])
     return seal(secret, _LABEL, body)
 
 
@@ -83,34 +83,34 @@ def token_at(token: str, key: Key) -> str:
 
 
 def decode_token(
-    secret: ClusterSecret, text: str, find: Callable[[int], NodeClock | None]
+    secret: ClusterSecret, text: str, find_base: Callable[[int], NodeClock | None]
 ) -> WatchToken | None:
     """``find`` answers what the frontier or checkpoint with a name had seen, or None if it is unknown.
 
     Raises ``TokenError`` (the client's fault) unless this cluster gave out the token.
     """
-    text, _, last = text.partition(".")
+    text, _, last_key = text.partition(".")
     body = unseal(secret, _LABEL, text)
     format_, *fields = msgpack.unpackb(body)
     if format_ != TOKEN_FORMAT:
         raise TokenError("the token has an unknown format version; start again without a token")
-    scope, name, wall_ms, expires_ms, after, clock, needed = fields
-    if last and after is not None:
-        after = _key_of(last) + b"\0"
-    known = NodeClock() if name == NO_FRONTIER else find(name)
-    if known is None:
+    scope, base_id, wall_ms, expires_ms, after, clock, required = fields
+    if last_key and after is not None:
+        after = _decode_key(last_key) + b"\0"
+    base = NodeClock() if base_id == NO_HORIZON else find_base(base_id)
+    if base is None:
         return None
     return WatchToken(
         scope,
-        _joined(known, clock),
+        _apply_delta(base, clock),
         wall_ms,
         expires_ms,
         None if after is None else Key(after),
-        None if needed is None else _joined(known, needed),
+        None if required is None else _apply_delta(base, required),
     )
 
 
-def _key_of(text: str) -> bytes:
+def _decode_key(text: str) -> bytes:
     """Raises ``TokenError``."""
     try:
         return b64decode(text.encode("ascii"), altchars=b"-_", validate=True)
@@ -118,35 +118,43 @@ def _key_of(text: str) -> bytes:
         raise TokenError("the token was truncated or modified; send it back unchanged") from None
 
 
-def _by_checkpoint(seen: WatchToken, checkpoints: Checkpoints) -> tuple[int, _Clocks]:
+def _relative_to_checkpoint(token: WatchToken, checkpoints: Checkpoints) -> tuple[int, _ClockDeltas]:
     """The name of a checkpoint, a new one if none is recent enough, and the clocks beyond it."""
-    for name, known in checkpoints:
-        if seen.clock.includes(known) and (clocks := _clocks_beyond(seen, known)) is not None:
-            checkpoints.note_used(name)
-            return name, clocks
-    clocks = _clocks_beyond(seen, seen.clock)
+    for base_id, base in checkpoints:
+        if token.clock.includes(base) and (clocks := _clock_deltas(token, base)) is not None:
+            checkpoints.mark_used(base_id)
+            return base_id, clocks
+    clocks = _clock_deltas(token, token.clock)
     if clocks is None:  # hundreds have written while the client was between two marks
         return UNKNOWN_CHECKPOINT, ([], None)
-    return checkpoints.take(seen.clock), clocks
+    return checkpoints.add(token.clock), clocks
 
 
-def _clocks_beyond(seen: WatchToken, known: NodeClock) -> _Clocks | None:
+def _clock_deltas(token: WatchToken, base: NodeClock) -> _ClockDeltas | None:
     """What a token lists of ``seen`` besides ``known``; None if that is too long."""
-    if len(seen.clock.ranges) - len(known.ranges) > CLOCKS_BYTES_MAX // _WRITER_BYTES_MIN:
+    if len(token.clock.ranges) - len(base.ranges) > CLOCKS_BYTES_MAX // _WRITER_BYTES_MIN:
         return None
-    clocks = _beyond(seen.clock, known), None if seen.needed is None else _beyond(seen.needed, known)
+    clocks = _delta(token.clock, base), None if token.required is None else _delta(token.required, base)
     return clocks if len(msgpack.packb(clocks)) <= CLOCKS_BYTES_MAX else None
 
 
-def _beyond(clock: NodeClock, known: NodeClock) -> list[list[int]]:
+def _delta(clock: NodeClock, base: NodeClock) -> list[list[int]]:
     """The runs of ``clock`` that ``known`` does not have."""
     return [
-        [replica, *chain.from_iterable(run for run in runs if run not in known.ranges.get(replica, ()))]
-        for replica, runs in sorted(clock.ranges.items())
-        if runs != known.ranges.get(replica)
+        [
+            replica,
+            *chain.from_iterable(
+                interval for interval in intervals if interval not in base.ranges.get(replica, ())
+            ),
+        ]
+        for replica, intervals in sorted(clock.ranges.items())
+        if intervals != base.ranges.get(replica)
     ]
 
 
-def _joined(known: NodeClock, beyond: list[list[int]]) -> NodeClock:
-    runs = {ReplicaId(replica): tuple(zip(run[::2], run[1::2], strict=True)) for replica, *run in beyond}
-    return known.join(NodeClock(runs))
+def _apply_delta(base: NodeClock, delta: list[list[int]]) -> NodeClock:
+    intervals = {
+        ReplicaId(replica): tuple(zip(interval[::2], interval[1::2], strict=True))
+        for replica, *interval in delta
+    }
+    return base.join(NodeClock(intervals))

@@ -22,57 +22,57 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.protocol.swim.member_table import MemberTable
 
 
-class AgreedTime:
+class ClusterTime:
     def __init__(
         self,
         table: MemberTable,
         clock: WallClock,
         *,
-        has_met: Callable[[], bool],
+        has_found_cluster: Callable[[], bool],
         jump_ms_max: int,
-        known_ms: int,
+        initial_ms: int,
         now: Now,
     ) -> None:
         """``has_met``: False while this node looks for its cluster. ``known_ms``: a time that was agreed
         before."""
         self._table = table
         self._clock = clock
-        self._has_met = has_met
+        self._has_found_cluster = has_found_cluster
         self._jump_ms_max = jump_ms_max
-        self._last = Now(now.monotonic_ms, known_ms)
-        self._doubted: Now | None = None
+        self._last = Now(now.monotonic_ms, initial_ms)
+        self._unconfirmed_jump: Now | None = None
         """A time that has not been believed yet, and when it came up."""
 
     def read(self, now: Now) -> int | None:
         """None if a later time came up that must prove itself: ask again after a while."""
-        steady_ms = self._last.wall_ms + now.monotonic_ms - self._last.monotonic_ms
-        found_ms = self._ask(now)
-        if found_ms is None:
-            return steady_ms
-        if found_ms > steady_ms + self._jump_ms_max and not self._is_lasting(found_ms, now):
-            self._doubted = Now(now.monotonic_ms, found_ms)
+        extrapolated_ms = self._last.wall_ms + now.monotonic_ms - self._last.monotonic_ms
+        median_ms = self._median_time_ms(now)
+        if median_ms is None:
+            return extrapolated_ms
+        if median_ms > extrapolated_ms + self._jump_ms_max and not self._is_jump_confirmed(median_ms, now):
+            self._unconfirmed_jump = Now(now.monotonic_ms, median_ms)
             return None
-        self._doubted, self._last = None, Now(now.monotonic_ms, found_ms)
-        return found_ms
+        self._unconfirmed_jump, self._last = None, Now(now.monotonic_ms, median_ms)
+        return median_ms
 
     def estimate(self, now: Now) -> int:
         """This node's corrected clock. It is always available, but nothing may be removed by it."""
         return self._clock.wall_ms(now)
 
-    def _is_lasting(self, found_ms: int, now: Now) -> bool:
+    def _is_jump_confirmed(self, median_ms: int, now: Now) -> bool:
         """True if a time that came up earlier has gone on, and not jumped again. Either clock may drift."""
-        if self._doubted is None:
+        if self._unconfirmed_jump is None:
             return False
-        passed_ms = now.monotonic_ms - self._doubted.monotonic_ms
-        return found_ms <= self._doubted.wall_ms + passed_ms + passed_ms // 2 + self._jump_ms_max
+        elapsed_ms = now.monotonic_ms - self._unconfirmed_jump.monotonic_ms
+        return median_ms <= self._unconfirmed_jump.wall_ms + elapsed_ms + elapsed_ms // 2 + self._jump_ms_max
 
-    def _ask(self, now: Now) -> int | None:
+    def _median_time_ms(self, now: Now) -> int | None:
         """The time on which most members agree; None if they cannot be reached."""
         live = [peer.member.replica for peer in self._table.live()]
-        if 2 * (1 + len(live)) > 1 + len(self._table.waited_for()) and self._has_met():
+        if 2 * (1 + len(live)) > 1 + len(self._table.expected_members()) and self._has_found_cluster():
             offsets_ms = [self._clock.offsets.offset_ms(replica) for replica in live]
-            heard_ms = [now.wall_ms + offset_ms for offset_ms in offsets_ms if offset_ms is not None]
-            own_ms = min(self._clock.wall_ms(now), now.wall_ms)
-            if heard_ms or not live:
-                return sorted((own_ms, *heard_ms))[len(heard_ms) // 2]
+            peer_times_ms = [now.wall_ms + offset_ms for offset_ms in offsets_ms if offset_ms is not None]
+            local_ms = min(self._clock.wall_ms(now), now.wall_ms)
+            if peer_times_ms or not live:
+                return sorted((local_ms, *peer_times_ms))[len(peer_times_ms) // 2]
         return None

@@ -21,17 +21,17 @@ class WallClock:
     """Adds the correction that the peers' clocks vote for, which is usually 0."""
 
     def __init__(
-        self, store: Store, staging: GroupCommit, journal: EffectQueue, *, drift_ms_max: int
+        self, store: Store, group_commit: GroupCommit, effects: EffectQueue, *, drift_ms_max: int
     ) -> None:
-        self._staging = staging
-        self._journal = journal
+        self._group_commit = group_commit
+        self._effects = effects
         self._drift_ms_max = drift_ms_max
         data = store.get_meta(META_CORRECTION)
-        self._kept_ms = 0 if data is None else int.from_bytes(data, "big", signed=True)
+        self._persisted_ms = 0 if data is None else int.from_bytes(data, "big", signed=True)
         """What the disk has."""
         self._logged_ms = 0
         """What the log has."""
-        self.offsets = ClockOffsets(drift_ms_max, hint_ms=self._kept_ms)
+        self.offsets = ClockOffsets(drift_ms_max, hint_ms=self._persisted_ms)
 
     @property
     def correction_ms(self) -> int:
@@ -44,34 +44,36 @@ class WallClock:
         wall_ms = self.wall_ms(now)
         return now if wall_ms == now.wall_ms else now._replace(wall_ms=wall_ms)
 
-    def note(self, replica: ReplicaId, their_wall_ms: int, now: Now) -> None:
+    def record_peer_time(self, replica: ReplicaId, remote_wall_ms: int, now: Now) -> None:
         """``replica`` has sent its raw wall time."""
-        self.offsets.note(
-            replica, their_wall_ms=their_wall_ms, wall_ms=now.wall_ms, monotonic_ms=now.steady_ms
+        self.offsets.record_sample(
+            replica, remote_wall_ms=remote_wall_ms, wall_ms=now.wall_ms, monotonic_ms=now.steady_ms
         )
 
     def vote(self, live: Collection[ReplicaId], now: Now) -> None:
         """Correct the clock by the times that the ``live`` peers sent, and log it if that is news."""
         self.offsets.vote(live, wall_ms=now.wall_ms, monotonic_ms=now.steady_ms)
-        if self._is_news(self.offsets.next_hint_ms, self._kept_ms):
-            self._kept_ms = self.offsets.next_hint_ms
+        if self._is_significant_change(self.offsets.next_hint_ms, self._persisted_ms):
+            self._persisted_ms = self.offsets.next_hint_ms
             self.stage()
-        correction_ms, heard = self.correction_ms, self.offsets.voice_count - 1
-        if not self._is_news(correction_ms, self._logged_ms) or (correction_ms and not heard):
+        correction_ms, peer_count = self.correction_ms, self.offsets.voter_count - 1
+        if not self._is_significant_change(correction_ms, self._logged_ms) or (
+            correction_ms and not peer_count
+        ):
             return  # of a clock that has just jumped, others first have to say what is right
         self._logged_ms = correction_ms
         if correction_ms:
-            self._journal.log("clock-wrong", correction_ms=correction_ms, heard=heard)
+            self._effects.log("clock-wrong", correction_ms=correction_ms, heard=peer_count)
         else:
-            self._journal.log("clock-right", heard=heard)
+            self._effects.log("clock-right", heard=peer_count)
 
     def stage(self) -> None:
         """Write the hint for the next start."""
-        data = self._kept_ms.to_bytes(8, "big", signed=True) if self._kept_ms else None
-        self._staging.stage_meta(META_CORRECTION, data)
+        data = self._persisted_ms.to_bytes(8, "big", signed=True) if self._persisted_ms else None
+        self._group_commit.stage_meta(META_CORRECTION, data)
 
     def check_invariants(self) -> None:
         self.offsets.check_invariants()
 
-    def _is_news(self, new_ms: int, old_ms: int) -> bool:
+    def _is_significant_change(self, new_ms: int, old_ms: int) -> bool:
         return bool(new_ms) != bool(old_ms) or abs(new_ms - old_ms) > self._drift_ms_max

@@ -21,17 +21,17 @@ from collections import Counter
 from hashlib import blake2b
 
 from kvgossip.model.crdt.counter import CounterEntry
-from kvgossip.model.crdt.counter_shards import Part
+from kvgossip.model.crdt.counter_shards import CounterShard
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.group_commit import GroupCommit
 
 META_RESETS = "resets/"
 BUCKETS = 1_024
-BUCKET_READINGS = 16
+RESETS_PER_BUCKET = 16
 
-_NAME_BYTES = 16
-_READING = struct.Struct(f">{_NAME_BYTES}sQQq")
+_KEY_HASH_BYTES = 16
+_RESET_POINT = struct.Struct(f">{_KEY_HASH_BYTES}sQQq")
 """Hash of the key, writer, counter of the last add that was deleted, and the total as of that add."""
 _Bucket = dict[tuple[bytes, int], tuple[int, int]]
 """Oldest first."""
@@ -40,60 +40,69 @@ _Bucket = dict[tuple[bytes, int], tuple[int, int]]
 class CounterResets:
     """The reset records of one node. A bucket is read from the store when it is first needed."""
 
-    def __init__(self, staging: GroupCommit) -> None:
-        self._staging = staging
+    def __init__(self, group_commit: GroupCommit) -> None:
+        self._group_commit = group_commit
         self._buckets: dict[int, _Bucket] = {}
 
-    def note(self, key: Key, collected: Entry) -> None:
+    def record(self, key: Key, collected: Entry) -> None:
         """Keep the readings of a row, in the batch that removes it.
 
         If that batch is discarded, the readings in memory are still true, and the next removal stages them.
         """
         if not isinstance(collected, CounterEntry):
             return
-        name = _name_of(key)
-        for part in collected.parts:
-            if not part.is_dead and not part.reset_total:
+        key_hash = _hash_key(key)
+        for shard in collected.shards:
+            if not shard.is_reset and not shard.reset_total:
                 continue  # it has expired, and nothing of it was deleted
-            index = _index_of(name, part.writer)
-            bucket, reading = self._bucket(index), (part.reset, part.reset_total)
-            bucket[name, part.writer] = max(bucket.pop((name, part.writer), reading), reading)
-            if len(bucket) > BUCKET_READINGS:
+            index = _bucket_index(key_hash, shard.writer)
+            bucket, reset_point = self._bucket(index), (shard.reset, shard.reset_total)
+            bucket[key_hash, shard.writer] = max(
+                bucket.pop((key_hash, shard.writer), reset_point), reset_point
+            )
+            if len(bucket) > RESETS_PER_BUCKET:
                 counts = Counter(writer for _, writer in bucket)
-                del bucket[max(bucket, key=lambda place: counts[place[1]])]
-            record = b"".join(_READING.pack(*place, *kept) for place, kept in bucket.items())
-            self._staging.stage_meta(f"{META_RESETS}{index}", record)
+                del bucket[max(bucket, key=lambda shard_id: counts[shard_id[1]])]
+            record = b"".join(_RESET_POINT.pack(*shard_id, *point) for shard_id, point in bucket.items())
+            self._group_commit.stage_meta(f"{META_RESETS}{index}", record)
 
-    def applied(self, key: Key, entry: CounterEntry, held: Entry | None) -> CounterEntry:
+    def apply(self, key: Key, entry: CounterEntry, stored: Entry | None) -> CounterEntry:
         """A peer's entry without the sums that were deleted here; the same object if it has none.
 
         ``held`` is the row here. The parts in it have been corrected already.
         """
-        known = {part.writer for part in held.parts} if isinstance(held, CounterEntry) else set()
-        parts = tuple(part if part.writer in known else self._corrected(key, part) for part in entry.parts)
-        return entry if parts == entry.parts else CounterEntry(entry.plain, parts, entry.end)
+        stored_writers = (
+            {shard.writer for shard in stored.shards} if isinstance(stored, CounterEntry) else set()
+        )
+        shards = tuple(
+            shard if shard.writer in stored_writers else self._apply_to_shard(key, shard)
+            for shard in entry.shards
+        )
+        return entry if shards == entry.shards else CounterEntry(entry.register, shards, entry.expiry)
 
-    def _corrected(self, key: Key, part: Part) -> Part:
-        name = _name_of(key)
-        reset, total = self._bucket(_index_of(name, part.writer)).get((name, part.writer), (0, 0))
-        if part.reset < reset and part.last <= reset:
-            return part._replace(last=reset, total=total, reset=reset, reset_total=total)
-        return part._replace(reset=reset, reset_total=total) if part.reset < reset < part.last else part
+    def _apply_to_shard(self, key: Key, shard: CounterShard) -> CounterShard:
+        key_hash = _hash_key(key)
+        reset, total = self._bucket(_bucket_index(key_hash, shard.writer)).get(
+            (key_hash, shard.writer), (0, 0)
+        )
+        if shard.reset < reset and shard.last <= reset:
+            return shard._replace(last=reset, total=total, reset=reset, reset_total=total)
+        return shard._replace(reset=reset, reset_total=total) if shard.reset < reset < shard.last else shard
 
     def _bucket(self, index: int) -> _Bucket:
         bucket = self._buckets.get(index)
         if bucket is None:
-            record = self._staging.find_meta(f"{META_RESETS}{index}") or b""
-            readings = () if len(record) % _READING.size else _READING.iter_unpack(record)
-            bucket = {(name, writer): (reset, total) for name, writer, reset, total in readings}
+            record = self._group_commit.find_meta(f"{META_RESETS}{index}") or b""
+            reset_points = () if len(record) % _RESET_POINT.size else _RESET_POINT.iter_unpack(record)
+            bucket = {(key_hash, writer): (reset, total) for key_hash, writer, reset, total in reset_points}
             self._buckets[index] = bucket
         return bucket
 
 
-def _name_of(key: Key) -> bytes:
+def _hash_key(key: Key) -> bytes:
     """Independent of the digest seed, which changes when two clusters are joined."""
-    return blake2b(key, digest_size=_NAME_BYTES).digest()
+    return blake2b(key, digest_size=_KEY_HASH_BYTES).digest()
 
 
-def _index_of(name: bytes, writer: int) -> int:
-    return (int.from_bytes(name[:8], "big") ^ writer) % BUCKETS
+def _bucket_index(key_hash: bytes, writer: int) -> int:
+    return (int.from_bytes(key_hash[:8], "big") ^ writer) % BUCKETS

@@ -17,52 +17,52 @@ old clock would speak for the lost ones, and this node would take them for delet
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.gc.horizon import FIRST, GcHorizon
+from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import Store
 
-META_FRONTIER = "frontier"
-META_HEARD = "frontier-heard"
-META_JUDGED = "judged"
+META_GC_HORIZON = "frontier"
+META_LATEST_GC_HORIZON = "frontier-heard"
+META_DROPPING_STALE_ROWS = "judged"
 """There while this node is judged."""
 
 
 class GcHorizonState:
     """What this node may forget. ``effective`` and ``heard`` are the same unless it is behind."""
 
-    def __init__(self, store: Store, staging: GroupCommit, *, lost_rows: bool) -> None:
+    def __init__(self, store: Store, group_commit: GroupCommit, *, lost_rows: bool) -> None:
         """``lost_rows``: the store may lack some that it held.
 
         Raises ``EncodingError`` for a garbled record.
         """
-        self._staging = staging
-        kept = _read(store, META_FRONTIER)
-        self.effective = kept or FIRST
-        self.heard = _read(store, META_HEARD) or self.effective
-        if self.heard.name <= self.effective.name:
-            self.heard = self.effective
-        self._was_judged = store.get_meta(META_JUDGED) is not None
-        self._begins_anew = lost_rows
+        self._group_commit = group_commit
+        stored = _read_horizon(store, META_GC_HORIZON)
+        self.effective = stored or INITIAL_HORIZON
+        self.latest = _read_horizon(store, META_LATEST_GC_HORIZON) or self.effective
+        if self.latest.id <= self.effective.id:
+            self.latest = self.effective
+        self._has_dropped_stale_rows = store.get_meta(META_DROPPING_STALE_ROWS) is not None
+        self._is_reset_pending = lost_rows
         """True until it is durable that this node may forget nothing before it has seen everything again."""
         if lost_rows:
-            self.effective = self.heard if self.heard == FIRST else FIRST
-            staging.begin_clock_anew()
-        staging.stamps.note_forgotten(self.heard.until)
-        if kept is None and store.tree.root.row_count:
-            staging.dues.begin()  # release 0.1.0 has left rows without
-        if lost_rows or kept is None:
+            self.effective = self.latest if self.latest == INITIAL_HORIZON else INITIAL_HORIZON
+            group_commit.reset_node_clock()
+        group_commit.hlc.set_gc_floor(self.latest.until)
+        if stored is None and store.tree.root.row_count:
+            group_commit.gc_index.start_rebuild()  # release 0.1.0 has left rows without
+        if lost_rows or stored is None:
             self.stage()
 
     # -- queries
 
     @property
-    def name(self) -> int:
+    def effective_id(self) -> int:
         """Names the frontier in effect. Nodes with the same one have forgotten the same."""
-        return self.effective.name
+        return self.effective.id
 
     @property
     def number(self) -> int:
-        return self.heard.number
+        return self.latest.number
 
     @property
     def until(self) -> Stamp:
@@ -71,77 +71,79 @@ class GcHorizonState:
     @property
     def is_behind(self) -> bool:
         """True if others have forgotten what this node may still hold."""
-        return self.heard is not self.effective
+        return self.latest is not self.effective
 
     @property
-    def heard_name(self) -> int:
-        return self.heard.name
+    def latest_id(self) -> int:
+        return self.latest.id
 
     @property
-    def is_judged(self) -> bool:
+    def is_dropping_stale_rows(self) -> bool:
         """True while others have removed a part of what they had deleted and forgotten, and maybe not all."""
-        return self._was_judged and self.is_behind
+        return self._has_dropped_stale_rows and self.is_behind
 
-    def retires(self, entry: Entry) -> bool:
+    def can_collect(self, entry: Entry) -> bool:
         """True if ``entry`` is a tombstone that nobody needs any more."""
-        return self.effective.retires(entry)
+        return self.effective.can_collect(entry)
 
     # -- inputs
 
-    def hear(self, frontier: GcHorizon) -> None:
+    def observe(self, gc_horizon: GcHorizon) -> None:
         """A frontier is in effect somewhere, or was agreed on."""
-        if frontier.name > self.heard.name:
-            self.heard = frontier
-            self._staging.stage_meta(META_HEARD, frontier.encode())
-            self._staging.stamps.note_forgotten(frontier.until)
-            self._staging.stamps.raise_to(frontier.until)
-            self._look()
+        if gc_horizon.id > self.latest.id:
+            self.latest = gc_horizon
+            self._group_commit.stage_meta(META_LATEST_GC_HORIZON, gc_horizon.encode())
+            self._group_commit.hlc.set_gc_floor(gc_horizon.until)
+            self._group_commit.hlc.raise_to(gc_horizon.until)
+            self._adopt_if_covered()
 
-    def handle_verdict(self) -> None:
+    def handle_stale_row(self) -> None:
         """A peer has found something dead that this node holds."""
-        if self.is_behind and not self._was_judged:
-            self._was_judged = True
-            self._stage_judged()
+        if self.is_behind and not self._has_dropped_stale_rows:
+            self._has_dropped_stale_rows = True
+            self._stage_stale_rows_flag()
 
     def handle_committed(self) -> None:
         """The committed clock may have grown."""
-        self._begins_anew = False
+        self._is_reset_pending = False
         if self.is_behind:
-            self._look()
+            self._adopt_if_covered()
 
-    def _look(self) -> None:
+    def _adopt_if_covered(self) -> None:
         """Take over the frontier that was heard of, if this node has seen enough."""
-        heard = self.heard
-        if heard is self.effective or not self._staging.committed_clock.includes(heard.seen):
+        latest = self.latest
+        if latest is self.effective or not self._group_commit.committed_clock.includes(latest.seen):
             return
-        self.effective = heard
-        self._staging.stage_meta(META_FRONTIER, heard.encode())
-        if self._was_judged:
-            self._was_judged = False
-            self._stage_judged()
+        self.effective = latest
+        self._group_commit.stage_meta(META_GC_HORIZON, latest.encode())
+        if self._has_dropped_stale_rows:
+            self._has_dropped_stale_rows = False
+            self._stage_stale_rows_flag()
 
     def stage(self) -> None:
         """Write the records again, after a commit that failed."""
-        self._staging.stage_meta(META_FRONTIER, self.effective.encode())
-        self._staging.stage_meta(META_HEARD, self.heard.encode())
-        self._stage_judged()
-        if self._begins_anew:
-            self._staging.dues.begin()
+        self._group_commit.stage_meta(META_GC_HORIZON, self.effective.encode())
+        self._group_commit.stage_meta(META_LATEST_GC_HORIZON, self.latest.encode())
+        self._stage_stale_rows_flag()
+        if self._is_reset_pending:
+            self._group_commit.gc_index.start_rebuild()
         else:
-            self._staging.dues.stage()
+            self._group_commit.gc_index.stage()
 
     def check_invariants(self) -> None:
-        effective, heard = self.effective, self.heard
-        has_seen = self._staging.committed_clock.includes(effective.seen)
+        effective, latest = self.effective, self.latest
+        has_seen = self._group_commit.committed_clock.includes(effective.seen)
         assert has_seen, "a frontier is in effect that this node has not seen all of"
-        assert heard.name >= effective.name, "a node cannot be behind an earlier frontier"
-        assert self.is_behind or not self._was_judged, "only a node that is behind is judged"
+        assert latest.id >= effective.id, "a node cannot be behind an earlier frontier"
+        assert self.is_behind or not self._has_dropped_stale_rows, "only a node that is behind is judged"
 
-    def _stage_judged(self) -> None:
-        self._staging.stage_meta(META_JUDGED, b"\1" if self._was_judged else None)
+    def _stage_stale_rows_flag(self) -> None:
+        self._group_commit.stage_meta(
+            META_DROPPING_STALE_ROWS, b"\1" if self._has_dropped_stale_rows else None
+        )
 
 
-def _read(store: Store, name: str) -> GcHorizon | None:
+def _read_horizon(store: Store, name: str) -> GcHorizon | None:
     data = store.get_meta(name)
     if data is None:
         return None

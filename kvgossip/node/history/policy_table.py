@@ -18,12 +18,12 @@ from kvgossip.model.history.policy import (
     policy_key,
     purge_key,
 )
-from kvgossip.model.history.record import records_of, version_of
+from kvgossip.model.history.record import record_bounds, version_of
 from kvgossip.model.ids import Key, Kind
 from kvgossip.node.history.record_rows import RecordRows, as_register
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import Refusal, Refused, Unneeded, Written
+from kvgossip.node.interface.results import NoChange, Rejected, RejectReason, Written
 from kvgossip.node.write_path.group_commit import SCAN_BYTES, GroupCommit, PendingBatch
 from kvgossip.node.write_path.operations import Purge, SetPolicy
 from kvgossip.store.interface import Store
@@ -32,40 +32,44 @@ _POLICY = int(Kind.POLICY)
 
 
 class PolicyTable:
-    def __init__(self, store: Store, staging: GroupCommit, journal: EffectQueue) -> None:
+    def __init__(self, store: Store, group_commit: GroupCommit, effects: EffectQueue) -> None:
         self._store = store
-        self._staging = staging
-        self._rows = RecordRows(staging)
-        self._journal = journal
+        self._group_commit = group_commit
+        self._rows = RecordRows(group_commit)
+        self._effects = effects
         self.policies = Policies()
         try:
-            rows = staging.scan(*POLICY_ROWS) if staging.has_history else ()
+            rows = group_commit.scan(*POLICY_ROWS) if group_commit.has_history else ()
             self._update({key: decode_entry(key, data) for key, data in rows})
         except (CorruptRowError, EncodingError) as error:  # they apply again once they are repaired
-            journal.log_corrupt_row(CorruptRowError(str(error)))
+            effects.log_corrupt_row(CorruptRowError(str(error)))
 
-    def handle_committed(self, staged: PendingBatch) -> None:
-        if self._staging.has_history:
-            self._update({key: row.entry for key, row in staged.rows.items() if key[0] == _POLICY})
+    def handle_committed(self, committed: PendingBatch) -> None:
+        if self._group_commit.has_history:
+            self._update({key: row.entry for key, row in committed.rows.items() if key[0] == _POLICY})
 
-    def stage_change(self, change: SetPolicy | Purge, now: Now) -> Written | Unneeded | Refused:
+    def stage_change(self, change: SetPolicy | Purge, now: Now) -> Written | NoChange | Rejected:
         """Raises ``CorruptRowError``."""
         if isinstance(change, Purge):
             row = self._rows.find(purge_key(change.key))
             entry = self._rows.put(row, Value(b""), now, above=self._newest_stamp(change.key))
         else:
-            row, body = self._rows.find(policy_key(change.key)), self._body_of(change, now)
+            row, body = self._rows.find(policy_key(change.key)), self._encode_change(change, now)
             if body is None and row.value is None:
-                return Unneeded()
+                return NoChange()
             entry = self._rows.put(row, None if body is None else Value(body), now)
         if entry is None:
-            return Refused(Refusal.STAMPS_EXHAUSTED, "the key has the highest possible timestamp (year 3000)")
+            return Rejected(
+                RejectReason.STAMPS_EXHAUSTED, "the key has the highest possible timestamp (year 3000)"
+            )
         return Written(entry.dot, entry.stamp, "", created=row.value is None, context=None)
 
     def check_invariants(self) -> None:
-        assert self._staging.has_history or not self.policies.by_prefix, "an older release could open these"
+        assert self._group_commit.has_history or not self.policies.by_prefix, (
+            "an older release could open these"
+        )
 
-    def _body_of(self, change: SetPolicy, now: Now) -> bytes | None:
+    def _encode_change(self, change: SetPolicy, now: Now) -> bytes | None:
         """None if the row is to be deleted. Switching history off within a shorter prefix needs a row."""
         if not change.keep_ms:
             is_covered = self.policies.find(Key(change.key[:-1])) is not None
@@ -73,25 +77,27 @@ class PolicyTable:
         old = self.policies.find(change.key)
         if old is None:
             return encode_policy(change.keep_ms, change.versions_max, now.wall_ms)
-        extended_ms, shorter_ms, keep_ms = old.extended_ms, old.shorter_ms, old.retention.keep_ms
+        extended_ms, shorter_ms, keep_ms = old.extended_ms, old.previous_keep_ms, old.retention.keep_ms
         if change.keep_ms > keep_ms:
             extended_ms, shorter_ms = now.wall_ms, min(shorter_ms or keep_ms, keep_ms)
         return encode_policy(change.keep_ms, change.versions_max, old.since_ms, extended_ms, shorter_ms)
 
     def _newest_stamp(self, key: Key) -> Stamp:
         """The latest timestamp of a key and its records, which a fast clock may have put in the future."""
-        data = self._staging.find(key)
-        rows = self._store.scan(*records_of(key), rows_max=1, bytes_max=SCAN_BYTES, reverse=True)
-        held = STAMP_ZERO if data is None else decode_entry(key, data).last_stamp
-        return max([held, *(version_of(row.key)[0].stamp for row in rows)])
+        data = self._group_commit.find(key)
+        rows = self._store.scan(*record_bounds(key), rows_max=1, bytes_max=SCAN_BYTES, reverse=True)
+        stored = STAMP_ZERO if data is None else decode_entry(key, data).last_stamp
+        return max([stored, *(version_of(row.key)[0].stamp for row in rows)])
 
     def _update(self, rows: Mapping[Key, Entry | None]) -> None:
         if not rows:
             return
-        policies = [one for prefix, one in self.policies.by_prefix.items() if policy_key(prefix) not in rows]
+        policies = [
+            policy for prefix, policy in self.policies.by_prefix.items() if policy_key(prefix) not in rows
+        ]
         for key, entry in rows.items():
             try:
                 policies += filter(None, [] if entry is None else [decode_policy(key, as_register(entry))])
             except EncodingError as error:
-                self._journal.log_corrupt_row(CorruptRowError(str(error)))
+                self._effects.log_corrupt_row(CorruptRowError(str(error)))
         self.policies = Policies(policies)

@@ -22,8 +22,8 @@ from kvgossip.model.history.record import (
     Source,
     VersionId,
     decode_record,
+    record_bounds,
     record_key,
-    records_of,
     version_of,
 )
 from kvgossip.model.ids import Key, Kind, ReplicaId
@@ -36,7 +36,7 @@ INLINE_BYTES_MAX = 4 << 10
 _NO_RETENTION = Retention(0, VERSIONS_MAX, Dot(ReplicaId(0), 0))
 
 
-class State(Enum):
+class VersionState(Enum):
     CURRENT = "current"
     REPLACED = "replaced"
     LOST = "lost"
@@ -50,7 +50,7 @@ class Version(NamedTuple):
 
     record: Record
     size: int
-    state: State
+    state: VersionState
     lost_to: Dot | None = None
 
 
@@ -69,9 +69,11 @@ class HistoryReader:
         self._wall_ms = wall_ms
         self._versions_max = 0 if policy is None else policy.retention.versions_max
         self._purged_before = purged_before(rows, key)
-        self._siblings = {one.id for one in writes_in(self.view.entry, _NO_RETENTION) if key[0] == Kind.MV}
+        self._siblings = {
+            write.id for write in writes_in(self.view.entry, _NO_RETENTION) if key[0] == Kind.MV
+        }
         """These are current, however old they are."""
-        self._start, self._end = records_of(key)
+        self._start, self._end = record_bounds(key)
         self._records: dict[VersionId, Record] = {}
         self._sizes: dict[VersionId, int] = {}
 
@@ -103,26 +105,26 @@ class HistoryReader:
             if record.id not in self._records and (record.value is not None or self.has_records):
                 self._add(record)
         records = [self._records[version] for version in sorted(self._records, reverse=True)]
-        held = {record.id for record in current[-1 if snapshot else 0 :]}
+        current_ids = {record.id for record in current[-1 if snapshot else 0 :]}
         replaced = {parent.id for record in records for parent in record.parents}
         versions = []
         for record in records:
             winner = lost_to.get(record.id)
             if winner is not None:
                 state = _state_of_loser(record, self._records[winner])
-                lost = winner.dot if state is State.LOST else None
+                lost = winner.dot if state is VersionState.LOST else None
                 versions.append(Version(record, self._sizes[record.id], state, lost))
                 continue
-            state = State.REPLACED
-            if record.id in held or (record is records[0] and _is_awaited(record, entry)):
-                state = State.CURRENT
+            state = VersionState.REPLACED
+            if record.id in current_ids or (record is records[0] and _is_newer_than_entry(record, entry)):
+                state = VersionState.CURRENT
             elif record.id not in replaced and self.key[0] == Kind.KV:
-                state = State.UNKNOWN if record.source is Source.WRITE else State.REPLACED
+                state = VersionState.UNKNOWN if record.source is Source.WRITE else VersionState.REPLACED
             versions.append(Version(record, self._sizes[record.id], state))
         return versions
 
     def _add(self, record: Record) -> None:
-        if record.written < self._purged_before:
+        if record.value_stamp < self._purged_before:
             record = record.purged()
         value = record.value
         self._sizes[record.id] = 0 if value is None else len(value.body)
@@ -139,7 +141,7 @@ def purged_before(rows: RowSource, key: Key) -> Stamp:
 def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Value | None:
     """The whole value of a version that a reader has returned. None if it has none, or no longer."""
     record = version.record
-    if record.value is None or record.is_purged or record.written < purged_before(rows, key):
+    if record.value is None or record.is_purged or record.value_stamp < purged_before(rows, key):
         return None
     if version.size <= INLINE_BYTES_MAX:
         return record.value
@@ -149,24 +151,28 @@ def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Val
     if stored is not None:
         candidates = [decode_record(row_key, stored.body)]
     else:
-        held = rows.get(key)
+        current = rows.get(key)
         candidates = [
-            *writes_in(held, _NO_RETENTION),
-            *filter(None, [snapshot_of(held, wall_ms, _NO_RETENTION)]),
+            *writes_in(current, _NO_RETENTION),
+            *filter(None, [snapshot_of(current, wall_ms, _NO_RETENTION)]),
         ]
-    bodies = [one.value.body for one in candidates if one.id == record.id and one.value and not one.is_purged]
+    bodies = [
+        candidate.value.body
+        for candidate in candidates
+        if candidate.id == record.id and candidate.value and not candidate.is_purged
+    ]
     return record.value._replace(body=bodies[0]) if bodies else None
 
 
-def _is_awaited(newest: Record, entry: Entry | None) -> bool:
+def _is_newer_than_entry(newest: Record, entry: Entry | None) -> bool:
     """True if the key has nothing later: the write is on its way, or it has gone with its tombstone."""
     return entry is None or newest.id.stamp > entry.last_stamp
 
 
-def _state_of_loser(loser: Record, winner: Record) -> State:
+def _state_of_loser(loser: Record, winner: Record) -> VersionState:
     """A write loses nothing to one of the same bytes, and after a purge nobody can tell."""
     if loser.value is None or winner.value is None:
-        return State.REPLACED if loser.value is winner.value else State.LOST
+        return VersionState.REPLACED if loser.value is winner.value else VersionState.LOST
     if loser.is_purged or winner.is_purged:
-        return State.UNKNOWN
-    return State.REPLACED if loser.value.body == winner.value.body else State.LOST
+        return VersionState.UNKNOWN
+    return VersionState.REPLACED if loser.value.body == winner.value.body else VersionState.LOST

@@ -14,10 +14,10 @@ from kvgossip.model.history.policy import purge_key
 from kvgossip.model.history.record import Record, encode_record
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.write_path.group_commit import NOTHING_AHEAD, Ahead, GroupCommit
+from kvgossip.node.write_path.group_commit import NO_PREFETCH, GroupCommit, PrefetchedRows
 
 
-class HeldRow(NamedTuple):
+class HistoryRow(NamedTuple):
     """A row as the staged state has it. ``entry`` is None if there is none."""
 
     key: Key
@@ -32,13 +32,15 @@ class HeldRow(NamedTuple):
 class RecordRows:
     """Every change is a write of this node with a dot of its own, so it replicates like a client's write."""
 
-    def __init__(self, staging: GroupCommit) -> None:
-        self._staging = staging
+    def __init__(self, group_commit: GroupCommit) -> None:
+        self._group_commit = group_commit
 
-    def find(self, key: Key, ahead: Ahead = NOTHING_AHEAD) -> HeldRow:
+    def find(self, key: Key, prefetched: PrefetchedRows = NO_PREFETCH) -> HistoryRow:
         """Raises ``CorruptRowError`` or ``EncodingError``."""
-        data = self._staging.find(key, ahead)
-        return HeldRow(key) if data is None else HeldRow(key, as_register(decode_entry(key, data)), data)
+        data = self._group_commit.find(key, prefetched)
+        return (
+            HistoryRow(key) if data is None else HistoryRow(key, as_register(decode_entry(key, data)), data)
+        )
 
     def purged_before(self, key: Key) -> Stamp:
         """The versions of ``key`` before this timestamp were purged."""
@@ -46,43 +48,45 @@ class RecordRows:
         return STAMP_ZERO if marker is None else marker.stamp
 
     def put(
-        self, row: HeldRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
+        self, row: HistoryRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
     ) -> LwwRegister | None:
         """Replace a row, or with None delete it. Returns None if the row has no later timestamp left."""
         stamp = self._next_stamp(row, now, above)
-        return self._stage(row, LwwRegister(self._staging.writer.next_dot(), stamp, value), now)
+        return self._stage(row, LwwRegister(self._group_commit.writer.next_dot(), stamp, value), now)
 
-    def put_record(self, row: HeldRow, record: Record, expires_ms: int, now: Now) -> None:
+    def put_record(self, row: HistoryRow, record: Record, expires_ms: int, now: Now) -> None:
         self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
 
-    def expire_at(self, row: HeldRow, expires_ms: int, now: Now) -> None:
+    def expire_at(self, row: HistoryRow, expires_ms: int, now: Now) -> None:
         """This is a touch, so it never undoes a concurrent purge or trim of the record."""
         assert row.entry is not None
-        dot, stamp = self._staging.writer.next_dot(), self._next_stamp(row, now, STAMP_ZERO)
-        self._stage(row, row.entry.touched(dot, stamp, min(expires_ms, STAMP_MS_MAX)), now)
+        dot, stamp = self._group_commit.writer.next_dot(), self._next_stamp(row, now, STAMP_ZERO)
+        self._stage(row, row.entry.with_touch(dot, stamp, min(expires_ms, STAMP_MS_MAX)), now)
 
-    def _next_stamp(self, row: HeldRow, now: Now, above: Stamp) -> Stamp:
-        return self._staging.stamps.next(now, above=max(above, row.entry.last_stamp) if row.entry else above)
+    def _next_stamp(self, row: HistoryRow, now: Now, above: Stamp) -> Stamp:
+        return self._group_commit.hlc.next(
+            now, above=max(above, row.entry.last_stamp) if row.entry else above
+        )
 
-    def _stage(self, row: HeldRow, entry: LwwRegister, now: Now) -> LwwRegister | None:
-        staging, stamp, mark = self._staging, entry.last_stamp, None
+    def _stage(self, row: HistoryRow, entry: LwwRegister, now: Now) -> LwwRegister | None:
+        group_commit, stamp, summary = self._group_commit, entry.last_stamp, None
         if stamp > STAMP_MAX:
             return None
         if row.entry is not None:
-            mark = staging.mark_of(row.key, row.entry, staging.digest_of(row.key, row.data))
-        staging.stage_own_dot(entry.dots()[-1])
-        staging.stage_entry(
+            summary = group_commit.summary_of(row.key, row.entry, group_commit.digest_of(row.key, row.data))
+        group_commit.stage_own_dot(entry.dots()[-1])
+        group_commit.stage_entry(
             row.key,
             entry,
             encode_kv(entry),
-            replaced=mark,
+            replaced=summary,
             source=None,
-            becomes_hot=True,
+            should_gossip=True,
             old_size=len(row.data),
         )
-        staging.stamps.use(stamp, now)
-        staging.note_history()
-        staging.writer.history_count += 1
+        group_commit.hlc.use(stamp, now)
+        group_commit.mark_history()
+        group_commit.writer.history_count += 1
         return entry
 
 

@@ -17,7 +17,7 @@ from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.history.entry_versions import ended_ms, snapshot_of, writes_in
+from kvgossip.model.history.entry_versions import snapshot_of, value_ends_ms, writes_in
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import (
     Parent,
@@ -25,80 +25,89 @@ from kvgossip.model.history.record import (
     Source,
     VersionId,
     depth_of,
+    record_bounds,
     record_key,
-    records_of,
     version_of,
 )
 from kvgossip.model.ids import Key, Kind
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.history.policy_table import PolicyTable
-from kvgossip.node.history.record_rows import HeldRow, RecordRows
+from kvgossip.node.history.record_rows import HistoryRow, RecordRows
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import Refused, Unneeded, Written
-from kvgossip.node.write_path.group_commit import SCAN_BYTES, Ahead, GroupCommit
+from kvgossip.node.interface.results import NoChange, Rejected, Written
+from kvgossip.node.write_path.group_commit import SCAN_BYTES, GroupCommit, PrefetchedRows
 from kvgossip.node.write_path.operations import Write
 from kvgossip.node.write_path.register_writes import stage_write
 from kvgossip.store.interface import Store
 
-TRIM_PARTS = 4
+TRIM_BATCH_DIVISOR = 4
 """Old versions are removed in batches, so a key stores up to a quarter more than its limit."""
 PARENT_SCAN_ROWS = (1, 8, 64)
 """The steps in which a write looks for the record of a garbage-collected parent."""
 
 
-class Recorder:
+class HistoryRecorder:
     def __init__(
         self,
         store: Store,
-        staging: GroupCommit,
-        frontiers: GcHorizonState,
+        group_commit: GroupCommit,
+        horizon_state: GcHorizonState,
         table: PolicyTable,
-        journal: EffectQueue,
+        effects: EffectQueue,
         *,
         node: str,
         request_cleanup: Callable[[Key], None],
     ) -> None:
         self._store = store
-        self._staging = staging
-        self._rows = RecordRows(staging)
-        self._frontiers = frontiers
+        self._group_commit = group_commit
+        self._rows = RecordRows(group_commit)
+        self._horizon_state = horizon_state
         self._table = table
-        self._journal = journal
+        self._effects = effects
         self._node = node
         self._request_cleanup = request_cleanup
 
-    def stage_write(self, write: Write, now: Now, ahead: Ahead) -> Written | Unneeded | Refused:
+    def stage_write(
+        self, write: Write, now: Now, prefetched: PrefetchedRows
+    ) -> Written | NoChange | Rejected:
         """Stage a write, and its record if a policy covers the key. Raises ``CorruptRowError``."""
-        staging, policy = self._staging, self._table.policies.find(write.key)
-        replaced, issued_count = staging.find(write.key, ahead), staging.writer.issued_count
-        is_being_collected = replaced is None and staging.has_staged(write.key)
-        outcome = stage_write(staging, write, now, staging.seed, ahead)
-        if policy is None or not isinstance(outcome, Written) or staging.writer.issued_count == issued_count:
+        group_commit, policy = self._group_commit, self._table.policies.find(write.key)
+        replaced, issued_count = group_commit.find(write.key, prefetched), group_commit.writer.issued_count
+        is_being_collected = replaced is None and group_commit.has_staged(write.key)
+        outcome = stage_write(group_commit, write, now, group_commit.digest_seed, prefetched)
+        if (
+            policy is None
+            or not isinstance(outcome, Written)
+            or group_commit.writer.issued_count == issued_count
+        ):
             return outcome
-        why = "the disk is full"
-        if write.value is not None or staging.why_full is None:
+        reason = "the disk is full"
+        if write.value is not None or group_commit.disk_full_reason is None:
             version = VersionId(outcome.stamp, outcome.dot)
             record = Record(version, Source.WRITE, write.value, policy.retention, self._node, write.account)
             try:
                 self._record(write.key, record, replaced, policy, now, is_being_collected=is_being_collected)
                 return outcome
             except (CorruptRowError, EncodingError) as error:
-                why = str(error)
-        self._journal.count("history_unrecorded")
-        self._journal.log("write-unrecorded", key=repr(write.key[1:81]), account=write.account, reason=why)
+                reason = str(error)
+        self._effects.count("history_unrecorded")
+        self._effects.log("write-unrecorded", key=repr(write.key[1:81]), account=write.account, reason=reason)
         return outcome._replace(is_unrecorded=True)
 
-    def note_collected(self, key: Key, entry: Entry, now: Now) -> None:
+    def on_collected(self, key: Key, entry: Entry, now: Now) -> None:
         """The row of a key is being garbage-collected. Raises ``CorruptRowError``."""
         policy = self._table.policies.find(key) if key[0] == Kind.KV else None
-        if policy is None or self._staging.why_full is not None:
+        if policy is None or self._group_commit.disk_full_reason is not None:
             return
-        for late in writes_in(entry, policy.retention):
-            expires_ms = ended_ms(late) + policy.retention.keep_ms
-            rows = [self._rows.find(record_key(key, late.id, one)) for one in (Source.WRITE, Source.LATE)]
+        for backfill in writes_in(entry, policy.retention):
+            expires_ms = value_ends_ms(backfill) + policy.retention.keep_ms
+            rows = [
+                self._rows.find(record_key(key, backfill.id, source))
+                for source in (Source.WRITE, Source.LATE)
+            ]
             if expires_ms > now.wall_ms and all(row.entry is None for row in rows):
-                self._rows.put_record(rows[1], late, expires_ms, now)
+                self._rows.put_record(rows[1], backfill, expires_ms, now)
 
     def _record(
         self,
@@ -114,26 +123,28 @@ class Recorder:
         old = None if replaced is None else decode_entry(key, replaced)
         versions, snapshot = writes_in(old, retention), snapshot_of(old, now.wall_ms, retention)
         if isinstance(old, MvRegister):
-            kept = decode_entry(key, self._staging.find(key) or b"").dots()
-            versions = [version for version in versions if version.id.dot not in kept]
+            remaining_dots = decode_entry(key, self._group_commit.find(key) or b"").dots()
+            versions = [version for version in versions if version.id.dot not in remaining_dots]
         parents: list[Parent] = []
         floor, depth, latest_ms = STAMP_ZERO, 0, stamp_ms(record.id.stamp) + retention.keep_ms
         if not versions and key[0] == Kind.KV:
-            found, floor, depth = self._find_collected(
+            found, floor, depth = self._find_collected_parent(
                 key, record, policy, is_being_collected=is_being_collected
             )
             parents += found
         for version in versions if snapshot is None else (*versions, snapshot):
-            has_ended = snapshot is None and (version.value is None or version.value.is_expired(now.wall_ms))
-            stopped_ms = ended_ms(version) if has_ended else stamp_ms(record.id.stamp)
+            was_inactive = snapshot is None and (
+                version.value is None or version.value.is_expired(now.wall_ms)
+            )
+            stopped_ms = value_ends_ms(version) if was_inactive else stamp_ms(record.id.stamp)
             depth = max(depth, self._supersede(key, version, stopped_ms + retention.keep_ms, latest_ms, now))
-            parents.append(Parent(version.id, version.value is not None and not has_ended))
+            parents.append(Parent(version.id, version.value is not None and not was_inactive))
         record = Record(*record[:6], tuple(parents), floor, depth + max(len(parents), 1))
-        end_ms = ended_ms(record)
-        row = HeldRow(record_key(key, record.id, Source.WRITE))
+        end_ms = value_ends_ms(record)
+        row = HistoryRow(record_key(key, record.id, Source.WRITE))
         self._rows.put_record(row, record, end_ms and end_ms + retention.keep_ms, now)
-        self._journal.count("history_records")
-        batch = max(retention.versions_max // TRIM_PARTS, 1)
+        self._effects.count("history_records")
+        batch = max(retention.versions_max // TRIM_BATCH_DIVISOR, 1)
         if record.depth > retention.versions_max and record.depth // batch > depth // batch:
             self._request_cleanup(key)
 
@@ -153,19 +164,21 @@ class Recorder:
                     self._rows.expire_at(row, expires_ms, now)
                 return depth_of(value.body)
         if expires_ms > now.wall_ms:
-            is_purged = version.written < self._rows.purged_before(key)
+            is_purged = version.value_stamp < self._rows.purged_before(key)
             self._rows.put_record(row, version.purged() if is_purged else version, expires_ms, now)
         return 1
 
-    def _find_collected(
+    def _find_collected_parent(
         self, key: Key, record: Record, policy: Policy, *, is_being_collected: bool
     ) -> tuple[list[Parent], Stamp, int]:
         """The parent of a write whose key has no row, the floor of its record, and the parent's depth."""
-        start, end = records_of(key)[0], record_key(key, record.id, Source.WRITE)
+        start, end = record_bounds(key)[0], record_key(key, record.id, Source.WRITE)
         complete_since = stamp_at(policy.complete_since_ms(stamp_ms(record.id.stamp)))
-        floor = min(self._frontiers.heard.until, complete_since)
+        floor = min(self._horizon_state.latest.until, complete_since)
         if is_being_collected:  # its late record is not committed yet
-            staged = sorted({one for one in self._staging.staged_keys() if start <= one < end})
+            staged = sorted(
+                {row_key for row_key in self._group_commit.staged_keys() if start <= row_key < end}
+            )
         else:
             staged = []
         best = self._newest_seen(reversed(staged))
@@ -188,6 +201,6 @@ class Recorder:
         """The first of these records whose write this node has seen; empty if there is none."""
         for row_key in row_keys:
             version, source = version_of(row_key)
-            if source is not Source.SNAPSHOT and self._staging.holds((version.dot,)):
+            if source is not Source.SNAPSHOT and self._group_commit.has_applied((version.dot,)):
                 return row_key
         return Key(b"")

@@ -17,13 +17,13 @@ class Now(NamedTuple):
 
     monotonic_ms: int
     wall_ms: int
-    asleep_ms: int = 0
+    suspended_ms: int = 0
     """How long the machine has been suspended since it was booted. The monotonic clock stood still then."""
 
     @property
     def steady_ms(self) -> int:
         """On a clock that nobody sets and that never stands still."""
-        return self.monotonic_ms + self.asleep_ms
+        return self.monotonic_ms + self.suspended_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class Replicated:
     lags_ms: tuple[int, ...]
 
 
-class Way(Enum):
+class ArrivalPath(Enum):
     """How an entry came to a node."""
 
     CLIENT = "client"
@@ -97,7 +97,7 @@ class Arrived:
     client."""
 
     keys: tuple[Key, ...]
-    way: Way
+    path: ArrivalPath
     sender: Address
 
 

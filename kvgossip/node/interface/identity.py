@@ -24,7 +24,7 @@ class NodeProfile:
     zone: str = ""
     tags: tuple[tuple[str, str], ...] = ()
     """Sorted by key."""
-    place: str = ""
+    location: str = ""
     """Where the data directory lies, as exactly as possible: a copy lies elsewhere. Empty: at ``peer``."""
     announces_visible: bool = False
     """Notify ``Visible`` with the rows that a commit shows; for traces."""
@@ -53,7 +53,7 @@ class Identity:
             META_GENERATION: self.generation.to_bytes(4, "big"),
         }
 
-    def renewed(self, rng: Random) -> "Identity":
+    def with_new_replica_id(self, rng: Random) -> "Identity":
         """Another replica in the same start, for a node whose directory is used twice."""
         return replace(self, replica=new_replica_id(rng))
 

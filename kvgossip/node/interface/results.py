@@ -8,7 +8,7 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.node.interface.status import Checked, Copies
+from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
 
 Ticket = NewType("Ticket", int)
 """Names one local write until its ``Done``."""
@@ -25,7 +25,7 @@ class Written(NamedTuple):
     etag: str
     created: bool
     context: VersionVector | None
-    number: int | None = None
+    counter_value: int | None = None
     """What an ``add`` has made of a number; None for any other write."""
     expires_ms: int = 0
     """When the key, set or map ends now, after an ``add`` or a touch; 0 for never."""
@@ -33,11 +33,11 @@ class Written(NamedTuple):
     """True if a history policy covers the key, but the write could not be recorded."""
 
 
-class Unneeded(NamedTuple):
+class NoChange(NamedTuple):
     """There was nothing to delete or to renew, so nothing was written."""
 
 
-class Refusal(Enum):
+class RejectReason(Enum):
     """Why a local write stored nothing. After ``OUTCOME_UNKNOWN`` it may be stored all the same."""
 
     TOO_MANY_SIBLINGS = "too-many-siblings"
@@ -56,43 +56,43 @@ class Refusal(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class Rejected:
     """A local write was refused. ``context`` is the one that came with it: its client has seen nothing
     new."""
 
-    reason: Refusal
+    reason: RejectReason
     detail: str
     context: VersionVector | None = None
 
 
-Outcome = Written | Unneeded | Refused | CorruptRowError | EncodingError
+WriteOutcome = Written | NoChange | Rejected | CorruptRowError | EncodingError
 """What became of one change. A row that cannot be read fails the change of it, and no other."""
 
 
 @dataclass(frozen=True, slots=True)
-class Outcomes:
+class WriteOutcomes:
     """What became of each of the changes that were begun together, in order."""
 
-    of_each: tuple[Outcome, ...]
+    per_change: tuple[WriteOutcome, ...]
 
     @staticmethod
-    def refused(refused: Refused, count: int) -> "Outcomes":
+    def all_rejected(rejection: Rejected, count: int) -> "WriteOutcomes":
         """Refuse each of ``count`` writes for one reason."""
-        return Outcomes((refused,) * count)
+        return WriteOutcomes((rejection,) * count)
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
+class LeaveResult:
     """This node has announced that it leaves to ``told_count`` live peers.
 
     ``unshared_count``: the writes that no staying peer has confirmed, so they may be on this node's disk
     alone. It is an upper bound, and 0 if the whole cluster stops.
     """
 
-    told_count: int
-    unshared_count: int
+    notified_count: int
+    unreplicated_count: int
     is_alone: bool = False
     """True if this node has never met another one, and nothing listens at its seeds."""
 
 
-Result = Written | Unneeded | Refused | Outcomes | Checked | Copies | Left
+Result = Written | NoChange | Rejected | WriteOutcomes | ConvergenceReport | WriteAckReport | LeaveResult

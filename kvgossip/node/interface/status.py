@@ -11,7 +11,7 @@ from kvgossip.protocol.swim.member_table import TrackedMember
 
 
 @dataclass(frozen=True, slots=True)
-class Census:
+class EntryCounts:
     """What a whole walk through the entries counted; not of one moment, and some minutes old."""
 
     key_count: int = 0
@@ -23,7 +23,7 @@ class Census:
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class ReplicaStatus:
     """One node, as of its last commit."""
 
     name: str
@@ -46,7 +46,7 @@ class Status:
     clock_correction_ms: int
     """What is added to this node's wall clock because most others' differ from it; 0 if it is right."""
     hot_rumor_count: int
-    census: Census | None
+    entry_counts: EntryCounts | None
     """None before the first walk has ended."""
     counters: dict[str, int]
     """Totals since the start by stable names such as ``frames_refused`` or ``exchange_bytes_sent``."""
@@ -111,7 +111,7 @@ class MemberRoot:
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class ConvergenceReport:
     """The answers of all members that have not left, this node's first."""
 
     members: tuple[MemberRoot, ...]
@@ -119,42 +119,42 @@ class Checked:
     @property
     def converged(self) -> bool:
         """True if every member answered and all roots are equal."""
-        roots = {answer.root for answer in self.members}
+        roots = {member.root for member in self.members}
         return len(roots) == 1 and None not in roots
 
 
 @dataclass(frozen=True, slots=True)
-class MemberCopy:
+class MemberAckStatus:
     """Whether a member has a certain write on its disk; ``has_it`` is None if it has not said."""
 
     replica: ReplicaId
     name: str
     zone: str
     state: str
-    has_it: bool | None
+    has_write: bool | None
 
 
 @dataclass(frozen=True, slots=True)
-class Copies:
+class WriteAckReport:
     """Who has a write, of all members that have not left; this node first."""
 
     dot: Dot
-    members: tuple[MemberCopy, ...]
-    is_reached: bool = False
+    members: tuple[MemberAckStatus, ...]
+    is_goal_reached: bool = False
     """True if the write came as far as was asked for."""
 
     @property
     def count(self) -> int:
         """How many have said that they have it."""
-        return sum(copy.has_it is True for copy in self.members)
+        return sum(member.has_write is True for member in self.members)
 
 
 def state_of(peer: TrackedMember) -> str:
     """A member's state as people read it. One that was not heard of since this start is a suspect to them."""
-    if peer.standing.is_present and not peer.is_proven:
-        return state_name(replace(peer.standing, state=MemberState.SUSPECT))
-    return state_name(peer.standing)
+    if peer.claim.is_present and not peer.is_confirmed:
+        return state_name(replace(peer.claim, state=MemberState.SUSPECT))
+    return state_name(peer.claim)
 
 
-def state_name(standing: MemberClaim) -> str:
-    return standing.state.name.lower()
+def state_name(claim: MemberClaim) -> str:
+    return claim.state.name.lower()

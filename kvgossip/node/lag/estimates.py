@@ -18,7 +18,7 @@ SAMPLE_COUNT_MIN = 16
 SAMPLE_COUNT_MAX = 2_048
 UNVISITED_GAPS = 9
 """A gap of this many mean gaps counts as unvisited. Only one gap in 8,000 is that long by chance."""
-NOISE_SHARE = 0.005
+NOISE_FRACTION = 0.005
 """An estimate below this share of what has arrived is explained by such chance gaps."""
 
 
@@ -44,7 +44,9 @@ class HashCoverage:
         mask = self._step - 1
         self._digests |= {self._hash_of(key): digest for key, digest in entries if not digest & mask}
         while len(self._digests) > SAMPLE_COUNT_MAX:
-            self._digests = {at: digest for at, digest in self._digests.items() if not digest & self._step}
+            self._digests = {
+                key_hash: digest for key_hash, digest in self._digests.items() if not digest & self._step
+            }
             self._step *= 2
 
     def estimate_missing(self) -> int | None:
@@ -58,7 +60,7 @@ class HashCoverage:
         visited = [gap for gap in gaps if gap <= limit]
         mean = sum(visited) / len(visited)
         missing = sum(gap / mean - 1 for gap in gaps[len(visited) :])
-        return 0 if missing < NOISE_SHARE * len(gaps) else round(missing * self._step)
+        return 0 if missing < NOISE_FRACTION * len(gaps) else round(missing * self._step)
 
 
 class LogBacklog:
@@ -86,7 +88,7 @@ class LogBacklog:
         [(writer, _)] = writers.most_common(1)
         counters = [max(own) for dots in batch if (own := [d.counter for d in dots if d.writer == writer])]
         last_announced = announced.counter if announced is not None and announced.writer == writer else 0
-        end = max(last_announced, clock.greatest(writer))
+        end = max(last_announced, clock.max_counter(writer))
         following = max(end - sum(counters) // len(counters) - len(counters) // 2, 0)
         is_end_known = last_announced >= max(counters) or following >= len(counters)
         is_in_order = max(counters) - min(counters) < 2 * len(counters)

@@ -25,17 +25,17 @@ from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.lag.estimates import HashCoverage, LogBacklog
-from kvgossip.node.lag.progress import WINDOW_MS, Progress
+from kvgossip.node.lag.progress import WINDOW_MS, CatchUpProgress
 from kvgossip.node.lag.row_deficit import OVERDUE_MS, RowDeficit
-from kvgossip.node.lifecycle.bootstrap import Stage
+from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.write_path.staged_row import StagedRow
-from kvgossip.protocol.chunk_fetcher import Name, Transfers
-from kvgossip.protocol.gossip.log_replay import MISSED_SEQUENCES
+from kvgossip.protocol.chunk_fetcher import ChunkFetcher, VersionId
+from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
-from kvgossip.wire import messages as m
+from kvgossip.wire import messages
 
 SAMPLE_INTERVAL_MS = 1_000
 FEW_ENTRIES = 32
@@ -45,14 +45,14 @@ BRIEF_MS = 1_000
 """A catch-up that is over within this time is not reported."""
 QUIET_MS = 2_000
 """A peer whose backlog is unknown is taken to be done after this long, or after twice its last pause."""
-_REASONS = {Stage.COPYING: LagReason.BOOTSTRAP, Stage.RESTORED: LagReason.RESTORE}
+_REASONS = {BootstrapPhase.COPYING: LagReason.BOOTSTRAP, BootstrapPhase.RESTORED: LagReason.RESTORE}
 
 
 @dataclass(slots=True)
-class _Source:
+class _LagSource:
     """A peer that is sending overdue entries."""
 
-    began_ms: int
+    started_ms: int
     last_ms: int
     pause_ms: int = 0
     overdue_count: int = 0
@@ -62,11 +62,11 @@ class _Source:
     log: LogBacklog = field(default_factory=LogBacklog)
 
     @property
-    def is_much(self) -> bool:
+    def is_large(self) -> bool:
         return self.overdue_count > FEW_ENTRIES or self.overdue_bytes > FEW_BYTES
 
     def is_significant(self, now_ms: int) -> bool:
-        return self.is_much and now_ms - self.began_ms >= BRIEF_MS
+        return self.is_large and now_ms - self.started_ms >= BRIEF_MS
 
 
 class LagMeter:
@@ -76,34 +76,34 @@ class LagMeter:
         self,
         table: MemberTable,
         store: Store,
-        staging: GroupCommit,
+        group_commit: GroupCommit,
         *,
         clock: WallClock,
-        transfers: Transfers,
-        read_stage: Callable[[], Stage],
+        chunk_fetcher: ChunkFetcher,
+        read_bootstrap_phase: Callable[[], BootstrapPhase],
         tuning: Tuning,
         now_ms: int,
     ) -> None:
         self._table = table
         self._store = store
-        self._staging = staging
+        self._group_commit = group_commit
         self._clock = clock
-        self._transfers = transfers
-        self._read_stage = read_stage
+        self._chunk_fetcher = chunk_fetcher
+        self._read_bootstrap_phase = read_bootstrap_phase
         self._tuning = tuning
         self._overdue_offset_ms: int | None = None
         """Added to the monotonic time, it gives the wall time before which a write is overdue."""
-        self._sources: dict[Address, _Source] = {}
+        self._sources: dict[Address, _LagSource] = {}
         self._last_writes: dict[Address, Dot] = {}
         """The last write of each peer, according to its Hello."""
         self._opened_row_count = 0
         """The highest entry count that an anti-entropy round has shown during the bootstrap."""
-        self._transfer_began_ms: dict[Name, int] = {}
+        self._transfer_started_ms: dict[VersionId, int] = {}
         self._slow_until_ms = now_ms
         """Until then any transfer counts as lag, so the report lasts from one large value to the next."""
-        self._coverage = HashCoverage(staging.hash_of)
+        self._coverage = HashCoverage(group_commit.hash_of)
         self._deficit = RowDeficit()
-        self._progress = Progress(now_ms)
+        self._progress = CatchUpProgress(now_ms)
 
     # -- observations
 
@@ -115,66 +115,70 @@ class LagMeter:
         skew_ms = max((abs(offset_ms or 0) for offset_ms in offsets), default=0)
         self._overdue_offset_ms = self._clock.wall_ms(now) - now_ms - OVERDUE_MS - skew_ms
         self._last_writes = {peer: dot for peer, dot in self._last_writes.items() if peer in members}
-        began_ms = self._transfer_began_ms
-        self._transfer_began_ms = {
-            name: began_ms.get(name, now_ms) for name in self._transfers.missing_bytes()
+        started_ms = self._transfer_started_ms
+        self._transfer_started_ms = {
+            transfer_id: started_ms.get(transfer_id, now_ms)
+            for transfer_id in self._chunk_fetcher.missing_bytes()
         }
-        if any(now_ms - at_ms >= OVERDUE_MS for at_ms in self._transfer_began_ms.values()):
+        if any(now_ms - at_ms >= OVERDUE_MS for at_ms in self._transfer_started_ms.values()):
             self._slow_until_ms = now_ms + OVERDUE_MS + QUIET_MS
-        announced, held = self._announced_count(), self._store.tree.root.row_count
-        self._deficit.sample(announced=announced, held=held, now_ms=now_ms)
-        self._keep(self._active_sources(now_ms))
-        if self._sources or self._transfer_began_ms or self.read(now_ms) is not None:
+        announced, local_count = self._announced_count(), self._store.tree.root.row_count
+        self._deficit.sample(announced=announced, local_count=local_count, now_ms=now_ms)
+        self._set_sources(self._active_sources(now_ms))
+        if self._sources or self._transfer_started_ms or self.read(now_ms) is not None:
             self._progress.sample(now_ms)
         else:
-            self._progress = Progress(now_ms)
+            self._progress = CatchUpProgress(now_ms)
 
-    def note_hello(self, sender: Address, hello: m.Hello) -> None:
+    def on_hello(self, sender: Address, hello: messages.Hello) -> None:
         if self._overdue_offset_ms is not None:
-            self._last_writes[sender] = Dot(hello.me.replica, hello.me.counter)
+            self._last_writes[sender] = Dot(hello.sender.replica, hello.sender.counter)
 
-    def note_exchange(self, message: m.ExchangeMessage) -> None:
+    def on_exchange_message(self, message: messages.ExchangeMessage) -> None:
         """Record the entry count in an opening, which is more recent than the peer's member record."""
-        if isinstance(message, m.ExchangeOpen | m.ExchangeOpened) and self._read_stage() is Stage.COPYING:
+        if (
+            isinstance(message, messages.ExchangeOpen | messages.ExchangeOpened)
+            and self._read_bootstrap_phase() is BootstrapPhase.COPYING
+        ):
             self._opened_row_count = max(self._opened_row_count, message.row_count)
 
-    def note_chunk(self, chunk: m.Chunk, now_ms: int) -> None:
+    def on_chunk(self, chunk: messages.Chunk, now_ms: int) -> None:
         if chunk.data:
             self._progress.add(entry_count=0, byte_count=len(chunk.data), now_ms=now_ms)
 
-    def note_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
+    def on_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
         """Record the new entries of a message, which became durable with ``rows``."""
-        if self._overdue_offset_ms is None or not job.news:
+        if self._overdue_offset_ms is None or not job.updates:
             return
         is_repair = not isinstance(job.origin, RumorOrigin)
-        is_replay = not is_repair and job.origin.sequence >= MISSED_SEQUENCES
+        is_replay = not is_repair and job.origin.sequence >= REPLAY_SEQUENCE_BASE
         overdue_ms = now_ms + self._overdue_offset_ms
-        if not (is_repair or is_replay or _is_older(rows.get(job.news[0][0]), overdue_ms)):
+        if not (is_repair or is_replay or _is_older(rows.get(job.updates[0][0]), overdue_ms)):
             return  # the hot path: ordinary gossip
-        merged = [row for key, _ in job.news if (row := rows.get(key)) is not None]
+        merged = [row for key, _ in job.updates if (row := rows.get(key)) is not None]
         examined = merged[:FEW_ENTRIES]
-        share = sum(_is_older(row, overdue_ms) for row in examined) / max(len(examined), 1)
+        overdue_fraction = sum(_is_older(row, overdue_ms) for row in examined) / max(len(examined), 1)
         sizes = [len(row.key) + len(row.data or b"") for row in merged]
         inline_max = self._tuning.inline_bytes_max if is_repair else self._tuning.rumor_inline_bytes_max
         inline_bytes = sum([size for size in sizes if size <= inline_max])  # the others came as chunks
-        self._progress.add(entry_count=len(job.news), byte_count=inline_bytes, now_ms=now_ms)
+        self._progress.add(entry_count=len(job.updates), byte_count=inline_bytes, now_ms=now_ms)
 
-        source = self._sources.setdefault(job.sender, _Source(now_ms, now_ms))
+        source = self._sources.setdefault(job.sender, _LagSource(now_ms, now_ms))
         source.pause_ms, source.last_ms = max(now_ms - source.last_ms, source.pause_ms // 2), now_ms
-        source.overdue_count += round(share * len(job.news))
-        source.overdue_bytes += round(share * sum(sizes))
+        source.overdue_count += round(overdue_fraction * len(job.updates))
+        source.overdue_bytes += round(overdue_fraction * sum(sizes))
         if is_repair:
             source.is_repairing = True
-            self._coverage.add(job.news)
+            self._coverage.add(job.updates)
             for other in self._sources.values():  # anti-entropy takes over from a replay that times out
-                other.log.count_down(len(job.news))
+                other.log.count_down(len(job.updates))
         elif is_replay:
             batch = [row.entry.dots() for row in merged if row.entry is not None]
             source.log.add(
-                batch, announced=self._last_writes.get(job.sender), clock=self._staging.committed_clock
+                batch, announced=self._last_writes.get(job.sender), clock=self._group_commit.committed_clock
             )
 
-    def note_equal(self, peer: Address, at_ms: int) -> None:
+    def record_synced(self, peer: Address, at_ms: int) -> None:
         """Record that an anti-entropy round has brought all that ``peer`` had at ``at_ms``.
 
         That also settles other sources if ``peer`` has taken over their repair, or if they have fallen silent
@@ -182,10 +186,10 @@ class LagMeter:
         """
         if not self._sources:
             return
-        settled = self._sources.pop(peer, None)
-        has_taken_over = settled is not None and settled.is_repairing and settled.is_much
+        synced_source = self._sources.pop(peer, None)
+        has_taken_over = synced_source is not None and synced_source.is_repairing and synced_source.is_large
         zones = {address: member.zone for address, member in self._members().items()}
-        self._keep(
+        self._set_sources(
             {
                 address: source
                 for address, source in self._sources.items()
@@ -198,11 +202,11 @@ class LagMeter:
 
     def read(self, now_ms: int) -> Lag | None:
         """Return the current estimate, or None if this node is not known to be behind."""
-        reason = _REASONS.get(self._read_stage(), LagReason.REPLICATION)
+        reason = _REASONS.get(self._read_bootstrap_phase(), LagReason.REPLICATION)
         is_incomplete = reason is not LagReason.REPLICATION
-        held = self._store.tree.root.row_count
-        deficit = self._deficit.count(announced=self._announced_count(), held=held)
-        transfers = self._transfers.missing_bytes()
+        local_count = self._store.tree.root.row_count
+        deficit = self._deficit.count(announced=self._announced_count(), local_count=local_count)
+        transfers = self._chunk_fetcher.missing_bytes()
         sources = [
             s for s in self._active_sources(now_ms).values() if is_incomplete or s.is_significant(now_ms)
         ]
@@ -210,7 +214,7 @@ class LagMeter:
         if not (
             is_incomplete
             or any(backlog != 0 for backlog in backlogs)
-            or (deficit and self._deficit.is_overdue(held=held, now_ms=now_ms))
+            or (deficit and self._deficit.is_overdue(local_count=local_count, now_ms=now_ms))
             or (transfers and now_ms < self._slow_until_ms)
         ):
             return None
@@ -223,7 +227,7 @@ class LagMeter:
         return self._describe(reason, missing, transfers, now_ms)
 
     def _describe(
-        self, reason: LagReason, missing: int | None, transfers: Mapping[Name, int], now_ms: int
+        self, reason: LagReason, missing: int | None, transfers: Mapping[VersionId, int], now_ms: int
     ) -> Lag:
         progress, pending_bytes = self._progress, sum(transfers.values())
         entry_rate, byte_rate = progress.rates(now_ms)
@@ -249,15 +253,17 @@ class LagMeter:
 
     def _members(self) -> dict[Address, Member]:
         """Return the peers that have not left. A live one takes precedence over others at its address."""
-        return {peer.member.peer: peer.member for peer in (*self._table.waited_for(), *self._table.live())}
+        return {
+            peer.member.peer: peer.member for peer in (*self._table.expected_members(), *self._table.live())
+        }
 
     def _announced_count(self) -> int:
         """Return the highest entry count of a peer. An unhealthy peer may be unable to collect garbage."""
-        if self._read_stage() is Stage.COPYING:
+        if self._read_bootstrap_phase() is BootstrapPhase.COPYING:
             return max([self._opened_row_count, *(member.entries for member in self._members().values())])
         return max((peer.member.entries for peer in self._table.live() if peer.member.is_fit), default=0)
 
-    def _active_sources(self, now_ms: int) -> dict[Address, _Source]:
+    def _active_sources(self, now_ms: int) -> dict[Address, _LagSource]:
         """Return the sources that may have more to send."""
         if not self._sources:
             return {}
@@ -268,18 +274,18 @@ class LagMeter:
             if address in members and members[address].root != root and not self._is_done(source, now_ms)
         }
 
-    def _is_done(self, source: _Source, now_ms: int) -> bool:
+    def _is_done(self, source: _LagSource, now_ms: int) -> bool:
         quiet_ms = WINDOW_MS if source.is_repairing else max(QUIET_MS, 2 * source.pause_ms)
-        return now_ms - source.last_ms >= quiet_ms and not (source.is_much and self._backlog_of(source))
+        return now_ms - source.last_ms >= quiet_ms and not (source.is_large and self._backlog_of(source))
 
-    def _backlog_of(self, source: _Source) -> int | None:
+    def _backlog_of(self, source: _LagSource) -> int | None:
         repairing = self._coverage.estimate_missing() if source.is_repairing else None
         return max((count for count in (repairing, source.log.count) if count is not None), default=None)
 
-    def _keep(self, sources: dict[Address, _Source]) -> None:
+    def _set_sources(self, sources: dict[Address, _LagSource]) -> None:
         self._sources = sources
         if not any(source.is_repairing for source in sources.values()):
-            self._coverage = HashCoverage(self._staging.hash_of)
+            self._coverage = HashCoverage(self._group_commit.hash_of)
 
 
 def _is_older(row: StagedRow | None, wall_ms: int) -> bool:

@@ -15,15 +15,15 @@ class _Sample(NamedTuple):
     byte_count: int
 
 
-class Progress:
+class CatchUpProgress:
     """Totals since ``began_ms``, and samples of them for the last ``WINDOW_MS``."""
 
-    def __init__(self, began_ms: int) -> None:
+    def __init__(self, started_ms: int) -> None:
         self.entry_count = 0
         self.byte_count = 0
-        self.advanced_ms = began_ms
+        self.advanced_ms = started_ms
         """When something last arrived."""
-        self._samples = deque([_Sample(began_ms, 0, 0)])
+        self._samples = deque([_Sample(started_ms, 0, 0)])
 
     def add(self, *, entry_count: int, byte_count: int, now_ms: int) -> None:
         self.entry_count += entry_count

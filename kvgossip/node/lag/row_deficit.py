@@ -19,7 +19,7 @@ PEAK_MS = 180_000
 class _Sample(NamedTuple):
     at_ms: int
     announced: int
-    held: int
+    local_count: int
 
 
 class RowDeficit:
@@ -28,15 +28,15 @@ class RowDeficit:
     def __init__(self) -> None:
         self._samples: deque[_Sample] = deque()
 
-    def sample(self, *, announced: int, held: int, now_ms: int) -> None:
-        self._samples.append(_Sample(now_ms, announced, held))
+    def sample(self, *, announced: int, local_count: int, now_ms: int) -> None:
+        self._samples.append(_Sample(now_ms, announced, local_count))
         while self._samples[0].at_ms < now_ms - PEAK_MS:
             self._samples.popleft()
 
-    def count(self, *, announced: int, held: int) -> int:
-        return max(announced - max([held, *(sample.held for sample in self._samples)]), 0)
+    def count(self, *, announced: int, local_count: int) -> int:
+        return max(announced - max([local_count, *(sample.local_count for sample in self._samples)]), 0)
 
-    def is_overdue(self, *, held: int, now_ms: int) -> bool:
+    def is_overdue(self, *, local_count: int, now_ms: int) -> bool:
         """Return True if this node has not reached a count that was announced ``OVERDUE_MS`` ago."""
         earlier = (s.announced for s in reversed(self._samples) if s.at_ms <= now_ms - OVERDUE_MS)
-        return self.count(announced=next(earlier, 0), held=held) > 0
+        return self.count(announced=next(earlier, 0), local_count=local_count) > 0

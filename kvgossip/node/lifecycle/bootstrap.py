@@ -47,35 +47,35 @@ from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.membership.bootstrap_source import META_BOOTSTRAP_SOURCE, BootstrapSource
 from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.protocol.anti_entropy.scheduler import AntiEntropy
+from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Hello
 
 META_RESTORED = "restored"
-META_FIRST_COPY = "first-copy"
+META_BOOTSTRAP = "first-copy"
 """In the directory of a node that has seeds, until it is whole. ``_BEGUN`` once others were seen to hold
 data."""
-_LOOKING, _BEGUN = b"\x00", b"\x01"
-LOOK_MS = 1_000
+_RECORD_DISCOVERING, _RECORD_COPYING = b"\x00", b"\x01"
+DISCOVERY_MS = 1_000
 """How long an empty node waits for its seeds if no connection to one is in progress."""
 CONNECT_MS_MAX = 20_000
 """How long it waits if one is. This covers the time-outs of a name lookup and of opening a link."""
-GIVEN_UP_MS = 30_000
-_TROUBLES = frozenset({STARTING, DATA_INCOMPLETE})
+SOURCE_TIMEOUT_MS = 30_000
+_BOOTSTRAP_PROBLEMS = frozenset({STARTING, DATA_INCOMPLETE})
 
 
-class Stage(StrEnum):
+class BootstrapPhase(StrEnum):
     """How far a node is. Each says what is to be told of it, after the word "node"."""
 
-    LOOKING = "is empty and is checking whether its seeds hold data"
+    DISCOVERING = "is empty and is checking whether its seeds hold data"
     ALONE = "has not yet reached any of its seeds, which may hold data that it lacks"
     COPYING = "is still bootstrapping and has no complete copy of the data yet"
     RESTORED = "was restored from a backup and has not yet synced with another node"
-    WHOLE = ""
+    COMPLETE = ""
 
 
-_INCOMPLETE = (Stage.COPYING, Stage.RESTORED)
+_INCOMPLETE = (BootstrapPhase.COPYING, BootstrapPhase.RESTORED)
 
 
 class Bootstrap:
@@ -84,178 +84,182 @@ class Bootstrap:
     def __init__(
         self,
         store: Store,
-        staging: GroupCommit,
-        journal: EffectQueue,
+        group_commit: GroupCommit,
+        effects: EffectQueue,
         *,
         table: MemberTable,
-        kinship: ClusterCheck,
-        schedule: AntiEntropy,
-        greet: Callable[[Address], None],
+        cluster_check: ClusterCheck,
+        scheduler: ExchangeScheduler,
+        send_hello: Callable[[Address], None],
         wait_for_seeds_ms: int,
         now_ms: int,
     ) -> None:
         self._store = store
-        self._staging = staging
-        self._journal = journal
+        self._group_commit = group_commit
+        self._effects = effects
         self._table = table
-        self._kinship = kinship
-        self._schedule = schedule
-        self._greet = greet
-        self._wait_for_seeds_ms = 0 if kinship.search.was_written else wait_for_seeds_ms
-        self._asked_ms: int | None = None
+        self._cluster_check = cluster_check
+        self._scheduler = scheduler
+        self._send_hello = send_hello
+        self._wait_for_seeds_ms = 0 if cluster_check.seed_discovery.has_ever_had_data else wait_for_seeds_ms
+        self._seeds_contacted_ms: int | None = None
         """When the silent seeds were last greeted; None during the first ``LOOK_MS``."""
         self._now_ms = now_ms
         """When this node was looked at last."""
-        self._since_ms = now_ms
+        self._phase_started_ms = now_ms
         """Of the present stage; while alone, when it first had company."""
-        self._had_company = False
-        self._is_founder = self._store.tree.root.row_count > 0
+        self._has_seen_peer = False
+        self._has_own_data = self._store.tree.root.row_count > 0
         """True if clients wrote here while this node was alone."""
-        self._source_ms = now_ms
+        self._source_seen_ms = now_ms
         """When a complete copy was last in reach."""
         self._has_source = False
         """True while one is."""
-        self._has_doubt = False
+        self._has_incomplete_peer = False
         """True while another live node is not whole: it may have heard of more."""
-        self._refused_ms = -GIVEN_UP_MS
+        self._rejected_ms = -SOURCE_TIMEOUT_MS
         """When another node has refused this one last."""
-        self._is_given_up = False
+        self._has_timed_out = False
         self._handled_join: BootstrapSource | None = None
         """The last value of ``ClusterCheck.joined_through`` that this node has reacted to."""
         self._pending_seeds: Sequence[Address] = ()
         """The seeds to which no connection attempt has failed yet."""
         self._hellos: dict[Address, Hello] = {}
         """The latest Hello of each peer."""
-        self._greeted_ms = now_ms
+        self._hellos_requested_ms = now_ms
         """When peers were last asked which cluster they belong to."""
-        self._has_asked_all = False
+        self._has_requested_full_sync = False
         """True if no complete copy is in reach, and the others were asked whether this one is as good."""
-        self._met: dict[Address, ReplicaId] = {}
+        self._replica_by_address: dict[Address, ReplicaId] = {}
         """Who has said Hello. A new node may be where a member was that has lost its disk."""
-        self._holders: set[Address] = set()
+        self._peers_with_data: set[Address] = set()
         """Those of them that hold data, and those that have completed a copy since."""
-        self._as_empty: set[Address] = set()
+        self._synced_while_empty: set[Address] = set()
         """Those holders that this node was equal to while it held nothing."""
-        self._whole_ms: dict[Address, int | None] = {}
+        self._complete_since_ms: dict[Address, int | None] = {}
         """Of peers that were not whole: since when they are, or None."""
-        self._copying: set[Address] = set()
+        self._bootstrapping_peers: set[Address] = set()
         """Those of them that copy, or copied when they were looked at last."""
-        self._compared: set[ReplicaId | None] = set()
+        self._synced_replicas: set[ReplicaId | None] = set()
         """The peers that this node has synced with since it became clear that no complete copy exists."""
-        self.stage = self._read_stage()
-        self._is_resumed = self.stage is Stage.COPYING
+        self.phase = self._read_phase()
+        self._is_resumed = self.phase is BootstrapPhase.COPYING
         """True if the copy began before a restart."""
-        kept = store.get_meta(META_BOOTSTRAP_SOURCE) if self._is_resumed else None
-        self._guide = None if kept is None else BootstrapSource.decode(kept)
+        stored = store.get_meta(META_BOOTSTRAP_SOURCE) if self._is_resumed else None
+        self._introducer = None if stored is None else BootstrapSource.decode(stored)
         """The peer that told this node of the data that it copies. Releases up to 0.4.0 did not store it."""
-        is_behind = self.stage in (Stage.COPYING, Stage.RESTORED)
+        is_behind = self.phase in (BootstrapPhase.COPYING, BootstrapPhase.RESTORED)
         known = (peer.member.peer for peer in table.peers.values())
-        self._companions = frozenset(known if is_behind else ())
+        self._unverified_peers = frozenset(known if is_behind else ())
         """Whom this node knew when it started, or joined a cluster that holds data. They may copy, too: their
         records tell that within ``LOOK_MS``."""
-        if self.stage is Stage.RESTORED:
-            journal.log(
+        if self.phase is BootstrapPhase.RESTORED:
+            effects.log(
                 "catching-up", reason="the data is from a backup, so another node may have newer data"
             )
-        elif self.stage is Stage.COPYING:
-            journal.log("catching-up", reason="bootstrapping is not complete yet")
+        elif self.phase is BootstrapPhase.COPYING:
+            effects.log("catching-up", reason="bootstrapping is not complete yet")
 
-    def _read_stage(self) -> Stage:
+    def _read_phase(self) -> BootstrapPhase:
         if self._store.get_meta(META_RESTORED) is not None:
-            return Stage.RESTORED
-        kept = self._store.get_meta(META_FIRST_COPY)
-        if kept is None and (self._store.tree.root.row_count or self._table.peers):
-            return Stage.WHOLE
-        return Stage.COPYING if kept == _BEGUN else Stage.ALONE
+            return BootstrapPhase.RESTORED
+        stored = self._store.get_meta(META_BOOTSTRAP)
+        if stored is None and (self._store.tree.root.row_count or self._table.peers):
+            return BootstrapPhase.COMPLETE
+        return BootstrapPhase.COPYING if stored == _RECORD_COPYING else BootstrapPhase.ALONE
 
     # -- queries
 
     @property
-    def is_needed(self) -> bool:
+    def is_bootstrapping(self) -> bool:
         """True if this node must not serve yet."""
-        if self._guide is not None and self._guide.keeps_serving:
+        if self._introducer is not None and self._introducer.keeps_serving:
             return False
-        return self.stage in (Stage.LOOKING, Stage.RESTORED) or (
-            self.stage is Stage.COPYING and not self._is_given_up
+        return self.phase in (BootstrapPhase.DISCOVERING, BootstrapPhase.RESTORED) or (
+            self.phase is BootstrapPhase.COPYING and not self._has_timed_out
         )
 
     @property
     def is_incomplete(self) -> bool:
         """True if this node knows that its cluster has data that it has not copied."""
-        return self.stage in _INCOMPLETE
+        return self.phase in _INCOMPLETE
 
     @property
-    def why_incomplete(self) -> str | None:
+    def incomplete_reason(self) -> str | None:
         """Why this node may lack what others hold, to be said after "the node"; None if it is whole."""
-        if self.stage is Stage.WHOLE:
+        if self.phase is BootstrapPhase.COMPLETE:
             return None
-        if self.stage is Stage.ALONE and (
-            self._had_company or not self._is_elsewhere(self._kinship.search.seeds)
+        if self.phase is BootstrapPhase.ALONE and (
+            self._has_seen_peer or not self._has_remote_address(self._cluster_check.seed_discovery.seeds)
         ):
             return None
-        return str(self.stage)
+        return str(self.phase)
 
     @property
-    def troubles(self) -> tuple[str, ...]:
+    def health_problems(self) -> tuple[str, ...]:
         """What the other members are to know."""
-        match self.stage:
-            case Stage.LOOKING:
+        match self.phase:
+            case BootstrapPhase.DISCOVERING:
                 return (STARTING,)
-            case Stage.COPYING | Stage.RESTORED:
+            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED:
                 return (DATA_INCOMPLETE,)
         return ()
 
-    def is_of_use(self, other: Member) -> bool:
+    def is_sync_candidate(self, other: Member) -> bool:
         """True if this node should compare its data with that of ``other``.
 
         One that copies has little to give. It is of use to a whole node, which has more for it.
         """
-        is_whole = self.stage in (Stage.ALONE, Stage.WHOLE)
-        return not ({*other.troubles} - _TROUBLES if is_whole else other.troubles)
+        is_complete = self.phase in (BootstrapPhase.ALONE, BootstrapPhase.COMPLETE)
+        return not ({*other.troubles} - _BOOTSTRAP_PROBLEMS if is_complete else other.troubles)
 
     def next_deadline_ms(self) -> int | None:
-        match self.stage:
-            case Stage.LOOKING if self._asked_ms is not None:
-                return min(self._asked_ms + LOOK_MS, self._since_ms + self._wait_limit_ms())
-            case Stage.LOOKING:
-                return self._since_ms + LOOK_MS
-            case Stage.ALONE if self._had_company and not self._has_doubt:
-                return self._since_ms + LOOK_MS
-            case Stage.COPYING | Stage.RESTORED if self._companions:
-                return self._since_ms + LOOK_MS
-            case Stage.COPYING if not (self._has_source or self._is_given_up):
-                return self._source_ms + (GIVEN_UP_MS if self._has_asked_all else LOOK_MS)
+        match self.phase:
+            case BootstrapPhase.DISCOVERING if self._seeds_contacted_ms is not None:
+                return min(
+                    self._seeds_contacted_ms + DISCOVERY_MS, self._phase_started_ms + self._wait_limit_ms()
+                )
+            case BootstrapPhase.DISCOVERING:
+                return self._phase_started_ms + DISCOVERY_MS
+            case BootstrapPhase.ALONE if self._has_seen_peer and not self._has_incomplete_peer:
+                return self._phase_started_ms + DISCOVERY_MS
+            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._unverified_peers:
+                return self._phase_started_ms + DISCOVERY_MS
+            case BootstrapPhase.COPYING if not (self._has_source or self._has_timed_out):
+                return self._source_seen_ms + (
+                    SOURCE_TIMEOUT_MS if self._has_requested_full_sync else DISCOVERY_MS
+                )
         return None
 
     # -- inputs
 
-    def begin(self, now_ms: int) -> None:
+    def start(self, now_ms: int) -> None:
         """The seeds are known: an empty node begins to look for data."""
-        if self.stage is Stage.ALONE and (self._has_seeds() or self._wait_for_seeds_ms):
-            self.stage = Stage.LOOKING
-            self.write_record()
+        if self.phase is BootstrapPhase.ALONE and (self._has_seeds() or self._wait_for_seeds_ms):
+            self.phase = BootstrapPhase.DISCOVERING
+            self.stage_records()
         self.announce()
-        self.look(now_ms)
+        self.advance(now_ms)
 
     def handle_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
         """A node of this cluster has said who it is."""
-        if self.stage is Stage.WHOLE:
+        if self.phase is BootstrapPhase.COMPLETE:
             return
-        is_first = sender not in self._met
-        if not self._met:
-            self._is_founder = self._store.tree.root.row_count > 0
-        is_news = self._met.get(sender) != hello.me.replica
+        is_first = sender not in self._replica_by_address
+        if not self._replica_by_address:
+            self._has_own_data = self._store.tree.root.row_count > 0
+        has_changed = self._replica_by_address.get(sender) != hello.sender.replica
         was_source = self._is_confirmed(sender)
-        self._met[sender], self._hellos[sender] = hello.me.replica, hello
-        is_news |= was_source != self._is_confirmed(sender)
-        if hello.has_data and sender not in self._holders:
-            self._holders.add(sender)
-            is_news = True
-        if is_news:
+        self._replica_by_address[sender], self._hellos[sender] = hello.sender.replica, hello
+        has_changed |= was_source != self._is_confirmed(sender)
+        if hello.has_data and sender not in self._peers_with_data:
+            self._peers_with_data.add(sender)
+            has_changed = True
+        if has_changed:
             self.handle_members(now_ms)
-        if is_first and hello.has_data and self._lacks_first_writes():
-            self._guide = BootstrapSource(sender, hello.me.replica, is_upstream=False)
-            self._begin_to_copy(sender, now_ms)
+        if is_first and hello.has_data and self._must_copy():
+            self._introducer = BootstrapSource(sender, hello.sender.replica, is_upstream=False)
+            self._start_copying(sender, now_ms)
 
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
         """Note the seeds to which a connection is open or still being attempted."""
@@ -263,151 +267,163 @@ class Bootstrap:
 
     def handle_members(self, now_ms: int) -> None:
         """Something has changed among the members."""
-        if self.stage is Stage.WHOLE:
+        if self.phase is BootstrapPhase.COMPLETE:
             return
-        self._has_source = self._has_doubt = False
+        self._has_source = self._has_incomplete_peer = False
         for peer in self._table.live():
             address = peer.member.peer
-            if not _is_whole(peer):
-                self._has_doubt, self._whole_ms[address] = True, None
-                if DATA_INCOMPLETE in peer.member.troubles and address not in self._copying:
-                    self._copying.add(address)
-                    for source in sorted(self._as_empty):  # only this peer may have kept it from counting
-                        self._schedule.want(source, now_ms)
+            if not _is_complete(peer):
+                self._has_incomplete_peer, self._complete_since_ms[address] = True, None
+                if DATA_INCOMPLETE in peer.member.troubles and address not in self._bootstrapping_peers:
+                    self._bootstrapping_peers.add(address)
+                    for source in sorted(
+                        self._synced_while_empty
+                    ):  # only this peer may have kept it from counting
+                        self._scheduler.request(source, now_ms)
                 continue
-            if self._met.get(address) != peer.member.replica:
+            if self._replica_by_address.get(address) != peer.member.replica:
                 continue  # it has not said Hello, or another one is at its address now
             if not self._is_confirmed(address):
-                self._whole_ms[address] = None
+                self._complete_since_ms[address] = None
                 continue
-            if address in self._copying:
-                self._copying.remove(address)
-                self._holders.add(address)
-            self._has_source |= address in self._holders
-            if self._whole_ms.get(address, now_ms) is None:
-                self._whole_ms[address] = now_ms
-                self._schedule.want(address, now_ms)
+            if address in self._bootstrapping_peers:
+                self._bootstrapping_peers.remove(address)
+                self._peers_with_data.add(address)
+            self._has_source |= address in self._peers_with_data
+            if self._complete_since_ms.get(address, now_ms) is None:
+                self._complete_since_ms[address] = now_ms
+                self._scheduler.request(address, now_ms)
 
-    def handle_refused(self, now_ms: int) -> None:
+    def handle_rejected(self, now_ms: int) -> None:
         """A node refuses this one, because of its secret for instance. It is no member that is gone."""
-        self._refused_ms = now_ms
+        self._rejected_ms = now_ms
 
     def declare_complete(self, now_ms: int) -> None:
         """Accept the local copy as complete on the word of an operator."""
         self._now_ms = now_ms
-        if self.stage is not Stage.WHOLE:
-            self._end("an operator has declared this node's copy complete")
+        if self.phase is not BootstrapPhase.COMPLETE:
+            self._finish("an operator has declared this node's copy complete")
 
-    def handle_equal(self, peer: Address, at_ms: int) -> None:
+    def handle_synced(self, peer: Address, at_ms: int) -> None:
         """This node has all that ``peer`` had at ``at_ms``."""
-        if self.stage is Stage.WHOLE:
+        if self.phase is BootstrapPhase.COMPLETE:
             return
-        if self.is_incomplete and (self._kinship.is_changing or not self._shares_identity(peer)):
-            self._whole_ms[peer] = None  # sync again once both are in one cluster
+        if self.is_incomplete and (self._cluster_check.is_changing or not self._has_same_cluster_id(peer)):
+            self._complete_since_ms[peer] = None  # sync again once both are in one cluster
             return
-        replica = self._met.get(peer)
-        if not any(other.member.replica == replica and _is_whole(other) for other in self._table.live()):
-            self._whole_ms[peer] = None  # its member record may still be on its way, and tells
-        whole_ms = self._whole_ms.get(peer, at_ms)
-        is_known = peer not in self._companions
-        is_complete = is_known and whole_ms is not None and at_ms >= whole_ms
-        match self.stage:
-            case Stage.LOOKING if is_complete and not self._lacks_answers():
-                self._enter(Stage.ALONE, self._now_ms)
-            case Stage.COPYING if is_complete and self._is_source(peer):
-                self._end("an anti-entropy round with another node has completed")
-            case Stage.COPYING if self._is_best_copy(at_ms):
-                self._compared.add(replica)
-                self._end_after_comparing_with_all()
-            case Stage.COPYING:
-                self._compared.clear()
-            case Stage.RESTORED if is_complete or (is_known and not self._has_source):
-                self._end("an anti-entropy round with another node has completed")
+        replica = self._replica_by_address.get(peer)
+        if not any(other.member.replica == replica and _is_complete(other) for other in self._table.live()):
+            self._complete_since_ms[peer] = None  # its member record may still be on its way, and tells
+        complete_since_ms = self._complete_since_ms.get(peer, at_ms)
+        is_verified = peer not in self._unverified_peers
+        is_complete = is_verified and complete_since_ms is not None and at_ms >= complete_since_ms
+        match self.phase:
+            case BootstrapPhase.DISCOVERING if is_complete and not self._is_waiting_for_seeds():
+                self._enter(BootstrapPhase.ALONE, self._now_ms)
+            case BootstrapPhase.COPYING if is_complete and self._is_sufficient_source(peer):
+                self._finish("an anti-entropy round with another node has completed")
+            case BootstrapPhase.COPYING if self._no_complete_copy_exists(at_ms):
+                self._synced_replicas.add(replica)
+                self._finish_once_synced_with_all()
+            case BootstrapPhase.COPYING:
+                self._synced_replicas.clear()
+            case BootstrapPhase.RESTORED if is_complete or (is_verified and not self._has_source):
+                self._finish("an anti-entropy round with another node has completed")
 
-    def look(self, now_ms: int) -> None:
+    def advance(self, now_ms: int) -> None:
         """See what the time has brought. To be called after every input."""
         self._now_ms = now_ms
-        joined = self._kinship.joined_through
+        joined = self._cluster_check.joined_through
         if joined is not None and joined is not self._handled_join:
             self._handle_join(joined, now_ms)
-        if self.is_incomplete and now_ms >= self._greeted_ms + LOOK_MS:
+        if self.is_incomplete and now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
             self._confirm_peers(now_ms)
-        if self.stage is Stage.LOOKING and now_ms >= self._since_ms + LOOK_MS:
-            if self._met and self._store.tree.root.row_count and not self._is_founder:  # by a rumor
-                self._holders.update(peer.member.peer for peer in self._table.live())
-                self._begin_to_copy("another node", now_ms)
-                self._schedule.want_each(now_ms)
-            elif self._lacks_answers():
+        if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._phase_started_ms + DISCOVERY_MS:
+            if (
+                self._replica_by_address and self._store.tree.root.row_count and not self._has_own_data
+            ):  # by a rumor
+                self._peers_with_data.update(peer.member.peer for peer in self._table.live())
+                self._start_copying("another node", now_ms)
+                self._scheduler.request_each(now_ms)
+            elif self._is_waiting_for_seeds():
                 self._wait_for_seeds(now_ms)
             else:
-                self._enter(Stage.ALONE, now_ms)
-        if self._companions and now_ms >= self._since_ms + LOOK_MS:
-            self._companions = frozenset()
-            self._schedule.want_each(now_ms)
-        match self.stage:
-            case Stage.ALONE if not self._had_company:
-                self._had_company, self._since_ms = self._table.has_live, now_ms
-            case Stage.ALONE if now_ms >= self._since_ms + LOOK_MS and not self._has_doubt:
-                self._end("")
-            case Stage.COPYING:
-                self._look_for_source(now_ms)
-            case Stage.RESTORED if self._is_last(now_ms):
-                self._end("there is no other node to catch up with")
+                self._enter(BootstrapPhase.ALONE, now_ms)
+        if self._unverified_peers and now_ms >= self._phase_started_ms + DISCOVERY_MS:
+            self._unverified_peers = frozenset()
+            self._scheduler.request_each(now_ms)
+        match self.phase:
+            case BootstrapPhase.ALONE if not self._has_seen_peer:
+                self._has_seen_peer, self._phase_started_ms = self._table.has_live, now_ms
+            case BootstrapPhase.ALONE if (
+                now_ms >= self._phase_started_ms + DISCOVERY_MS and not self._has_incomplete_peer
+            ):
+                self._finish("")
+            case BootstrapPhase.COPYING:
+                self._check_source_timeout(now_ms)
+            case BootstrapPhase.RESTORED if self._is_sole_survivor(now_ms):
+                self._finish("there is no other node to catch up with")
 
     # -- outputs
 
     def announce(self) -> None:
         """Tell the other members at once whether this node is whole."""
-        me = self._table.me
-        troubles = tuple(sorted({*me.troubles} - _TROUBLES | {*self.troubles}))
-        if troubles != me.troubles:
-            self._table.set_me(replace(me, troubles=troubles))
+        me = self._table.local_member
+        health_problems = tuple(sorted({*me.troubles} - _BOOTSTRAP_PROBLEMS | {*self.health_problems}))
+        if health_problems != me.troubles:
+            self._table.set_local_member(replace(me, troubles=health_problems))
 
-    def write_record(self) -> None:
+    def stage_records(self) -> None:
         """Write with the next batch what a restart must know."""
-        match self.stage:
-            case Stage.LOOKING:
-                self._staging.stage_meta(META_FIRST_COPY, _LOOKING)
-            case Stage.COPYING:
-                self._staging.stage_meta(META_FIRST_COPY, _BEGUN)
-                self._staging.stage_meta(META_BOOTSTRAP_SOURCE, self._guide.encode() if self._guide else None)
-            case Stage.WHOLE:
-                for name in (META_FIRST_COPY, META_RESTORED, META_BOOTSTRAP_SOURCE):
-                    if self._staging.is_staged(name) or self._store.get_meta(name) is not None:
-                        self._staging.stage_meta(name, None)
+        match self.phase:
+            case BootstrapPhase.DISCOVERING:
+                self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_DISCOVERING)
+            case BootstrapPhase.COPYING:
+                self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_COPYING)
+                self._group_commit.stage_meta(
+                    META_BOOTSTRAP_SOURCE, self._introducer.encode() if self._introducer else None
+                )
+            case BootstrapPhase.COMPLETE:
+                for name in (META_BOOTSTRAP, META_RESTORED, META_BOOTSTRAP_SOURCE):
+                    if self._group_commit.is_meta_staged(name) or self._store.get_meta(name) is not None:
+                        self._group_commit.stage_meta(name, None)
 
     def check_invariants(self) -> None:
-        is_told = {*self._table.me.troubles} & _TROUBLES == {*self.troubles}
-        assert is_told, "others do not know whether this node is whole"
-        serves_a_part = self.stage is Stage.COPYING and self._is_given_up and self._has_source
-        assert not serves_a_part, "a node serves a part of the data, and a complete copy is in reach"
+        is_announced = {*self._table.local_member.troubles} & _BOOTSTRAP_PROBLEMS == {*self.health_problems}
+        assert is_announced, "others do not know whether this node is whole"
+        serves_partial_data = (
+            self.phase is BootstrapPhase.COPYING and self._has_timed_out and self._has_source
+        )
+        assert not serves_partial_data, "a node serves a part of the data, and a complete copy is in reach"
 
     # -- details
 
-    def _lacks_first_writes(self) -> bool:
+    def _must_copy(self) -> bool:
         """True if this node must copy when it hears that its own cluster holds data.
 
         One that has served since the cluster was empty need not, once it holds rows. The news may come from a
         node that has just joined, and be about these very rows.
         """
-        if self.stage is Stage.ALONE:
-            return not (self._is_founder or self._store.tree.root.row_count)
-        return self.stage is Stage.LOOKING and not self._is_founder
+        if self.phase is BootstrapPhase.ALONE:
+            return not (self._has_own_data or self._store.tree.root.row_count)
+        return self.phase is BootstrapPhase.DISCOVERING and not self._has_own_data
 
     def _handle_join(self, joined: BootstrapSource, now_ms: int) -> None:
         """Start to copy the data of the cluster that this node has just joined."""
-        self._handled_join, self._greeted_ms = joined, now_ms
-        self._as_empty.clear()
-        self._whole_ms = {peer.member.peer: None for peer in self._table.live()}  # earlier rounds are void
-        if self.stage is not Stage.RESTORED:
-            was_serving = not self.is_needed and (self.is_incomplete or self.why_incomplete is None)
-            self._guide = replace(joined, keeps_serving=joined.keeps_serving and was_serving)
-            self._begin_to_copy("the cluster that this node has joined", now_ms)
+        self._handled_join, self._hellos_requested_ms = joined, now_ms
+        self._synced_while_empty.clear()
+        self._complete_since_ms = {
+            peer.member.peer: None for peer in self._table.live()
+        }  # earlier rounds are void
+        if self.phase is not BootstrapPhase.RESTORED:
+            was_serving = not self.is_bootstrapping and (self.is_incomplete or self.incomplete_reason is None)
+            self._introducer = replace(joined, keeps_serving=joined.keeps_serving and was_serving)
+            self._start_copying("the cluster that this node has joined", now_ms)
         self.handle_members(now_ms)
 
-    def _shares_identity(self, address: Address) -> bool:
+    def _has_same_cluster_id(self, address: Address) -> bool:
         hello = self._hellos.get(address)
-        return hello is not None and hello.cluster == self._kinship.identity.id
+        return hello is not None and hello.cluster == self._cluster_check.identity.id
 
     def _is_confirmed(self, address: Address) -> bool:
         """False if the peer's member record may call it complete only because that record is out of date.
@@ -416,156 +432,169 @@ class Bootstrap:
         """
         if not self.is_incomplete:
             return True
-        if not self._shares_identity(address):
+        if not self._has_same_cluster_id(address):
             return False
         hello = self._hellos[address]
-        member = self._table.find(hello.me.replica)
-        incomplete_at = hello.me.generation, hello.incomplete_version
+        member = self._table.find(hello.sender.replica)
+        incomplete_at = hello.sender.generation, hello.incomplete_version
         return not hello.incomplete_version or (
             member is not None and (member.generation, member.version) > incomplete_at
         )
 
     def _confirm_peers(self, now_ms: int) -> None:
         """Ask again the peers that are not known to have joined this cluster, since a Hello can be lost."""
-        self._greeted_ms = now_ms
-        if self._kinship.is_changing:
+        self._hellos_requested_ms = now_ms
+        if self._cluster_check.is_changing:
             return
         for peer in self._table.live():
-            if not self._shares_identity(peer.member.peer):
-                self._greet(peer.member.peer)
+            if not self._has_same_cluster_id(peer.member.peer):
+                self._send_hello(peer.member.peer)
         self.handle_members(now_ms)
 
     def _is_connecting(self) -> bool:
         """True if this node is empty, and a connection or handshake with a seed is in progress."""
-        search = self._kinship.search
-        answered = {self._table.me.peer, *self._met}
-        return not self._is_founder and bool(search.other_than(self._pending_seeds, answered))
+        discovery = self._cluster_check.seed_discovery
+        responded = {self._table.local_member.peer, *self._replica_by_address}
+        return not self._has_own_data and bool(discovery.other_than(self._pending_seeds, responded))
 
     def _wait_limit_ms(self) -> int:
         return max(self._wait_for_seeds_ms, CONNECT_MS_MAX if self._is_connecting() else 0)
 
     def _silent_seeds(self) -> list[Address]:
-        return self._kinship.search.seeds_other_than({self._table.me.peer, *self._met})
+        return self._cluster_check.seed_discovery.seeds_other_than(
+            {self._table.local_member.peer, *self._replica_by_address}
+        )
 
-    def _lacks_answers(self) -> bool:
+    def _is_waiting_for_seeds(self) -> bool:
         """True if this node has to wait for its seeds, and cannot tell yet that they hold no data."""
         if self._is_connecting():
             return True
         if not self._wait_for_seeds_ms:
             return False
-        if self._kinship.search.seeds_other_than({self._table.me.peer}):
+        if self._cluster_check.seed_discovery.seeds_other_than({self._table.local_member.peer}):
             return bool(self._silent_seeds())
-        return not any(_is_whole(peer) and self._was_empty(peer) for peer in self._table.live())
+        return not any(_is_complete(peer) and self._was_empty(peer) for peer in self._table.live())
 
     def _wait_for_seeds(self, now_ms: int) -> None:
         """Greet the silent seeds every ``LOOK_MS``, and serve alone when the time is up."""
         limit_ms = self._wait_limit_ms()
-        is_over = now_ms >= self._since_ms + limit_ms
-        if not is_over and self._asked_ms is not None and now_ms < self._asked_ms + LOOK_MS:
+        has_timed_out = now_ms >= self._phase_started_ms + limit_ms
+        if (
+            not has_timed_out
+            and self._seeds_contacted_ms is not None
+            and now_ms < self._seeds_contacted_ms + DISCOVERY_MS
+        ):
             return
         silent = self._silent_seeds()
-        named = silent or self._kinship.search.other_than(
-            self._pending_seeds, {self._table.me.peer, *self._met}
+        unresponsive = silent or self._cluster_check.seed_discovery.other_than(
+            self._pending_seeds, {self._table.local_member.peer, *self._replica_by_address}
         )
-        cause = f"no response from {', '.join(named[:3])}" if named else "the seeds lead only to this node"
+        cause = (
+            f"no response from {', '.join(unresponsive[:3])}"
+            if unresponsive
+            else "the seeds lead only to this node"
+        )
         setting = "--wait-for-seeds" if limit_ms == self._wait_for_seeds_ms else "--wait-for-seeds raises it"
         limit = f"{limit_ms / 1_000:g} s ({setting})"
-        if is_over:
+        if has_timed_out:
             reason = f"{cause} within {limit}: this node is now serving, but may lack data; check --seeds"
-            self._journal.log("seeds-silent", reason=reason)
-            self._enter(Stage.ALONE, now_ms)
+            self._effects.log("seeds-silent", reason=reason)
+            self._enter(BootstrapPhase.ALONE, now_ms)
             return
-        if self._asked_ms is None:
+        if self._seeds_contacted_ms is None:
             reason = f"{cause}: this node is empty, and stays unready for up to {limit}"
-            self._journal.log("waiting-for-seeds", reason=reason)
-        self._asked_ms = now_ms
+            self._effects.log("waiting-for-seeds", reason=reason)
+        self._seeds_contacted_ms = now_ms
         for seed in silent:
-            self._greet(seed)
+            self._send_hello(seed)
 
-    def _begin_to_copy(self, source: str, now_ms: int) -> None:
-        self._enter(Stage.COPYING, now_ms)
-        self._is_given_up = self._has_asked_all = False
-        if self._kinship.has_joined_data:
-            self._companions = frozenset(self._met)
-        self.write_record()
+    def _start_copying(self, source: str, now_ms: int) -> None:
+        self._enter(BootstrapPhase.COPYING, now_ms)
+        self._has_timed_out = self._has_requested_full_sync = False
+        if self._cluster_check.has_joined_cluster_with_data:
+            self._unverified_peers = frozenset(self._replica_by_address)
+        self.stage_records()
         self.handle_members(now_ms)
-        waits = "serve clients" if self.is_needed else "report keys as absent only"
-        reason = f"{source} holds data: this node will {waits} once it has a complete copy"
-        self._journal.log("catching-up", reason=reason)
+        deferred_action = "serve clients" if self.is_bootstrapping else "report keys as absent only"
+        reason = f"{source} holds data: this node will {deferred_action} once it has a complete copy"
+        self._effects.log("catching-up", reason=reason)
 
-    def _look_for_source(self, now_ms: int) -> None:
+    def _check_source_timeout(self, now_ms: int) -> None:
         """Serve without a complete copy if none is in reach for long, and wait again when one is."""
         if self._has_source:
-            self._source_ms, self._is_given_up, self._has_asked_all = now_ms, False, False
-        elif not (self._guide or self._met or self._others() or self._has_seeds()):
-            self._end("there is no other node to catch up with")
-        elif not self._has_asked_all and now_ms >= self._source_ms + LOOK_MS:
-            self._has_asked_all = True
-            self._schedule.want_each(now_ms)
-        elif not self._is_given_up and now_ms >= self._source_ms + GIVEN_UP_MS:
-            self._is_given_up = True
-            self._journal.log(
+            self._source_seen_ms, self._has_timed_out, self._has_requested_full_sync = now_ms, False, False
+        elif not (self._introducer or self._replica_by_address or self._other_members() or self._has_seeds()):
+            self._finish("there is no other node to catch up with")
+        elif not self._has_requested_full_sync and now_ms >= self._source_seen_ms + DISCOVERY_MS:
+            self._has_requested_full_sync = True
+            self._scheduler.request_each(now_ms)
+        elif not self._has_timed_out and now_ms >= self._source_seen_ms + SOURCE_TIMEOUT_MS:
+            self._has_timed_out = True
+            self._effects.log(
                 "copy-incomplete",
                 reason="no node with a complete copy is reachable, so this node serves only the keys that it"
                 " has; restore the connection or, if those nodes are gone for good, run"
                 " `kvgossip declare-complete`",
             )
 
-    def _is_source(self, peer: Address) -> bool:
+    def _is_sufficient_source(self, peer: Address) -> bool:
         """True if ``peer``, to which this node is equal, has all that it was told of.
 
         If both hold nothing, the cluster has forgotten all that it had, or the first write has not come that
         far. So the others that hold data are asked, too, unless they copy: they would wait for this node.
         """
-        if self._store.tree.root.row_count or peer not in self._holders:
-            return peer in self._holders
-        self._as_empty.add(peer)
+        if self._store.tree.root.row_count or peer not in self._peers_with_data:
+            return peer in self._peers_with_data
+        self._synced_while_empty.add(peer)
         live = {other.member.peer for other in self._table.live()}
-        return (self._holders & live) - self._copying <= self._as_empty
+        return (self._peers_with_data & live) - self._bootstrapping_peers <= self._synced_while_empty
 
-    def _is_best_copy(self, at_ms: int) -> bool:
+    def _no_complete_copy_exists(self, at_ms: int) -> bool:
         """True if no complete copy can exist: all nodes are there, and none that held data first is whole.
 
         One whose address another member has taken is gone with its directory. One that has only said Hello
         may have everything. So may the node that led this one to the cluster: it holds the data, or knows
         better who does.
         """
-        if self._has_guide():
+        if self._awaits_introducer():
             return False
-        if self._may_have_lost_guide():
+        if self._may_have_unknown_introducer():
             return False
-        taken = {peer.member.peer for peer in self._table.live()}
+        live_addresses = {peer.member.peer for peer in self._table.live()}
         known = {peer.member.peer for peer in self._table.peers.values()}
-        is_early = at_ms < self._since_ms + LOOK_MS or not self._holders <= known
+        is_early = at_ms < self._phase_started_ms + DISCOVERY_MS or not self._peers_with_data <= known
         return not is_early and not any(
-            _is_whole(peer) and (not self._was_empty(peer) if peer.is_live else peer.member.peer not in taken)
-            for peer in self._others()
+            _is_complete(peer)
+            and (not self._was_empty(peer) if peer.is_live else peer.member.peer not in live_addresses)
+            for peer in self._other_members()
             if not peer.is_forgotten
         )
 
-    def _end_after_comparing_with_all(self) -> None:
+    def _finish_once_synced_with_all(self) -> None:
         """Each node that is also copying may hold a different part, or writes from before it joined."""
         pending = [
             peer.member.peer
             for peer in self._table.live()
-            if peer.member.troubles == (DATA_INCOMPLETE,) and peer.member.replica not in self._compared
+            if peer.member.troubles == (DATA_INCOMPLETE,) and peer.member.replica not in self._synced_replicas
         ]
         if pending:
-            self._schedule.want_at(pending[0], self._now_ms)
+            self._scheduler.request_at(pending[0], self._now_ms)
         else:
-            self._end("an anti-entropy round with another node has completed")
+            self._finish("an anti-entropy round with another node has completed")
 
-    def _has_guide(self) -> bool:
+    def _awaits_introducer(self) -> bool:
         """True if this node joined a cluster with data through one that is not known to be gone for good."""
-        if self._guide is None:
+        if self._introducer is None:
             return False
-        address, replica = self._guide.address, self._guide.replica
+        address, replica = self._introducer.address, self._introducer.replica
         peer = self._table.peers.get(replica)
-        if peer is not None and peer.is_live and not self._guide.is_upstream:
+        if peer is not None and peer.is_live and not self._introducer.is_upstream:
             return False  # each may be the other's guide, so syncing with it has to suffice
-        return self._met.get(address, replica) == replica and not (peer is not None and peer.is_forgotten)
+        return self._replica_by_address.get(address, replica) == replica and not (
+            peer is not None and peer.is_forgotten
+        )
 
-    def _may_have_lost_guide(self) -> bool:
+    def _may_have_unknown_introducer(self) -> bool:
         """True if this node restarted during its copy, and its guide may still be waiting or out of reach.
 
         A silent seed that never became a member may be the guide. So may a member that copies, too. That one
@@ -574,50 +603,62 @@ class Bootstrap:
         if not self._is_resumed:
             return False
         members = (peer.member.peer for peer in self._table.peers.values())
-        unknown = self._kinship.search.seeds_other_than({self._table.me.peer, *self._met, *members})
-        return bool(unknown) or not self._is_given_up
+        unknown = self._cluster_check.seed_discovery.seeds_other_than(
+            {self._table.local_member.peer, *self._replica_by_address, *members}
+        )
+        return bool(unknown) or not self._has_timed_out
 
     def _was_empty(self, peer: TrackedMember) -> bool:
         """True if ``peer`` has said that it held nothing when this node looked for data."""
         address = peer.member.peer
-        return self._met.get(address) == peer.member.replica and address not in self._holders
+        return (
+            self._replica_by_address.get(address) == peer.member.replica
+            and address not in self._peers_with_data
+        )
 
-    def _is_last(self, now_ms: int) -> bool:
+    def _is_sole_survivor(self, now_ms: int) -> bool:
         """True if nobody can know better than a backup."""
-        others = self._others()
-        is_refused = now_ms < self._refused_ms + GIVEN_UP_MS
-        if is_refused or any(peer.standing.is_present for peer in others):
+        others = self._other_members()
+        was_rejected = now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS
+        if was_rejected or any(peer.claim.is_present for peer in others):
             return False
-        return not self._has_seeds() or (bool(others) and now_ms >= self._since_ms + GIVEN_UP_MS)
+        return not self._has_seeds() or (
+            bool(others) and now_ms >= self._phase_started_ms + SOURCE_TIMEOUT_MS
+        )
 
-    def _others(self) -> list[TrackedMember]:
+    def _other_members(self) -> list[TrackedMember]:
         """All members but one at this node's own address: it was here before."""
-        here = self._table.me.peer
-        return [peer for peer in self._table.peers.values() if peer.member.peer != here]
+        own_address = self._table.local_member.peer
+        return [peer for peer in self._table.peers.values() if peer.member.peer != own_address]
 
     def _has_seeds(self) -> bool:
         """True if seeds, or what an operator has asked for, may lead to another node."""
-        return self._is_elsewhere(self._kinship.wanted)
+        return self._has_remote_address(self._cluster_check.contact_addresses)
 
-    def _is_elsewhere(self, addresses: Sequence[Address]) -> bool:
-        here = self._table.me.peer
-        return any(address != here for address in addresses)
+    def _has_remote_address(self, addresses: Sequence[Address]) -> bool:
+        own_address = self._table.local_member.peer
+        return any(address != own_address for address in addresses)
 
-    def _enter(self, stage: Stage, now_ms: int) -> None:
-        self._companions, self._compared = frozenset(), set()
-        self.stage, self._since_ms, self._source_ms = stage, now_ms, now_ms
+    def _enter(self, phase: BootstrapPhase, now_ms: int) -> None:
+        self._unverified_peers, self._synced_replicas = frozenset(), set()
+        self.phase, self._phase_started_ms, self._source_seen_ms = phase, now_ms, now_ms
         self.announce()
 
-    def _end(self, reason: str) -> None:
+    def _finish(self, reason: str) -> None:
         """``reason`` is empty if nobody was told that it had begun."""
-        self._enter(Stage.WHOLE, self._now_ms)
-        self._guide, self._is_resumed = None, False
-        for peers in (self._met, self._hellos, self._holders, self._copying):
+        self._enter(BootstrapPhase.COMPLETE, self._now_ms)
+        self._introducer, self._is_resumed = None, False
+        for peers in (
+            self._replica_by_address,
+            self._hellos,
+            self._peers_with_data,
+            self._bootstrapping_peers,
+        ):
             peers.clear()
-        self.write_record()
+        self.stage_records()
         if reason:
-            self._journal.log("caught-up", reason=reason)
+            self._effects.log("caught-up", reason=reason)
 
 
-def _is_whole(peer: TrackedMember) -> bool:
-    return _TROUBLES.isdisjoint(peer.member.troubles)
+def _is_complete(peer: TrackedMember) -> bool:
+    return _BOOTSTRAP_PROBLEMS.isdisjoint(peer.member.troubles)

@@ -29,9 +29,9 @@ from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import STOPPING, Member
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Done
-from kvgossip.node.interface.results import Left, Ticket
-from kvgossip.node.membership.peer_registry import Peers
-from kvgossip.node.replication.anti_entropy import Exchanges
+from kvgossip.node.interface.results import LeaveResult, Ticket
+from kvgossip.node.membership.peer_registry import PeerRegistry
+from kvgossip.node.replication.anti_entropy import ExchangeManager
 from kvgossip.node.replication.disseminator import Disseminator
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.gc_agreement import CLOCK_BYTES_MAX
@@ -42,28 +42,28 @@ LEAVE_TIMEOUT_MS = 5_000
 """How long a node that stops in order waits at most for a staying peer to confirm its writes."""
 GRACE_MS = 1_000
 """How long it waits if it expects no confirmation."""
-FIRST_AGAIN_MS, AGAIN_MS_MAX = 5, 250
+RETRY_MS_MIN, RETRY_MS_MAX = 5, 250
 """The pause between two rounds of questions doubles from the first value to the second."""
-ASKED_MAX = 4
+PEERS_PER_ROUND = 4
 """Peers that are asked in one round."""
 
-_Start = tuple[ReplicaId, Generation]
-_NOTHING = NodeClock()
+_InstanceId = tuple[ReplicaId, Generation]
+_EMPTY_CLOCK = NodeClock()
 
 
 @dataclass(slots=True)
-class _Leave:
+class _LeaveState:
     ticket: Ticket
-    owed: NodeClock
-    began_ms: int
-    ends_ms: int
-    again_ms: int
-    was_present: set[Address]
+    to_hand_over: NodeClock
+    started_ms: int
+    deadline_ms: int
+    retry_at_ms: int
+    initially_present: set[Address]
     """The members that were alive or suspect at the beginning: they may only be pausing."""
     round_count: int = 0
-    told: dict[_Start, NodeClock] = field(default_factory=dict)
+    peer_clocks: dict[_InstanceId, NodeClock] = field(default_factory=dict)
     """The clocks of the peers that have said that they stay, in the order of their first answers."""
-    leaving: set[_Start] = field(default_factory=set)
+    leaving: set[_InstanceId] = field(default_factory=set)
     """The peers that have said that they do not."""
     unreachable: set[Address] = field(default_factory=set)
 
@@ -73,192 +73,206 @@ class GracefulLeave:
 
     def __init__(
         self,
-        peers: Peers,
-        staging: GroupCommit,
+        peers: PeerRegistry,
+        group_commit: GroupCommit,
         *,
-        spreading: Disseminator,
-        exchanges: Exchanges,
+        disseminator: Disseminator,
+        exchanges: ExchangeManager,
         outbox: Outbox,
-        journal: EffectQueue,
+        effects: EffectQueue,
     ) -> None:
         self._peers = peers
         self._table = peers.membership.table
-        self._staging = staging
-        self._spreading = spreading
+        self._group_commit = group_commit
+        self._disseminator = disseminator
         self._exchanges = exchanges
         self._outbox = outbox
-        self._journal = journal
-        self._stays = True
-        self._leave: _Leave | None = None
+        self._effects = effects
+        self._is_staying = True
+        self._leave: _LeaveState | None = None
 
     @property
-    def is_on(self) -> bool:
+    def is_active(self) -> bool:
         return self._leave is not None
 
     # -- the node that leaves
 
     def begin(self, ticket: Ticket, now_ms: int, timeout_ms: int) -> None:
-        present = {peer.member.peer for peer in self._table.known() if peer.standing.is_present}
-        self._stays = False
-        owed = self._staging.committed_clock
-        self._leave = leave = _Leave(ticket, owed, now_ms, now_ms + timeout_ms, now_ms, present)
-        self._spreading.hurry(now_ms)
+        present = {peer.member.peer for peer in self._table.known() if peer.claim.is_present}
+        self._is_staying = False
+        to_hand_over = self._group_commit.committed_clock
+        self._leave = leave = _LeaveState(ticket, to_hand_over, now_ms, now_ms + timeout_ms, now_ms, present)
+        self._disseminator.flush_now(now_ms)
         if not self._table.has_live:
-            for address in self._awaited(leave):
-                self._peers.greet(address)
+            for address in self._handover_targets(leave):
+                self._peers.send_hello(address)
 
-    def handle_told(self, sender: Address, told: HandoverTold) -> None:
+    def handle_response(self, sender: Address, response: HandoverTold) -> None:
         """Raises ``EncodingError``."""
-        leave, replica = self._leave, self._peers.acquaintances.replica_at(sender)
+        leave, replica = self._leave, self._peers.address_book.replica_at(sender)
         if leave is None or replica is None:
             return
-        start = replica, told.generation
-        if not told.stays:
-            leave.leaving.add(start)
+        instance = replica, response.generation
+        if not response.stays:
+            leave.leaving.add(instance)
             return
-        clock = decode_clock(told.clock) if told.clock else self._exchanges.peer_clocks.of(sender)
-        if start in leave.told or len(leave.told) < len(self._table.peers):
-            leave.told[start] = clock.join(leave.told.get(start, _NOTHING))
+        clock = decode_clock(response.clock) if response.clock else self._exchanges.peer_clocks.get(sender)
+        if instance in leave.peer_clocks or len(leave.peer_clocks) < len(self._table.peers):
+            leave.peer_clocks[instance] = clock.join(leave.peer_clocks.get(instance, _EMPTY_CLOCK))
 
     def handle_send_failed(self, to: Address) -> None:
         if self._leave is not None:
             self._leave.unreachable.add(to)
 
-    def proceed(self, now_ms: int) -> None:
+    def advance(self, now_ms: int) -> None:
         """Announce the leave if there is nothing more to wait for; else ask again when that is due."""
         leave = self._leave
         if leave is None:
             return
         self._add_own_writes(leave)
-        awaited = self._awaited(leave)
-        confirmed = self._confirmed(leave)
+        targets = self._handover_targets(leave)
+        confirmed = self._confirmed_clock(leave)
         if confirmed is not None:
-            unshared_count = leave.owed.count_beyond(confirmed)
+            unreplicated_count = leave.to_hand_over.count_beyond(confirmed)
         else:
-            unshared_count = self._count_by_earlier_exchanges(leave.owed, awaited)
-        is_late = now_ms >= leave.began_ms + GRACE_MS
-        is_hopeless = leave.was_present.isdisjoint(awaited) and leave.unreachable.issuperset(awaited)
-        if not awaited:
-            is_over = is_late or not (self._table.has_live and self._spreading.unshared_count)
-        elif confirmed is not None or not leave.owed.ranges:
-            is_over = not unshared_count
-        elif self._has_met():
-            is_over = is_late and (is_hopeless or not unshared_count)
+            unreplicated_count = self._count_by_earlier_exchanges(leave.to_hand_over, targets)
+        is_grace_over = now_ms >= leave.started_ms + GRACE_MS
+        are_all_unreachable = leave.initially_present.isdisjoint(targets) and leave.unreachable.issuperset(
+            targets
+        )
+        if not targets:
+            is_finished = is_grace_over or not (
+                self._table.has_live and self._disseminator.unreplicated_count
+            )
+        elif confirmed is not None or not leave.to_hand_over.ranges:
+            is_finished = not unreplicated_count
+        elif self._knows_members():
+            is_finished = is_grace_over and (are_all_unreachable or not unreplicated_count)
         else:
-            is_over = is_hopeless
-        if is_over or now_ms >= leave.ends_ms:
-            told_count = len(self._peers.membership.live_addresses())
+            is_finished = are_all_unreachable
+        if is_finished or now_ms >= leave.deadline_ms:
+            notified_count = len(self._peers.membership.live_addresses())
             self._peers.membership.leave()
-            is_alone = bool(awaited) and is_hopeless and not self._has_met()
-            self._journal.add(Done(leave.ticket, Left(told_count, unshared_count, is_alone)))
+            is_alone = bool(targets) and are_all_unreachable and not self._knows_members()
+            self._effects.add(Done(leave.ticket, LeaveResult(notified_count, unreplicated_count, is_alone)))
             self._leave = None
-        elif now_ms >= leave.again_ms:
-            self._ask(leave, now_ms)
+        elif now_ms >= leave.retry_at_ms:
+            self._request_clocks(leave, now_ms)
 
     def count_unconfirmed(self) -> int:
         """What ``Left`` reports of a node that cannot ask anybody."""
-        members = [peer.member.peer for peer in self._table.waited_for()]
-        return self._count_by_earlier_exchanges(self._staging.committed_clock, members)
+        members = [peer.member.peer for peer in self._table.expected_members()]
+        return self._count_by_earlier_exchanges(self._group_commit.committed_clock, members)
 
-    def count_backlog(self, owed: NodeClock) -> int:
+    def count_backlog(self, to_hand_over: NodeClock) -> int:
         """How many writes of ``owed`` a leave would still have to hand over, as far as exchanges tell."""
-        if not self._has_met():
-            return self._count_by_earlier_exchanges(owed, self._seeds())
+        if not self._knows_members():
+            return self._count_by_earlier_exchanges(to_hand_over, self._seeds())
         staying = [
             peer
-            for peer in self._table.waited_for()
-            if STOPPING not in peer.member.troubles and peer.member.peer != self._table.me.peer
+            for peer in self._table.expected_members()
+            if STOPPING not in peer.member.troubles and peer.member.peer != self._table.local_member.peer
         ]
-        clocks = [self._exchanges.peer_clocks.of(peer.member.peer) for peer in staying if peer.is_live]
+        clocks = [self._exchanges.peer_clocks.get(peer.member.peer) for peer in staying if peer.is_live]
         if clocks:
-            return min(map(owed.count_beyond, clocks))
-        return self._count_by_earlier_exchanges(owed, [peer.member.peer for peer in staying])
+            return min(map(to_hand_over.count_beyond, clocks))
+        return self._count_by_earlier_exchanges(to_hand_over, [peer.member.peer for peer in staying])
 
     def next_deadline_ms(self) -> int | None:
-        return None if self._leave is None else min(self._leave.again_ms, self._leave.ends_ms)
+        return None if self._leave is None else min(self._leave.retry_at_ms, self._leave.deadline_ms)
 
     def check_invariants(self) -> None:
-        assert self._leave is None or not self._stays, "a node that leaves tells others that it stays"
+        assert self._leave is None or not self._is_staying, "a node that leaves tells others that it stays"
 
     # -- the nodes that answer
 
-    def handle_ask(self, sender: Address) -> None:
-        self._exchanges.zones.handle_leaving(sender)
-        clock = encode_clock(self._staging.committed_clock) if self._stays else b""
-        fitting = clock if len(clock) <= CLOCK_BYTES_MAX else b""
-        self._outbox.send(sender, HandoverTold(self._table.me.generation, self._stays, fitting))
+    def handle_request(self, sender: Address) -> None:
+        self._exchanges.zone_router.handle_leaving(sender)
+        clock = encode_clock(self._group_commit.committed_clock) if self._is_staying else b""
+        sent_clock = clock if len(clock) <= CLOCK_BYTES_MAX else b""
+        self._outbox.send(
+            sender, HandoverTold(self._table.local_member.generation, self._is_staying, sent_clock)
+        )
 
     # -- details
 
-    def _add_own_writes(self, leave: _Leave) -> None:
+    def _add_own_writes(self, leave: _LeaveState) -> None:
         """A write that was waiting for a slow disk may be acknowledged after the leave has begun."""
-        writer = self._staging.writer.id
-        own = self._staging.committed_clock.ranges.get(writer)
-        if own is not None:
-            leave.owed = leave.owed.join(NodeClock({writer: own}))
+        writer = self._group_commit.writer.id
+        own_ranges = self._group_commit.committed_clock.ranges.get(writer)
+        if own_ranges is not None:
+            leave.to_hand_over = leave.to_hand_over.join(NodeClock({writer: own_ranges}))
 
-    def _has_met(self) -> bool:
+    def _knows_members(self) -> bool:
         """False while this node knows nobody, or only by hearsay that some members are gone."""
-        return not all(peer.is_ghost for peer in self._table.peers.values())
+        return not all(peer.is_evictable for peer in self._table.peers.values())
 
-    def _may_stay(self, leave: _Leave, member: Member) -> bool:
-        is_leaving = STOPPING in member.troubles or _start_of(member) in leave.leaving
-        return not is_leaving and member.peer != self._table.me.peer
+    def _may_stay(self, leave: _LeaveState, member: Member) -> bool:
+        is_leaving = STOPPING in member.troubles or _instance_id(member) in leave.leaving
+        return not is_leaving and member.peer != self._table.local_member.peer
 
-    def _staying(self, leave: _Leave) -> list[Member]:
+    def _staying_members(self, leave: _LeaveState) -> list[Member]:
         """The members that are not known to leave, reachable or not."""
-        return [peer.member for peer in self._table.waited_for() if self._may_stay(leave, peer.member)]
+        return [peer.member for peer in self._table.expected_members() if self._may_stay(leave, peer.member)]
 
-    def _awaited(self, leave: _Leave) -> list[Address]:
+    def _handover_targets(self, leave: _LeaveState) -> list[Address]:
         """Where a node that stays may be."""
-        if self._has_met():
-            return [member.peer for member in self._staying(leave)]
+        if self._knows_members():
+            return [member.peer for member in self._staying_members(leave)]
         return self._seeds()
 
     def _seeds(self) -> list[Address]:
         """The seeds that may lead to this node's cluster. The target of a failed ``join`` is not one."""
-        kinship, here = self._peers.kinship, self._table.me.peer
-        return [seed for seed in kinship.search.seeds if seed != here and not kinship.strangers.is_at(seed)]
+        cluster_check, own_address = self._peers.cluster_check, self._table.local_member.peer
+        return [
+            seed
+            for seed in cluster_check.seed_discovery.seeds
+            if seed != own_address and not cluster_check.foreign_nodes.is_at(seed)
+        ]
 
-    def _confirmed(self, leave: _Leave) -> NodeClock | None:
+    def _confirmed_clock(self, leave: _LeaveState) -> NodeClock | None:
         """What staying peers have shown to hold since the leave began; None if none has shown anything."""
         confirmed: NodeClock | None = None
-        for member in self._staying(leave):
+        for member in self._staying_members(leave):
             if member.features >= HANDOVER_SINCE:
-                clock = leave.told.get(_start_of(member))
+                clock = leave.peer_clocks.get(_instance_id(member))
             else:
-                clock = self._exchanges.peer_clocks.since(member.peer, leave.began_ms)
+                clock = self._exchanges.peer_clocks.get_if_updated_since(member.peer, leave.started_ms)
             if clock is not None:
                 confirmed = clock if confirmed is None else confirmed.join(clock)
         return confirmed
 
-    def _count_by_earlier_exchanges(self, owed: NodeClock, awaited: list[Address]) -> int:
+    def _count_by_earlier_exchanges(self, to_hand_over: NodeClock, targets: list[Address]) -> int:
         """How many writes the closest peer lacks that lacks any. One that has all may have left unnoticed."""
-        counts = (owed.count_beyond(self._exchanges.peer_clocks.of(address)) for address in awaited)
+        counts = (to_hand_over.count_beyond(self._exchanges.peer_clocks.get(address)) for address in targets)
         return min(filter(None, counts), default=0)
 
-    def _ask(self, leave: _Leave, now_ms: int) -> None:
+    def _request_clocks(self, leave: _LeaveState, now_ms: int) -> None:
         """Ask some staying peers, in turns. The one that answered first is always among them."""
         live = [peer.member for peer in self._table.live() if self._may_stay(leave, peer.member)]
-        turn = leave.round_count * ASKED_MAX % len(live) if len(live) > ASKED_MAX else 0
-        answered = [member for start in leave.told for member in live if _start_of(member) == start]
-        asked = {member.peer: member for member in (*answered[:1], *(live * 2)[turn : turn + ASKED_MAX])}
-        for member in asked.values():
+        offset = leave.round_count * PEERS_PER_ROUND % len(live) if len(live) > PEERS_PER_ROUND else 0
+        responded = [
+            member for instance in leave.peer_clocks for member in live if _instance_id(member) == instance
+        ]
+        targets = {
+            member.peer: member for member in (*responded[:1], *(live * 2)[offset : offset + PEERS_PER_ROUND])
+        }
+        for member in targets.values():
             if member.features >= HANDOVER_SINCE:
                 self._outbox.send(member.peer, HandoverAsk())
-        older = [member for member in live if member.features < HANDOVER_SINCE]
-        partners = [member.peer for member in (answered if leave.round_count > 1 else []) or older]
+        legacy_peers = [member for member in live if member.features < HANDOVER_SINCE]
+        partners = [member.peer for member in (responded if leave.round_count > 1 else []) or legacy_peers]
         if partners:
-            self._exchange(partners, leave.round_count, now_ms)
-        leave.again_ms = now_ms + min(FIRST_AGAIN_MS << min(leave.round_count, 8), AGAIN_MS_MAX)
+            self._request_exchange(partners, leave.round_count, now_ms)
+        leave.retry_at_ms = now_ms + min(RETRY_MS_MIN << min(leave.round_count, 8), RETRY_MS_MAX)
         leave.round_count += 1
 
-    def _exchange(self, partners: list[Address], round_count: int, now_ms: int) -> None:
+    def _request_exchange(self, partners: list[Address], round_count: int, now_ms: int) -> None:
         """Bring one of ``partners`` what rumors have not. No exchange with another peer may delay that."""
-        schedule = self._exchanges.schedule
-        if schedule.current is None or schedule.current.peer not in partners:
-            schedule.want_first(partners[round_count % len(partners)], now_ms)
+        scheduler = self._exchanges.scheduler
+        if scheduler.current is None or scheduler.current.peer not in partners:
+            scheduler.request_urgently(partners[round_count % len(partners)], now_ms)
 
 
-def _start_of(member: Member) -> _Start:
+def _instance_id(member: Member) -> _InstanceId:
     return member.replica, member.generation

@@ -21,17 +21,17 @@ from kvgossip.wire.messages import WriterAnswer, WriterAsk
 
 RETRY_MS = 500
 """Between two rounds of questions while every member that is missing can answer."""
-WAIT_MS = 5_000
+MEMBER_DOWN_RETRY_MS = 5_000
 """Between two rounds while one of them cannot."""
 
 
-class WriterProof:
+class WriterIdCheck:
     """Asks until all have answered. A start whose id is new needs no proof."""
 
     def __init__(
         self,
         table: MemberTable,
-        staging: GroupCommit,
+        group_commit: GroupCommit,
         outbox: Outbox,
         clock: WallClock,
         *,
@@ -39,68 +39,80 @@ class WriterProof:
         replica_at: Callable[[Address], ReplicaId | None],
     ) -> None:
         self._table = table
-        self._staging = staging
+        self._group_commit = group_commit
         self._outbox = outbox
         self._clock = clock
         self._start_number = start_number
         self._replica_at = replica_at
         self._has_seeds = False
-        self._answers: dict[ReplicaId, int] = {}
+        self._confirmations: dict[ReplicaId, int] = {}
         """Replicas that know no later dot, each with the fingerprint of the members that it knew then."""
         self._next_ms = 0
 
     @property
-    def is_needed(self) -> bool:
-        return not self._staging.writer.is_proven
+    def is_pending(self) -> bool:
+        return not self._group_commit.writer.is_verified
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
         """With seeds and without members this node has yet to meet its cluster: that proves nothing."""
-        self._has_seeds = bool(set(seeds) - {self._table.me.peer})
+        self._has_seeds = bool(set(seeds) - {self._table.local_member.peer})
 
-    def handle_ask(self, sender: Address, ask: WriterAsk) -> None:
+    def handle_request(self, sender: Address, request: WriterAsk) -> None:
         """Another start wants to go on with its id."""
-        counter = self._staging.clock.greatest(ask.writer)
+        counter = self._group_commit.clock.max_counter(request.writer)
         self._outbox.send(
-            sender, WriterAnswer(ask.start_number, ask.writer, counter, self._table.waited_fingerprint())
+            sender,
+            WriterAnswer(request.start_number, request.writer, counter, self._table.expected_fingerprint()),
         )
 
-    def handle_answer(self, sender: Address, answer: WriterAnswer, now: Now) -> None:
-        replica, writer = self._replica_at(sender), self._staging.writer
-        if replica is None or (answer.start_number, answer.writer) != (self._start_number, writer.kept_id):
+    def handle_response(self, sender: Address, response: WriterAnswer, now: Now) -> None:
+        replica, writer = self._replica_at(sender), self._group_commit.writer
+        if replica is None or (response.start_number, response.writer) != (
+            self._start_number,
+            writer.persistent_id,
+        ):
             return
-        if writer.is_beyond(lambda replica: answer.counter if replica == answer.writer else 0):
-            self._staging.renew_writer(f"the node at {sender} has seen later writes from this data directory")
-        elif self.is_needed:
-            self._answers[replica] = answer.members
-            self._look(now)
+        if writer.has_conflict(lambda replica: response.counter if replica == response.writer else 0):
+            self._group_commit.renew_writer(
+                f"the node at {sender} has seen later writes from this data directory"
+            )
+        elif self.is_pending:
+            self._confirmations[replica] = response.members
+            self._try_to_verify(now)
 
-    def hurry(self) -> None:
+    def retry_now(self) -> None:
         """The members have changed."""
         self._next_ms = 0
 
     def handle_timer(self, now: Now) -> None:
-        if not self.is_needed or now.monotonic_ms < self._next_ms:
+        if not self.is_pending or now.monotonic_ms < self._next_ms:
             return
-        missing = self._look(now)
-        can_answer = all(peer.is_live for peer in missing)
-        self._next_ms = now.monotonic_ms + (RETRY_MS if can_answer else WAIT_MS)
-        if can_answer:
-            ask = WriterAsk(self._start_number, self._staging.writer.kept_id)
+        missing = self._try_to_verify(now)
+        are_all_live = all(peer.is_live for peer in missing)
+        self._next_ms = now.monotonic_ms + (RETRY_MS if are_all_live else MEMBER_DOWN_RETRY_MS)
+        if are_all_live:
+            request = WriterAsk(self._start_number, self._group_commit.writer.persistent_id)
             for peer in missing:
-                self._outbox.send(peer.member.peer, ask)
+                self._outbox.send(peer.member.peer, request)
 
     def next_deadline_ms(self) -> int | None:
-        return self._next_ms if self.is_needed else None
+        return self._next_ms if self.is_pending else None
 
     def check_invariants(self) -> None:
-        assert self._table.me.replica not in self._answers, "a start is proven by others, not by itself"
+        assert self._table.local_member.replica not in self._confirmations, (
+            "a start is proven by others, not by itself"
+        )
 
-    def _look(self, now: Now) -> list[TrackedMember]:
+    def _try_to_verify(self, now: Now) -> list[TrackedMember]:
         """Members that have not answered since the last change among them. If none, the start is proven."""
-        members = self._table.waited_fingerprint()
-        taken = {peer.member.peer for peer in self._table.live()} | {self._table.me.peer}
-        asked = [peer for peer in self._table.waited_for() if peer.is_live or peer.member.peer not in taken]
-        missing = [peer for peer in asked if self._answers.get(peer.member.replica) != members]
-        if not missing and (asked or not self._has_seeds):
-            self._staging.writer.prove(self._clock.wall_ms(now))
+        fingerprint = self._table.expected_fingerprint()
+        live_addresses = {peer.member.peer for peer in self._table.live()} | {self._table.local_member.peer}
+        required = [
+            peer
+            for peer in self._table.expected_members()
+            if peer.is_live or peer.member.peer not in live_addresses
+        ]
+        missing = [peer for peer in required if self._confirmations.get(peer.member.replica) != fingerprint]
+        if not missing and (required or not self._has_seeds):
+            self._group_commit.writer.mark_verified(self._clock.wall_ms(now))
         return missing

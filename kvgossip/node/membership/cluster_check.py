@@ -35,11 +35,11 @@ from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.membership.bootstrap_source import BootstrapSource
 from kvgossip.node.membership.foreign_nodes import ForeignNodes
-from kvgossip.node.membership.seed_discovery import SeedSearch
+from kvgossip.node.membership.seed_discovery import SeedDiscovery
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
-from kvgossip.wire.messages import NO_START, Hello, Search
+from kvgossip.wire.messages import NO_START, DiscoveryState, Hello
 
 META_CLUSTER = "cluster"
 META_FORMER_CLUSTER = "former-cluster"
@@ -52,8 +52,8 @@ class ClusterCheck:
     def __init__(
         self,
         store: Store,
-        staging: GroupCommit,
-        journal: EffectQueue,
+        group_commit: GroupCommit,
+        effects: EffectQueue,
         *,
         name: str,
         is_new: bool,
@@ -63,243 +63,258 @@ class ClusterCheck:
     ) -> None:
         """``is_new``: the directory was empty. Raises ``EncodingError`` for a garbled record."""
         self._store = store
-        self._staging = staging
-        self._journal = journal
+        self._group_commit = group_commit
+        self._effects = effects
         self._name = name
         self._table = table
-        self.search = SeedSearch(store, staging, knows_others=lambda: bool(table.peers))
-        self._asked: list[Address] = []
-        self.strangers = ForeignNodes(journal, self.search, name=name)
-        self._joined = b""
+        self.seed_discovery = SeedDiscovery(store, group_commit, knows_members=lambda: bool(table.peers))
+        self._join_targets: list[Address] = []
+        self.foreign_nodes = ForeignNodes(effects, self.seed_discovery, cluster_name=name)
+        self._last_merged_id = b""
         """The cluster that joined this one last: one line in the log for it."""
-        self._next: ClusterIdentity | None = None
+        self._pending_identity: ClusterIdentity | None = None
         """An identity that is taken over as soon as no commit is in flight."""
-        self._next_has_data = False
-        self.guide: tuple[Address, ReplicaId] | None = None
+        self._pending_has_data = False
+        self.introducer: tuple[Address, ReplicaId] | None = None
         """The node that told the identity of the cluster with data which this one has joined."""
-        self.has_joined_data = False
+        self.has_joined_cluster_with_data = False
         """True if this node has given way to a cluster that holds data, since it started."""
         self.joined_through: BootstrapSource | None = None
         """The peer that last led this node into another cluster with data. Each join makes a new object."""
         self._former_id = store.get_meta(META_FORMER_CLUSTER)
         self._newcomer: StartNumber | None = None
         """The start of the peer that this node settled for, in order to take its cluster in."""
-        self._told_by: set[Address] = set()
+        self._peers_to_notify: set[Address] = set()
         """Who has said it. They hear of it once it is durable."""
-        kept = store.get_meta(META_CLUSTER)
-        if kept is not None:
-            self.identity = ClusterRecord.decode(kept).identity
+        stored = store.get_meta(META_CLUSTER)
+        if stored is not None:
+            self.identity = ClusterRecord.decode(stored).identity
         else:
-            born_ms = wall_ms if is_new else 0
-            self.identity = ClusterIdentity.born(rng, wall_ms=born_ms, digest_seed=store.digest_seed)
+            created_ms = wall_ms if is_new else 0
+            self.identity = ClusterIdentity.generate(rng, wall_ms=created_ms, digest_seed=store.digest_seed)
             self.stage()
 
     # -- queries
 
     @property
-    def wanted(self) -> Sequence[Address]:
+    def contact_addresses(self) -> Sequence[Address]:
         """The seeds, and what an operator has asked for."""
-        return (*self.search.seeds, *self._asked)
+        return (*self.seed_discovery.seeds, *self._join_targets)
 
     @property
     def is_changing(self) -> bool:
         """True from hearing of an identity that this node takes over until that is durable."""
-        return self._next is not None or bool(self._told_by)
+        return self._pending_identity is not None or bool(self._peers_to_notify)
 
-    def sign(self, hello: Hello, to: Address, known: ReplicaId | None) -> Hello:
+    def add_cluster_info(self, hello: Hello, to: Address, admitted_replica: ReplicaId | None) -> Hello:
         """``hello`` with what it says of this node's cluster.
 
         ``known``: the replica at ``to`` that was taken in; None if there is none.
         """
-        is_firm = self.search.is_among(to, self._asked) or (known is not None and self._is_member(known))
-        is_firm |= hello.your_start == self._newcomer
-        is_incomplete = DATA_INCOMPLETE in self._table.me.troubles
-        is_leaving = self._next is not None and not self.search.is_over  # nobody must settle where it was
+        is_definite = self.seed_discovery.is_reached_via(to, self._join_targets) or (
+            admitted_replica is not None and self._is_member(admitted_replica)
+        )
+        is_definite |= hello.receiver_start == self._newcomer
+        is_incomplete = DATA_INCOMPLETE in self._table.local_member.troubles
+        is_switching = (
+            self._pending_identity is not None and not self.seed_discovery.is_settled
+        )  # nobody must settle where it was
         return replace(
             hello,
             cluster=self.identity.id,
             digest_seed=self.identity.digest_seed,
-            is_kin=is_firm or known is not None,
-            has_data=self._has_data and not is_leaving,
-            search=self.search.state,
-            is_firm=is_firm,
-            name=self._table.me.name,
+            is_same_cluster=is_definite or admitted_replica is not None,
+            has_data=self._has_data and not is_switching,
+            discovery=self.seed_discovery.state,
+            is_unconditional=is_definite,
+            name=self._table.local_member.name,
             features=FEATURES,
             entry_count=0 if is_incomplete else self._store.tree.root.row_count,
-            incomplete_version=self._table.me.version if is_incomplete else 0,
+            incomplete_version=self._table.local_member.version if is_incomplete else 0,
         )
 
     @property
-    def moves_alone(self) -> bool:
+    def must_drop_members(self) -> bool:
         """True if this node, which holds nothing, takes over the identity of a cluster that holds data now.
 
         It must not bring those along whom it knows: they may just be joining another cluster.
         """
-        is_empty = not self.search.is_over and not self.search.was_written
-        return self.is_due and self._next_has_data and is_empty
+        is_empty = not self.seed_discovery.is_settled and not self.seed_discovery.has_ever_had_data
+        return self.has_work and self._pending_has_data and is_empty
 
     @property
-    def is_due(self) -> bool:
+    def has_work(self) -> bool:
         """True if an identity can be taken over now, or those who told it can hear that."""
-        if self._next is not None:
-            return not self._staging.is_writing
-        return bool(self._told_by) and not self._staging.is_staged(META_CLUSTER)
+        if self._pending_identity is not None:
+            return not self._group_commit.is_writing
+        return bool(self._peers_to_notify) and not self._group_commit.is_meta_staged(META_CLUSTER)
 
     # -- inputs
 
-    def ask(self, address: Address) -> None:
+    def add_join_target(self, address: Address) -> None:
         """An operator wants the node at ``address``, and its cluster, to be one with this node's."""
-        if address not in self._asked:
-            self._asked.append(address)
+        if address not in self._join_targets:
+            self._join_targets.append(address)
 
-    def meet(self, sender: Address, hello: Hello, my_start: StartNumber, now_ms: int) -> bool:
+    def admit(self, sender: Address, hello: Hello, local_start: StartNumber, now_ms: int) -> bool:
         """True if ``sender`` belongs to this cluster and both name their entries alike.
 
         A Hello that means an earlier start at this address claims nothing about this one.
         """
-        theirs, mine = ClusterIdentity(hello.cluster, hello.digest_seed), self._next or self.identity
-        is_guide = self.guide is not None and hello.me.replica == self.guide[1]
-        follows = theirs.id != mine.id and is_guide and not self._table.peers
-        if theirs.id != mine.id and not follows:
-            is_claimed = hello.is_kin and hello.your_start in (NO_START, my_start)
-            if not (self._counts(sender, hello) or (is_claimed and self._agrees(hello))):
-                self.strangers.note(sender, theirs.id, now_ms)
+        remote, local = (
+            ClusterIdentity(hello.cluster, hello.digest_seed),
+            self._pending_identity or self.identity,
+        )
+        is_introducer = self.introducer is not None and hello.sender.replica == self.introducer[1]
+        follows_introducer = remote.id != local.id and is_introducer and not self._table.peers
+        if remote.id != local.id and not follows_introducer:
+            is_claimed = hello.is_same_cluster and hello.receiver_start in (NO_START, local_start)
+            if not (self._recognizes(sender, hello) or (is_claimed and self._accepts_claim(hello))):
+                self.foreign_nodes.record(sender, remote.id, now_ms)
                 return False
-            if hello.has_data and not self._is_member(hello.me.replica):
-                self._note_joined(sender, theirs)
-                if self._is_outranked_by_newcomer(mine, theirs, hello):
-                    self._newcomer = hello.me.start_number
-                    self.search.settle()
-        self.strangers.forget(sender)
-        if follows or self._gives_way(mine, theirs, hello):
-            self._next = theirs
-            self._next_has_data |= hello.has_data
+            if hello.has_data and not self._is_member(hello.sender.replica):
+                self._log_cluster_merge(sender, remote)
+                if self._is_outranked_by_newcomer(local, remote, hello):
+                    self._newcomer = hello.sender.start_number
+                    self.seed_discovery.settle()
+        self.foreign_nodes.remove(sender)
+        if follows_introducer or self._should_adopt(local, remote, hello):
+            self._pending_identity = remote
+            self._pending_has_data |= hello.has_data
             if hello.has_data:
-                self.guide = sender, hello.me.replica
-        self.search.note_met(sender)
-        if self._next is not None or self._told_by:
-            self._told_by.add(sender)
-            if not self._is_member(hello.me.replica):
+                self.introducer = sender, hello.sender.replica
+        self.seed_discovery.record_member(sender)
+        if self._pending_identity is not None or self._peers_to_notify:
+            self._peers_to_notify.add(sender)
+            if not self._is_member(hello.sender.replica):
                 return False
-        return theirs.digest_seed == self._store.digest_seed
+        return remote.digest_seed == self._store.digest_seed
 
-    def tell(self, addresses: Iterable[Address]) -> None:
+    def notify_after_adoption(self, addresses: Iterable[Address]) -> None:
         """They are to hear of the identity that is being taken over."""
-        self._told_by.update(addresses)
+        self._peers_to_notify.update(addresses)
 
     def adopt(self) -> set[Address]:
         """Take over the identity that was heard of, if that is possible now.
 
         Returns who is to hear of it: those who have said it, once it is durable.
         """
-        if not self.is_due:
+        if not self.has_work:
             return set()
-        if self._next is None:
-            told_by, self._told_by = self._told_by, set()
-            return told_by
-        taken, self._next = self._next, None
-        has_data, self._next_has_data = self._next_has_data, False
-        if taken.digest_seed != self._store.digest_seed:
+        if self._pending_identity is None:
+            peers_to_notify, self._peers_to_notify = self._peers_to_notify, set()
+            return peers_to_notify
+        adopted, self._pending_identity = self._pending_identity, None
+        has_data, self._pending_has_data = self._pending_has_data, False
+        if adopted.digest_seed != self._store.digest_seed:
             try:
-                self._store.reseed(taken.digest_seed)
+                self._store.reseed(adopted.digest_seed)
             except StoreError as error:
-                self._journal.log("cluster-not-joined", reason=str(error))
-                self._told_by.clear()
+                self._effects.log("cluster-not-joined", reason=str(error))
+                self._peers_to_notify.clear()
                 return set()
-            self._staging.handle_reseeded()
-        if has_data and taken.id != self.identity.id:
-            self._record_join(taken)
-        self.identity = taken
+            self._group_commit.handle_reseeded()
+        if has_data and adopted.id != self.identity.id:
+            self._record_join(adopted)
+        self.identity = adopted
         if has_data:
-            self.has_joined_data = True
-            self.search.settle()
+            self.has_joined_cluster_with_data = True
+            self.seed_discovery.settle()
         self.stage()
         return set()
 
     def stage(self) -> None:
         """Write the records of the cluster with the next batch."""
-        self._staging.stage_meta(META_CLUSTER, ClusterRecord(self._name, self.identity).encode())
+        self._group_commit.stage_meta(META_CLUSTER, ClusterRecord(self._name, self.identity).encode())
         if self._former_id is not None:
-            self._staging.stage_meta(META_FORMER_CLUSTER, self._former_id)
-        self.search.stage()
+            self._group_commit.stage_meta(META_FORMER_CLUSTER, self._former_id)
+        self.seed_discovery.stage()
 
     def check_invariants(self) -> None:
-        self.search.check_invariants()
-        self.strangers.check_invariants()
-        assert self._next is not None or not self._next_has_data, (
+        self.seed_discovery.check_invariants()
+        self.foreign_nodes.check_invariants()
+        assert self._pending_identity is not None or not self._pending_has_data, (
             "no cluster is joined, and that one has data"
         )
-        is_found = self.search.is_over or not self.has_joined_data
-        assert is_found, "a node that has joined a cluster with data looks for another one"
+        is_consistent = self.seed_discovery.is_settled or not self.has_joined_cluster_with_data
+        assert is_consistent, "a node that has joined a cluster with data looks for another one"
 
     # -- who belongs together
 
     @property
     def _is_settled(self) -> bool:
         """True if its seeds join this node to no other cluster."""
-        return self.search.is_over or self._next_has_data
+        return self.seed_discovery.is_settled or self._pending_has_data
 
     @property
     def _has_data(self) -> bool:
         """True if this node, or its cluster, holds data."""
-        return self._is_settled or self.search.was_written
+        return self._is_settled or self.seed_discovery.has_ever_had_data
 
     def _is_member(self, replica: ReplicaId) -> bool:
         return replica in self._table.peers
 
-    def _counts(self, sender: Address, hello: Hello) -> bool:
+    def _recognizes(self, sender: Address, hello: Hello) -> bool:
         """True if this node counts ``sender`` to its cluster, whatever that one says."""
-        if self._is_member(hello.me.replica) or self.search.is_among(sender, self._asked):
+        if self._is_member(hello.sender.replica) or self.seed_discovery.is_reached_via(
+            sender, self._join_targets
+        ):
             return True
-        if hello.me.start_number == self._newcomer:
+        if hello.sender.start_number == self._newcomer:
             return True
-        if not self.search.leads_to(sender) or not self.search.takes_in:
+        if not self.seed_discovery.leads_to(sender) or not self.seed_discovery.admits_seeds:
             return False
-        is_looking = hello.search is Search.LOOKING or not hello.has_data
-        return not self._is_settled or is_looking or self._takes_a_place(sender, hello)
+        is_discovering = hello.discovery is DiscoveryState.LOOKING or not hello.has_data
+        return not self._is_settled or is_discovering or self._is_replacement(sender, hello)
 
-    def _takes_a_place(self, sender: Address, hello: Hello) -> bool:
+    def _is_replacement(self, sender: Address, hello: Hello) -> bool:
         """True if ``sender`` is a member whose disk was replaced: a new node with its name and address."""
-        return hello.search is Search.ALONE and any(
+        return hello.discovery is DiscoveryState.ALONE and any(
             (peer.member.peer, peer.member.name) == (sender, hello.name) for peer in self._table.known()
         )
 
-    def _agrees(self, hello: Hello) -> bool:
+    def _accepts_claim(self, hello: Hello) -> bool:
         """True if this node lets a cluster that counts it in have it.
 
         That one may have seen this node before it has joined another cluster.
         """
-        return not self._is_settled or hello.is_firm or hello.search is not Search.SETTLED
+        return not self._is_settled or hello.is_unconditional or hello.discovery is not DiscoveryState.SETTLED
 
-    def _gives_way(self, mine: ClusterIdentity, theirs: ClusterIdentity, hello: Hello) -> bool:
+    def _should_adopt(self, local: ClusterIdentity, remote: ClusterIdentity, hello: Hello) -> bool:
         """True if their identity becomes that of both."""
-        if theirs.id == mine.id:
-            return theirs < mine
-        my_rank = self._has_data and (Search.SETTLED if self._is_settled else self.search.state)
-        their_rank = hello.has_data and hello.search
-        return their_rank > my_rank if their_rank != my_rank else theirs < mine
+        if remote.id == local.id:
+            return remote < local
+        local_rank = self._has_data and (
+            DiscoveryState.SETTLED if self._is_settled else self.seed_discovery.state
+        )
+        remote_rank = hello.has_data and hello.discovery
+        return remote_rank > local_rank if remote_rank != local_rank else remote < local
 
-    def _is_outranked_by_newcomer(self, mine: ClusterIdentity, theirs: ClusterIdentity, hello: Hello) -> bool:
+    def _is_outranked_by_newcomer(
+        self, local: ClusterIdentity, remote: ClusterIdentity, hello: Hello
+    ) -> bool:
         """True if this node would give way to a younger and much smaller cluster."""
         is_smaller = 0 < 2 * hello.entry_count < self._store.tree.root.row_count
-        return is_smaller and mine < theirs and self._gives_way(mine, theirs, hello)
+        return is_smaller and local < remote and self._should_adopt(local, remote, hello)
 
     # -- details
 
-    def _record_join(self, taken: ClusterIdentity) -> None:
-        assert self.guide is not None
-        is_established = self.search.was_written and (self.search.is_over or self.identity < taken)
-        self.joined_through = BootstrapSource(
-            *self.guide, is_upstream=taken.id != self._former_id, keeps_serving=is_established
+    def _record_join(self, adopted: ClusterIdentity) -> None:
+        assert self.introducer is not None
+        is_established = self.seed_discovery.has_ever_had_data and (
+            self.seed_discovery.is_settled or self.identity < adopted
         )
-        if not self.search.is_over:
+        self.joined_through = BootstrapSource(
+            *self.introducer, is_upstream=adopted.id != self._former_id, keeps_serving=is_established
+        )
+        if not self.seed_discovery.is_settled:
             self._former_id = self.identity.id
 
-    def _note_joined(self, sender: Address, theirs: ClusterIdentity) -> None:
+    def _log_cluster_merge(self, sender: Address, remote: ClusterIdentity) -> None:
         """Two clusters that did not know each other become one, which may surprise the people of either."""
-        if self._store.tree.root.row_count and theirs.id != self._joined:
-            self._joined = theirs.id
-            self._journal.log(
+        if self._store.tree.root.row_count and remote.id != self._last_merged_id:
+            self._last_merged_id = remote.id
+            self._effects.log(
                 "clusters-joined",
                 peer=sender,
                 reason="this node and the other one were started as separate clusters, and both hold data,"

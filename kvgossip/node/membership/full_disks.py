@@ -4,21 +4,27 @@ This module filters rumors and log pushes; ``protocol/anti_entropy/full_disk_fil
 """
 
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.results import Refusal
-from kvgossip.node.membership.peer_registry import Peers
+from kvgossip.node.interface.results import RejectReason
+from kvgossip.node.membership.peer_registry import PeerRegistry
 from kvgossip.protocol.anti_entropy.full_disk_filter import is_delete
 from kvgossip.wire.messages import RumorPush
 
-_UNAWAITED = 0
+_UNTRACKED_SEQUENCE = 0
 """The sequence of a push whose answer nobody waits for."""
 
 
-def is_full(peers: Peers, address: Address) -> bool:
+def has_full_disk(peers: PeerRegistry, address: Address) -> bool:
     """True if the member at ``address``, which may be this node, has announced that its disk is full."""
     table = peers.membership.table
-    replica = peers.acquaintances.replica_at(address)
-    member = table.me if address == table.me.peer else None if replica is None else table.find(replica)
-    return member is not None and Refusal.DISK_FULL.value in member.troubles
+    replica = peers.address_book.replica_at(address)
+    member = (
+        table.local_member
+        if address == table.local_member.peer
+        else None
+        if replica is None
+        else table.find(replica)
+    )
+    return member is not None and RejectReason.DISK_FULL.value in member.troubles
 
 
 def without_values(push: RumorPush) -> RumorPush | None:
@@ -27,11 +33,17 @@ def without_values(push: RumorPush) -> RumorPush | None:
     A push that loses a value also loses its sequence. So its sender gets no acknowledgement, just as if the
     peer had received the value and refused it.
     """
-    kept = [index for index, entry in enumerate(push.entries) if is_delete(entry)]
-    if len(kept) == len(push.entries) and not push.offers:
+    delete_indexes = [index for index, entry in enumerate(push.entries) if is_delete(entry)]
+    if len(delete_indexes) == len(push.entries) and not push.offers:
         return push
-    if not kept:
+    if not delete_indexes:
         return None
-    places = {index: place for place, index in enumerate(kept)}
-    overtaken = tuple(one._replace(place=places[one.place]) for one in push.overtaken if one.place in places)
-    return RumorPush(_UNAWAITED, tuple(push.entries[index] for index in kept), (), overtaken)
+    new_indexes = {index: new_index for new_index, index in enumerate(delete_indexes)}
+    superseded = tuple(
+        item._replace(item_index=new_indexes[item.item_index])
+        for item in push.superseded
+        if item.item_index in new_indexes
+    )
+    return RumorPush(
+        _UNTRACKED_SEQUENCE, tuple(push.entries[index] for index in delete_indexes), (), superseded
+    )

@@ -8,29 +8,31 @@ from kvgossip.model.ids import Address
 from kvgossip.model.member import Member
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.wire.messages import Known
+from kvgossip.wire.messages import ReplicaInfo
 
 
 class LocalMember:
     """The identity of this start, and its renewal when the directory turns out to be a copy."""
 
-    def __init__(self, identity: Identity, staging: GroupCommit, profile: NodeProfile, rng: Random) -> None:
+    def __init__(
+        self, identity: Identity, group_commit: GroupCommit, profile: NodeProfile, rng: Random
+    ) -> None:
         self.identity = identity
-        self._staging = staging
+        self._group_commit = group_commit
         self._profile = profile
         self._rng = rng
 
     def stage(self) -> None:
         """Write the identity with the next batch."""
         for name, data in self.identity.records().items():
-            self._staging.stage_meta(name, data)
+            self._group_commit.stage_meta(name, data)
 
-    def renew(self) -> None:
+    def replace_replica_id(self) -> None:
         """Be another member from now on."""
-        self.identity = self.identity.renewed(self._rng)
+        self.identity = self.identity.with_new_replica_id(self._rng)
         self.stage()
 
-    def move(self, peer: Address, api: str) -> None:
+    def set_addresses(self, peer: Address, api: str) -> None:
         """Others reach this node at these addresses from now on."""
         self._profile = replace(self._profile, peer=peer, api=api)
 
@@ -47,8 +49,8 @@ class LocalMember:
             tags=self._profile.tags,
         )
 
-    def known(self) -> Known:
+    def replica_info(self) -> ReplicaInfo:
         """What a Hello says of this node."""
         identity = self.identity
-        counter = self._staging.committed_clock.greatest(identity.replica)
-        return Known(identity.replica, identity.generation, identity.start_number, counter)
+        counter = self._group_commit.committed_clock.max_counter(identity.replica)
+        return ReplicaInfo(identity.replica, identity.generation, identity.start_number, counter)

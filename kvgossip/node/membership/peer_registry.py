@@ -18,76 +18,76 @@ from kvgossip.model.member import EPHEMERAL_TAG, MemberRow
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import MemberEvent, Now
-from kvgossip.node.interface.results import Refusal, Refused
+from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.node.interface.status import MemberStatus, state_name, state_of
 from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.membership.local_member import LocalMember
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.swim.address_book import AddressBook, shows_copy
+from kvgossip.protocol.swim.address_book import AddressBook, indicates_clone
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX, MemberChange, TrackedMember
 from kvgossip.protocol.swim.membership import MemberMessage, Membership
-from kvgossip.protocol.swim.replaced_members import REPLACED_PROBES
+from kvgossip.protocol.swim.replaced_members import FORGET_AFTER_PROBES
 from kvgossip.store.interface import Store
-from kvgossip.wire import messages as m
+from kvgossip.wire import messages
 
 META_MEMBERS = "member/"
-HELD_MAX = 32
+BUFFERED_MESSAGES_MAX = 32
 """Messages that wait until one address has said what it knows of this node. More are dropped; their machines
 send them again."""
 
-MEMBER_TABLE_MESSAGES = (m.MemberSyn, m.MemberAck, m.MemberAck2, m.MemberNews)
-MEMBER_MESSAGES = (m.Ping, m.Ack, m.PingReq, m.Nack, *MEMBER_TABLE_MESSAGES)
-AGGREGATE_MESSAGES = (m.AggregatePush, m.AggregateAnswer)
-WITHOUT_WORD = (m.Hello, *MEMBER_MESSAGES, *AGGREGATE_MESSAGES)
+MEMBER_TABLE_MESSAGES = (messages.MemberSyn, messages.MemberAck, messages.MemberAck2, messages.MemberNews)
+MEMBER_MESSAGES = (messages.Ping, messages.Ack, messages.PingReq, messages.Nack, *MEMBER_TABLE_MESSAGES)
+AGGREGATE_MESSAGES = (messages.AggregatePush, messages.AggregateAnswer)
+PRE_HANDSHAKE_MESSAGES = (messages.Hello, *MEMBER_MESSAGES, *AGGREGATE_MESSAGES)
 """What may be sent before both sides have said what they know of each other. Data may not."""
-WITH_RECORDS = (m.MemberAck, m.MemberAck2, m.MemberNews)
+MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)
 
-_WithRecords = TypeVar("_WithRecords", bound=m.MemberAck | m.MemberAck2 | m.MemberNews)
+_WithRecords = TypeVar("_WithRecords", bound=messages.MemberAck | messages.MemberAck2 | messages.MemberNews)
 
 
-class Peers:
+class PeerRegistry:
     """The other nodes, as this one knows them."""
 
     def __init__(
         self,
-        me: LocalMember,
+        local_member: LocalMember,
         store: Store,
-        staging: GroupCommit,
+        group_commit: GroupCommit,
         *,
         cluster: str,
         clock: WallClock,
         tuning: Tuning,
         rng: Random,
         outbox: Outbox,
-        journal: EffectQueue,
+        effects: EffectQueue,
         now: Now,
     ) -> None:
         """Member records on disk that cannot be read are logged; gossip brings them anew."""
-        self._me = me
-        self._staging = staging
+        self._local_member = local_member
+        self._group_commit = group_commit
         self._clock = clock
         self._outbox = outbox
-        self._journal = journal
+        self._effects = effects
         self._tuning = tuning
-        self._held: dict[Address, list[m.Message]] = {}
-        self.acquaintances = AddressBook(outbox, lambda r: staging.committed_clock.greatest(r))
-        rows = _read_members(store, journal)
-        self._since_wall_ms = {
-            row.member.replica: row.since_wall_ms for row in rows if not row.standing.is_present
+        self._buffered: dict[Address, list[messages.Message]] = {}
+        self.address_book = AddressBook(outbox, lambda r: group_commit.committed_clock.max_counter(r))
+        rows = _read_members(store, effects)
+        self._gone_since_ms = {
+            row.member.replica: row.since_wall_ms for row in rows if not row.claim.is_present
         }
         """Since when each member that is gone is gone."""
-        self._told_since_wall_ms: dict[ReplicaId, int] = {}
+        self._reported_gone_since_ms: dict[ReplicaId, int] = {}
         """The same by the word of a peer, for members that this node has only just learned of."""
         self.membership = Membership(
-            me.record(), rows, tuning=tuning, rng=rng, outbox=outbox, now_ms=now.monotonic_ms
+            local_member.record(), rows, tuning=tuning, rng=rng, outbox=outbox, now_ms=now.monotonic_ms
         )
-        self.kinship = ClusterCheck(
+        self.cluster_check = ClusterCheck(
             store,
-            staging,
-            journal,
+            group_commit,
+            effects,
             name=cluster,
-            is_new=me.identity.is_new,
+            is_new=local_member.identity.is_new,
             rng=rng,
             wall_ms=now.wall_ms,
             table=self.membership.table,
@@ -95,141 +95,150 @@ class Peers:
 
     # -- inputs
 
-    def greet(self, to: Address) -> None:
+    def send_hello(self, to: Address) -> None:
         """Say Hello, as at every new connection."""
-        self.acquaintances.greet(to, self._me.known())
+        self.address_book.greet(to, self._local_member.replica_info())
 
     def request_hello(self, to: Address) -> None:
         """Send a Hello that the peer answers even if the two already know each other."""
-        hello = self.acquaintances.hello_for(to, self._me.known())
-        self._outbox.send(to, replace(hello, has_your_word=False))
+        hello = self.address_book.hello_for(to, self._local_member.replica_info())
+        self._outbox.send(to, replace(hello, has_receiver_report=False))
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
         """The seeds were resolved again."""
-        self.kinship.search.set_seeds(seeds)
-        self.membership.set_seeds(self.kinship.wanted)
+        self.cluster_check.seed_discovery.set_seeds(seeds)
+        self.membership.set_seeds(self.cluster_check.contact_addresses)
 
     def join(self, address: Address) -> None:
         """An operator wants this cluster and that of the node at ``address`` to be one."""
-        self.kinship.ask(address)
-        self.membership.set_seeds(self.kinship.wanted)
-        self.greet(address)
+        self.cluster_check.add_join_target(address)
+        self.membership.set_seeds(self.cluster_check.contact_addresses)
+        self.send_hello(address)
 
     def adopt_identity(self) -> bool:
         """Take over the identity of another cluster, if it was joined, and tell everybody.
 
         True if this node knows nobody now.
         """
-        moves_alone = self.kinship.moves_alone
-        if moves_alone:
+        drops_members = self.cluster_check.must_drop_members
+        if drops_members:
             known = [peer.member.peer for peer in self.membership.table.known()]
-            self.membership.begin_anew()
-            self._held.clear()
+            self.membership.reset()
+            self._buffered.clear()
             for address in known:
-                self.acquaintances.forget(address)
-            self.kinship.tell(known)
-        told_by = self.kinship.adopt()
-        if told_by:
-            for address in sorted({*self.membership.live_addresses(), *told_by}):
+                self.address_book.forget(address)
+            self.cluster_check.notify_after_adoption(known)
+        peers_to_notify = self.cluster_check.adopt()
+        if peers_to_notify:
+            for address in sorted({*self.membership.live_addresses(), *peers_to_notify}):
                 self.request_hello(address)
-        return moves_alone
+        return drops_members
 
-    def receive_hello(self, sender: Address, hello: m.Hello, now_ms: int) -> tuple[bool, str | None]:
+    def receive_hello(self, sender: Address, hello: messages.Hello, now_ms: int) -> tuple[bool, str | None]:
         """(is another start there, how it shows that this node's directory is a copy, or None)."""
-        me = self._me.known()
-        if hello.me.replica == me.replica:
+        local = self._local_member.replica_info()
+        if hello.sender.replica == local.replica:
             return False, f"the node at {sender} has the same replica ID"
-        if not self.kinship.meet(sender, hello, me.start_number, now_ms):
-            self.acquaintances.refuse(sender, hello, me)
+        if not self.cluster_check.admit(sender, hello, local.start_number, now_ms):
+            self.address_book.reject(sender, hello, local)
             return False, None
-        copied = None
-        if hello.you is not None and shows_copy(me, hello.you):
-            copied = f"the node at {sender} knows a later state of this replica"
-        is_new = self.acquaintances.handle_hello(sender, hello, me)
+        clone_reason = None
+        if hello.receiver is not None and indicates_clone(local, hello.receiver):
+            clone_reason = f"the node at {sender} knows a later state of this replica"
+        is_new = self.address_book.handle_hello(sender, hello, local)
         if is_new:
-            self.membership.handle_acquainted(sender, hello.me.replica)
-        if hello.cluster != self.kinship.identity.id:
-            self.greet(sender)  # it takes over this node's identity when it hears of it
-        if self.acquaintances.has_word_of(sender):
-            for message in self._held.pop(sender, ()):
+            self.membership.handle_handshake(sender, hello.sender.replica)
+        if hello.cluster != self.cluster_check.identity.id:
+            self.send_hello(sender)  # it takes over this node's identity when it hears of it
+        if self.address_book.is_handshake_complete(sender):
+            for message in self._buffered.pop(sender, ()):
                 self._outbox.send(sender, message)
-        return is_new, copied
+        return is_new, clone_reason
 
-    def accepts(self, sender: Address, message: m.Message) -> bool:
+    def accepts(self, sender: Address, message: messages.Message) -> bool:
         """True if whoever is at ``sender`` has said enough of itself for this message."""
-        if isinstance(message, WITHOUT_WORD):
-            return self.acquaintances.replica_at(sender) is not None
-        return self.acquaintances.has_word_of(sender)
+        if isinstance(message, PRE_HANDSHAKE_MESSAGES):
+            return self.address_book.replica_at(sender) is not None
+        return self.address_book.is_handshake_complete(sender)
 
-    def outgoing(self, to: Address, message: m.Message) -> list[m.Message]:
+    def outgoing(self, to: Address, message: messages.Message) -> list[messages.Message]:
         """What to send now. A Hello goes first. Data waits until ``to`` has said what it knows of this node.
 
         Nothing goes to this node itself. Its own address may belong to a known member: the one that it was
         before its directory was deleted.
         """
-        if to == self.membership.table.me.peer:
+        if to == self.membership.table.local_member.peer:
             return []
-        if isinstance(message, m.Hello):
-            return [self._signed(to, message)]
-        if isinstance(message, WITHOUT_WORD):
-            is_unmet_seed = self.acquaintances.replica_at(to) is None and to in self.kinship.wanted
-            if self.acquaintances.is_stranger(to) or is_unmet_seed:  # a seed may advertise another address
-                return [self._signed(to, self.acquaintances.hello_for(to, self._me.known())), message]
+        if isinstance(message, messages.Hello):
+            return [self._with_cluster_info(to, message)]
+        if isinstance(message, PRE_HANDSHAKE_MESSAGES):
+            is_unknown_seed = (
+                self.address_book.replica_at(to) is None and to in self.cluster_check.contact_addresses
+            )
+            if self.address_book.is_unknown(to) or is_unknown_seed:  # a seed may advertise another address
+                return [
+                    self._with_cluster_info(
+                        to, self.address_book.hello_for(to, self._local_member.replica_info())
+                    ),
+                    message,
+                ]
             return [message]
-        if self.acquaintances.has_word_of(to):
+        if self.address_book.is_handshake_complete(to):
             return [message]
-        held = self._held.setdefault(to, [])
-        if len(held) < HELD_MAX:
-            held.append(message)
-        return [self._signed(to, self.acquaintances.hello_for(to, self._me.known()))]
+        buffered = self._buffered.setdefault(to, [])
+        if len(buffered) < BUFFERED_MESSAGES_MAX:
+            buffered.append(message)
+        return [
+            self._with_cluster_info(to, self.address_book.hello_for(to, self._local_member.replica_info()))
+        ]
 
-    def with_ages(self, message: _WithRecords, now: Now) -> _WithRecords:
+    def with_downtimes(self, message: _WithRecords, now: Now) -> _WithRecords:
         """``message``, saying of each member that is gone for how long it has been.
 
         Otherwise each new node would begin to count from zero, and a cluster whose nodes are replaced more
         often than ``forget_after_ms`` would never forget anybody.
         """
-        if all(record.standing.is_present for record in message.records):
+        if all(record.claim.is_present for record in message.records):
             return message
 
-        def with_age(record: m.Record) -> m.Record:
-            since_ms = self._since_wall_ms.get(record.member.replica, now.wall_ms)
-            gone_ms = 0 if record.standing.is_present else max(now.wall_ms - since_ms, 0)
+        def with_downtime(record: messages.Record) -> messages.Record:
+            since_ms = self._gone_since_ms.get(record.member.replica, now.wall_ms)
+            gone_ms = 0 if record.claim.is_present else max(now.wall_ms - since_ms, 0)
             return replace(record, gone_ms=gone_ms)
 
-        return replace(message, records=tuple(map(with_age, message.records)))
+        return replace(message, records=tuple(map(with_downtime, message.records)))
 
-    def _signed(self, to: Address, hello: m.Hello) -> m.Hello:
+    def _with_cluster_info(self, to: Address, hello: messages.Hello) -> messages.Hello:
         """A Hello that says which cluster this node belongs to."""
-        return self.kinship.sign(hello, to, self.acquaintances.replica_at(to))
+        return self.cluster_check.add_cluster_info(hello, to, self.address_book.replica_at(to))
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        self._held.pop(to, None)
+        self._buffered.pop(to, None)
         self.membership.handle_send_failed(to, now_ms)
 
     def receive(self, sender: Address, message: MemberMessage, now: Now) -> None:
-        if isinstance(message, m.Ping | m.Ack) and message.wall_ms:
-            replica = self.acquaintances.replica_at(sender)
+        if isinstance(message, messages.Ping | messages.Ack) and message.wall_ms:
+            replica = self.address_book.replica_at(sender)
             if replica is not None:
-                self._clock.note(replica, message.wall_ms, now)
-        elif isinstance(message, WITH_RECORDS):
-            self._note_ages(message.records, now)
+                self._clock.record_peer_time(replica, message.wall_ms, now)
+        elif isinstance(message, MESSAGES_WITH_RECORDS):
+            self._record_downtimes(message.records, now)
         self.membership.receive(sender, message, now.monotonic_ms)
 
-    def _note_ages(self, records: Sequence[m.Record], now: Now) -> None:
+    def _record_downtimes(self, records: Sequence[messages.Record], now: Now) -> None:
         """Take over how long members have been gone, unless this node knows them and has its own count."""
         table = self.membership.table
         for record in records:
             replica = record.member.replica
-            is_new = replica not in table.peers and len(self._told_since_wall_ms) < MEMBERS_MAX
+            is_new = replica not in table.peers and len(self._reported_gone_since_ms) < MEMBERS_MAX
             if record.gone_ms and is_new:
-                self._told_since_wall_ms[replica] = max(now.wall_ms - record.gone_ms, 0)
+                self._reported_gone_since_ms[replica] = max(now.wall_ms - record.gone_ms, 0)
 
-    def handle_heard(self, sender: Address, now_ms: int) -> None:
+    def handle_peer_activity(self, sender: Address, now_ms: int) -> None:
         """Any frame came from ``sender``: a proof of life, once it has said what it knows of this node."""
-        replica = self.acquaintances.replica_at(sender)
-        if replica is not None and self.acquaintances.has_word_of(sender):
-            self.membership.handle_heard(replica, now_ms)
+        replica = self.address_book.replica_at(sender)
+        if replica is not None and self.address_book.is_handshake_complete(sender):
+            self.membership.handle_peer_activity(replica, now_ms)
 
     def vote_on_clock(self, now: Now) -> None:
         """Correct the wall clock by those of the live peers: the voters or their clocks may have changed."""
@@ -237,8 +246,8 @@ class Peers:
 
     def handle_new_identity(self) -> None:
         """This node is another member from now on."""
-        self.membership.table.set_me(self._me.record())
-        self.acquaintances.handle_new_identity()
+        self.membership.table.set_local_member(self._local_member.record())
+        self.address_book.handle_new_identity()
 
     def handle_timer(self, now: Now) -> None:
         self.membership.handle_timer(now.monotonic_ms)
@@ -248,26 +257,26 @@ class Peers:
     def take_changes(self, now: Now) -> list[MemberChange]:
         """What changed. It is logged, and the member table on disk follows."""
         changes = self.membership.table.take_changes()
-        told, self._told_since_wall_ms = self._told_since_wall_ms, {}
+        reported, self._reported_gone_since_ms = self._reported_gone_since_ms, {}
         for change in changes:
-            if not change.standing.is_present:
-                self._since_wall_ms[change.member.replica] = now.wall_ms
-                if change.kind == "joined" and change.member.replica in told:
-                    self._since_wall_ms[change.member.replica] = told[change.member.replica]
+            if not change.claim.is_present:
+                self._gone_since_ms[change.member.replica] = now.wall_ms
+                if change.kind == "joined" and change.member.replica in reported:
+                    self._gone_since_ms[change.member.replica] = reported[change.member.replica]
             if change.kind not in ("alive", "suspect"):
                 self._stage(change.member.replica)
         for replica in self.membership.table.take_dropped():
             self._stage(replica)
         for change in changes:
-            self._journal.notify(_event(change))
+            self._effects.notify(_event(change))
             if change.kind == "suspect":
-                self._journal.count("suspicions")
+                self._effects.count("suspicions")
         return changes
 
     def stage(self) -> None:
         """Write the identities of this node and its cluster, and the whole member table."""
-        self._me.stage()
-        self.kinship.stage()
+        self._local_member.stage()
+        self.cluster_check.stage()
         for replica in self.membership.table.peers:
             self._stage(replica)
 
@@ -277,16 +286,16 @@ class Peers:
         Otherwise this node may be in a minority that is cut off. The claim that a member is forgotten is
         kept for the same time again, so that a node that was away does not bring the member back.
         """
-        if not self._since_wall_ms:
+        if not self._gone_since_ms:
             return
         table = self.membership.table
         is_majority = table.has_majority
-        ephemeral_ms = REPLACED_PROBES * self._tuning.probe_interval_ms
-        for replica, since_ms in list(self._since_wall_ms.items()):
+        ephemeral_ms = FORGET_AFTER_PROBES * self._tuning.probe_interval_ms
+        for replica, since_ms in list(self._gone_since_ms.items()):
             peer = table.peers.get(replica)
             is_due = now.wall_ms - since_ms >= self._tuning.forget_after_ms
-            if peer is None or peer.standing.is_present:
-                del self._since_wall_ms[replica]
+            if peer is None or peer.claim.is_present:
+                del self._gone_since_ms[replica]
             elif peer.is_forgotten:
                 if is_due:
                     self._drop(peer)
@@ -299,54 +308,59 @@ class Peers:
         """Remove the last traces of a member that was forgotten long ago."""
         replica, address = peer.member.replica, peer.member.peer
         self.membership.table.drop(replica)
-        if self.acquaintances.replica_at(address) in (replica, None):
-            self.acquaintances.forget(address)
-            self._held.pop(address, None)
+        if self.address_book.replica_at(address) in (replica, None):
+            self.address_book.forget(address)
+            self._buffered.pop(address, None)
 
     def check_invariants(self) -> None:
         self.membership.check_invariants()
-        self.kinship.check_invariants()
-        table, mine = self.membership.table, self._me.identity
-        is_mine = (table.me.replica, table.me.generation) == (mine.replica, mine.generation)
-        assert is_mine, "a node announces another start than its own"
+        self.cluster_check.check_invariants()
+        table, local = self.membership.table, self._local_member.identity
+        is_current = (table.local_member.replica, table.local_member.generation) == (
+            local.replica,
+            local.generation,
+        )
+        assert is_current, "a node announces another start than its own"
         for replica, peer in table.peers.items():
-            is_noted = peer.standing.is_present or replica in self._since_wall_ms
-            assert is_noted, "a member that is gone would never be forgotten"
-        for address, held in self._held.items():
-            assert len(held) <= HELD_MAX
-            assert not self.acquaintances.has_word_of(address), "messages wait for a word that has come"
-        for address in self.kinship.strangers.addresses:
-            assert self.acquaintances.replica_at(address) is None, "a stranger was taken in"
+            is_tracked = peer.claim.is_present or replica in self._gone_since_ms
+            assert is_tracked, "a member that is gone would never be forgotten"
+        for address, buffered in self._buffered.items():
+            assert len(buffered) <= BUFFERED_MESSAGES_MAX
+            assert not self.address_book.is_handshake_complete(address), (
+                "messages wait for a word that has come"
+            )
+        for address in self.cluster_check.foreign_nodes.addresses:
+            assert self.address_book.replica_at(address) is None, "a stranger was taken in"
 
     # -- queries
 
-    def refusal_of_types(self, since: int = TYPES_SINCE) -> Refused | None:
+    def feature_rejection(self, feature_level: int = TYPES_SINCE) -> Rejected | None:
         """Why nobody can make a write yet that needs the feature level ``since``; None if that works.
 
         A member of release 0.2.0 has no link to this node, but may have one to a node of 0.3.0.
         """
-        for peer in self.membership.table.waited_for():
+        for peer in self.membership.table.expected_members():
             member = peer.member
-            if member.features < since:
+            if member.features < feature_level:
                 detail = (
                     f"member {member.name} runs kvgossip {member.software}, which does not support this kind"
                     " of write: upgrade it or, if it will never return, run `kvgossip forget"
                     f" {quote(member.name)}`"
                 )
-                return Refused(Refusal.OLD_MEMBER, detail)
+                return Rejected(RejectReason.OLD_MEMBER, detail)
         return None
 
-    def is_far(self, address: Address) -> bool:
+    def is_cross_zone(self, address: Address) -> bool:
         """True if a member of another zone answers at ``address``."""
-        replica = self.acquaintances.replica_at(address)
+        replica = self.address_book.replica_at(address)
         member = None if replica is None else self.membership.table.find(replica)
-        return member is not None and member.zone != self.membership.table.me.zone
+        return member is not None and member.zone != self.membership.table.local_member.zone
 
     def shares_zone(self, address: Address) -> bool:
         """True if this node has a zone, and a member of that zone answers at ``address``."""
-        table, replica = self.membership.table, self.acquaintances.replica_at(address)
+        table, replica = self.membership.table, self.address_book.replica_at(address)
         member = None if replica is None else table.find(replica)
-        return member is not None and member.zone == table.me.zone != ""
+        return member is not None and member.zone == table.local_member.zone != ""
 
     def statuses(self, now: Now) -> list[MemberStatus]:
         """This node first, then the others by name."""
@@ -357,15 +371,15 @@ class Peers:
             for peer in table.known()
         ]
         others.sort(key=lambda status: (status.member.name, status.member.replica))
-        incarnation = table.standing.incarnation
+        incarnation = table.claim.incarnation
         return [
-            MemberStatus(table.me, state_name(table.standing), incarnation, 0, 0.0, 0, is_self=True),
+            MemberStatus(table.local_member, state_name(table.claim), incarnation, 0, 0.0, 0, is_self=True),
             *others,
         ]
 
     def sample(self, now: Now) -> MemberStatus | None:
         """One live and fit member other than this node, independent of all earlier choices."""
-        peer = self.membership.choice.sample()
+        peer = self.membership.sampler.sample()
         return None if peer is None else self._status(peer, now.monotonic_ms)
 
     def _status(self, peer: TrackedMember, now_ms: int, replaced_by: ReplicaId | None = None) -> MemberStatus:
@@ -373,7 +387,7 @@ class Peers:
         return MemberStatus(
             member=peer.member,
             state=state_of(peer),
-            incarnation=peer.standing.incarnation,
+            incarnation=peer.claim.incarnation,
             heard_ms_ago=None if peer.heard_ms is None else now_ms - peer.heard_ms,
             phi=self.membership.phi(replica, now_ms),
             round_trip_ms=peer.round_trip_ms,
@@ -384,19 +398,19 @@ class Peers:
     def _stage(self, replica: ReplicaId) -> None:
         peer = self.membership.table.peers.get(replica)
         name = f"{META_MEMBERS}{format_id(replica)}"
-        since_ms = self._since_wall_ms.get(replica, 0)
-        row = None if peer is None else MemberRow(peer.member, peer.standing, since_ms)
-        self._staging.stage_meta(name, None if row is None else encode_member(row))
+        since_ms = self._gone_since_ms.get(replica, 0)
+        row = None if peer is None else MemberRow(peer.member, peer.claim, since_ms)
+        self._group_commit.stage_meta(name, None if row is None else encode_member(row))
 
 
-def _read_members(store: Store, journal: EffectQueue) -> list[MemberRow]:
+def _read_members(store: Store, effects: EffectQueue) -> list[MemberRow]:
     """A row keeps no troubles. So what is read counts as older: the record that it was made from is news."""
     rows: list[MemberRow] = []
     for name, data in store.scan_meta(META_MEMBERS):
         try:
             row = decode_member(data)
         except EncodingError:
-            journal.log("member-record-garbled", record=name)
+            effects.log("member-record-garbled", record=name)
             continue
         member = replace(row.member, version=max(row.member.version - 1, 0))
         rows.append(replace(row, member=member))
@@ -409,5 +423,5 @@ def _event(change: MemberChange) -> MemberEvent:
         f"member-{change.kind}",
         {"peer": member.peer, "member": member.name, "replica": format_id(member.replica)},
         member,
-        change.standing,
+        change.claim,
     )

@@ -16,38 +16,38 @@ from enum import Enum
 from kvgossip.model.ids import Address
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import Store
-from kvgossip.wire.messages import Search
+from kvgossip.wire.messages import DiscoveryState
 
-META_SEARCH = "search"
-BEHIND_MAX = 1_024
+META_DISCOVERY = "search"
+ADVERTISED_MAX = 1_024
 
 
-class SearchRecord(Enum):
+class DiscoveryRecord(Enum):
     """What the data directory keeps of it."""
 
     NEW = b"new"
     SETTLED = b"settled"
-    PARTED = b"parted"
+    RESTORED = b"parted"
     """It was made of a backup."""
 
 
-class SeedSearch:
+class SeedDiscovery:
     """The seeds of this node, and whether they may still join it to another cluster."""
 
-    def __init__(self, store: Store, staging: GroupCommit, *, knows_others: Callable[[], bool]) -> None:
+    def __init__(self, store: Store, group_commit: GroupCommit, *, knows_members: Callable[[], bool]) -> None:
         """``knows_others``: True once this node has met a member."""
-        self._staging = staging
-        self._knows_others = knows_others
+        self._group_commit = group_commit
+        self._knows_members = knows_members
         self._seeds: Sequence[Address] = ()
-        self._behind: dict[Address, Address] = {}
+        self._advertised_by_dialed: dict[Address, Address] = {}
         """What the node at a seed advertises, if that is another address."""
-        self._met: set[Address] = set()
+        self._responded: set[Address] = set()
         """Where members have answered in this start."""
-        kept = store.get_meta(META_SEARCH)
-        if kept in [record.value for record in SearchRecord]:
-            self._record = SearchRecord(kept)
+        stored = store.get_meta(META_DISCOVERY)
+        if stored in [record.value for record in DiscoveryRecord]:
+            self._record = DiscoveryRecord(stored)
         else:  # of an earlier release
-            self._record = SearchRecord.SETTLED if knows_others() else SearchRecord.NEW
+            self._record = DiscoveryRecord.SETTLED if knows_members() else DiscoveryRecord.NEW
             self.stage()
 
     # -- queries
@@ -57,80 +57,84 @@ class SeedSearch:
         return self._seeds
 
     @property
-    def was_written(self) -> bool:
+    def has_ever_had_data(self) -> bool:
         """True if this node has ever held a write. Its cluster may be empty now and then."""
-        return bool(self._staging.committed_clock.ranges)
+        return bool(self._group_commit.committed_clock.ranges)
 
     @property
-    def is_over(self) -> bool:
+    def is_settled(self) -> bool:
         """True if the seeds of this node join it to no other cluster any more."""
-        return self._record is not SearchRecord.NEW
+        return self._record is not DiscoveryRecord.NEW
 
     @property
-    def takes_in(self) -> bool:
+    def admits_seeds(self) -> bool:
         """True if its seeds may at least bring nodes to its own cluster."""
-        return self._record is not SearchRecord.PARTED
+        return self._record is not DiscoveryRecord.RESTORED
 
     @property
-    def state(self) -> Search:
+    def state(self) -> DiscoveryState:
         """What a Hello says of it."""
-        if self.is_over:
-            return Search.SETTLED
-        return Search.LOOKING if self._has_unmet_seeds() else Search.ALONE
+        if self.is_settled:
+            return DiscoveryState.SETTLED
+        return DiscoveryState.LOOKING if self._has_silent_seeds() else DiscoveryState.ALONE
 
     def leads_to(self, address: Address) -> bool:
         """True if a seed leads to the node that advertises ``address``."""
-        return self.is_among(address, self._seeds)
+        return self.is_reached_via(address, self._seeds)
 
-    def is_among(self, address: Address, dialled: Sequence[Address]) -> bool:
+    def is_reached_via(self, address: Address, dialed: Sequence[Address]) -> bool:
         """True if the node that advertises ``address`` is reached at one of ``dialled``."""
-        return address in dialled or any(self._behind.get(name) == address for name in dialled)
+        return address in dialed or any(
+            self._advertised_by_dialed.get(target) == address for target in dialed
+        )
 
     def seeds_other_than(self, advertised: Collection[Address]) -> list[Address]:
         """The seeds that are not known to lead to a node that advertises one of these addresses."""
         return self.other_than(self._seeds, advertised)
 
-    def other_than(self, dialled: Sequence[Address], advertised: Collection[Address]) -> list[Address]:
+    def other_than(self, dialed: Sequence[Address], advertised: Collection[Address]) -> list[Address]:
         """Those of ``dialled`` that are not known to lead to a node that advertises one of ``advertised``."""
-        return [s for s in dialled if s not in advertised and self._behind.get(s) not in advertised]
+        return [
+            s for s in dialed if s not in advertised and self._advertised_by_dialed.get(s) not in advertised
+        ]
 
     # -- inputs
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
         self._seeds = tuple(seeds)
 
-    def note_advertised(self, dialled: Address, advertised: Address) -> None:
+    def record_advertised(self, dialed: Address, advertised: Address) -> None:
         """The node that was reached at ``dialled`` calls itself ``advertised``."""
-        self._behind[dialled] = advertised
-        if len(self._behind) > BEHIND_MAX:
-            del self._behind[next(iter(self._behind))]
+        self._advertised_by_dialed[dialed] = advertised
+        if len(self._advertised_by_dialed) > ADVERTISED_MAX:
+            del self._advertised_by_dialed[next(iter(self._advertised_by_dialed))]
 
-    def note_met(self, address: Address) -> None:
+    def record_member(self, address: Address) -> None:
         """A member of this node's cluster answers at ``address``."""
-        if not self.is_over:
-            self._met.add(address)
+        if not self.is_settled:
+            self._responded.add(address)
 
-    def look(self) -> None:
+    def settle_if_done(self) -> None:
         """See whether it is over. To be called after every input."""
-        if self.is_over or not self.was_written or not self._knows_others():
+        if self.is_settled or not self.has_ever_had_data or not self._knows_members():
             return
-        if not self._has_unmet_seeds():
+        if not self._has_silent_seeds():
             self.settle()
 
     def settle(self) -> None:
         """This node belongs to a cluster that holds data."""
-        if not self.is_over:
-            self._record = SearchRecord.SETTLED
-            self._met.clear()
+        if not self.is_settled:
+            self._record = DiscoveryRecord.SETTLED
+            self._responded.clear()
             self.stage()
 
     def stage(self) -> None:
         """Write the record with the next batch."""
-        self._staging.stage_meta(META_SEARCH, self._record.value)
+        self._group_commit.stage_meta(META_DISCOVERY, self._record.value)
 
     def check_invariants(self) -> None:
-        assert not (self.is_over and self._met), "a node that has found its cluster looks for it"
-        assert len(self._behind) <= BEHIND_MAX
+        assert not (self.is_settled and self._responded), "a node that has found its cluster looks for it"
+        assert len(self._advertised_by_dialed) <= ADVERTISED_MAX
 
-    def _has_unmet_seeds(self) -> bool:
-        return bool(self.seeds_other_than(self._met))
+    def _has_silent_seeds(self) -> bool:
+        return bool(self.seeds_other_than(self._responded))

@@ -8,11 +8,11 @@ from kvgossip.protocol.swim.member_table import MemberTable
 
 def read_zone_map(table: MemberTable) -> ZoneMap:
     """The current map. It is empty if no member has a zone, because nothing consults it then."""
-    me = table.me
-    peers = [peer for peer in table.known() if peer.member.peer != me.peer]
-    if not me.zone and not any(peer.member.zone for peer in peers):
+    local = table.local_member
+    peers = [peer for peer in table.known() if peer.member.peer != local.peer]
+    if not local.zone and not any(peer.member.zone for peer in peers):
         return ZoneMap()
-    return ZoneMap(me.zone, [as_zone_member(peer.member, is_live=peer.is_live) for peer in peers])
+    return ZoneMap(local.zone, [as_zone_member(peer.member, is_live=peer.is_live) for peer in peers])
 
 
 def as_zone_member(member: Member, *, is_live: bool = True) -> ZoneMember:
@@ -22,6 +22,6 @@ def as_zone_member(member: Member, *, is_live: bool = True) -> ZoneMember:
         is_live=is_live,
         is_bootstrapped=STARTING not in member.troubles and DATA_INCOMPLETE not in member.troubles,
         is_healthy=not member.troubles,
-        knows_gateways=member.features >= GATEWAYS_SINCE,
+        supports_gateways=member.features >= GATEWAYS_SINCE,
         can_relay=member.features >= RELAYS_SINCE,
     )

@@ -15,16 +15,16 @@ from collections.abc import Sequence
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.ids import collection_of, is_element
 from kvgossip.node.read_path.scan import Scan
-from kvgossip.node.read_path.view import RowSource, View, find_end, peek_element, read_views
-from kvgossip.node.write_path.operations import Change, Condition, Drop, Write
+from kvgossip.node.read_path.view import RowSource, View, peek_element, read_collection_expiry, read_views
+from kvgossip.node.write_path.operations import Change, Condition, DropCollection, Write
 
-KEYS_TOGETHER = 256
-ELEMENTS_TOGETHER = 500
+KEYS_PER_COMMIT = 256
+ELEMENTS_PER_COMMIT = 500
 """How many are deleted by one commit. Fewer take longer, and more delay other writes."""
-BYTES_TOGETHER = 4 << 20
+BYTES_PER_COMMIT = 4 << 20
 """Fewer keys are deleted together once their values have this size, because a delete reads the old row."""
 
 
@@ -39,12 +39,12 @@ class RangeDelete:
         """Deletes that a history policy covers, but that could not be recorded. The caller counts them."""
         self.has_dropped = False
         """True once a set or map has expired as a whole."""
-        self.seen: list[Dot] = []
+        self.seen_dots: list[Dot] = []
         """The writes that the last ``plan`` has read. Earlier deletes among them are part of the result."""
         self._scan = scan
         self._clock = clock
         self._is_collection = self._must_drop = is_element(scan.prefix)
-        self._end_before: End | None = None
+        self._expiry_before_drop: Expiry | None = None
         self._planned: list[Change] = []
         self._planned_at_bytes = 0
 
@@ -54,17 +54,17 @@ class RangeDelete:
 
     def plan(self, rows: RowSource, wall_ms: int) -> Sequence[Change]:
         """Read one step, and return the changes for the next commit, if any. Raises ``CorruptRowError``."""
-        scan, self.seen = self._scan, []
+        scan, self.seen_dots = self._scan, []
         if self._must_drop:
-            self._must_drop, self._end_before = False, find_end(rows, scan.prefix)
-            return [Drop(collection_of(scan.prefix))]
+            self._must_drop, self._expiry_before_drop = False, read_collection_expiry(rows, scan.prefix)
+            return [DropCollection(collection_of(scan.prefix))]
         if self._is_collection:
             return self._plan_elements(rows, wall_ms)
-        views, self.seen = scan.step(rows, wall_ms)
+        views, self.seen_dots = scan.step(rows, wall_ms)
         for view in views:
             self._plan_key(view)
-        is_large = scan.bytes_read - self._planned_at_bytes >= BYTES_TOGETHER
-        if not (scan.is_done or is_large or len(self._planned) >= KEYS_TOGETHER):
+        is_large = scan.bytes_read - self._planned_at_bytes >= BYTES_PER_COMMIT
+        if not (scan.is_done or is_large or len(self._planned) >= KEYS_PER_COMMIT):
             return ()
         planned, self._planned, self._planned_at_bytes = self._planned, [], scan.bytes_read
         return planned
@@ -73,7 +73,7 @@ class RangeDelete:
         self, changes: Sequence[Change], are_written: Sequence[bool], rows: RowSource, wall_ms: int
     ) -> None:
         """Count the result of a ``plan``. ``are_written`` says for each change whether it was stored."""
-        if isinstance(changes[0], Drop):
+        if isinstance(changes[0], DropCollection):
             self.has_dropped = are_written[0]
         elif self._is_collection:
             self.deleted += sum(are_written)
@@ -87,35 +87,37 @@ class RangeDelete:
 
     def _plan_key(self, view: View) -> None:
         assert view.entry is not None  # a scan returns live keys
-        if not self._has_old([sibling.dot for sibling in view.siblings] or view.entry.value_dots()):
+        if not self._predates_request([sibling.dot for sibling in view.siblings] or view.entry.value_dots()):
             self.kept += 1
         elif view.context is None:
             self._planned.append(Write(view.key, None, condition=Condition(if_match=(view.version,))))
         else:
-            self._planned.append(Write(view.key, None, context=self._old_part(view.context)))
+            self._planned.append(Write(view.key, None, context=self._clip_to_request(view.context)))
 
     def _plan_elements(self, rows: RowSource, wall_ms: int) -> list[Change]:
-        end, planned = find_end(rows, self._scan.prefix), list[Change]()
-        self.seen += () if end is None else (end.dot,)
-        for key, data in self._scan.raw_step(rows, ELEMENTS_TOGETHER):
-            is_live, dots = peek_element(key, data, end, wall_ms)
-            self.seen += dots
+        expiry, planned = read_collection_expiry(rows, self._scan.prefix), list[Change]()
+        self.seen_dots += () if expiry is None else (expiry.dot,)
+        for key, data in self._scan.raw_step(rows, ELEMENTS_PER_COMMIT):
+            is_live, dots = peek_element(key, data, expiry, wall_ms)
+            self.seen_dots += dots
             if not is_live:
-                self.deleted += self.has_dropped and peek_element(key, data, self._end_before, wall_ms)[0]
-            elif self._has_old(dots):
+                self.deleted += (
+                    self.has_dropped and peek_element(key, data, self._expiry_before_drop, wall_ms)[0]
+                )
+            elif self._predates_request(dots):
                 planned.append(Write(key, None))
             else:
                 self.kept += 1
         return planned
 
-    def _has_old(self, dots: Sequence[Dot]) -> bool:
-        return any(dot.counter <= self._clock.greatest(dot.writer) for dot in dots)
+    def _predates_request(self, dots: Sequence[Dot]) -> bool:
+        return any(dot.counter <= self._clock.max_counter(dot.writer) for dot in dots)
 
-    def _old_part(self, cover: VersionVector) -> VersionVector:
+    def _clip_to_request(self, version_vector: VersionVector) -> VersionVector:
         """The dots of ``cover`` that the node had seen or passed when the deletion began."""
-        kept = {}
-        for writer, runs in cover.runs.items():
-            greatest = self._clock.greatest(writer)
-            if old := tuple((first, min(last, greatest)) for first, last in runs if first <= greatest):
-                kept[writer] = old
-        return VersionVector(kept)
+        clipped = {}
+        for writer, intervals in version_vector.intervals.items():
+            greatest = self._clock.max_counter(writer)
+            if old := tuple((first, min(last, greatest)) for first, last in intervals if first <= greatest):
+                clipped[writer] = old
+        return VersionVector(clipped)

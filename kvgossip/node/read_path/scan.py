@@ -12,11 +12,11 @@ from typing import NamedTuple
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key, collection_of, is_element
-from kvgossip.node.read_path.view import RowSource, View, find_end, peek_element, view_of
+from kvgossip.node.read_path.view import RowSource, View, peek_element, read_collection_expiry, view_of
 
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
@@ -24,7 +24,7 @@ COUNTED_ROWS = 1_024
 """The rows of a step that counts elements, which is ten times cheaper than reading them."""
 
 
-class Step(NamedTuple):
+class ScanStep(NamedTuple):
     views: list[View]
     """The live keys, in order. Of each group, only the first one."""
     dots: list[Dot]
@@ -58,7 +58,10 @@ class Scan:
         self._separator = separator
         self._only_conflicts = only_conflicts
         prefixes = [prefix] if allowed is None else list(allowed)
-        self._ranges = deque((Key(one), upper_bound(one)) for one in prefixes[:: -1 if reverse else 1])
+        self._ranges = deque(
+            (Key(allowed_prefix), upper_bound(allowed_prefix))
+            for allowed_prefix in prefixes[:: -1 if reverse else 1]
+        )
 
     @property
     def position(self) -> Key:
@@ -81,35 +84,39 @@ class Scan:
     def group_of(self, key: Key) -> bytes:
         """The common prefix of the group of ``key``; empty if it is in none."""
         first = 1 if is_element(key) else len(self.prefix)  # a prefix may reach into the elements of a set
-        at = key.find(self._separator, first) if self._separator else -1
-        return key[: at + len(self._separator)] if at >= 0 else b""
+        index = key.find(self._separator, first) if self._separator else -1
+        return key[: index + len(self._separator)] if index >= 0 else b""
 
     def position_after(self, key: Key) -> Key:
         """Where a scan continues that has returned ``key``."""
         group = self.group_of(key)
         if not group:
-            return self._next_to(key)
+            return self._just_past(key)
         return Key(group) if self.reverse else upper_bound(group)
 
-    def step(self, rows: RowSource, wall_ms: int) -> Step:
+    def step(self, rows: RowSource, wall_ms: int) -> ScanStep:
         """Read the next rows, unless the scan ``is_done``. Raises ``CorruptRowError``."""
         found = rows.scan(*self._range(), rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=self.reverse)
         if not found:
             self._ranges.popleft()
         self.rows_read += len(found)
-        step, ends = Step([], []), dict[Key, End | None]()
+        step, expiries = ScanStep([], []), dict[Key, Expiry | None]()
         for key, entry, version in found:
             self.bytes_read += _stored_bytes(entry)
             if not self.low <= key < self.high:
                 continue  # its group was just returned
-            end = None
+            expiry = None
             if is_element(key):
-                whole = collection_of(key)
-                end = ends[whole] = ends[whole] if whole in ends else find_end(rows, whole)
-            view = view_of(key, entry, version, wall_ms, end)
+                collection = collection_of(key)
+                expiry = expiries[collection] = (
+                    expiries[collection]
+                    if collection in expiries
+                    else read_collection_expiry(rows, collection)
+                )
+            view = view_of(key, entry, version, wall_ms, expiry)
             step.dots.extend(view.dots())
             if view.value is None or (self._only_conflicts and len(view.siblings) < 2):
-                self.seek(self._next_to(key))
+                self.seek(self._just_past(key))
             else:
                 step.views.append(view)
                 self.seek(self.position_after(key))
@@ -119,7 +126,7 @@ class Scan:
         """Read the next rows of a forward scan without decoding them, tombstones included."""
         found = rows.scan_bytes(*self._range(), rows_max=rows_max, bytes_max=STEP_BYTES)
         if found:
-            self.seek(self._next_to(found[-1][0]))
+            self.seek(self._just_past(found[-1][0]))
         else:
             self._ranges.popleft()
         return found
@@ -129,10 +136,10 @@ class Scan:
         if not is_element(self.prefix):
             step = self.step(rows, wall_ms)
             return len(step.views), step.dots
-        end, count = find_end(rows, self.prefix), 0
-        seen = [] if end is None else [end.dot]
+        expiry, count = read_collection_expiry(rows, self.prefix), 0
+        seen = [] if expiry is None else [expiry.dot]
         for key, data in self.raw_step(rows, COUNTED_ROWS):
-            is_live, dots = peek_element(key, data, end, wall_ms)
+            is_live, dots = peek_element(key, data, expiry, wall_ms)
             count += is_live
             seen += dots
         return count, seen
@@ -141,7 +148,7 @@ class Scan:
         low, high = self._ranges[0]
         return max(low, self.low), min(high, self.high)
 
-    def _next_to(self, key: Key) -> Key:
+    def _just_past(self, key: Key) -> Key:
         return key if self.reverse else Key(key + b"\0")
 
 
@@ -156,4 +163,4 @@ def _stored_bytes(entry: Entry | None) -> int:
         return 0 if entry.value is None else len(entry.value.body)
     if isinstance(entry, MvRegister):
         return sum(len(sibling.value.body) for sibling in entry.siblings if sibling.value is not None)
-    return _stored_bytes(entry.plain) if isinstance(entry, CounterEntry) else 0
+    return _stored_bytes(entry.register) if isinstance(entry, CounterEntry) else 0

@@ -11,9 +11,9 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.model.crdt.counter import CounterEntry, number_of, shown_element
+from kvgossip.model.crdt.counter import CounterEntry, parse_integer, visible_element
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import CollectionExpiry, End
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
@@ -58,7 +58,7 @@ class View(NamedTuple):
     entry: Entry | None
     siblings: tuple[Sibling, ...] = ()
     """The live values of an ``mv`` key, ordered by dot."""
-    end: End | None = None
+    collection_expiry: Expiry | None = None
     """The expiry of the set or map that an element belongs to."""
 
     @property
@@ -68,9 +68,9 @@ class View(NamedTuple):
 
     @property
     def is_counter(self) -> bool:
-        parts = self.entry.parts if isinstance(self.entry, CounterEntry) else ()
-        is_number = self.value is not None and number_of(self.value) is not None
-        return is_number and any(not part.is_dead for part in parts)
+        shards = self.entry.shards if isinstance(self.entry, CounterEntry) else ()
+        is_number = self.value is not None and parse_integer(self.value) is not None
+        return is_number and any(not shard.is_reset for shard in shards)
 
     @property
     def values(self) -> list[Value]:
@@ -87,15 +87,19 @@ class View(NamedTuple):
     @property
     def context(self) -> VersionVector | None:
         """The causal context of an ``mv`` key that has a row."""
-        return self.entry.cover if self.key[0] == _MV and isinstance(self.entry, MvRegister) else None
+        return (
+            self.entry.version_vector if self.key[0] == _MV and isinstance(self.entry, MvRegister) else None
+        )
 
     def dots(self) -> tuple[Dot, ...]:
         """The writes that a node must have in order to return nothing older than this."""
         dots = () if self.entry is None else self.entry.dots()
-        return dots if self.end is None else (*dots, self.end.dot)
+        return dots if self.collection_expiry is None else (*dots, self.collection_expiry.dot)
 
 
-def view_of(key: Key, entry: Entry | None, version: str, wall_ms: int, end: End | None = None) -> View:
+def view_of(
+    key: Key, entry: Entry | None, version: str, wall_ms: int, collection_expiry: Expiry | None = None
+) -> View:
     """Return the view of a row. ``version`` is that of its bytes, and ``end`` that of its collection."""
     if isinstance(entry, LwwRegister):
         dot, stamp, value, _ = entry
@@ -103,22 +107,29 @@ def view_of(key: Key, entry: Entry | None, version: str, wall_ms: int, end: End 
             value = None
         return _new(View, (key, value, version, stamp, dot, entry, (), None))
     if entry is None:
-        return _new(View, (key, None, "", STAMP_ZERO, None, None, (), end))
+        return _new(View, (key, None, "", STAMP_ZERO, None, None, (), collection_expiry))
     if isinstance(entry, CollectionExpiry):
-        return View(key, None, "", entry.stamp, entry.end.dot, entry)
+        return View(key, None, "", entry.stamp, entry.expiry.dot, entry)
     if isinstance(entry, CounterEntry) or entry.siblings[1:]:  # a single value has no other version
         version = entry.version(version, wall_ms)
     if key[0] > _MV and is_element(key):
-        value, last_dot = shown_element(entry, wall_ms, end=end), max(entry.value_dots(), default=None)
-        return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), end))
+        value, last_dot = (
+            visible_element(entry, wall_ms, expiry=collection_expiry),
+            max(entry.value_dots(), default=None),
+        )
+        return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry))
     if isinstance(entry, CounterEntry):
         dot, stamp = entry.last_write
         return View(key, entry.live(wall_ms), version, stamp, dot, entry)
     live = entry.live(wall_ms)
-    shown = live or entry.siblings
-    if not shown:
+    candidates = live or entry.siblings
+    if not candidates:
         return View(key, None, version, STAMP_ZERO, None, entry)
-    latest = shown[0] if len(shown) == 1 else max(shown, key=lambda sibling: (sibling.stamp, sibling.dot))
+    latest = (
+        candidates[0]
+        if len(candidates) == 1
+        else max(candidates, key=lambda sibling: (sibling.stamp, sibling.dot))
+    )
     value = latest.value if live else None
     return _new(View, (key, value, version, latest.stamp, latest.dot, entry, live, None))
 
@@ -129,9 +140,13 @@ def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
     if isinstance(entry, LwwRegister) and (entry.value is None or not entry.value.expires_ms):
         return _new(View, (key, entry.value, version, entry.stamp, entry.dot, entry, (), None))
     if key[0] == _MV and isinstance(entry, MvRegister):
-        expiring = [one for one in entry.siblings if one.value is not None and one.value.expires_ms]
+        expiring = [
+            sibling for sibling in entry.siblings if sibling.value is not None and sibling.value.expires_ms
+        ]
         return view_of(key, entry, version, wall_ms() if expiring else 0)
-    return view_of(key, entry, version, wall_ms(), find_end(rows, key) if key[0] > _MV else None)
+    return view_of(
+        key, entry, version, wall_ms(), read_collection_expiry(rows, key) if key[0] > _MV else None
+    )
 
 
 def read_views(rows: RowSource, keys: Sequence[Key], wall_ms: int) -> list[View | RowError]:
@@ -144,27 +159,27 @@ def read_views(rows: RowSource, keys: Sequence[Key], wall_ms: int) -> list[View 
     ]
 
 
-def find_end(rows: RowSource, key: Key) -> End | None:
+def read_collection_expiry(rows: RowSource, key: Key) -> Expiry | None:
     """Return the expiry of a set or map, given its key or that of an element. Raises ``CorruptRowError``."""
     if key[0] <= _MV:
         return None
     entry = rows.get(collection_of(key) if is_element(key) else key)
-    return entry.end if isinstance(entry, CollectionExpiry) else None
+    return entry.expiry if isinstance(entry, CollectionExpiry) else None
 
 
-def expiry_ms(end: End | None, wall_ms: int) -> int:
+def expiry_ms(expiry: Expiry | None, wall_ms: int) -> int:
     """When a set or map expires; 0 if it has no TTL, or if that has run out."""
-    return end.at_ms if end is not None and end.at_ms > wall_ms else 0
+    return expiry.at_ms if expiry is not None and expiry.at_ms > wall_ms else 0
 
 
-def peek_element(key: Key, data: bytes, end: End | None, wall_ms: int) -> tuple[bool, tuple[Dot, ...]]:
+def peek_element(key: Key, data: bytes, expiry: Expiry | None, wall_ms: int) -> tuple[bool, tuple[Dot, ...]]:
     """Return whether an element is live, and its writes. For most elements this needs no decoding."""
     sibling = peek_sibling(data)
     if sibling is None:
         entry = decode_entry(key, data)
-        return view_of(key, entry, "", wall_ms, end).value is not None, entry.value_dots()
+        return view_of(key, entry, "", wall_ms, expiry).value is not None, entry.value_dots()
     dot, stamp, has_value = sibling
-    return has_value and (end is None or stamp >= end.cut(wall_ms)), (dot,)
+    return has_value and (expiry is None or stamp >= expiry.cutoff(wall_ms)), (dot,)
 
 
 def _view_or_error(
@@ -174,7 +189,7 @@ def _view_or_error(
         return row
     entry, version = row or (None, "")
     try:
-        return view_of(key, entry, version, wall_ms, find_end(rows, key))
+        return view_of(key, entry, version, wall_ms, read_collection_expiry(rows, key))
     except (CorruptRowError, EncodingError) as error:
         return error
 
@@ -189,7 +204,7 @@ FORM = "application/x-www-form-urlencoded"
 TEXT = "text/plain; charset=utf-8"
 
 
-def shown_type(value: Value) -> str:
+def response_content_type(value: Value) -> str:
     """What ``Content-Type`` says of the value."""
     content_type = value.content_type
     if not content_type:

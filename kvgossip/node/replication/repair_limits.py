@@ -10,7 +10,7 @@ from collections.abc import Callable
 from kvgossip.config import PACING_SINCE, REPAIR_BYTES_PER_S_MIN
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
-from kvgossip.protocol.flow_control.token_bucket import Bandwidth
+from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX
 from kvgossip.wire.messages import Hello
 
@@ -20,7 +20,7 @@ class RepairLimits:
 
     def __init__(self, bytes_per_s: int, shares_zone: Callable[[Address], bool]) -> None:
         """``bytes_per_s`` is 0 for no limit."""
-        self._own = Bandwidth(bytes_per_s) if bytes_per_s else None
+        self._own = BandwidthLimit(bytes_per_s) if bytes_per_s else None
         self._shares_zone = shares_zone
         self._announced: dict[Address, PeerLink] = {}
         """Only peers with a limit or of an earlier release, the least recently greeted first."""
@@ -31,7 +31,7 @@ class RepairLimits:
         if not hello.repair_bytes_per_s:
             bandwidth = None
         elif bandwidth is None or bandwidth.bytes_per_s != bytes_per_s:
-            bandwidth = Bandwidth(bytes_per_s)
+            bandwidth = BandwidthLimit(bytes_per_s)
         link = PeerLink(hello.features >= PACING_SINCE, bandwidth)
         if link != UNLIMITED:
             self._announced[sender] = link
@@ -39,9 +39,9 @@ class RepairLimits:
                 del self._announced[next(iter(self._announced))]
 
     def link_to(self, peer: Address) -> PeerLink:
-        return PeerLink(self._announced.get(peer, UNLIMITED).sizes_responses, self.bandwidth_to(peer))
+        return PeerLink(self._announced.get(peer, UNLIMITED).supports_size_limit, self.bandwidth_to(peer))
 
-    def bandwidth_to(self, peer: Address) -> Bandwidth | None:
+    def bandwidth_to(self, peer: Address) -> BandwidthLimit | None:
         """The limit that applies to repair with ``peer``, if any."""
         limits = [limit for limit in (self._own, self._announced.get(peer, UNLIMITED).bandwidth) if limit]
         if not limits or self._shares_zone(peer):
@@ -57,4 +57,4 @@ class RepairLimits:
 
     def would_ignore_limit(self, peer: Address) -> bool:
         """True if ``peer`` runs a release that does not know the limit that applies to it."""
-        return self.uses_own_limit(peer) and not self._announced.get(peer, UNLIMITED).sizes_responses
+        return self.uses_own_limit(peer) and not self._announced.get(peer, UNLIMITED).supports_size_limit

@@ -40,64 +40,64 @@ from kvgossip.model.tokens.watch_token import WatchToken, encode_token, token_at
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.watches.recent_changes import Recent
-from kvgossip.node.write_path.committed_rows import Rows
+from kvgossip.node.watches.recent_changes import RecentChanges
+from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
-TOGETHER_ROWS = 8
+READ_BATCH_ROWS = 8
 """Rows that are read at once of the keys that changed."""
-WAITING_MAX = 10_000
+PENDING_KEYS_MAX = 10_000
 """Changed keys that wait for one client. Behind that it is shown what it has not seen by a walk."""
 CATCH_UP_MS_MAX = 10_000
 
-LACKING = "this node lacks writes that you have seen"
-FORGOTTEN = "tombstones of deleted keys have been garbage-collected since"
-EXPIRED = "expired values have been garbage-collected since"
-UNKNOWN = "this node no longer has the history to resume from your token"
-OTHER = "the token belongs to a watch of other keys"
+RESET_NODE_BEHIND = "this node lacks writes that you have seen"
+RESET_TOMBSTONES_COLLECTED = "tombstones of deleted keys have been garbage-collected since"
+RESET_EXPIRED_COLLECTED = "expired values have been garbage-collected since"
+RESET_TOKEN_UNKNOWN = "this node no longer has the history to resume from your token"
+RESET_OTHER_TARGET = "the token belongs to a watch of other keys"
 
 
-class News(IntEnum):
+class ChangeReason(IntEnum):
     """Why a key waits to be shown."""
 
     CHANGED = 1
     EXPIRED = 2
     """A value of it has expired."""
-    DOUBTFUL = 3
+    MAYBE_CHANGED = 3
     """The client may have seen it as it is."""
     RENEWED = 4
     """It expires at another time. That is shown only if the target asks for it."""
 
 
-class Target(NamedTuple):
+class WatchTarget(NamedTuple):
     """The keys that a client follows: all that start with one of ``prefixes``, which are in order."""
 
     prefixes: tuple[Key, ...]
     is_key: bool = False
     """True for a single key, which is the only prefix."""
-    whole: Key = Key(b"")
+    collection: Key = Key(b"")
     """The key of the set or map whose elements these are; empty if they are none. It is shown, too, when that
     ends or is dropped."""
-    shows_renewals: bool = False
+    includes_renewals: bool = False
 
     @property
     def scope(self) -> int:
         """Tells this target from others, on every node."""
         return xxh3_64_intdigest(b"\xff".join([*self.prefixes, bytes([self.is_key])]))
 
-    def has(self, key: Key) -> bool:
+    def matches(self, key: Key) -> bool:
         if self.is_key:
             return key in self.prefixes
-        return key.startswith(self.prefixes) or key == self.whole
+        return key.startswith(self.prefixes) or key == self.collection
 
-    def end_of(self, prefix: Key) -> Key:
+    def upper_bound(self, prefix: Key) -> Key:
         """The least bound above the keys of ``prefix``. No UTF-8 goes on with 255."""
         return Key(prefix + (b"\0" if self.is_key else b"\xff"))
 
 
-class ShownKey(NamedTuple):
+class KeyUpdate(NamedTuple):
     """What a key holds now. ``entry`` is None if nothing is left of it."""
 
     key: Key
@@ -107,57 +107,65 @@ class ShownKey(NamedTuple):
     is_renewal: bool = False
 
 
-class Step(NamedTuple):
+class WatchStep(NamedTuple):
     """What a client is shown next, in order."""
 
-    anew: str
+    reset_reason: str
     """Why the client must drop all that it has before this; empty if it need not."""
-    changes: list[ShownKey]
-    seen: WatchToken | None
+    changes: list[KeyUpdate]
+    token: WatchToken | None
     """What the client has seen after this; None between two marks."""
-    is_present: bool
+    is_caught_up: bool
     """True if the client then holds what the node holds."""
-    before: WatchToken | None = None
+    previous_token: WatchToken | None = None
     """What the client has seen until the last change was shown; None if it had no mark before."""
     is_in_order: bool = False
     """True if ``seen`` holds after each change, for the keys up to that one."""
 
     def tokens(
-        self, secret: ClusterSecret, frontier: GcHorizon, last: str, checkpoints: Checkpoints | None = None
+        self,
+        secret: ClusterSecret,
+        gc_horizon: GcHorizon,
+        last_token: str,
+        checkpoints: Checkpoints | None = None,
     ) -> tuple[list[str], str]:
         """The token that each change leaves the client with, and the one after the step. ``last``: the one
         before it."""
-        during = last if self.before is None else encode_token(secret, self.before, frontier, checkpoints)
-        each = [during] * len(self.changes)
-        if self.seen is None:
-            return each, last
-        end = encode_token(secret, self.seen, frontier, checkpoints)
+        interim = (
+            last_token
+            if self.previous_token is None
+            else encode_token(secret, self.previous_token, gc_horizon, checkpoints)
+        )
+        per_change = [interim] * len(self.changes)
+        if self.token is None:
+            return per_change, last_token
+        final = encode_token(secret, self.token, gc_horizon, checkpoints)
         if self.is_in_order:
-            begun = encode_token(secret, replace(self.seen, after=Key(b"")), frontier, checkpoints)
-            each = [token_at(begun, change.key) for change in self.changes]
-        elif each:
-            each[-1] = end
-        return each, end
+            base = encode_token(secret, replace(self.token, after=Key(b"")), gc_horizon, checkpoints)
+            per_change = [token_at(base, change.key) for change in self.changes]
+        elif per_change:
+            per_change[-1] = final
+        return per_change, final
 
 
 @dataclass(slots=True)
-class Source:
+class WatchSource:
     """What a watch reads of its node."""
 
-    rows: Rows
-    staging: GroupCommit
-    frontiers: GcHorizonState
+    rows: RowReader
+    group_commit: GroupCommit
+    horizon_state: GcHorizonState
     clock: WallClock
-    recent: Recent
+    recent: RecentChanges
     drift_ms_max: int
-    traceless_ms: Callable[[int], int]
+    swept_until_ms: Callable[[int], int]
     """Until when values have expired that may be gone without a trace, at a wall time."""
     find_expired: Callable[[int, int, Kind], Sequence[Key]]
     """The keys with a value that expired between two times, of which at most so many are found. For ``mv``
     there may be others among them."""
-    has_dues: Callable[[], bool]
+    has_gc_index: Callable[[], bool]
     """False if ``find_expired`` may miss some."""
-    note_expiry: Callable[[Key, Entry], None]
+    track_expiry: Callable[[Key, Entry], None]
     """Tell of this entry when its values expire, also where the store has no due for them."""
     may_reset: Callable[[], bool]
     """False while the node's copy is incomplete."""
@@ -170,285 +178,300 @@ class Watch:
 
     def __init__(
         self,
-        source: Source,
-        target: Target,
-        on_news: Callable[[], None],
+        source: WatchSource,
+        target: WatchTarget,
+        on_update: Callable[[], None],
         *,
-        seen: WatchToken | None,
-        anew: str = "",
+        token: WatchToken | None,
+        reset_reason: str = "",
         now: Now,
     ) -> None:
         """``seen``: what the client has been shown before, by this node or another one. ``anew``: why that is
         of no use."""
         self.target = target
         self._scope = target.scope
-        if seen is not None and seen.scope != self._scope:
-            seen, anew = None, OTHER
+        if token is not None and token.scope != self._scope:
+            token, reset_reason = None, RESET_OTHER_TARGET
         self._source = source
-        self._on_news = on_news
+        self._on_update = on_update
         self._is_idle = False
-        self._resumes = seen
-        self._gives_up_ms = now.monotonic_ms + CATCH_UP_MS_MAX
-        self._anew = ""
+        self._resume_token = token
+        self._catch_up_deadline_ms = now.monotonic_ms + CATCH_UP_MS_MAX
+        self._reset_reason = ""
         """What the next step says so."""
-        self._before: WatchToken | None = None
+        self._start_token: WatchToken | None = None
         """What the client had seen when it came."""
-        self._walked = 0
+        self._scanned_prefixes = 0
         """How many prefixes the walk has left behind."""
         self._cursor = target.prefixes[0] if target.prefixes else Key(b"")
-        self._showing: dict[Key, News] = {}
-        self._waiting: dict[Key, News] = {}
+        self._delivering: dict[Key, ChangeReason] = {}
+        self._pending: dict[Key, ChangeReason] = {}
         """What changed since ``_showing`` began."""
-        self._together_rows = TOGETHER_ROWS
+        self._batch_rows = READ_BATCH_ROWS
         """How many changed rows are read at once: fewer while values are large."""
         self._clock = NodeClock()
         self._expired_ms = 0
         """Once ``_showing`` is shown, the client has seen all of this clock, and what had expired by then."""
-        self._unread: set[Key] = set()
+        self._unreadable: set[Key] = set()
         """Keys whose rows cannot be read. No mark moves on until they are repaired, and so have changed."""
-        self._owes_mark = False
+        self._is_token_due = False
         self._expires_ms = 0
-        self._last_seen: WatchToken | None = None
-        if seen is None:
-            self._begin(anew)
+        self._last_token: WatchToken | None = None
+        if token is None:
+            self._restart(reset_reason)
 
     # -- inputs
 
     @property
     def is_behind(self) -> bool:
         """True while it waits until this node has seen what its client has, or may reset the client."""
-        return self._resumes is not None or bool(self._anew)
+        return self._resume_token is not None or bool(self._reset_reason)
 
-    def note(self, key: Key, news: News) -> None:
+    def notify(self, key: Key, reason: ChangeReason) -> None:
         """A key of the target has changed."""
-        if self._resumes is not None or (self._is_walking and key >= self._cursor):
+        if self._resume_token is not None or (self._is_scanning and key >= self._cursor):
             return  # it will be met on the way
-        self._waiting[key] = min(news, self._waiting.get(key, news))
-        self._unread.discard(key)
-        if len(self._waiting) > WAITING_MAX:
-            self._resumes = self._last_seen
-            if self._resumes is None:
-                self._begin("")
+        self._pending[key] = min(reason, self._pending.get(key, reason))
+        self._unreadable.discard(key)
+        if len(self._pending) > PENDING_KEYS_MAX:
+            self._resume_token = self._last_token
+            if self._resume_token is None:
+                self._restart("")
         self.wake()
 
     def wake(self) -> None:
         if self._is_idle:
             self._is_idle = False
-            self._on_news()
+            self._on_update()
 
     # -- outputs
 
-    def take(self, now: Now) -> Step | None:
+    def take(self, now: Now) -> WatchStep | None:
         """The next step; None if there is nothing to show until ``on_news`` is called.
 
         Raises ``CorruptRowError`` if the walk meets a row that cannot be read.
         """
         self._is_idle = False  # whoever asks goes on until there is nothing
-        if self._resumes is not None and not self._resume(self._resumes, now):
+        if self._resume_token is not None and not self._try_resume(self._resume_token, now):
             self._is_idle = True
             return None
-        if self._anew and not self._source.may_reset():
+        if self._reset_reason and not self._source.may_reset():
             self._is_idle = True
             return None
         wall_ms = self._source.clock.wall_ms(now)
-        if not (self._showing or self._is_walking) and (self._waiting or self._owes_mark):
-            self._showing, self._waiting = self._waiting, {}
-            self._take_position()
-            self._owes_mark = True
-        anew, self._anew = self._anew, ""
-        is_first = False
-        if self._showing:
-            changes = self._show_waiting(wall_ms)
-        elif self._is_walking:
-            is_first = not self._was_shown(self._cursor)
-            changes = self._walk_on(wall_ms)
-        elif self._owes_mark:
+        if not (self._delivering or self._is_scanning) and (self._pending or self._is_token_due):
+            self._delivering, self._pending = self._pending, {}
+            self._capture_position()
+            self._is_token_due = True
+        reset_reason, self._reset_reason = self._reset_reason, ""
+        is_first_delivery = False
+        if self._delivering:
+            changes = self._deliver_changes(wall_ms)
+        elif self._is_scanning:
+            is_first_delivery = not self._was_delivered(self._cursor)
+            changes = self._step_scan(wall_ms)
+        elif self._is_token_due:
             changes = []
         else:
             self._is_idle = True
             return None
-        before = self._needing(self._last_seen) if len(changes) > 1 else None
-        seen = self._mark()
-        is_present = not (self._showing or self._is_walking)
-        self._owes_mark = self._owes_mark and not is_present
-        is_in_order = is_first and seen is not None and seen.after == self._cursor
-        return Step(anew, changes, seen, is_present, before, is_in_order)
+        previous_token = self._with_required_clock(self._last_token) if len(changes) > 1 else None
+        token = self._advance_token()
+        is_caught_up = not (self._delivering or self._is_scanning)
+        self._is_token_due = self._is_token_due and not is_caught_up
+        is_in_order = is_first_delivery and token is not None and token.after == self._cursor
+        return WatchStep(reset_reason, changes, token, is_caught_up, previous_token, is_in_order)
 
-    def mark(self) -> WatchToken | None:
+    def current_token(self) -> WatchToken | None:
         """What a client that was shown everything has seen by now; None if there is more to show."""
-        if self._resumes or self._showing or self._waiting or self._is_walking or self._owes_mark:
+        if self._resume_token or self._delivering or self._pending or self._is_scanning or self._is_token_due:
             return None
-        self._take_position()
-        return self._mark()
+        self._capture_position()
+        return self._advance_token()
 
     def check_invariants(self) -> None:
-        has_more = bool(self._showing or self._waiting or self._is_walking or self._owes_mark)
+        has_more = bool(self._delivering or self._pending or self._is_scanning or self._is_token_due)
         is_awake = self.is_behind or not (self._is_idle and has_more)
         assert is_awake, "a client is not told that there is something to show"
-        assert len(self._waiting) <= WAITING_MAX + 1, "too much waits for one client"
-        is_ours = all(self.target.has(key) for key in (*self._showing, *self._waiting))
-        assert is_ours, "a client would be shown keys that it does not follow"
+        assert len(self._pending) <= PENDING_KEYS_MAX + 1, "too much waits for one client"
+        is_in_target = all(self.target.matches(key) for key in (*self._delivering, *self._pending))
+        assert is_in_target, "a client would be shown keys that it does not follow"
 
     # -- details
 
     @property
-    def _is_walking(self) -> bool:
-        return self._walked < len(self.target.prefixes)
+    def _is_scanning(self) -> bool:
+        return self._scanned_prefixes < len(self.target.prefixes)
 
-    def _begin(self, why: str) -> None:
-        self._anew, self._before, self._last_seen = why, None, None
-        self._showing.clear()
-        self._waiting.clear()
-        self._unread.clear()
-        self._walk_from(Key(b""))
+    def _restart(self, reason: str) -> None:
+        self._reset_reason, self._start_token, self._last_token = reason, None, None
+        self._delivering.clear()
+        self._pending.clear()
+        self._unreadable.clear()
+        self._scan_from(Key(b""))
         self._expires_ms = 0
 
-    def _walk_from(self, key: Key) -> None:
+    def _scan_from(self, key: Key) -> None:
         """Walk through the keys of the target from ``key`` on."""
-        prefixes, end_of = self.target.prefixes, self.target.end_of
-        self._walked = sum(end_of(prefix) <= key for prefix in prefixes)
-        self._cursor = max(prefixes[self._walked], key) if self._is_walking else key
-        self._owes_mark = True
-        self._take_position()
+        prefixes, upper_bound = self.target.prefixes, self.target.upper_bound
+        self._scanned_prefixes = sum(upper_bound(prefix) <= key for prefix in prefixes)
+        self._cursor = max(prefixes[self._scanned_prefixes], key) if self._is_scanning else key
+        self._is_token_due = True
+        self._capture_position()
 
-    def _take_position(self) -> None:
-        self._clock, self._expired_ms = self._source.staging.committed_clock, self._source.expired_ms
+    def _capture_position(self) -> None:
+        self._clock, self._expired_ms = self._source.group_commit.committed_clock, self._source.expired_ms
 
-    def _mark(self) -> WatchToken | None:
+    def _advance_token(self) -> WatchToken | None:
         """What the client has seen now. Between two marks it is that of the last one, and the node at which
         it goes on must have what was shown since."""
-        after, before = self._cursor if self._is_walking else None, self._before
-        is_behind = (  # of the keys behind the cursor the client has seen less
-            after is not None and before is not None and (before.after is None or after < before.after)
+        after, start_token = self._cursor if self._is_scanning else None, self._start_token
+        is_rescanning = (  # of the keys behind the cursor the client has seen less
+            after is not None
+            and start_token is not None
+            and (start_token.after is None or after < start_token.after)
         )
-        if not (self._showing or self._unread or is_behind):
-            self._last_seen = WatchToken(self._scope, self._clock, self._expired_ms, self._expires_ms, after)
-        return self._needing(self._last_seen)
+        if not (self._delivering or self._unreadable or is_rescanning):
+            self._last_token = WatchToken(self._scope, self._clock, self._expired_ms, self._expires_ms, after)
+        return self._with_required_clock(self._last_token)
 
-    def _needing(self, seen: WatchToken | None) -> WatchToken | None:
+    def _with_required_clock(self, token: WatchToken | None) -> WatchToken | None:
         """This mark for a client that may have been shown anything that this node has now."""
-        clock = self._source.staging.committed_clock
-        return seen if seen is None or seen.clock is clock else replace(seen, needed=clock)
+        clock = self._source.group_commit.committed_clock
+        return token if token is None or token.clock is clock else replace(token, required=clock)
 
-    def _resume(self, seen: WatchToken, now: Now) -> bool:
+    def _try_resume(self, token: WatchToken, now: Now) -> bool:
         """Go on where the client is. False if this node must catch up first."""
         source = self._source
-        is_judged = source.frontiers.is_judged
-        if is_judged or not source.staging.committed_clock.includes(seen.needed or seen.clock):
-            if now.monotonic_ms < self._gives_up_ms or not source.may_reset():
+        is_dropping_stale_rows = source.horizon_state.is_dropping_stale_rows
+        if is_dropping_stale_rows or not source.group_commit.committed_clock.includes(
+            token.required or token.clock
+        ):
+            if now.monotonic_ms < self._catch_up_deadline_ms or not source.may_reset():
                 return False
-            self._resumes = None
-            self._begin(FORGOTTEN if is_judged else LACKING)
+            self._resume_token = None
+            self._restart(RESET_TOMBSTONES_COLLECTED if is_dropping_stale_rows else RESET_NODE_BEHIND)
             return True
-        self._resumes = None
-        frontier, since_ms = source.frontiers.effective, seen.wall_ms - source.drift_ms_max
-        if not seen.clock.includes(frontier.seen):
-            self._begin(FORGOTTEN)
-        elif since_ms < min(seen.expires_ms, source.traceless_ms(source.clock.wall_ms(now))):
-            self._begin(EXPIRED)
+        self._resume_token = None
+        gc_horizon, since_ms = source.horizon_state.effective, token.wall_ms - source.drift_ms_max
+        if not token.clock.includes(gc_horizon.seen):
+            self._restart(RESET_TOMBSTONES_COLLECTED)
+        elif since_ms < min(token.expires_ms, source.swept_until_ms(source.clock.wall_ms(now))):
+            self._restart(RESET_EXPIRED_COLLECTED)
         else:
-            self._go_on(seen, since_ms)
+            self._resume_from(token, since_ms)
         return True
 
-    def _go_on(self, seen: WatchToken, since_ms: int) -> None:
-        self._before = self._last_seen = seen
-        self._expires_ms = seen.expires_ms
-        self._showing.clear()
-        self._waiting.clear()
-        recent = self._source.recent.since(seen.clock)
-        told_ms = self._source.expired_ms  # by a clock that was ahead the client was told of more
+    def _resume_from(self, token: WatchToken, since_ms: int) -> None:
+        self._start_token = self._last_token = token
+        self._expires_ms = token.expires_ms
+        self._delivering.clear()
+        self._pending.clear()
+        recent = self._source.recent.since(token.clock)
+        notified_ms = self._source.expired_ms  # by a clock that was ahead the client was told of more
         kind = Kind.MV if any(kind_of(prefix) is Kind.MV for prefix in self.target.prefixes) else Kind.KV
         expired = (
-            self._source.find_expired(min(since_ms, told_ms), max(seen.wall_ms, told_ms), kind)
-            if seen.expires_ms
+            self._source.find_expired(min(since_ms, notified_ms), max(token.wall_ms, notified_ms), kind)
+            if token.expires_ms
             else ()
         )
-        misses_some = since_ms < seen.expires_ms and not self._source.has_dues()
-        if recent is None or misses_some or len(recent) + len(expired) > WAITING_MAX:
-            self._walk_from(Key(b""))
-            if self.target.whole:  # its row is none of those that are walked over
-                self._showing[self.target.whole] = News.DOUBTFUL
+        may_miss_expiries = since_ms < token.expires_ms and not self._source.has_gc_index()
+        if recent is None or may_miss_expiries or len(recent) + len(expired) > PENDING_KEYS_MAX:
+            self._scan_from(Key(b""))
+            if self.target.collection:  # its row is none of those that are walked over
+                self._delivering[self.target.collection] = ChangeReason.MAYBE_CHANGED
             return
-        of_expired = News.EXPIRED if kind is Kind.KV else News.DOUBTFUL
-        for news, keys in ((News.DOUBTFUL, recent), (of_expired, expired)):
+        expiry_reason = ChangeReason.EXPIRED if kind is Kind.KV else ChangeReason.MAYBE_CHANGED
+        for reason, keys in ((ChangeReason.MAYBE_CHANGED, recent), (expiry_reason, expired)):
             for key in keys:
-                if self.target.has(key) and (seen.after is None or key < seen.after):
-                    self._showing[key] = news
-        self._walk_from(Key(b"\xff") if seen.after is None else seen.after)
+                if self.target.matches(key) and (token.after is None or key < token.after):
+                    self._delivering[key] = reason
+        self._scan_from(Key(b"\xff") if token.after is None else token.after)
 
-    def _show_waiting(self, wall_ms: int) -> list[ShownKey]:
-        changes: list[ShownKey] = []
+    def _deliver_changes(self, wall_ms: int) -> list[KeyUpdate]:
+        changes: list[KeyUpdate] = []
         size = 0
-        while self._showing and len(changes) < STEP_ROWS and size < STEP_BYTES:
-            keys = list(islice(self._showing, self._together_rows))
+        while self._delivering and len(changes) < STEP_ROWS and size < STEP_BYTES:
+            keys = list(islice(self._delivering, self._batch_rows))
             for key, found in zip(keys, self._source.rows.read_many(keys), strict=True):
                 if size >= STEP_BYTES:
                     break
-                news = self._showing.pop(key)
+                reason = self._delivering.pop(key)
                 if isinstance(found, CorruptRowError | EncodingError):
-                    self._unread.add(key)
+                    self._unreadable.add(key)
                     continue
                 entry, version = found or (None, "")
                 if entry is not None:
-                    self._source.note_expiry(key, entry)
-                is_known = news is News.RENEWED or (
-                    news is News.DOUBTFUL and (entry is None or not self._is_unseen(entry, wall_ms))
+                    self._source.track_expiry(key, entry)
+                is_known = reason is ChangeReason.RENEWED or (
+                    reason is ChangeReason.MAYBE_CHANGED
+                    and (entry is None or not self._is_unseen(entry, wall_ms))
                 )
-                if news is News.RENEWED and self.target.shows_renewals:
-                    changes.append(ShownKey(key, entry, version, has_expired=False, is_renewal=True))
+                if reason is ChangeReason.RENEWED and self.target.includes_renewals:
+                    changes.append(KeyUpdate(key, entry, version, has_expired=False, is_renewal=True))
                     size += _size_of(entry)
                 if is_known:
                     self._expires_ms = max(self._expires_ms, *expiries(entry), 0)
                 else:
-                    changes.append(self._show(key, entry, version, wall_ms, has_expired=news is News.EXPIRED))
+                    changes.append(
+                        self._deliver(
+                            key, entry, version, wall_ms, has_expired=reason is ChangeReason.EXPIRED
+                        )
+                    )
                     size += _size_of(entry)
-        self._together_rows = TOGETHER_ROWS if size < STEP_BYTES else min(len(changes), TOGETHER_ROWS)
+        self._batch_rows = READ_BATCH_ROWS if size < STEP_BYTES else min(len(changes), READ_BATCH_ROWS)
         return changes
 
-    def _walk_on(self, wall_ms: int) -> list[ShownKey]:
-        end, before = self.target.end_of(self.target.prefixes[self._walked]), self._before
-        was_shown, border = self._was_shown(self._cursor), None if before is None else before.after
-        if was_shown and border is not None and border < end:
-            end = border  # so a step has only keys that were shown, or none of them
+    def _step_scan(self, wall_ms: int) -> list[KeyUpdate]:
+        end, start_token = (
+            self.target.upper_bound(self.target.prefixes[self._scanned_prefixes]),
+            self._start_token,
+        )
+        was_delivered, boundary = (
+            self._was_delivered(self._cursor),
+            None if start_token is None else start_token.after,
+        )
+        if was_delivered and boundary is not None and boundary < end:
+            end = boundary  # so a step has only keys that were shown, or none of them
         rows = self._source.rows.scan(
             self._cursor, end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=False
         )
         changes = []
         for key, entry, version in rows:
-            self._source.note_expiry(key, entry)
-            if self._is_unseen(entry, wall_ms) if was_shown else entry.live(wall_ms):
-                changes.append(self._show(key, entry, version, wall_ms, has_expired=False))
+            self._source.track_expiry(key, entry)
+            if self._is_unseen(entry, wall_ms) if was_delivered else entry.live(wall_ms):
+                changes.append(self._deliver(key, entry, version, wall_ms, has_expired=False))
         if rows:
             self._cursor = Key(rows[-1][0] + b"\0")
-        elif end == border:
+        elif end == boundary:
             self._cursor = end
         else:
-            self._walked += 1
-            if self._is_walking:
-                self._cursor = self.target.prefixes[self._walked]
+            self._scanned_prefixes += 1
+            if self._is_scanning:
+                self._cursor = self.target.prefixes[self._scanned_prefixes]
         return changes
 
-    def _was_shown(self, key: Key) -> bool:
+    def _was_delivered(self, key: Key) -> bool:
         """True if the client had been shown all around ``key`` when it came."""
-        before = self._before
-        return before is not None and (before.after is None or key < before.after)
+        start_token = self._start_token
+        return start_token is not None and (start_token.after is None or key < start_token.after)
 
     def _is_unseen(self, entry: Entry, wall_ms: int) -> bool:
         """True if the client has not seen a write of the entry, or saw it before or after a value expired."""
-        before = self._before
-        assert before is not None
-        since_ms = before.wall_ms - self._source.drift_ms_max
-        return not before.clock.covers_all(entry.value_dots()) or any(
-            min(since_ms, wall_ms) < expires_ms <= max(before.wall_ms, wall_ms)
+        start_token = self._start_token
+        assert start_token is not None
+        since_ms = start_token.wall_ms - self._source.drift_ms_max
+        return not start_token.clock.covers_all(entry.value_dots()) or any(
+            min(since_ms, wall_ms) < expires_ms <= max(start_token.wall_ms, wall_ms)
             for expires_ms in expiries(entry)
         )
 
-    def _show(
+    def _deliver(
         self, key: Key, entry: Entry | None, version: str, wall_ms: int, *, has_expired: bool
-    ) -> ShownKey:
+    ) -> KeyUpdate:
         if entry is not None:
             self._expires_ms = max(self._expires_ms, *expiries(entry), 0)
-        return ShownKey(key, entry, version, has_expired)
+        return KeyUpdate(key, entry, version, has_expired)
 
 
 def expiries(entry: Entry | None) -> tuple[int, ...]:
@@ -458,9 +481,9 @@ def expiries(entry: Entry | None) -> tuple[int, ...]:
     if isinstance(entry, LwwRegister):
         return () if entry.value is None else (entry.value.expires_ms,)
     if isinstance(entry, CollectionExpiry):
-        return (entry.end.at_ms,)
+        return (entry.expiry.at_ms,)
     if isinstance(entry, CounterEntry):
-        return (*expiries(entry.plain), 0 if entry.end is None else entry.end.at_ms)
+        return (*expiries(entry.register), 0 if entry.expiry is None else entry.expiry.at_ms)
     return tuple(sibling.value.expires_ms for sibling in entry.siblings if sibling.value is not None)
 
 
@@ -468,7 +491,7 @@ def _size_of(entry: Entry | None) -> int:
     if entry is None:
         return 0
     if isinstance(entry, CounterEntry):
-        return _size_of(entry.plain)
+        return _size_of(entry.register)
     if isinstance(entry, CollectionExpiry):
         return 0
     if isinstance(entry, LwwRegister):

@@ -16,13 +16,13 @@ from kvgossip.model.ids import Key
 
 KEYS_MAX = 65_536
 """The keys of a full generation, so at least this many are known. Both take some 12 MB for usual keys."""
-MARK_EVERY = 256
+CHECKPOINT_INTERVAL = 256
 """Changes between two marks. A client that goes on is asked about this many more keys than it missed."""
-MARKS_MAX = 1_024
+CHECKPOINTS_MAX = 1_024
 """Few keys may change without end. Then old marks are thinned out, and old clients are asked about more."""
 
 
-class Recent:
+class RecentChanges:
     """The last changes of one node since its start.
 
     Its clocks are None while they lack writes whose effect the node holds.
@@ -35,21 +35,27 @@ class Recent:
         self._newer_from = 0
         """The number of the first change of the newer generation."""
         self._count = 0
-        self._marks: list[tuple[int, NodeClock]] = []
+        self._checkpoints: list[tuple[int, NodeClock]] = []
         """(number, clock): what came with this change or a later one, the node had not seen before."""
-        self.note((), clock)
+        self.record((), clock)
 
-    def note(self, keys: Sequence[Key], before: NodeClock | None) -> None:
+    def record(self, keys: Sequence[Key], previous_clock: NodeClock | None) -> None:
         """``keys`` changed in a commit. ``before`` is the clock of the node until then."""
         if len(self._newer) >= KEYS_MAX:
-            self._marks = [mark for mark in self._marks if mark[0] >= self._newer_from]
+            self._checkpoints = [
+                checkpoint for checkpoint in self._checkpoints if checkpoint[0] >= self._newer_from
+            ]
             self._older, self._newer, self._newer_from = self._newer, {}, self._count
-        marks, newer, count = self._marks, self._newer, self._count
-        is_due = not marks or count - marks[-1][0] >= MARK_EVERY or marks[-1][0] < self._newer_from
-        if before is not None and is_due:
-            if len(marks) >= MARKS_MAX:
-                del marks[1 : MARKS_MAX // 2 : 2]
-            marks.append((count, before))
+        checkpoints, newer, count = self._checkpoints, self._newer, self._count
+        is_due = (
+            not checkpoints
+            or count - checkpoints[-1][0] >= CHECKPOINT_INTERVAL
+            or checkpoints[-1][0] < self._newer_from
+        )
+        if previous_clock is not None and is_due:
+            if len(checkpoints) >= CHECKPOINTS_MAX:
+                del checkpoints[1 : CHECKPOINTS_MAX // 2 : 2]
+            checkpoints.append((count, previous_clock))
         for key in keys:
             if key in newer:
                 del newer[key]
@@ -57,22 +63,24 @@ class Recent:
         self._count += len(keys)
 
     def check_invariants(self) -> None:
-        numbers = [*self._older.values(), self._newer_from, *self._newer.values(), self._count]
-        assert numbers == sorted(numbers), "the changes are not in order"
-        assert len(self._marks) <= MARKS_MAX
-        clocks = [clock for _, clock in self._marks]
-        assert all(two.includes(one) for one, two in pairwise(clocks)), "the marks are not in order"
+        sequences = [*self._older.values(), self._newer_from, *self._newer.values(), self._count]
+        assert sequences == sorted(sequences), "the changes are not in order"
+        assert len(self._checkpoints) <= CHECKPOINTS_MAX
+        clocks = [clock for _, clock in self._checkpoints]
+        assert all(later.includes(earlier) for earlier, later in pairwise(clocks)), (
+            "the marks are not in order"
+        )
 
     def since(self, clock: NodeClock) -> list[Key] | None:
         """All keys that may be news to somebody who has seen ``clock``; None if these are not known."""
-        after = bisect_left(self._marks, True, key=lambda mark: not clock.includes(mark[1]))
+        after = bisect_left(self._checkpoints, True, key=lambda checkpoint: not clock.includes(checkpoint[1]))
         if not after:
             return None
-        first = self._marks[after - 1][0]
+        first = self._checkpoints[after - 1][0]
         found: dict[Key, None] = {}
         for changes in (self._newer, self._older):
-            for key, number in reversed(changes.items()):
-                if number < first:
+            for key, sequence in reversed(changes.items()):
+                if sequence < first:
                     break
                 found[key] = None
         return list(reversed(found))

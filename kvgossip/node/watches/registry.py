@@ -17,25 +17,32 @@ from sortedcontainers import SortedSet
 from kvgossip.config import STAMP_MS_MAX, Tuning
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.gc.deadline import END, due_of_end
+from kvgossip.model.gc.deadline import SHARED_EXPIRY_BIT, shared_expiry_deadline
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.model.tokens.checkpoints import Checkpoints
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.watches.cursor import WAITING_MAX, News, Source, Target, Watch, expiries
-from kvgossip.node.watches.recent_changes import Recent
-from kvgossip.node.write_path.committed_rows import Rows
+from kvgossip.node.watches.cursor import (
+    PENDING_KEYS_MAX,
+    ChangeReason,
+    Watch,
+    WatchSource,
+    WatchTarget,
+    expiries,
+)
+from kvgossip.node.watches.recent_changes import RecentChanges
+from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit, PendingBatch
 from kvgossip.store.interface import Store
 
-LOOK_MS = 500
-LOOK_ROWS = 512
-LOOK_ON_MS = 10
+EXPIRY_POLL_MS = 500
+POLL_ROWS = 512
+BACKLOG_POLL_MS = 10
 """The pause between two looks of this many rows, while there is more."""
-WITHOUT_DUE_MAX = 65_536
-FRONTIERS_KEPT = 8
+UNINDEXED_EXPIRIES_MAX = 65_536
+HORIZONS_KEPT = 8
 """Frontiers by which this node understands the tokens of others, and its own earlier ones."""
 
 
@@ -45,127 +52,136 @@ class WatchRegistry:
     def __init__(
         self,
         store: Store,
-        staging: GroupCommit,
-        frontiers: GcHorizonState,
-        rows: Rows,
+        group_commit: GroupCommit,
+        horizon_state: GcHorizonState,
+        rows: RowReader,
         clock: WallClock,
         *,
-        traceless_ms: Callable[[int], int],
+        swept_until_ms: Callable[[int], int],
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
         """``traceless_ms``: until when values have expired that may be gone without a trace, by wall time."""
         self._store = store
-        self._staging = staging
-        self._frontiers = frontiers
+        self._group_commit = group_commit
+        self._horizon_state = horizon_state
         self._clock = clock
-        self._seen = staging.committed_clock
+        self._last_clock = group_commit.committed_clock
         """As it was after the last commit."""
-        self._recent = Recent(self._whole(self._seen))
-        self._source = Source(
+        self._recent = RecentChanges(self._if_complete(self._last_clock))
+        self._source = WatchSource(
             rows,
-            staging,
-            frontiers,
+            group_commit,
+            horizon_state,
             clock,
             self._recent,
             tuning.clock_drift_ms_max,
-            traceless_ms,
+            swept_until_ms,
             self._find_expired,
-            self._has_dues,
-            self._note_expiry,
+            self._has_gc_index,
+            self._track_expiry,
             may_reset,
         )
         self._by_key: dict[Key, dict[Watch, None]] = {}
         self._by_prefix: dict[Key, dict[Watch, None]] = {}
-        self._lengths: Counter[int] = Counter()
+        self._prefix_lengths: Counter[int] = Counter()
         self._watches: dict[Watch, None] = {}
         self._behind: dict[Watch, None] = {}
-        self._next_look_ms = 0
-        self._looked: tuple[int, Key | None] = (0, None)
+        self._next_poll_ms = 0
+        self._poll_position: tuple[int, Key | None] = (0, None)
         """The last due that the watches were told of."""
-        self._without_due: SortedSet[tuple[int, Key]] = SortedSet()
+        self._unindexed_expiries: SortedSet[tuple[int, Key]] = SortedSet()
         """When values expire whose due the store may lack."""
-        self._kept_frontiers: dict[int, NodeClock] = {}
+        self._recent_horizons: dict[int, NodeClock] = {}
         self.checkpoints = Checkpoints()
 
     # -- inputs
 
-    def begin(
-        self, target: Target, on_news: Callable[[], None], *, seen: WatchToken | None, anew: str, now: Now
+    def register(
+        self,
+        target: WatchTarget,
+        on_update: Callable[[], None],
+        *,
+        token: WatchToken | None,
+        reset_reason: str,
+        now: Now,
     ) -> Watch:
         """Arguments as those of ``Watch``. ``on_news`` must not raise, and calls nothing of the node."""
         if not self._watches:
-            self._source.expired_ms, self._next_look_ms = self._clock.wall_ms(now), now.monotonic_ms + LOOK_MS
-            self._looked = self._source.expired_ms, None
-        watch = Watch(self._source, target, on_news, seen=seen, anew=anew, now=now)
+            self._source.expired_ms, self._next_poll_ms = (
+                self._clock.wall_ms(now),
+                now.monotonic_ms + EXPIRY_POLL_MS,
+            )
+            self._poll_position = self._source.expired_ms, None
+        watch = Watch(self._source, target, on_update, token=token, reset_reason=reset_reason, now=now)
         self._watches[watch] = None
         if watch.is_behind:
             self._behind[watch] = None
         for prefix in target.prefixes:
             (self._by_key if target.is_key else self._by_prefix).setdefault(prefix, {})[watch] = None
-            self._lengths[len(prefix)] += not target.is_key
-        if target.whole:
-            self._by_key.setdefault(target.whole, {})[watch] = None
+            self._prefix_lengths[len(prefix)] += not target.is_key
+        if target.collection:
+            self._by_key.setdefault(target.collection, {})[watch] = None
         return watch
 
-    def end(self, watch: Watch) -> None:
+    def unregister(self, watch: Watch) -> None:
         del self._watches[watch]
         self._behind.pop(watch, None)
-        whole = watch.target.whole
-        if whole:
-            del self._by_key[whole][watch]
-            if not self._by_key[whole]:
-                del self._by_key[whole]
+        collection = watch.target.collection
+        if collection:
+            del self._by_key[collection][watch]
+            if not self._by_key[collection]:
+                del self._by_key[collection]
         for prefix in watch.target.prefixes:
-            found = self._by_key if watch.target.is_key else self._by_prefix
-            del found[prefix][watch]
-            if not found[prefix]:
-                del found[prefix]
+            index = self._by_key if watch.target.is_key else self._by_prefix
+            del index[prefix][watch]
+            if not index[prefix]:
+                del index[prefix]
             if not watch.target.is_key:
-                self._lengths[len(prefix)] -= 1
-                if not self._lengths[len(prefix)]:
-                    del self._lengths[len(prefix)]
+                self._prefix_lengths[len(prefix)] -= 1
+                if not self._prefix_lengths[len(prefix)]:
+                    del self._prefix_lengths[len(prefix)]
 
-    def handle_committed(self, staged: PendingBatch) -> None:
+    def handle_committed(self, committed: PendingBatch) -> None:
         """``staged`` is durable, and its rows are shown."""
-        rows, before = staged.rows, self._seen
-        self._seen = self._staging.committed_clock
+        rows, previous_clock = committed.rows, self._last_clock
+        self._last_clock = self._group_commit.committed_clock
         changed = [
             key
             for key, row in rows.items()
-            if row.becomes_hot
+            if row.should_gossip
             or row.source is not None
             or row.is_renewal
             or (row.entry is not None and not row.keeps_data and kind_of(key) is Kind.MV)
         ]
-        self._recent.note(changed, self._whole(before))
-        self._keep_frontier()
+        self._recent.record(changed, self._if_complete(previous_clock))
+        self._remember_horizon()
         if self._watches:
             for key in changed:
-                self._note(key, News.RENEWED if rows[key].is_renewal else News.CHANGED)
-                self._note_expiry(key, rows[key].entry)
+                self._notify(key, ChangeReason.RENEWED if rows[key].is_renewal else ChangeReason.CHANGED)
+                self._track_expiry(key, rows[key].entry)
         if self._behind:
             self._behind = {watch: None for watch in self._behind if watch.is_behind}
             for watch in self._behind:
                 watch.wake()
 
     def handle_timer(self, now: Now) -> None:
-        if not self._watches or now.monotonic_ms < self._next_look_ms:
+        if not self._watches or now.monotonic_ms < self._next_poll_ms:
             return
-        wall_ms, (looked_ms, _) = self._clock.wall_ms(now), self._looked
-        if wall_ms < looked_ms:  # the clock was set right, and these values have not expired
-            for key in self._find_expired(wall_ms, looked_ms, Kind.MV):
-                self._note(key, News.CHANGED)
-            self._looked = wall_ms, None
-        while self._without_due and self._without_due[0][0] <= wall_ms:
-            self._note(self._without_due.pop(0)[1], News.EXPIRED)
-        is_done = self._look(wall_ms)
-        self._next_look_ms = now.monotonic_ms + (LOOK_MS if is_done else LOOK_ON_MS)
+        wall_ms, (polled_ms, _) = self._clock.wall_ms(now), self._poll_position
+        if wall_ms < polled_ms:  # the clock was set right, and these values have not expired
+            for key in self._find_expired(wall_ms, polled_ms, Kind.MV):
+                self._notify(key, ChangeReason.CHANGED)
+            self._poll_position = wall_ms, None
+        while self._unindexed_expiries and self._unindexed_expiries[0][0] <= wall_ms:
+            self._notify(self._unindexed_expiries.pop(0)[1], ChangeReason.EXPIRED)
+        is_done = self._poll_expired(wall_ms)
+        self._next_poll_ms = now.monotonic_ms + (EXPIRY_POLL_MS if is_done else BACKLOG_POLL_MS)
         for watch in self._behind:
             watch.wake()
 
     def next_deadline_ms(self) -> int | None:
-        return self._next_look_ms if self._watches else None
+        return self._next_poll_ms if self._watches else None
 
     # -- queries
 
@@ -173,96 +189,96 @@ class WatchRegistry:
     def count(self) -> int:
         return len(self._watches)
 
-    def seen_now(self, target: Target, now: Now) -> WatchToken:
+    def current_token(self, target: WatchTarget, now: Now) -> WatchToken:
         """The mark of a client that needs to be shown nothing of what is there. Any value may expire."""
-        clock = self._staging.committed_clock
+        clock = self._group_commit.committed_clock
         return WatchToken(target.scope, clock, self._clock.wall_ms(now), expires_ms=STAMP_MS_MAX)
 
-    def find_frontier(self, name: int) -> NodeClock | None:
+    def find_base_clock(self, horizon_id: int) -> NodeClock | None:
         """What the frontier or checkpoint with this name had seen; None if this node does not know it."""
-        if name < 0:
-            return self.checkpoints.find(name, self._staging.committed_clock)
-        self._keep_frontier()
-        heard = self._frontiers.heard
-        return heard.seen if heard.name == name else self._kept_frontiers.get(name)
+        if horizon_id < 0:
+            return self.checkpoints.find(horizon_id, self._group_commit.committed_clock)
+        self._remember_horizon()
+        latest = self._horizon_state.latest
+        return latest.seen if latest.id == horizon_id else self._recent_horizons.get(horizon_id)
 
     def check_invariants(self) -> None:
         self._recent.check_invariants()
-        assert len(self._without_due) <= WITHOUT_DUE_MAX
+        assert len(self._unindexed_expiries) <= UNINDEXED_EXPIRIES_MAX
         lengths: Counter[int] = Counter()
         for watch in self._watches:
             watch.check_invariants()
             target = watch.target
-            place = self._by_key if target.is_key else self._by_prefix
-            is_found = all(watch in place.get(prefix, ()) for prefix in target.prefixes)
+            index = self._by_key if target.is_key else self._by_prefix
+            is_found = all(watch in index.get(prefix, ()) for prefix in target.prefixes)
             assert is_found, "a watch is not told of changes"
             lengths.update(() if target.is_key else map(len, target.prefixes))
             assert watch in self._behind or not watch.is_behind, "nobody wakes a watch that waits"
-        assert self._lengths == lengths, "a watch is looked for by prefixes of other lengths"
+        assert self._prefix_lengths == lengths, "a watch is looked for by prefixes of other lengths"
 
     # -- details
 
-    def _whole(self, clock: NodeClock) -> NodeClock | None:
+    def _if_complete(self, clock: NodeClock) -> NodeClock | None:
         """None if the clock began anew, and does not know yet what the rows hold (``node/gc/horizon_state.py``)."""
-        return clock if self._staging.dues.is_walk_over else None
+        return clock if self._group_commit.gc_index.is_durably_complete else None
 
-    def _look(self, wall_ms: int) -> bool:
+    def _poll_expired(self, wall_ms: int) -> bool:
         """Tell the watches of some values that had expired by ``wall_ms``. True if that was all."""
-        looked_ms, last = self._looked
-        first_ms = looked_ms + (last is None)
+        polled_ms, last = self._poll_position
+        first_ms = polled_ms + (last is None)
         if last is None and first_ms <= wall_ms:
-            self._look_for_ends(first_ms, wall_ms)
+            self._poll_expired_collections(first_ms, wall_ms)
         if first_ms <= wall_ms:
-            rows = self._store.scan_dues(first_ms, wall_ms, rows_max=LOOK_ROWS, after=last)
+            rows = self._store.scan_gc_deadlines(first_ms, wall_ms, rows_max=POLL_ROWS, after=last)
             for _, key in rows:
-                self._note(key, News.EXPIRED)
-            if len(rows) == LOOK_ROWS:
-                self._looked = rows[-1]
-                self._source.expired_ms = self._looked[0] - 1
+                self._notify(key, ChangeReason.EXPIRED)
+            if len(rows) == POLL_ROWS:
+                self._poll_position = rows[-1]
+                self._source.expired_ms = self._poll_position[0] - 1
                 return False
-        self._looked, self._source.expired_ms = (wall_ms, None), wall_ms
+        self._poll_position, self._source.expired_ms = (wall_ms, None), wall_ms
         return True
 
-    def _look_for_ends(self, first_ms: int, wall_ms: int) -> None:
+    def _poll_expired_collections(self, first_ms: int, wall_ms: int) -> None:
         """Tell the watches of numbers, sets and maps that have ended."""
-        if not self._staging.has_types:
+        if not self._group_commit.has_extended_types:
             return
-        first, last, after = due_of_end(first_ms), due_of_end(wall_ms), None
+        first, last, after = shared_expiry_deadline(first_ms), shared_expiry_deadline(wall_ms), None
         while True:
-            ended = self._store.scan_dues(first, last, rows_max=LOOK_ROWS, after=after)
-            for _, key in ended:
-                self._note(key, News.EXPIRED)
-            if len(ended) < LOOK_ROWS:
+            expired = self._store.scan_gc_deadlines(first, last, rows_max=POLL_ROWS, after=after)
+            for _, key in expired:
+                self._notify(key, ChangeReason.EXPIRED)
+            if len(expired) < POLL_ROWS:
                 return
-            first, after = ended[-1]
+            first, after = expired[-1]
 
-    def _has_dues(self) -> bool:
+    def _has_gc_index(self) -> bool:
         """True if the store knows when each value expires."""
-        return self._staging.dues.are_complete
+        return self._group_commit.gc_index.is_complete
 
-    def _note_expiry(self, key: Key, entry: Entry | None) -> None:
+    def _track_expiry(self, key: Key, entry: Entry | None) -> None:
         """Remember when the values expire for which the store has no due."""
         times = sorted({time_ms for time_ms in expiries(entry) if time_ms}) if entry is not None else []
-        for time_ms in times[self._has_dues() :]:
-            if len(self._without_due) < WITHOUT_DUE_MAX:
-                self._without_due.add((time_ms, key))
+        for time_ms in times[self._has_gc_index() :]:
+            if len(self._unindexed_expiries) < UNINDEXED_EXPIRIES_MAX:
+                self._unindexed_expiries.add((time_ms, key))
 
-    def _keep_frontier(self) -> None:
-        effective = self._frontiers.effective
-        if effective.name not in self._kept_frontiers:
-            self._kept_frontiers[effective.name] = effective.seen
-            if len(self._kept_frontiers) > FRONTIERS_KEPT:
-                del self._kept_frontiers[next(iter(self._kept_frontiers))]
+    def _remember_horizon(self) -> None:
+        effective = self._horizon_state.effective
+        if effective.id not in self._recent_horizons:
+            self._recent_horizons[effective.id] = effective.seen
+            if len(self._recent_horizons) > HORIZONS_KEPT:
+                del self._recent_horizons[next(iter(self._recent_horizons))]
 
-    def _note(self, key: Key, news: News) -> None:
-        for watch in list(self._concerned(key)):
-            watch.note(key, news)
+    def _notify(self, key: Key, reason: ChangeReason) -> None:
+        for watch in list(self._matching_watches(key)):
+            watch.notify(key, reason)
             if watch.is_behind:  # too much waits for its client, so it goes on like one that has come back
                 self._behind[watch] = None
 
-    def _concerned(self, key: Key) -> Iterator[Watch]:
+    def _matching_watches(self, key: Key) -> Iterator[Watch]:
         yield from self._by_key.get(key, ())
-        for length in self._lengths:
+        for length in self._prefix_lengths:
             yield from self._by_prefix.get(Key(key[:length]), ())
 
     def _find_expired(self, after_ms: int, until_ms: int, kind: Kind) -> Sequence[Key]:
@@ -270,12 +286,12 @@ class WatchRegistry:
 
         An ``mv`` key has the due of its first value until that has lost its bytes. So all that is due counts.
         """
-        until_ms = min(until_ms, END - 1)
+        until_ms = min(until_ms, SHARED_EXPIRY_BIT - 1)
         if until_ms <= after_ms:
             return ()
         first_ms = 1 if kind is Kind.MV else max(after_ms, 0) + 1
-        rows = self._store.scan_dues(first_ms, until_ms, rows_max=WAITING_MAX + 1)
-        if self._staging.has_types:
-            ends = due_of_end(max(after_ms, 0) + 1), due_of_end(until_ms)
-            rows += self._store.scan_dues(*ends, rows_max=WAITING_MAX + 1)
+        rows = self._store.scan_gc_deadlines(first_ms, until_ms, rows_max=PENDING_KEYS_MAX + 1)
+        if self._group_commit.has_extended_types:
+            deadlines = shared_expiry_deadline(max(after_ms, 0) + 1), shared_expiry_deadline(until_ms)
+            rows += self._store.scan_gc_deadlines(*deadlines, rows_max=PENDING_KEYS_MAX + 1)
         return [key for _, key in rows]

@@ -15,18 +15,18 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.store.interface import Store
 
 META_CLOCK = "clock"
-META_REST = "clock-rest"
+META_CLOCK_BASE = "clock-rest"
 REWRITE_FACTOR = 8
 """``clock-rest`` is written again when the commits since then wrote this many times as much."""
 
 
 def read_clock(get_record: Callable[[str], bytes | None]) -> NodeClock:
     """The clock that both records make up. Raises ``EncodingError`` if one is garbled."""
-    rest, changed = get_record(META_REST), get_record(META_CLOCK)
+    base, delta = get_record(META_CLOCK_BASE), get_record(META_CLOCK)
     return NodeClock(
         {
-            **({} if rest is None else decode_clock(rest).ranges),
-            **({} if changed is None else decode_clock(changed).ranges),
+            **({} if base is None else decode_clock(base).ranges),
+            **({} if delta is None else decode_clock(delta).ranges),
         }
     )
 
@@ -36,24 +36,24 @@ class ClockRecord:
 
     def __init__(self, store: Store) -> None:
         """Raises ``EncodingError`` for a garbled record."""
-        recent = store.get_meta(META_CLOCK)
+        delta = store.get_meta(META_CLOCK)
         self.clock = read_clock(store.get_meta)
         """As the store holds it."""
-        self._changed: set[ReplicaId] = set() if recent is None else set(decode_clock(recent).ranges)
+        self._changed: set[ReplicaId] = set() if delta is None else set(decode_clock(delta).ranges)
         self._written_count = 0
-        self._begins_anew = store.get_meta(META_REST) is None
+        self._needs_full_write = store.get_meta(META_CLOCK_BASE) is None
 
-    def handle_lost(self) -> None:
+    def force_full_write(self) -> None:
         """Nobody knows what the disk has: the next commit writes everything."""
-        self._begins_anew = True
+        self._needs_full_write = True
 
     def records(self, clock: NodeClock, changed: Iterable[ReplicaId]) -> dict[str, bytes]:
         """The records of ``clock``, in which the replicas ``changed`` differ from the last one."""
         self._changed.update(changed)
         self._written_count += len(self._changed)
-        if self._begins_anew or self._written_count > REWRITE_FACTOR * len(clock.ranges):
+        if self._needs_full_write or self._written_count > REWRITE_FACTOR * len(clock.ranges):
             self._changed.clear()
-            self._written_count, self._begins_anew = 0, False
-            return {META_CLOCK: encode_clock(NodeClock()), META_REST: encode_clock(clock)}
-        recent = NodeClock({replica: clock.ranges[replica] for replica in self._changed})
-        return {META_CLOCK: encode_clock(recent)}
+            self._written_count, self._needs_full_write = 0, False
+            return {META_CLOCK: encode_clock(NodeClock()), META_CLOCK_BASE: encode_clock(clock)}
+        delta = NodeClock({replica: clock.ranges[replica] for replica in self._changed})
+        return {META_CLOCK: encode_clock(delta)}

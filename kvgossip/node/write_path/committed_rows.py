@@ -6,25 +6,25 @@ from typing import Protocol
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.digest import entry_digest, entry_version
-from kvgossip.model.encoding.counters import COUNTED_FORMAT
-from kvgossip.model.encoding.entries import decode_entry, written_bytes
+from kvgossip.model.encoding.counters import COUNTER_FORMAT
+from kvgossip.model.encoding.entries import decode_entry, encode_without_touch
 from kvgossip.model.encoding.registers import TOUCH_FLAG
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Row
-from kvgossip.wire.messages import Carried, Offer
+from kvgossip.store.interface import StoredRow
+from kvgossip.wire.messages import InlineEntry, Offer
 
 RowError = CorruptRowError | EncodingError
 """A row that the disk cannot give back, or that is no entry."""
 _new = tuple.__new__
 
 
-def _shown(seed: int, key: Key, data: bytes) -> tuple[Entry, str]:
+def _decode_with_version(seed: int, key: Key, data: bytes) -> tuple[Entry, str]:
     """An entry and its version, which a renewal does not change."""
     entry = decode_entry(key, data)
-    return entry, entry_version(seed, key, written_bytes(entry, data))
+    return entry, entry_version(seed, key, encode_without_touch(entry, data))
 
 
-class Readable(Protocol):
+class ReadableStore(Protocol):
     """The part of a ``Store`` that reads rows."""
 
     @property
@@ -36,13 +36,13 @@ class Readable(Protocol):
 
     def scan(
         self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
-    ) -> list[Row]: ...
+    ) -> list[StoredRow]: ...
 
 
-class Rows:
+class RowReader:
     """Reads of one store. Each raises ``CorruptRowError`` for a row that cannot be read."""
 
-    def __init__(self, store: Readable) -> None:
+    def __init__(self, store: ReadableStore) -> None:
         self._store = store
 
     def get(self, key: Key) -> Entry | None:
@@ -55,8 +55,8 @@ class Rows:
         if data is None:
             return None
         entry = decode_entry(key, data)
-        if data[0] == COUNTED_FORMAT or data[1] & TOUCH_FLAG:  # seldom, and cheap to see
-            data = written_bytes(entry, data)
+        if data[0] == COUNTER_FORMAT or data[1] & TOUCH_FLAG:  # seldom, and cheap to see
+            data = encode_without_touch(entry, data)
         return entry, entry_version(seed, key, data)
 
     def read_many(self, keys: Sequence[Key]) -> list[tuple[Entry, str] | RowError | None]:
@@ -71,8 +71,8 @@ class Rows:
                     entry_version(
                         seed,
                         key,
-                        written_bytes(entry, data)
-                        if data[0] == COUNTED_FORMAT or data[1] & TOUCH_FLAG
+                        encode_without_touch(entry, data)
+                        if data[0] == COUNTER_FORMAT or data[1] & TOUCH_FLAG
                         else data,
                     ),
                 )
@@ -93,31 +93,31 @@ class Rows:
         """Keys in order with their entries and versions, as ``Store.scan`` finds them."""
         rows = self._store.scan(start, end, rows_max=rows_max, bytes_max=bytes_max, reverse=reverse)
         seed = self._store.digest_seed
-        return [(key, *_shown(seed, key, data)) for key, data in rows]
+        return [(key, *_decode_with_version(seed, key, data)) for key, data in rows]
 
     def scan_bytes(
         self, start: Key, end: Key, *, rows_max: int, bytes_max: int
     ) -> Sequence[tuple[Key, bytes]]:
         return self._store.scan(start, end, rows_max=rows_max, bytes_max=bytes_max)
 
-    def load(self, key: Key, inline_bytes_max: int) -> Carried | Offer | None:
+    def load(self, key: Key, inline_bytes_max: int) -> InlineEntry | Offer | None:
         """An entry as it travels: whole, or offered if it is larger than that."""
         return self._pack(key, self._store.get(key), inline_bytes_max)
 
-    def load_many(self, keys: Sequence[Key], inline_bytes_max: int) -> list[Carried | Offer | None]:
+    def load_many(self, keys: Sequence[Key], inline_bytes_max: int) -> list[InlineEntry | Offer | None]:
         """The entries of ``keys`` as they travel, read together. One corrupt row fails all."""
         found = zip(keys, self._store.get_many(keys), strict=True)
         return [
-            _new(Carried, (key, data))
+            _new(InlineEntry, (key, data))
             if data is not None and len(data) <= inline_bytes_max
             else self._pack(key, data, inline_bytes_max)
             for key, data in found
         ]
 
-    def _pack(self, key: Key, data: bytes | None, inline_bytes_max: int) -> Carried | Offer | None:
+    def _pack(self, key: Key, data: bytes | None, inline_bytes_max: int) -> InlineEntry | Offer | None:
         if data is None:
             return None
         if len(data) <= inline_bytes_max:
-            return Carried(key, data)
+            return InlineEntry(key, data)
         digest = entry_digest(self._store.digest_seed, key, data)
         return Offer(key, digest, len(data), decode_entry(key, data).dots())

@@ -23,13 +23,13 @@ class GcIndex:
         self._store = store
         self._stage_meta = stage_meta
         self._is_staged = is_staged
-        self.are_complete = store.get_meta(META_UNINDEXED) is None
+        self.is_complete = store.get_meta(META_UNINDEXED) is None
         """False while older rows may lack their due."""
 
     @property
-    def is_walk_over(self) -> bool:
+    def is_durably_complete(self) -> bool:
         """True if no walk is under way, and the end of the last one is durable."""
-        return self.are_complete and not self._is_staged(META_UNINDEXED)
+        return self.is_complete and not self._is_staged(META_UNINDEXED)
 
     @property
     def next_key(self) -> Key | None:
@@ -37,17 +37,17 @@ class GcIndex:
         start = None if self._is_staged(META_UNINDEXED) else self._store.get_meta(META_UNINDEXED)
         return None if start is None else Key(start)
 
-    def begin(self) -> None:
+    def start_rebuild(self) -> None:
         """Any row may lack its due. The walk begins with the first one."""
-        self.are_complete = False
+        self.is_complete = False
         self._stage_meta(META_UNINDEXED, b"")
 
     def handle_step(self, last: Key | None) -> None:
         """All rows up to ``last`` have their dues now; None: there are no more rows."""
-        self.are_complete = last is None
+        self.is_complete = last is None
         self._stage_meta(META_UNINDEXED, None if last is None else last + b"\0")
 
     def stage(self) -> None:
         """Write the beginning of the walk again, if it was lost with a commit that failed."""
-        if not self.are_complete and self._store.get_meta(META_UNINDEXED) is None:
+        if not self.is_complete and self._store.get_meta(META_UNINDEXED) is None:
             self._stage_meta(META_UNINDEXED, b"")

@@ -25,18 +25,18 @@ from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, peek_stamp
 from kvgossip.model.gc.deadline import NEVER, gc_deadline_of
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId
-from kvgossip.model.superseded_dots import trail_of
+from kvgossip.model.superseded_dots import superseded_dots_of
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.node.write_path.clock_record import ClockRecord
 from kvgossip.node.write_path.gc_index import GcIndex
-from kvgossip.node.write_path.hlc_source import Stamps
+from kvgossip.node.write_path.hlc_source import HlcSource
 from kvgossip.node.write_path.merge_job import MergeJob
 from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.node.write_path.staged_row import StagedRow, old_fields
-from kvgossip.node.write_path.writer_id import META_WRITER, Writer
-from kvgossip.store.interface import Batch, RowChange, RowSummary, Store, TreePlace
+from kvgossip.node.write_path.writer_id import META_WRITER, DotIssuer
+from kvgossip.store.interface import Batch, RowChange, RowSummary, Store, TreePosition
 from kvgossip.store.merkle_tree import LeafCorrection
-from kvgossip.wire.messages import Carried
+from kvgossip.wire.messages import InlineEntry
 
 META_STAMP = "stamp"
 META_TYPES = "types"
@@ -46,12 +46,12 @@ touch, a set or a map."""
 META_HISTORY = "history"
 """There once this directory has held a row of the history, which release 0.3.0 does not know."""
 
-Ahead = Mapping[Key, bytes | None]
+PrefetchedRows = Mapping[Key, bytes | None]
 """Committed rows that were read together; None where there is none."""
-NOTHING_AHEAD: Ahead = {}
-Marks = Mapping[Key, RowSummary | None]
+NO_PREFETCH: PrefetchedRows = {}
+RowSummaries = Mapping[Key, RowSummary | None]
 """Their marks."""
-_UNREAD = RowSummary(0, STAMP_ZERO)
+_UNKNOWN_SUMMARY = RowSummary(0, STAMP_ZERO)
 """Decides nothing, like the mark of a number that was added to."""
 SCAN_ROWS_FIRST = 4
 """Most scans end at one of their first rows."""
@@ -70,93 +70,98 @@ class PendingBatch:
     """The last one that was used when the batch went out."""
     dots: set[Dot] = field(default_factory=set)
     """Dots that are to enter the clock: all at once when the batch goes out, which is much cheaper."""
-    changed: set[ReplicaId] = field(default_factory=set)
+    changed_writers: set[ReplicaId] = field(default_factory=set)
     """The replicas whose part of the clock has grown."""
     rows: dict[Key, StagedRow] = field(default_factory=dict)
     meta: dict[str, bytes | None] = field(default_factory=dict)
-    mends: list[LeafCorrection] = field(default_factory=list)
+    leaf_corrections: list[LeafCorrection] = field(default_factory=list)
     results: list[tuple[Ticket, Result]] = field(default_factory=list)
     jobs: list[MergeJob] = field(default_factory=list)
     bytes_count: int = 0
 
     @property
-    def has_answers(self) -> bool:
+    def has_waiters(self) -> bool:
         return bool(self.results or self.jobs)
 
 
 class GroupCommit:
     """The committed state of a store with up to two batches on top: one in flight, one gathering."""
 
-    def __init__(self, store: Store, make_writer: Callable[[NodeClock], Writer], *, tuning: Tuning) -> None:
+    def __init__(
+        self, store: Store, make_writer: Callable[[NodeClock], DotIssuer], *, tuning: Tuning
+    ) -> None:
         """``make_writer``: from the clock that the store holds."""
         self._store = store
-        self.seed = store.digest_seed
+        self.digest_seed = store.digest_seed
         stamp = store.get_meta(META_STAMP)
         self._clock_record = ClockRecord(store)
         self.committed_clock = self._clock_record.clock
-        self._hashed: tuple[NodeClock, int] | None = None
+        self._clock_hash_cache: tuple[NodeClock, int] | None = None
         """The committed clock for which the hash was computed last, and that hash."""
-        self._is_clock_anew = False
-        self.has_types = store.get_meta(META_TYPES) is not None
+        self._is_clock_reset = False
+        self.has_extended_types = store.get_meta(META_TYPES) is not None
         """True if the record ``META_TYPES`` is there or staged."""
         self.has_history = store.get_meta(META_HISTORY) is not None
-        self.stamps = Stamps(
+        self.hlc = HlcSource(
             STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
             drift_ms_max=tuning.clock_drift_ms_max,
         )
         self._in_flight: PendingBatch | None = None
-        self._gathering = PendingBatch(self.committed_clock)
+        self._open_batch = PendingBatch(self.committed_clock)
         self.writer = make_writer(self.committed_clock)
         self.stage_writer()
-        self.lookout = ScanHints()
-        self.dues = GcIndex(store, self.stage_meta, self.is_staged)
+        self.scan_hints = ScanHints()
+        self.gc_index = GcIndex(store, self.stage_meta, self.is_meta_staged)
 
     # -- what a writing path sees
 
     @property
     def clock(self) -> NodeClock:
         """The clock with all dots staged so far; see ``holds`` for the cheap question."""
-        staged = self._gathering
-        if staged.dots:
-            staged.changed.update([writer for writer, _ in staged.dots])
-            staged.clock = staged.clock.with_dots(staged.dots)
-            staged.dots = set()
-        return staged.clock
+        pending = self._open_batch
+        if pending.dots:
+            pending.changed_writers.update([writer for writer, _ in pending.dots])
+            pending.clock = pending.clock.with_dots(pending.dots)
+            pending.dots = set()
+        return pending.clock
 
     @property
     def committed_clock_hash(self) -> int:
         """Computed when it is asked for, because a clock may name thousands of replicas."""
-        if self._hashed is None or self._hashed[0] is not self.committed_clock:
-            self._hashed = self.committed_clock, bytes_digest(self.seed, encode_clock(self.committed_clock))
-        return self._hashed[1]
+        if self._clock_hash_cache is None or self._clock_hash_cache[0] is not self.committed_clock:
+            self._clock_hash_cache = (
+                self.committed_clock,
+                bytes_digest(self.digest_seed, encode_clock(self.committed_clock)),
+            )
+        return self._clock_hash_cache[1]
 
-    def begin_clock_anew(self) -> None:
+    def reset_node_clock(self) -> None:
         """The clock may speak for rows that are lost. Whoever calls this stages the dots of all that are
         left."""
-        self.committed_clock = self._gathering.clock = NodeClock()
-        self._clock_record.handle_lost()
-        self._is_clock_anew = True
+        self.committed_clock = self._open_batch.clock = NodeClock()
+        self._clock_record.force_full_write()
+        self._is_clock_reset = True
 
-    def holds(self, dots: Iterable[Dot]) -> bool:
+    def has_applied(self, dots: Iterable[Dot]) -> bool:
         """True if the effect of every dot is staged or committed."""
-        staged = self._gathering
-        return staged.dots.issuperset(staged.clock.uncovered(dots))
+        pending = self._open_batch
+        return pending.dots.issuperset(pending.clock.uncovered(dots))
 
-    def lacked(self, dots: Iterable[Dot]) -> set[Dot]:
+    def missing_dots(self, dots: Iterable[Dot]) -> set[Dot]:
         """Those of ``dots`` whose effect is neither staged nor committed."""
-        staged = self._gathering
-        return set(staged.clock.uncovered(dots)) - staged.dots
+        pending = self._open_batch
+        return set(pending.clock.uncovered(dots)) - pending.dots
 
     @property
-    def why_full(self) -> str | None:
+    def disk_full_reason(self) -> str | None:
         """Why the disk has no room for values; None if it has."""
-        return self._store.why_full
+        return self._store.full_reason
 
     @property
     def bytes_staged(self) -> int:
-        return self._gathering.bytes_count + (self._in_flight.bytes_count if self._in_flight else 0)
+        return self._open_batch.bytes_count + (self._in_flight.bytes_count if self._in_flight else 0)
 
-    def find(self, key: Key, ahead: Ahead = NOTHING_AHEAD) -> bytes | None:
+    def find(self, key: Key, prefetched: PrefetchedRows = NO_PREFETCH) -> bytes | None:
         """The entry as the staged rows leave it; it may have been read ``ahead``.
 
         Raises ``CorruptRowError``.
@@ -164,24 +169,26 @@ class GroupCommit:
         row = self._staged_row(key)
         if row is not None:
             return row.data
-        return ahead[key] if key in ahead else self._store.get(key)
+        return prefetched[key] if key in prefetched else self._store.get(key)
 
-    def find_mark(self, key: Key, ahead: Marks) -> RowSummary | None:
+    def find_summary(self, key: Key, prefetched: RowSummaries) -> RowSummary | None:
         """Digest and stamp of the entry, as the staged rows leave it. Raises ``CorruptRowError``."""
         row = self._staged_row(key)
         if row is not None:
             if row.data is None or row.digest is None:
                 return None
-            return RowSummary(row.digest, peek_stamp(key, row.data), row.due)
-        return ahead[key] if key in ahead else self._store.get_marks([self._place(key)])[0]
+            return RowSummary(row.digest, peek_stamp(key, row.data), row.gc_deadline)
+        return (
+            prefetched[key] if key in prefetched else self._store.get_summaries([self._tree_position(key)])[0]
+        )
 
-    def mark_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
+    def summary_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
         """The mark of an entry that was read. Cheaper than ``find_mark``."""
-        if not self.dues.are_complete:
-            return self.find_mark(key, {}) or RowSummary(digest, entry.stamp)
+        if not self.gc_index.is_complete:
+            return self.find_summary(key, {}) or RowSummary(digest, entry.stamp)
         return RowSummary(digest, entry.stamp, gc_deadline_of(entry))
 
-    def read_ahead(self, keys: Sequence[Key]) -> Ahead:
+    def prefetch(self, keys: Sequence[Key]) -> PrefetchedRows:
         """The committed rows of those ``keys`` that nothing staged replaces: cheaper than one by one.
 
         They hold until the next batch is published. Empty if one of them cannot be read: ``find`` says why.
@@ -190,16 +197,16 @@ class GroupCommit:
         try:
             return dict(zip(unstaged, self._store.get_many(unstaged), strict=True))
         except CorruptRowError:
-            return NOTHING_AHEAD
+            return NO_PREFETCH
 
-    def read_marks(self, keys: Sequence[Key]) -> Marks:
+    def prefetch_summaries(self, keys: Sequence[Key]) -> RowSummaries:
         """The marks of the same rows: cheaper still."""
-        unstaged, seed = self._unstaged(keys), self.seed
+        unstaged, seed = self._unstaged(keys), self.digest_seed
         try:
-            marks = self._store.get_marks([(key_hash(seed, key), key) for key in unstaged])
+            summaries = self._store.get_summaries([(key_hash(seed, key), key) for key in unstaged])
         except CorruptRowError:
             return {}
-        return dict(zip(unstaged, marks, strict=True))
+        return dict(zip(unstaged, summaries, strict=True))
 
     def scan(self, start: Key, end: Key) -> Iterator[tuple[Key, bytes]]:
         """Rows with ``start <= key < end`` as the staged rows leave them, in no order, some twice.
@@ -210,15 +217,15 @@ class GroupCommit:
         while True:
             rows = self._store.scan(position, end, rows_max=rows_max, bytes_max=SCAN_BYTES)
             for key, data in rows:
-                staged = self._staged_row(key)
-                found = data if staged is None else staged.data
+                staged_row = self._staged_row(key)
+                found = data if staged_row is None else staged_row.data
                 if found is not None:
                     yield key, found
             if not rows:
                 break
             position, rows_max = Key(rows[-1].key + b"\0"), min(4 * rows_max, SCAN_ROWS)
-        for waiting in (self._gathering, self._in_flight):
-            staged_rows = {} if waiting is None else waiting.rows
+        for pending in (self._open_batch, self._in_flight):
+            staged_rows = {} if pending is None else pending.rows
             for key in [key for key in staged_rows if start <= key < end]:
                 row = staged_rows[key]
                 if row.data is not None and self._staged_row(key) is row:
@@ -230,15 +237,15 @@ class GroupCommit:
 
     def staged_keys(self) -> Iterator[Key]:
         """The keys of all staged rows, in no order, some twice."""
-        yield from self._gathering.rows
+        yield from self._open_batch.rows
         if self._in_flight is not None:
             yield from self._in_flight.rows
 
     def digest_of(self, key: Key, data: bytes) -> int:
-        return entry_digest(self.seed, key, data)
+        return entry_digest(self.digest_seed, key, data)
 
     def hash_of(self, key: Key) -> int:
-        return key_hash(self.seed, key)
+        return key_hash(self.digest_seed, key)
 
     # -- staging
 
@@ -250,9 +257,9 @@ class GroupCommit:
         *,
         replaced: RowSummary | None,
         source: Address | None,
-        becomes_hot: bool,
+        should_gossip: bool,
         keeps_data: bool = False,
-        overtaken: tuple[Dot, ...] = (),
+        superseded: tuple[Dot, ...] = (),
         is_renewal: bool = False,
         old_size: int = 0,
     ) -> int:
@@ -262,57 +269,65 @@ class GroupCommit:
         its due. ``overtaken``: writes that its sender said it has overtaken. ``old_size``: the bytes of the
         replaced one, if they are known. Returns the digest of the new entry.
         """
-        staged = self._gathering
-        before = staged.rows.get(key)
-        old_digest, old_due = old_fields(replaced)
-        if before is not None:
-            old_digest, old_due, old_size = before.old_digest, before.old_due, before.old_size
-            becomes_hot = becomes_hot or before.becomes_hot
+        pending = self._open_batch
+        previous = pending.rows.get(key)
+        old_digest, old_gc_deadline = old_fields(replaced)
+        if previous is not None:
+            old_digest, old_gc_deadline, old_size = (
+                previous.old_digest,
+                previous.old_gc_deadline,
+                previous.old_size,
+            )
+            should_gossip = should_gossip or previous.should_gossip
             keeps_data = False
-            is_renewal = is_renewal and before.is_renewal
-            overtaken = trail_of(entry, overtaken).after(before.trail).overtaken
-            staged.bytes_count -= len(before.data or b"")
-        digest = entry_digest(self.seed, key, data)
-        staged.rows[key] = StagedRow(
+            is_renewal = is_renewal and previous.is_renewal
+            superseded = (
+                superseded_dots_of(entry, superseded).superseding(previous.superseded_dots).superseded
+            )
+            pending.bytes_count -= len(previous.data or b"")
+        digest = entry_digest(self.digest_seed, key, data)
+        pending.rows[key] = StagedRow(
             key,
-            key_hash(self.seed, key),
+            key_hash(self.digest_seed, key),
             digest,
             data,
             old_digest,
             gc_deadline_of(entry),
-            old_due,
+            old_gc_deadline,
             keeps_data,
             old_size,
             entry,
             source,
-            becomes_hot,
-            overtaken,
+            should_gossip,
+            superseded,
             is_renewal,
         )
-        staged.bytes_count += len(data)
+        pending.bytes_count += len(data)
         return digest
 
-    def stage_value(self, carried: Carried, entry: LwwRegister, marks: Marks, source: Address) -> int | None:
+    def stage_value(
+        self, inline: InlineEntry, entry: LwwRegister, summaries: RowSummaries, source: Address
+    ) -> int | None:
         """``stage_entry`` for the usual entry of a peer: a ``kv`` value without a touch, whose stamp is later
         than that of the committed row. Returns its digest.
 
         None, and nothing is staged, for any other entry, and if its key is staged or not among the ``marks``.
         """
-        (key, data), value, staged = carried, entry.value, self._gathering
-        if value is None or entry.touch is not None or key[0] != _KV or key in staged.rows:
+        (key, data), value, pending = inline, entry.value, self._open_batch
+        if value is None or entry.touch is not None or key[0] != _KV or key in pending.rows:
             return None
-        mark = marks.get(key, _UNREAD)
-        if mark is None:
-            old_digest, old_due = None, NEVER
-        elif 0 < mark.stamp < entry.stamp:
-            old_digest, old_due = mark.digest, mark.due
+        summary = summaries.get(key, _UNKNOWN_SUMMARY)
+        if summary is None:
+            old_digest, old_gc_deadline = None, NEVER
+        elif 0 < summary.stamp < entry.stamp:
+            old_digest, old_gc_deadline = summary.digest, summary.gc_deadline
         else:
             return None
-        hash_, digest = key_hash(self.seed, key), entry_digest(self.seed, key, data)
-        staged.rows[key] = StagedRow(
-            key, hash_, digest, data, old_digest, value.expires_ms, old_due, False, 0, entry, source
+        hash_, digest = key_hash(self.digest_seed, key), entry_digest(self.digest_seed, key, data)
+        pending.rows[key] = StagedRow(
+            key, hash_, digest, data, old_digest, value.expires_ms, old_gc_deadline, False, 0, entry, source
         )
-        staged.bytes_count += len(data)
+        pending.bytes_count += len(data)
         return digest
 
     def stage_removal(self, key: Key, replaced: RowSummary, *, source: Address | None = None) -> None:
@@ -320,56 +335,58 @@ class GroupCommit:
 
         ``source``: the peer that has found its values dead. None if it shows no value, so nobody need know.
         """
-        staged = self._gathering
-        before = staged.rows.get(key)
-        old_digest, old_due = old_fields(replaced)
-        if before is not None:
-            old_digest, old_due = before.old_digest, before.old_due
-            staged.bytes_count -= len(before.data or b"")
+        pending = self._open_batch
+        previous = pending.rows.get(key)
+        old_digest, old_gc_deadline = old_fields(replaced)
+        if previous is not None:
+            old_digest, old_gc_deadline = previous.old_digest, previous.old_gc_deadline
+            pending.bytes_count -= len(previous.data or b"")
         hash_ = self.hash_of(key)
-        staged.rows[key] = StagedRow(key, hash_, None, None, old_digest, old_due=old_due, source=source)
+        pending.rows[key] = StagedRow(
+            key, hash_, None, None, old_digest, old_gc_deadline=old_gc_deadline, source=source
+        )
 
-    def promise_stamp(self, stamp: Stamp) -> None:
+    def advance_hlc(self, stamp: Stamp) -> None:
         """Have it durable soon that no later write gets a stamp up to this one."""
-        self.stamps.raise_to(stamp)
-        self.stage_meta(META_STAMP, self.stamps.last.to_bytes(8, "big"))
+        self.hlc.raise_to(stamp)
+        self.stage_meta(META_STAMP, self.hlc.last.to_bytes(8, "big"))
 
     def stage_own_dot(self, dot: Dot) -> None:
         """A dot of the writer was used."""
-        self._gathering.dots.add(dot)
-        self.writer.note_issued(dot)
+        self._open_batch.dots.add(dot)
+        self.writer.record_issued(dot)
 
     def stage_dots(self, dots: Iterable[Dot]) -> None:
         """The effect of ``dots``, which came from elsewhere, is held once this batch is durable."""
-        staged = self._gathering
-        for dot in staged.clock.uncovered(dots):
-            if self.writer.is_own(dot.writer) and dot not in staged.dots:
+        pending = self._open_batch
+        for dot in pending.clock.uncovered(dots):
+            if self.writer.is_own(dot.writer) and dot not in pending.dots:
                 self.renew_writer(f"another node has issued {dot} under this ID")
-            staged.dots.add(dot)
+            pending.dots.add(dot)
 
     def stage_many_dots(self, dots: list[Dot]) -> None:
         """``stage_dots``, at a lower cost if the clock has no room for most of them."""
-        self.stage_dots(self._gathering.clock.with_room_for(dots))
+        self.stage_dots(self._open_batch.clock.recordable_dots(dots))
 
     def stage_clock(self, clock: NodeClock) -> None:
         """Take over a peer's clock as a whole: the exchange with it is complete."""
-        self.look_for_strangers(clock.greatest)
-        before, staged = self.clock, self._gathering
-        staged.clock = before.join(clock)
-        staged.changed.update(
+        self.detect_writer_conflict(clock.max_counter)
+        previous, pending = self.clock, self._open_batch
+        pending.clock = previous.join(clock)
+        pending.changed_writers.update(
             replica
             for replica in clock.ranges
-            if staged.clock.ranges[replica] is not before.ranges.get(replica)
+            if pending.clock.ranges[replica] is not previous.ranges.get(replica)
         )
 
-    def look_for_strangers(self, greatest: Callable[[ReplicaId], int]) -> None:
+    def detect_writer_conflict(self, greatest: Callable[[ReplicaId], int]) -> None:
         """Somebody has seen dots of each replica up to ``greatest``: more of this node than it has issued?"""
-        if self.writer.is_beyond(greatest):
+        if self.writer.has_conflict(greatest):
             self.renew_writer("a client or peer has seen later writes under this ID")
 
-    def renew_writer(self, why: str) -> None:
+    def renew_writer(self, reason: str) -> None:
         """Somebody else issues dots under an id of this node."""
-        self.writer.renew(why)
+        self.writer.renew(reason)
         self.stage_writer()
 
     def stage_writer(self) -> None:
@@ -377,42 +394,44 @@ class GroupCommit:
         self.stage_meta(META_WRITER, self.writer.record())
 
     def stage_meta(self, name: str, data: bytes | None) -> None:
-        self._gathering.meta[name] = data
+        self._open_batch.meta[name] = data
 
-    def note_types(self) -> None:
+    def mark_extended_types(self) -> None:
         """An entry is staged that release 0.2.0 does not know."""
-        if not self.has_types:
-            self.has_types = True
+        if not self.has_extended_types:
+            self.has_extended_types = True
             self.stage_meta(META_TYPES, b"\1")
 
-    def note_history(self) -> None:
+    def mark_history(self) -> None:
         """A record, a policy or a purge marker is staged."""
         if not self.has_history:
             self.has_history = True
             self.stage_meta(META_HISTORY, b"\1")
 
-    def is_staged(self, name: str) -> bool:
+    def is_meta_staged(self, name: str) -> bool:
         """True if another version of a record is on its way to the disk."""
-        return name in self._gathering.meta or (self._in_flight is not None and name in self._in_flight.meta)
+        return name in self._open_batch.meta or (self._in_flight is not None and name in self._in_flight.meta)
 
     def find_meta(self, name: str) -> bytes | None:
         """A record as the staged batches leave it."""
-        for staged in (self._gathering, self._in_flight):
-            if staged is not None and name in staged.meta:
-                return staged.meta[name]
+        for pending in (self._open_batch, self._in_flight):
+            if pending is not None and name in pending.meta:
+                return pending.meta[name]
         return self._store.get_meta(name)
 
     def handle_reseeded(self) -> None:
         """The store has computed its digests anew, of another seed; no batch was in flight."""
-        self.seed, self._hashed = self._store.digest_seed, None
-        for key, row in self._gathering.rows.items():
+        self.digest_seed, self._clock_hash_cache = self._store.digest_seed, None
+        for key, row in self._open_batch.rows.items():
             row.hash = self.hash_of(key)
-            row.digest = None if row.data is None else entry_digest(self.seed, key, row.data)
-            row.old_digest, row.old_due = old_fields(*self._store.get_marks([self._place(key)]))
+            row.digest = None if row.data is None else entry_digest(self.digest_seed, key, row.data)
+            row.old_digest, row.old_gc_deadline = old_fields(
+                *self._store.get_summaries([self._tree_position(key)])
+            )
 
-    def stage_mend(self, mend: LeafCorrection) -> None:
+    def stage_leaf_correction(self, correction: LeafCorrection) -> None:
         """Correct the tree, which differs from the rows."""
-        self._gathering.mends.append(mend)
+        self._open_batch.leaf_corrections.append(correction)
 
     @property
     def is_writing(self) -> bool:
@@ -420,72 +439,75 @@ class GroupCommit:
         return self._in_flight is not None
 
     @property
-    def is_mending(self) -> bool:
+    def has_leaf_corrections(self) -> bool:
         """True while a correction of the tree waits for the disk."""
-        return bool(self._gathering.mends or (self._in_flight is not None and self._in_flight.mends))
+        return bool(
+            self._open_batch.leaf_corrections
+            or (self._in_flight is not None and self._in_flight.leaf_corrections)
+        )
 
-    def answer(self, ticket: Ticket, result: Result) -> None:
+    def stage_result(self, ticket: Ticket, result: Result) -> None:
         """Answer with the gathering batch: the result was decided on what is staged."""
-        self._gathering.results.append((ticket, result))
+        self._open_batch.results.append((ticket, result))
 
     def stage_job(self, job: MergeJob) -> None:
         """``job`` ends when everything staged so far is durable."""
-        self._gathering.jobs.append(job)
+        self._open_batch.jobs.append(job)
 
     # -- the commit
 
     def begin_commit(self) -> Batch | None:
         """The next batch for the disk, if one has gathered and none is in flight."""
-        staged = self._gathering
-        if self._in_flight is not None or not self._is_write(staged):
+        pending = self._open_batch
+        if self._in_flight is not None or not self._has_changes(pending):
             return None
         clock = self.clock
         changes: list[RowChange] = [  # a row that was made and removed again is no change
-            row for row in staged.rows.values() if row.data is not None or row.old_digest is not None
+            row for row in pending.rows.values() if row.data is not None or row.old_digest is not None
         ]
-        batch = Batch(changes, staged.meta, staged.mends)
-        if clock is not self.committed_clock or self._is_clock_anew:
-            batch.meta.update(self._clock_record.records(clock, staged.changed))
-        staged.stamp = self.stamps.last
-        if staged.stamp != self.stamps.committed:
-            batch.meta[META_STAMP] = staged.stamp.to_bytes(8, "big")
+        batch = Batch(changes, pending.meta, pending.leaf_corrections)
+        if clock is not self.committed_clock or self._is_clock_reset:
+            batch.meta.update(self._clock_record.records(clock, pending.changed_writers))
+        pending.stamp = self.hlc.last
+        if pending.stamp != self.hlc.committed:
+            batch.meta[META_STAMP] = pending.stamp.to_bytes(8, "big")
         self._store.prepare(batch)
-        self._in_flight = staged
-        self._gathering = PendingBatch(clock)
+        self._in_flight = pending
+        self._open_batch = PendingBatch(clock)
         return batch
 
     def finish_commit(self, batch: Batch) -> PendingBatch:
         """The batch in flight is durable: show it to readers. Returns what it held."""
-        staged = self._in_flight
-        assert staged is not None
+        pending = self._in_flight
+        assert pending is not None
         self._store.publish(batch)
-        self._in_flight, self._is_clock_anew = None, False
-        self.committed_clock = staged.clock
-        self.stamps.handle_committed(staged.stamp)
-        return staged
+        self._in_flight, self._is_clock_reset = None, False
+        self.committed_clock = pending.clock
+        self.hlc.handle_committed(pending.stamp)
+        return pending
 
     @property
-    def has_answers(self) -> bool:
+    def has_ready_responses(self) -> bool:
         """True if there are answers that need no commit: all that they were decided on is durable already."""
-        staged = self._gathering
-        return self._in_flight is None and staged.has_answers and not self._is_write(staged)
+        pending = self._open_batch
+        return self._in_flight is None and pending.has_waiters and not self._has_changes(pending)
 
-    def take_answers(self) -> PendingBatch:
+    def take_ready_responses(self) -> PendingBatch:
         """What waits for these answers. Only if there are any."""
-        staged = self._gathering
-        self._gathering = PendingBatch(staged.clock)
-        return staged
+        pending = self._open_batch
+        self._open_batch = PendingBatch(pending.clock)
+        return pending
 
     def discard(self) -> list[PendingBatch]:
         """Forget everything staged; the clock goes back to the committed one. Returns what was dropped."""
-        dropped = [staged for staged in (self._in_flight, self._gathering) if staged is not None]
+        dropped = [pending for pending in (self._in_flight, self._open_batch) if pending is not None]
         self._in_flight = None
-        self._clock_record.handle_lost()
-        self.has_types = self._store.get_meta(META_TYPES) is not None
+        self._clock_record.force_full_write()
+        self.has_extended_types = self._store.get_meta(META_TYPES) is not None
         self.has_history = self._store.get_meta(META_HISTORY) is not None
-        self._gathering = PendingBatch(self.committed_clock)
-        self.stamps.go_back()
-        self.writer.go_back(self.committed_clock)
+        self._open_batch = PendingBatch(self.committed_clock)
+        self.hlc.rollback()
+        self.writer.rollback(self.committed_clock)
         return dropped
 
     def check_invariants(self) -> None:
@@ -493,36 +515,36 @@ class GroupCommit:
         self.clock.check_invariants()
         writer = self.writer
         writer.check_invariants()
-        assert writer.counter == self.clock.greatest(writer.id)
-        if not writer.is_proven:
-            is_alone = self.clock.greatest(writer.kept_id) == writer.kept_counter
-            assert is_alone, "somebody else writes under the kept id, and this node does not mind"
-        assert self.seed == self._store.digest_seed, "digests of another seed are staged"
-        for staged in (self._in_flight, self._gathering):
-            if staged is not None:
-                size = sum(len(row.data or b"") for row in staged.rows.values())
-                assert staged.bytes_count == size, "the limit of staged bytes goes by a wrong count"
+        assert writer.counter == self.clock.max_counter(writer.id)
+        if not writer.is_verified:
+            is_sole_writer = self.clock.max_counter(writer.persistent_id) == writer.persistent_counter
+            assert is_sole_writer, "somebody else writes under the kept id, and this node does not mind"
+        assert self.digest_seed == self._store.digest_seed, "digests of another seed are staged"
+        for pending in (self._in_flight, self._open_batch):
+            if pending is not None:
+                size = sum(len(row.data or b"") for row in pending.rows.values())
+                assert pending.bytes_count == size, "the limit of staged bytes goes by a wrong count"
 
     # -- private
 
-    def _is_write(self, staged: PendingBatch) -> bool:
+    def _has_changes(self, pending: PendingBatch) -> bool:
         return bool(
-            staged.rows
-            or staged.meta
-            or staged.mends
-            or staged.dots
-            or staged.clock is not self.committed_clock
+            pending.rows
+            or pending.meta
+            or pending.leaf_corrections
+            or pending.dots
+            or pending.clock is not self.committed_clock
         )
 
     def _staged_row(self, key: Key) -> StagedRow | None:
-        row = self._gathering.rows.get(key)
+        row = self._open_batch.rows.get(key)
         if row is None and self._in_flight is not None:
             row = self._in_flight.rows.get(key)
         return row
 
     def _unstaged(self, keys: Sequence[Key]) -> list[Key]:
-        gathering, in_flight = self._gathering.rows, () if self._in_flight is None else self._in_flight.rows
-        return [key for key in keys if key not in gathering and key not in in_flight]
+        open_rows, in_flight = self._open_batch.rows, () if self._in_flight is None else self._in_flight.rows
+        return [key for key in keys if key not in open_rows and key not in in_flight]
 
-    def _place(self, key: Key) -> TreePlace:
-        return key_hash(self.seed, key), key
+    def _tree_position(self, key: Key) -> TreePosition:
+        return key_hash(self.digest_seed, key), key

@@ -3,10 +3,10 @@
 from dataclasses import dataclass, field
 
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.gc.horizon import NO_FRONTIER
-from kvgossip.model.gc.resurrection import ALIVE
+from kvgossip.model.gc.horizon import NO_HORIZON
+from kvgossip.model.gc.resurrection import ROW_VALID
 from kvgossip.model.ids import Address, Key
-from kvgossip.wire.messages import LogNote, RumorPush
+from kvgossip.wire.messages import DeliveryConfirmation, RumorPush
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +14,7 @@ class RumorOrigin:
     """Entries came by a rumor push; its sender waits for the feedback."""
 
     sequence: int
-    note: LogNote | None = None
+    confirmation: DeliveryConfirmation | None = None
     relay_to: tuple[str, ...] = ()
     relayed_keys: tuple[Key, ...] = ()
     """The keys of the push in the order of its items, if they are to be forwarded to ``relay_to``."""
@@ -22,9 +22,9 @@ class RumorOrigin:
     @classmethod
     def of(cls, push: RumorPush) -> "RumorOrigin":
         if not push.relay_to:
-            return cls(push.sequence, push.note)
+            return cls(push.sequence, push.confirmation)
         keys = [entry.key for entry in push.entries] + [offer.key for offer in push.offers]
-        return cls(push.sequence, push.note, push.relay_to, tuple(keys))
+        return cls(push.sequence, push.confirmation, push.relay_to, tuple(keys))
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class FetchOrigin:
 
     session: int
     sequence: int
-    frontier: int = NO_FRONTIER
+    horizon_id: int = NO_HORIZON
     is_behind: bool = False
 
 
@@ -51,8 +51,8 @@ class GiveOrigin:
 
     session: int
     sequence: int
-    later: tuple[Key, ...] = ()
-    frontier: int = NO_FRONTIER
+    newer_keys: tuple[Key, ...] = ()
+    horizon_id: int = NO_HORIZON
     is_behind: bool = False
 
 
@@ -65,29 +65,29 @@ class MergeJob:
 
     sender: Address
     origin: Origin
-    was_news: bytearray
+    was_new: bytearray
     """One byte an item, in the order of the message: 1 if it changed anything."""
-    verdicts: dict[int, int] = field(default_factory=dict)
+    stale_results: dict[int, int] = field(default_factory=dict)
     """By index, what is not ``ALIVE`` of an entry that was judged."""
-    refused_count: int = 0
-    lacks_room: bool = False
+    rejected_count: int = 0
+    is_disk_full: bool = False
     """True if a value was refused because the disk is full."""
-    lagging: list[Key] = field(default_factory=list)
+    outdated_at_sender: list[Key] = field(default_factory=list)
     """Keys whose merged entry differs from what the sender holds."""
-    news: list[tuple[Key, int]] = field(default_factory=list)
+    updates: list[tuple[Key, int]] = field(default_factory=list)
     """(key, digest) of each merge that was news."""
-    overtaken: dict[int, NodeClock] = field(default_factory=dict)
+    superseded: dict[int, NodeClock] = field(default_factory=dict)
     """By index, the writes that an entry has overtaken, as its sender says."""
     fetching: dict[tuple[Key, int], int] = field(default_factory=dict)
     """Large entries that were offered and are being fetched: (key, digest) to the item's index."""
 
     @property
-    def news_count(self) -> int:
-        return sum(self.was_news)
+    def update_count(self) -> int:
+        return sum(self.was_new)
 
     @property
-    def dead(self) -> bytes:
+    def stale_flags(self) -> bytes:
         """One verdict for each item; empty if all are alive."""
-        if not self.verdicts:
+        if not self.stale_results:
             return b""
-        return bytes(self.verdicts.get(index, ALIVE) for index in range(len(self.was_news)))
+        return bytes(self.stale_results.get(index, ROW_VALID) for index in range(len(self.was_new)))

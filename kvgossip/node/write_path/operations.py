@@ -19,7 +19,7 @@ class Condition:
     if_none_match: tuple[str, ...] | None = None
 
     @property
-    def names_versions(self) -> bool:
+    def is_compare_and_set(self) -> bool:
         """True if the write may take the place of certain versions only.
 
         Of several such writes one at most succeeds, so each makes a new version. None of them is a repeat:
@@ -56,7 +56,7 @@ class Write(NamedTuple):
     """Who asked for it, for the history. Empty on a node without accounts."""
 
 
-class Add(NamedTuple):
+class Increment(NamedTuple):
     """Add to the number of a ``kv`` key or of a field of a map."""
 
     key: Key
@@ -64,7 +64,7 @@ class Add(NamedTuple):
     expires_ms: int = 0
     """When the number ends, if it begins with this; 0 for never."""
     condition: Condition = NO_CONDITION
-    receipt: Key | None = None
+    idempotency_key: Key | None = None
     """Where to note that this was done, so that a repeat is answered and not done again."""
 
 
@@ -76,7 +76,7 @@ class Touch(NamedTuple):
     condition: Condition = NO_CONDITION
 
 
-class Drop(NamedTuple):
+class DropCollection(NamedTuple):
     """End a set or map that has an end, as a whole: also what this node has not seen of it.
 
     What is left of it afterwards, or if it has no end, is to be deleted element by element.
@@ -99,4 +99,4 @@ class Purge(NamedTuple):
     key: Key
 
 
-Change = Write | Add | Touch | Drop | SetPolicy | Purge
+Change = Write | Increment | Touch | DropCollection | SetPolicy | Purge

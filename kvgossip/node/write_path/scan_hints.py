@@ -17,11 +17,11 @@ class ScanHints:
         self._spent_at_ms = 0
         self._spent = 0
 
-    def find_position(self, whole: Key) -> Key | None:
-        return self._positions.get(whole)
+    def find_position(self, collection: Key) -> Key | None:
+        return self._positions.get(collection)
 
-    def note_position(self, whole: Key, element: Key) -> None:
-        self._positions[whole] = element
+    def record_position(self, collection: Key, element: Key) -> None:
+        self._positions[collection] = element
         if len(self._positions) > POSITIONS_MAX:
             del self._positions[next(iter(self._positions))]
 

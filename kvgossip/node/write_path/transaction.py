@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key, collection_of, is_element
-from kvgossip.node.interface.results import Outcome
-from kvgossip.node.write_path.committed_rows import Rows
+from kvgossip.node.interface.results import WriteOutcome
+from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Change
-from kvgossip.store.interface import Row, Store
+from kvgossip.store.interface import Store, StoredRow
 
 
 class Transaction:
@@ -22,8 +22,8 @@ class Transaction:
 
     def __init__(
         self,
-        rows: Rows,
-        stage: Callable[[Sequence[Change]], list[Outcome]],
+        rows: RowReader,
+        stage: Callable[[Sequence[Change]], list[WriteOutcome]],
         clock: Callable[[], NodeClock],
         wall_ms: int,
     ) -> None:
@@ -31,10 +31,10 @@ class Transaction:
         self.clock = clock
         """Returns the version vector of ``rows``."""
         self.wall_ms = wall_ms
-        self.outcomes: list[Outcome] = []
+        self.outcomes: list[WriteOutcome] = []
         self._stage = stage
 
-    def write(self, changes: Sequence[Change]) -> list[Outcome]:
+    def write(self, changes: Sequence[Change]) -> list[WriteOutcome]:
         """Stage changes in order, each for itself."""
         outcomes = self._stage(changes)
         self.outcomes += outcomes
@@ -44,30 +44,30 @@ class Transaction:
 class StagedStore:
     """The reads of a store with the staged rows on top of it. ``note`` every change that is staged later."""
 
-    def __init__(self, store: Store, staging: GroupCommit) -> None:
-        self.digest_seed = staging.seed
-        self.get = staging.find
+    def __init__(self, store: Store, group_commit: GroupCommit) -> None:
+        self.digest_seed = group_commit.digest_seed
+        self.get = group_commit.find
         self._store = store
-        self._staging = staging
-        self._sorted: dict[int, list[Key]] = {}
+        self._group_commit = group_commit
+        self._sorted_keys: dict[int, list[Key]] = {}
         """The staged keys of each kind in order, once a scan has needed them."""
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
-        return [*map(self._staging.find, keys)]
+        return [*map(self._group_commit.find, keys)]
 
-    def note(self, changes: Sequence[Change]) -> None:
-        for key in [change.key for change in changes] if self._sorted else ():
-            index = self._sorted.get(key[0])
+    def track(self, changes: Sequence[Change]) -> None:
+        for key in [change.key for change in changes] if self._sorted_keys else ():
+            index = self._sorted_keys.get(key[0])
             if index is None:
                 continue
-            for one in (key, collection_of(key)) if is_element(key) else (key,):
-                at = bisect_left(index, one)
-                if index[at : at + 1] != [one]:
-                    index.insert(at, one)
+            for affected_key in (key, collection_of(key)) if is_element(key) else (key,):
+                position = bisect_left(index, affected_key)
+                if index[position : position + 1] != [affected_key]:
+                    index.insert(position, affected_key)
 
     def scan(
         self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
-    ) -> list[Row]:
+    ) -> list[StoredRow]:
         assert end is not None
         assert not reverse, "no transaction scans backward"
         while True:
@@ -79,18 +79,18 @@ class StagedStore:
             if len(staged) == rows_max:
                 until = Key(staged[-1] + b"\0")
             merged: dict[Key, bytes | None] = {key: data for key, data in committed if key < until}
-            merged.update((key, self._staging.find(key)) for key in staged)
-            rows = [Row(key, data) for key, data in sorted(merged.items()) if data is not None]
+            merged.update((key, self._group_commit.find(key)) for key in staged)
+            rows = [StoredRow(key, data) for key, data in sorted(merged.items()) if data is not None]
             if rows or until == end:
                 return rows[:rows_max]
             start = until
 
     def _staged_keys(self, start: Key, end: Key, count_max: int) -> list[Key]:
         """No scan covers more than one kind."""
-        index, kind = self._sorted.get(start[0]), start[0]
+        index, kind = self._sorted_keys.get(start[0]), start[0]
         if index is None:
-            index = self._sorted[kind] = sorted(
-                {key for key in self._staging.staged_keys() if key[0] == kind}
+            index = self._sorted_keys[kind] = sorted(
+                {key for key in self._group_commit.staged_keys() if key[0] == kind}
             )
         first = bisect_left(index, start)
         return index[first : min(first + count_max, bisect_left(index, end))]

@@ -39,7 +39,7 @@ RANGES_MAX = 200
 _ID = struct.Struct(">Q")
 
 
-class Writer:
+class DotIssuer:
     """Issues the dots of one start. ``id`` is what stands in them now."""
 
     def __init__(
@@ -48,85 +48,89 @@ class Writer:
         clock: NodeClock,
         identity: Identity,
         *,
-        place: str,
+        location: str,
         rng: Random,
         lost_rows: bool,
         handle_renewed: Callable[[str], None],
     ) -> None:
         """``lost_rows``: the store may lack some that it held. Raises ``StoreError`` for a garbled record."""
         self._rng = rng
-        self._place = place
+        self._location = location
         self._handle_renewed = handle_renewed
         record = store.get_meta(META_WRITER)
-        kept, kept_place = (None, "") if record is None else _decode(record)
-        self.has_moved = not identity.is_new and kept_place not in ("", place)
+        stored_id, stored_location = (None, "") if record is None else _decode(record)
+        self.has_moved = not identity.is_new and stored_location not in ("", location)
         """True if the data directory was last used at another place: it may be a copy."""
-        is_reusable = kept_place == place and not lost_rows
+        is_reusable = stored_location == location and not lost_rows
         if identity.is_new:
-            self.kept_id, self.is_proven = identity.replica, True
-        elif kept is None or not is_reusable or len(clock.ranges.get(kept, ())) >= RANGES_MAX:
-            self.kept_id, self.is_proven = new_replica_id(rng), True
+            self.persistent_id, self.is_verified = identity.replica, True
+        elif stored_id is None or not is_reusable or len(clock.ranges.get(stored_id, ())) >= RANGES_MAX:
+            self.persistent_id, self.is_verified = new_replica_id(rng), True
         else:
-            self.kept_id, self.is_proven = kept, False
-        self.kept_counter = clock.greatest(self.kept_id)
+            self.persistent_id, self.is_verified = stored_id, False
+        self.persistent_counter = clock.max_counter(self.persistent_id)
         """The greatest of the kept id when this start began."""
-        self.id = self.kept_id if self.is_proven else new_replica_id(rng)
-        self.counter = clock.greatest(self.id)
+        self.id = self.persistent_id if self.is_verified else new_replica_id(rng)
+        self.counter = clock.max_counter(self.id)
         """The greatest that was issued under ``id``, staged writes included."""
         self.issued_count = 0
         """In this start, under whatever id; those of a commit that failed count."""
         self.history_count = 0
         """How many of these went to rows of the history, and not to writes of clients."""
-        self._first = 1
+        self._counter_floor = 1
 
     def record(self) -> bytes:
         """What the directory keeps."""
-        return _ID.pack(self.kept_id) + self._place.encode()
+        return _ID.pack(self.persistent_id) + self._location.encode()
 
     def next_dot(self) -> Dot:
         """A dot that was never issued. It is committed with its entry, or no other node has seen it."""
-        return tuple.__new__(Dot, (self.id, max(self.counter + 1, self._first)))  # a third of the time
+        return tuple.__new__(
+            Dot, (self.id, max(self.counter + 1, self._counter_floor))
+        )  # a third of the time
 
-    def note_issued(self, dot: Dot) -> None:
+    def record_issued(self, dot: Dot) -> None:
         """A write has taken the next dot."""
         self.counter = dot.counter
         self.issued_count += 1
 
     def is_own(self, replica: ReplicaId) -> bool:
-        return replica == self.id or replica == self.kept_id
+        return replica == self.id or replica == self.persistent_id
 
-    def is_beyond(self, greatest: Callable[[ReplicaId], int]) -> bool:
+    def has_conflict(self, greatest: Callable[[ReplicaId], int]) -> bool:
         """True if somebody has seen a dot under an id of this node that this node did not issue.
 
         ``greatest``: the last counter of a replica that they have seen.
         """
         if greatest(self.id) > self.counter:
             return True
-        return not self.is_proven and greatest(self.kept_id) > self.kept_counter
+        return not self.is_verified and greatest(self.persistent_id) > self.persistent_counter
 
     def check_invariants(self) -> None:
-        is_kept = self.id == self.kept_id
-        assert self.is_proven == is_kept, "a start writes under the kept id exactly if that is proven its own"
+        is_persistent = self.id == self.persistent_id
+        assert self.is_verified == is_persistent, (
+            "a start writes under the kept id exactly if that is proven its own"
+        )
 
-    def go_back(self, clock: NodeClock) -> None:
+    def rollback(self, clock: NodeClock) -> None:
         """What was staged above ``clock`` was discarded, and no other node has seen its dots."""
-        self.counter = clock.greatest(self.id)
+        self.counter = clock.max_counter(self.id)
 
-    def prove(self, wall_ms: int) -> None:
+    def mark_verified(self, wall_ms: int) -> None:
         """Nobody else has written under the kept id. Go on with it, if the clock can be believed."""
-        if not self.is_proven and wall_ms < START_WALL_MS_MAX:
-            self.is_proven = True
-            self.id, self.counter = self.kept_id, self.kept_counter
-            self._first = first_counter(self.counter, wall_ms)
+        if not self.is_verified and wall_ms < START_WALL_MS_MAX:
+            self.is_verified = True
+            self.id, self.counter = self.persistent_id, self.persistent_counter
+            self._counter_floor = first_counter(self.counter, wall_ms)
 
-    def renew(self, why: str) -> None:
+    def renew(self, reason: str) -> None:
         """Somebody else writes, or has written, under an id of this node: take a new one."""
-        self.id = self.kept_id = new_replica_id(self._rng)
-        self.is_proven, self._first, self.counter, self.kept_counter = True, 1, 0, 0
-        self._handle_renewed(why)
+        self.id = self.persistent_id = new_replica_id(self._rng)
+        self.is_verified, self._counter_floor, self.counter, self.persistent_counter = True, 1, 0, 0
+        self._handle_renewed(reason)
 
 
-def without_place(record: bytes | None) -> bytes | None:
+def without_location(record: bytes | None) -> bytes | None:
     """The record of a directory that may now be used anywhere. The next start takes a new id."""
     return record and record[: _ID.size]
 

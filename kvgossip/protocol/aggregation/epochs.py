@@ -20,7 +20,7 @@ from math import ceil, log2
 from random import Random
 
 from kvgossip.config import Tuning
-from kvgossip.model.aggregate import NO_MASS, Aggregate, Estimate, Mass, mass_of
+from kvgossip.model.aggregate import NO_MASS, Aggregate, Estimate, Mass, initial_mass
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
 from kvgossip.protocol.aggregation.push_sum import EpochId, PushSum
@@ -34,18 +34,18 @@ ROUND_MS = 250
 ROUNDS_BASE = 16
 ROUNDS_PER_DOUBLING = 3
 """Rounds of an epoch: half as many again as an error of 1 % takes, see docs/PROTOCOL.md."""
-FIRST_MS = 3_000
+START_DELAY_MS = 3_000
 """How long a node waits after its start, or after it heard of a later epoch, until it begins one itself. It
 will probably hear of one before."""
-LATE_MS = 3_000
+TAKEOVER_DELAY_MS = 3_000
 """How long a node waits for each live node whose turn is before its own: an epoch reaches all meanwhile."""
-JUMP_MAX = 10_000
+EPOCH_JUMP_MAX = 10_000
 """By how much the number of an epoch may be ahead of this node's own: the epochs of a week."""
 JOINS_MAX = 3
 """Epochs that a node joins in an interval. More can only come from a member that begins them all the time."""
 
-_NOBODY = ReplicaId(0)
-_NO_EPOCH = EpochId(0, _NOBODY)
+_NO_REPLICA = ReplicaId(0)
+_NO_EPOCH = EpochId(0, _NO_REPLICA)
 
 
 class Aggregation:
@@ -57,36 +57,36 @@ class Aggregation:
         rng: Random,
         outbox: Outbox,
         *,
-        read_me: Callable[[], ReplicaId],
+        read_local_id: Callable[[], ReplicaId],
         read_live: Callable[[], Collection[ReplicaId]],
         count_members: Callable[[], int],
-        choose: ChooseAddresses,
+        choose_peers: ChooseAddresses,
         read_load: Callable[[], Load],
         now_ms: int,
     ) -> None:
         """``read_live``: the other members that can be reached; ``count_members``: all, with this node."""
         self._interval_ms = tuning.aggregate_interval_ms
         self._outbox = outbox
-        self._read_me = read_me
+        self._read_local_id = read_local_id
         self._read_live = read_live
         self._count_members = count_members
-        self._choose = choose
+        self._choose_peers = choose_peers
         self._read_load = read_load
         self._epoch = _NO_EPOCH
-        self._heard = _NO_EPOCH
+        self._reported_epoch = _NO_EPOCH
         """An epoch, later than its own, that this node has only heard of."""
         self._running: PushSum | None = None
         self._estimate: Estimate | None = None
         self._sequences = count(rng.randrange(1 << 24))
         """Random, so that shares of an earlier start are not taken for these."""
-        self._read_ms = now_ms
+        self._sampled_ms = now_ms
         """When the epoch began here, and this node's values were read."""
-        self._live: frozenset[ReplicaId] = frozenset()
+        self._live_at_start: frozenset[ReplicaId] = frozenset()
         """The live members when the epoch began here."""
         self._next_round_ms = now_ms
-        self._due_ms = now_ms + FIRST_MS
-        self._is_late = False
-        self._takes_part = False
+        self._next_epoch_ms = now_ms + START_DELAY_MS
+        self._is_taking_over = False
+        self._is_contributing = False
         """True if this node's own values are in the epoch."""
         self._joined_ms: deque[int] = deque(maxlen=JOINS_MAX)
 
@@ -101,23 +101,23 @@ class Aggregation:
     def receive(self, sender: Address, message: AggregatePush | AggregateAnswer, now_ms: int) -> None:
         if isinstance(message, AggregatePush):
             self._handle_push(sender, message, now_ms)
-        elif self._running is not None and self._running.handle_answer(sender, message):
-            self._hear_of(EpochId(message.epoch, message.starter), now_ms)
+        elif self._running is not None and self._running.handle_response(sender, message):
+            self._on_epoch_reported(EpochId(message.epoch, message.starter), now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         running = self._running
         if running is not None and now_ms >= running.ends_ms:
-            self._end(running)
+            self._finish_epoch(running)
         elif running is not None:
             if now_ms >= self._next_round_ms:
                 self._next_round_ms = now_ms + ROUND_MS
-                running.handle_round(next(iter(self._choose(1)), None), now_ms)
-        elif now_ms >= self._due_ms:
-            self._handle_due(now_ms)
+                running.handle_round(next(iter(self._choose_peers(1)), None), now_ms)
+        elif now_ms >= self._next_epoch_ms:
+            self._handle_epoch_due(now_ms)
 
     def next_deadline_ms(self) -> int:
         running = self._running
-        return self._due_ms if running is None else min(self._next_round_ms, running.ends_ms)
+        return self._next_epoch_ms if running is None else min(self._next_round_ms, running.ends_ms)
 
     def check_invariants(self) -> None:
         if self._running is not None:
@@ -126,77 +126,83 @@ class Aggregation:
 
     # -- which epoch
 
-    def _handle_due(self, now_ms: int) -> None:
+    def _handle_epoch_due(self, now_ms: int) -> None:
         """An interval has passed without a later epoch."""
-        me, live = self._read_me(), self._read_live()
-        before_count = sum(replica < me for replica in live)
+        local_id, live = self._read_local_id(), self._read_live()
+        rank = sum(replica < local_id for replica in live)
         if not live and self._count_members() > 1:
-            self._due_ms = now_ms + FIRST_MS
-        elif self._is_late or not before_count:
-            last = self._epoch if self._heard == _NO_EPOCH else self._heard
-            left_ms = epoch_ms(self._count_members()) if live else 0
-            self._join(last.next(me), mass_of(self._read_load(), is_starter=True), left_ms, now_ms)
+            self._next_epoch_ms = now_ms + START_DELAY_MS
+        elif self._is_taking_over or not rank:
+            last = self._epoch if self._reported_epoch == _NO_EPOCH else self._reported_epoch
+            remaining_ms = epoch_ms(self._count_members()) if live else 0
+            self._join(
+                last.next(local_id), initial_mass(self._read_load(), is_starter=True), remaining_ms, now_ms
+            )
         else:
-            self._is_late = True
-            self._due_ms = now_ms + before_count * LATE_MS
+            self._is_taking_over = True
+            self._next_epoch_ms = now_ms + rank * TAKEOVER_DELAY_MS
 
     def _handle_push(self, sender: Address, push: AggregatePush, now_ms: int) -> None:
         epoch = EpochId(push.epoch, push.starter)
-        if push.left_ms and self._may_join(epoch, now_ms):
+        if push.remaining_ms and self._may_join(epoch, now_ms):
             # A node that joins late only passes on what it gets: its own values would not spread in time, and
             # it has not seen which members came and went before.
-            is_early = 2 * push.left_ms >= epoch_ms(self._count_members())
-            mass = mass_of(self._read_load(), is_starter=False) if is_early else NO_MASS
-            self._join(epoch, mass, push.left_ms, now_ms)
-        if epoch == self._epoch and self._running is not None and not self._running.take(sender, push):
+            is_early = 2 * push.remaining_ms >= epoch_ms(self._count_members())
+            mass = initial_mass(self._read_load(), is_starter=False) if is_early else NO_MASS
+            self._join(epoch, mass, push.remaining_ms, now_ms)
+        if (
+            epoch == self._epoch
+            and self._running is not None
+            and not self._running.accept_share(sender, push)
+        ):
             return
         self._outbox.send(sender, AggregateAnswer(*self._epoch, push.sequence))
 
-    def _join(self, epoch: EpochId, mass: Mass, left_ms: int, now_ms: int) -> None:
-        self._epoch, self._heard = epoch, _NO_EPOCH
+    def _join(self, epoch: EpochId, mass: Mass, remaining_ms: int, now_ms: int) -> None:
+        self._epoch, self._reported_epoch = epoch, _NO_EPOCH
         self._running = PushSum(
-            epoch, mass, ends_ms=now_ms + left_ms, sequences=self._sequences, outbox=self._outbox
+            epoch, mass, ends_ms=now_ms + remaining_ms, sequences=self._sequences, outbox=self._outbox
         )
-        self._read_ms = self._next_round_ms = now_ms
-        self._live = frozenset(self._read_live())
-        self._due_ms = now_ms + self._interval_ms
-        self._is_late = False
-        self._takes_part = mass is not NO_MASS
+        self._sampled_ms = self._next_round_ms = now_ms
+        self._live_at_start = frozenset(self._read_live())
+        self._next_epoch_ms = now_ms + self._interval_ms
+        self._is_taking_over = False
+        self._is_contributing = mass is not NO_MASS
         self._joined_ms.append(now_ms)
-        if not left_ms:
-            self._end(self._running)
+        if not remaining_ms:
+            self._finish_epoch(self._running)
 
     def _may_join(self, epoch: EpochId, now_ms: int) -> bool:
         """True if ``epoch`` is later, not too far ahead, and this node has not joined too many already."""
-        if epoch.starter == _NOBODY:
+        if epoch.starter == _NO_REPLICA:
             return False
-        is_bound = self._epoch != _NO_EPOCH
-        if is_bound and not (epoch.is_later(self._epoch) and epoch.ahead_of(self._epoch) <= JUMP_MAX):
+        has_epoch = self._epoch != _NO_EPOCH
+        if has_epoch and not (epoch.is_later(self._epoch) and epoch.ahead_of(self._epoch) <= EPOCH_JUMP_MAX):
             return False
         oldest_ms = self._joined_ms[0] if len(self._joined_ms) == JOINS_MAX else None
         return oldest_ms is None or now_ms - oldest_ms >= self._interval_ms
 
-    def _hear_of(self, epoch: EpochId, now_ms: int) -> None:
+    def _on_epoch_reported(self, epoch: EpochId, now_ms: int) -> None:
         """A peer is in another epoch. If that is a later one, this node gives up its own."""
         if not self._may_join(epoch, now_ms):
             return
         self._running = None
-        self._heard = epoch
-        self._due_ms = now_ms + FIRST_MS
+        self._reported_epoch = epoch
+        self._next_epoch_ms = now_ms + START_DELAY_MS
 
-    def _end(self, running: PushSum) -> None:
+    def _finish_epoch(self, running: PushSum) -> None:
         self._running = None
         estimate = Estimate(
             epoch=running.epoch.number,
-            read_ms=self._read_ms,
+            read_ms=self._sampled_ms,
             mass=running.mass,
-            seen=tuple(running.seen),
+            seen=tuple(running.samples),
             member_count=self._count_members(),
-            changed_count=len(self._live.symmetric_difference(self._read_live())),
+            changed_count=len(self._live_at_start.symmetric_difference(self._read_live())),
         )
         if not estimate.is_plausible:
             self._epoch = _NO_EPOCH
-        elif self._takes_part:
+        elif self._is_contributing:
             self._estimate = estimate
 
 

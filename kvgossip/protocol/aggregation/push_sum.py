@@ -21,14 +21,14 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.codec import EPOCH_MAX
 from kvgossip.wire.messages import AggregateAnswer, AggregatePush
 
-ANSWER_TIMEOUT_MS = 500
+ACK_TIMEOUT_MS = 500
 """A share that is unanswered for this long is sent again: two round trips around the world."""
 TRIES_MAX = 6
 """Sends of one share until it is taken back."""
 SHARES_MAX = 4_096
 """Shares that one node takes in an epoch. Honest peers send it about one in each round."""
-EPOCHS = EPOCH_MAX + 1
-SEEN_MAX = 16
+EPOCH_MODULUS = EPOCH_MAX + 1
+SAMPLES_MAX = 16
 """Masses that the spread of the estimates is taken from: those held and received in eight rounds."""
 
 
@@ -46,13 +46,13 @@ class EpochId(NamedTuple):
         """Compare numbers. If they are equal, the epoch of the lesser starter is the later one, because that
         node begins when all goes well."""
         ahead = self.ahead_of(other)
-        return 0 < ahead < EPOCHS // 2 or (not ahead and self.starter < other.starter)
+        return 0 < ahead < EPOCH_MODULUS // 2 or (not ahead and self.starter < other.starter)
 
     def ahead_of(self, other: "EpochId") -> int:
-        return (self.number - other.number) % EPOCHS
+        return (self.number - other.number) % EPOCH_MODULUS
 
     def next(self, starter: ReplicaId) -> "EpochId":
-        return EpochId((self.number + 1) % EPOCHS, starter)
+        return EpochId((self.number + 1) % EPOCH_MODULUS, starter)
 
 
 @dataclass(slots=True)
@@ -74,58 +74,58 @@ class PushSum:
         self.epoch = epoch
         self.mass = mass
         self.ends_ms = ends_ms
-        self.seen: deque[Mass] = deque(maxlen=SEEN_MAX)
+        self.samples: deque[Mass] = deque(maxlen=SAMPLES_MAX)
         self._sequences = sequences
         self._outbox = outbox
-        self._unanswered: dict[int, _Share] = {}
-        self._taken: set[tuple[Address, int]] = set()
+        self._unacked: dict[int, _Share] = {}
+        self._accepted: set[tuple[Address, int]] = set()
 
     def handle_round(self, to: Address | None, now_ms: int) -> None:
         """Send one half of the mass to ``to``. Without a live peer (None) the round passes."""
-        self._send_again(now_ms)
+        self._retransmit(now_ms)
         if to is not None:
             self.mass = self.mass.halved()
             sequence = next(self._sequences)
-            self._unanswered[sequence] = _Share(to, self.mass, now_ms)
+            self._unacked[sequence] = _Share(to, self.mass, now_ms)
             self._send(sequence, now_ms)
-        self.seen.append(self.mass)
+        self.samples.append(self.mass)
 
-    def take(self, sender: Address, push: AggregatePush) -> bool:
+    def accept_share(self, sender: Address, push: AggregatePush) -> bool:
         """Add a share of this epoch. False if it is refused. One that comes again changes nothing."""
-        name = (sender, push.sequence)
-        if name in self._taken:
+        share_id = (sender, push.sequence)
+        if share_id in self._accepted:
             return True
         merged = self.mass.plus(push.mass)
-        if not merged.is_bounded or len(self._taken) >= SHARES_MAX:
+        if not merged.is_bounded or len(self._accepted) >= SHARES_MAX:
             return False
-        self._taken.add(name)
+        self._accepted.add(share_id)
         self.mass = merged
-        self.seen.append(push.mass)
+        self.samples.append(push.mass)
         return True
 
-    def handle_answer(self, sender: Address, answer: AggregateAnswer) -> bool:
+    def handle_response(self, sender: Address, response: AggregateAnswer) -> bool:
         """Take an answer. False if it belongs to no share of this epoch.
 
         If the peer has not taken the share, it is added again here.
         """
-        share = self._unanswered.get(answer.sequence)
+        share = self._unacked.get(response.sequence)
         if share is None or share.to != sender:
             return False
-        del self._unanswered[answer.sequence]
-        if EpochId(answer.epoch, answer.starter) != self.epoch:
+        del self._unacked[response.sequence]
+        if EpochId(response.epoch, response.starter) != self.epoch:
             self.mass = self.mass.plus(share.mass)
         return True
 
     def check_invariants(self) -> None:
         assert self.mass.is_bounded
-        assert len(self._taken) <= SHARES_MAX
+        assert len(self._accepted) <= SHARES_MAX
 
-    def _send_again(self, now_ms: int) -> None:
-        for sequence, share in list(self._unanswered.items()):
-            if now_ms - share.sent_ms < ANSWER_TIMEOUT_MS:
+    def _retransmit(self, now_ms: int) -> None:
+        for sequence, share in list(self._unacked.items()):
+            if now_ms - share.sent_ms < ACK_TIMEOUT_MS:
                 continue
             if share.sent_count == TRIES_MAX:
-                del self._unanswered[sequence]
+                del self._unacked[sequence]
                 self.mass = self.mass.plus(share.mass)
                 continue
             share.sent_ms = now_ms
@@ -133,6 +133,6 @@ class PushSum:
             self._send(sequence, now_ms)
 
     def _send(self, sequence: int, now_ms: int) -> None:
-        share = self._unanswered[sequence]
+        share = self._unacked[sequence]
         push = AggregatePush(*self.epoch, sequence, max(self.ends_ms - now_ms, 0), share.mass)
         self._outbox.send(share.to, push)

@@ -16,14 +16,14 @@ from typing import TypeVar
 from kvgossip.errors import EncodingError
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Address
-from kvgossip.wire.messages import Carried, Compared, Fetched, Give, Offer
+from kvgossip.wire.messages import Compared, Fetched, Give, InlineEntry, Offer
 
-IsFull = Callable[[Address], bool]
+IsDiskFull = Callable[[Address], bool]
 """True if the member at an address, which may be this node, reports a full disk."""
 A = TypeVar("A", Compared, Fetched)
 
 
-def is_delete(entry: Carried) -> bool:
+def is_delete(entry: InlineEntry) -> bool:
     """True for an entry that a node with a full disk accepts."""
     try:
         return decode_entry(entry.key, entry.data).is_tombstone
@@ -39,27 +39,27 @@ class FullDiskFilter:
         self._has_probed = False
         self.has_withheld = False
 
-    def filter_answer(self, answer: A) -> A:
+    def filter_response(self, response: A) -> A:
         if not self._is_peer_full():
-            return answer
-        entries = tuple(filter(self._passes, answer.entries))
-        return replace(answer, entries=entries, offers=tuple(filter(self._passes, answer.offers)))
+            return response
+        entries = tuple(filter(self._allows, response.entries))
+        return replace(response, entries=entries, offers=tuple(filter(self._allows, response.offers)))
 
     def filter_give(self, give: Give) -> Give:
         """The result may be empty. It is sent all the same, because its answer paces the session."""
         if not self._is_peer_full():
             return give
-        items: tuple[Carried | Offer, ...] = (*give.entries, *give.offers)
-        passed = [(index, item) for index, item in enumerate(items) if self._passes(item)]
+        items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)
+        allowed = [(index, item) for index, item in enumerate(items) if self._allows(item)]
         return replace(
             give,
-            entries=tuple(item for _, item in passed if isinstance(item, Carried)),
-            offers=tuple(item for _, item in passed if isinstance(item, Offer)),
-            later_count=sum(index < give.later_count for index, _ in passed),
+            entries=tuple(item for _, item in allowed if isinstance(item, InlineEntry)),
+            offers=tuple(item for _, item in allowed if isinstance(item, Offer)),
+            later_count=sum(index < give.later_count for index, _ in allowed),
         )
 
-    def _passes(self, item: Carried | Offer) -> bool:
-        if isinstance(item, Carried) and is_delete(item):  # only values are large enough to be offered
+    def _allows(self, item: InlineEntry | Offer) -> bool:
+        if isinstance(item, InlineEntry) and is_delete(item):  # only values are large enough to be offered
             return True
         if self._has_probed:
             self.has_withheld = True

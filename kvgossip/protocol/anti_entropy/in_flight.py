@@ -21,14 +21,19 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink, Reservation, Window
+from kvgossip.protocol.anti_entropy.request_window import (
+    UNLIMITED,
+    PeerLink,
+    RequestWindow,
+    WindowReservation,
+)
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import (
     ClockShare,
     Compare,
-    ExchangeAnswer,
     ExchangeOpen,
     ExchangeRequest,
+    ExchangeResponse,
     Fetch,
     Fetched,
     Give,
@@ -53,22 +58,22 @@ OFFER_TIMEOUTS = 3
 until the peer has requested no chunk for this many timeouts."""
 PROBES_MAX = 128
 
-Held = Mapping[int, Key]
+KeysByHash = Mapping[int, Key]
 """The keys that this node has where an answer may bring entries, by hash; one key for each hash."""
-NONE_HELD: Held = {}
+NO_KEYS: KeysByHash = {}
 
 
 @dataclass(slots=True)
-class Request:
+class PendingRequest:
     """One request that is unanswered or, ``is_merging``, whose answer is on its way to the disk."""
 
     message: ExchangeOpen | ExchangeRequest
-    held: Held
+    local_keys: KeysByHash
     sent_ms: int
     """When it was first sent."""
-    reservation: Reservation | None
+    reservation: WindowReservation | None
     """None for the opening and the clocks."""
-    probes_from: int
+    first_probe_sequence: int
     """Probes with this sequence number or a later one were sent after it."""
     send_count: int = 1
     was_lost: bool = False
@@ -88,20 +93,20 @@ class InFlightRequests:
         self._session = session
         self._tuning = tuning
         self._outbox = outbox
-        self._requests: dict[int, Request] = {}
+        self._requests: dict[int, PendingRequest] = {}
         self._probes: dict[int, int] = {}
         """When each unanswered probe was sent."""
         self._timeout_at_ms = now_ms
-        self._sent_ms = now_ms
-        self._answered_ms = now_ms
+        self._last_sent_ms = now_ms
+        self._last_response_ms = now_ms
         """When an answer came last, or when there was none to wait for."""
-        self._heard_ms = now_ms
+        self._last_frame_ms = now_ms
         self._fetching_until_ms = now_ms
         """Until then the peer is assumed to be fetching the large entries that it was offered."""
         self._has_send_failed = False
         """True from a failed send until the next answer."""
         self.next_sequence = OPENING_SEQUENCE
-        self.window = Window(tuning, UNLIMITED, round_trip_ms=0)
+        self.window = RequestWindow(tuning, UNLIMITED, round_trip_ms=0)
 
     @property
     def is_empty(self) -> bool:
@@ -109,9 +114,9 @@ class InFlightRequests:
 
     @property
     def is_full(self) -> bool:
-        if len(self._requests) >= self.window.requests_max or not self.window.has_room:
+        if len(self._requests) >= self.window.requests_max or not self.window.has_capacity:
             return True
-        return sum(request.is_merging for request in self._requests.values()) >= self.window.local_requests
+        return sum(request.is_merging for request in self._requests.values()) >= self.window.lan_requests
 
     @property
     def is_comparing(self) -> bool:
@@ -120,64 +125,74 @@ class InFlightRequests:
 
     def is_silent(self, now_ms: int) -> bool:
         """True if nothing has come from the peer for a whole timeout."""
-        return now_ms >= self._heard_ms + self._tuning.exchange_timeout_ms
+        return now_ms >= self._last_frame_ms + self._tuning.exchange_timeout_ms
 
-    def send(self, message: ExchangeOpen | ExchangeRequest, now_ms: int, held: Held = NONE_HELD) -> None:
+    def send(
+        self, message: ExchangeOpen | ExchangeRequest, now_ms: int, local_keys: KeysByHash = NO_KEYS
+    ) -> None:
         """Send a message that was built with ``next_sequence``."""
         if not self._unanswered():
-            self._answered_ms = self._heard_ms = now_ms
+            self._last_response_ms = self._last_frame_ms = now_ms
             self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
         is_small = isinstance(message, ExchangeOpen | ClockShare)
         reservation = None if is_small else self.window.reserve(message, now_ms)  # type: ignore[arg-type]
-        request = Request(message, held, now_ms, reservation, probes_from=self.next_sequence)
+        request = PendingRequest(
+            message, local_keys, now_ms, reservation, first_probe_sequence=self.next_sequence
+        )
         self._requests[self.next_sequence] = request
         self.next_sequence += 1
         self._transmit(message, now_ms)
         if request.offered_keys:
             bandwidth = self.window.bandwidth
-            self._expect_fetching(now_ms if bandwidth is None else max(now_ms, bandwidth.sent.paid_ms))
+            self._expect_fetching(
+                now_ms if bandwidth is None else max(now_ms, bandwidth.sent.available_at_ms)
+            )
 
-    def take_opened(self, link: PeerLink, now_ms: int, *, lacked_count: int) -> None:
+    def handle_opened(self, link: PeerLink, now_ms: int, *, missing_count: int) -> None:
         """The opening was answered. One side lacks at least ``lacked_count`` entries."""
         opening = self._requests.pop(OPENING_SEQUENCE)
         round_trip_ms = now_ms - opening.sent_ms
-        self.window = Window(self._tuning, link, round_trip_ms=round_trip_ms, lacked_count=lacked_count)
-        self._note_answer(now_ms)
+        self.window = RequestWindow(
+            self._tuning, link, round_trip_ms=round_trip_ms, missing_count=missing_count
+        )
+        self._record_response(now_ms)
 
-    def take_answered(self, answer: ExchangeAnswer, now_ms: int) -> Request | None:
+    def match_response(self, response: ExchangeResponse, now_ms: int) -> PendingRequest | None:
         """The request of an answer, which ``end`` removes later.
 
         None if the answer is late, duplicated or that to a probe.
         """
-        probed_ms = self._probes.pop(answer.sequence, None)
+        probed_ms = self._probes.pop(response.sequence, None)
         if probed_ms is not None:
-            self._note_answer(now_ms)
-            self._resend_lost(answer, probed_ms, now_ms)
+            self._record_response(now_ms)
+            self._resend_lost(response, probed_ms, now_ms)
             return None
-        request = self._requests.get(answer.sequence)
+        request = self._requests.get(response.sequence)
         if request is None or request.is_merging:
             return None
-        self._note_answer(now_ms)
+        self._record_response(now_ms)
         self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
         if request.reservation is not None:
             is_sample = request.send_count == 1 and not request.offered_keys
-            took_ms = now_ms - request.sent_ms if is_sample else None
-            self.window.release(request.reservation, request.message, answer, took_ms=took_ms, now_ms=now_ms)
+            elapsed_ms = now_ms - request.sent_ms if is_sample else None
+            self.window.release(
+                request.reservation, request.message, response, elapsed_ms=elapsed_ms, now_ms=now_ms
+            )
         return request
 
-    def end(self, sequence: int) -> bool:
+    def remove(self, sequence: int) -> bool:
         """Remove a request that is done. False if it had been removed before."""
         return self._requests.pop(sequence, None) is not None
 
-    def handle_heard(self, now_ms: int) -> None:
+    def handle_peer_activity(self, now_ms: int) -> None:
         """Any frame from the peer: it is alive, so answers may just be waiting in its queue."""
         if not self._has_send_failed:
-            self._heard_ms = now_ms
+            self._last_frame_ms = now_ms
 
-    def handle_chunk_asked(self, key: Key, now_ms: int) -> None:
+    def handle_chunk_requested(self, key: Key, now_ms: int) -> None:
         """The peer fetches a large entry. If this session offered it, that is progress."""
         if any(key in request.offered_keys for request in self._requests.values()):
-            self._note_answer(now_ms)
+            self._record_response(now_ms)
             self._expect_fetching(now_ms)
 
     def handle_send_failed(self) -> None:
@@ -185,13 +200,13 @@ class InFlightRequests:
 
     def handle_connected(self, now_ms: int) -> None:
         """There is a new connection: find out at once what was lost with the old one."""
-        if self._is_settling:
+        if self._is_repairing:
             self._timeout_at_ms = min(self._timeout_at_ms, now_ms)
 
     def handle_timer(self, now_ms: int) -> bool:
         """Probe or retransmit, if that is due. False if the peer is given up."""
         unanswered = self._unanswered()
-        if unanswered and now_ms >= self._gives_up_ms(unanswered):
+        if unanswered and now_ms >= self._give_up_deadline_ms(unanswered):
             return False
         if unanswered and now_ms >= self._timeout_at_ms:
             self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
@@ -200,15 +215,15 @@ class InFlightRequests:
                 self._resend(oldest, now_ms, was_lost=False)
             else:
                 self._probe(unanswered, now_ms)
-        elif self._is_settling and now_ms >= self._sent_ms + KEEPALIVE_MS:
+        elif self._is_repairing and now_ms >= self._last_sent_ms + KEEPALIVE_MS:
             self._probe(unanswered, now_ms)
         return all(request.send_count <= SENDS_MAX for request in unanswered if request.reservation)
 
     def next_deadline_ms(self) -> int:
         unanswered = self._unanswered()
-        deadlines = [self._timeout_at_ms, self._gives_up_ms(unanswered)] if unanswered else []
-        if self._is_settling:
-            deadlines.append(self._sent_ms + KEEPALIVE_MS)
+        deadlines = [self._timeout_at_ms, self._give_up_deadline_ms(unanswered)] if unanswered else []
+        if self._is_repairing:
+            deadlines.append(self._last_sent_ms + KEEPALIVE_MS)
         return min(deadlines)
 
     def check_invariants(self) -> None:
@@ -216,22 +231,22 @@ class InFlightRequests:
         assert len(self._probes) <= PROBES_MAX
 
     @property
-    def _is_settling(self) -> bool:
+    def _is_repairing(self) -> bool:
         """True between the opening and the clocks, each of which is alone in flight."""
         return all(request.reservation is not None for request in self._requests.values())
 
-    def _unanswered(self) -> list[Request]:
+    def _unanswered(self) -> list[PendingRequest]:
         return [request for request in self._requests.values() if not request.is_merging]
 
-    def _note_answer(self, now_ms: int) -> None:
-        self._answered_ms = self._heard_ms = now_ms
+    def _record_response(self, now_ms: int) -> None:
+        self._last_response_ms = self._last_frame_ms = now_ms
         self._has_send_failed = False
 
     def _expect_fetching(self, from_ms: int) -> None:
         until_ms = from_ms + OFFER_TIMEOUTS * self._tuning.exchange_timeout_ms
         self._fetching_until_ms = max(self._fetching_until_ms, until_ms)
 
-    def _gives_up_ms(self, unanswered: list[Request]) -> int:
+    def _give_up_deadline_ms(self, unanswered: list[PendingRequest]) -> int:
         """When the peer is given up if nothing more comes from it."""
         tries, limit_ms = self._tuning.exchange_tries_max, UNANSWERED_MS_MAX
         if OPENING_SEQUENCE in self._requests:
@@ -241,9 +256,9 @@ class InFlightRequests:
             reservations = [request.reservation for request in unanswered if request.reservation]
             largest = max((max(r.request_bytes, r.batch_bytes) for r in reservations), default=0)
             silence_ms += largest // SLOWEST_BYTES_PER_MS
-        return min(self._heard_ms + silence_ms, self._answered_ms + limit_ms)
+        return min(self._last_frame_ms + silence_ms, self._last_response_ms + limit_ms)
 
-    def _probe(self, unanswered: list[Request], now_ms: int) -> None:
+    def _probe(self, unanswered: list[PendingRequest], now_ms: int) -> None:
         """A ``Give`` travels in another queue than the other requests, so it needs a probe of its own."""
         self._send_probe(Fetch(self._session, self.next_sequence, b"", b""), now_ms)
         if any(isinstance(request.message, Give) for request in unanswered):
@@ -256,22 +271,26 @@ class InFlightRequests:
         self.next_sequence += 1
         self._transmit(probe, now_ms)
 
-    def _resend_lost(self, answer: ExchangeAnswer, probed_ms: int, now_ms: int) -> None:
+    def _resend_lost(self, response: ExchangeResponse, probed_ms: int, now_ms: int) -> None:
         """Retransmit the requests whose answers would have arrived before this answer to a probe."""
         for request in self._unanswered():
-            is_same_queue = isinstance(answer, Given if isinstance(request.message, Give) else Fetched)
-            if not is_same_queue or request.reservation is None or answer.sequence < request.probes_from:
+            is_same_queue = isinstance(response, Given if isinstance(request.message, Give) else Fetched)
+            if (
+                not is_same_queue
+                or request.reservation is None
+                or response.sequence < request.first_probe_sequence
+            ):
                 continue
             if not request.offered_keys or probed_ms >= self._fetching_until_ms:
                 self._resend(request, now_ms, was_lost=not request.offered_keys)
                 self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
 
-    def _resend(self, request: Request, now_ms: int, *, was_lost: bool) -> None:
+    def _resend(self, request: PendingRequest, now_ms: int, *, was_lost: bool) -> None:
         request.send_count += 1
         request.was_lost = was_lost
-        request.probes_from = self.next_sequence
+        request.first_probe_sequence = self.next_sequence
         self._transmit(request.message, now_ms)
 
     def _transmit(self, message: ExchangeOpen | ExchangeRequest, now_ms: int) -> None:
-        self._sent_ms = now_ms
+        self._last_sent_ms = now_ms
         self._outbox.send(self._peer, message)

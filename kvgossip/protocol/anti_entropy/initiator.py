@@ -59,11 +59,11 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, RemoteError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock, peek_stamp
-from kvgossip.model.gc.horizon import FIRST, GcHorizon
-from kvgossip.model.gc.resurrection import DEAD, REPLACED
+from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
+from kvgossip.model.gc.resurrection import ROW_DELETED, ROW_REPLACED
 from kvgossip.model.ids import Address, Key, Kind, kind_of
 from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter
-from kvgossip.protocol.anti_entropy.in_flight import InFlightRequests, Request
+from kvgossip.protocol.anti_entropy.in_flight import InFlightRequests, PendingRequest
 from kvgossip.protocol.anti_entropy.local_ranges import RangeView
 from kvgossip.protocol.anti_entropy.merkle_diff import HashKey, MerkleDiff
 from kvgossip.protocol.anti_entropy.repair_queue import ReadRows, RepairQueue
@@ -71,19 +71,19 @@ from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import (
-    Carried,
     ClockShare,
     ClockShared,
     Compare,
     Compared,
-    ExchangeAnswer,
     ExchangeOpen,
     ExchangeOpened,
     ExchangeOver,
+    ExchangeResponse,
     Fetch,
     Fetched,
     Give,
     Given,
+    InlineEntry,
     Offer,
 )
 
@@ -93,17 +93,17 @@ CLOCK_PARTS_MAX = 1_024
 """No clock has more parts. A peer that claims more would keep the session open for ever."""
 
 
-class Phase(Enum):
+class ExchangePhase(Enum):
     OPENING = "opening"
-    SETTLING = "settling"
-    SHARING = "sharing"
+    REPAIRING = "settling"
+    SHARING_CLOCKS = "sharing"
     COMPLETE = "complete"
-    BROKEN = "broken"
-    PUT_OFF = "put off"
+    FAILED = "broken"
+    POSTPONED = "put off"
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class ExchangeSnapshot:
     """This node's committed state, read in one moment before the first comparison."""
 
     session: int
@@ -112,13 +112,13 @@ class Snapshot:
     row_count: int
     clock: NodeClock
     clock_hash: int
-    frontier: GcHorizon = FIRST
+    gc_horizon: GcHorizon = INITIAL_HORIZON
     """The one in effect."""
     is_behind: bool = False
     """True if a later one was heard of."""
 
 
-Drop = Callable[[Carried | Offer], None]
+DropEntry = Callable[[InlineEntry | Offer], None]
 """Removes an entry that a peer has found dead, if the row is still that."""
 
 
@@ -128,12 +128,12 @@ class Exchange:
     def __init__(
         self,
         peer: Address,
-        snapshot: Snapshot,
+        snapshot: ExchangeSnapshot,
         *,
         store: Store,
         load: ReadRows,
         hash_key: HashKey,
-        drop: Drop,
+        drop: DropEntry,
         tuning: Tuning,
         outbox: Outbox,
         now_ms: int,
@@ -142,9 +142,9 @@ class Exchange:
     ) -> None:
         self.peer = peer
         self.session = snapshot.session
-        self.phase = Phase.OPENING
+        self.phase = ExchangePhase.OPENING
         self.found_difference = False
-        self.brought_count = 0
+        self.repaired_count = 0
         self.roots_differ_at_end = False
         self.is_peer_behind = False
         """True if the peer has not seen what the frontier of this node asks for: they were apart for long."""
@@ -154,48 +154,50 @@ class Exchange:
         self._hash_key = hash_key
         self._drop = drop
         view = RangeView(store, snapshot.salt, rows_listed_max=tuning.rows_listed_max)
-        self._agenda = RepairQueue(snapshot.session, store=store, load=load, view=view, tuning=tuning)
-        self._findings = MerkleDiff(view, self._agenda, hash_key, tuning)
-        self._flight = InFlightRequests(peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms)
-        self._withholding = FullDiskFilter(is_peer_full)
+        self._repair_queue = RepairQueue(snapshot.session, store=store, load=load, view=view, tuning=tuning)
+        self._diff = MerkleDiff(view, self._repair_queue, hash_key, tuning)
+        self._in_flight = InFlightRequests(
+            peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms
+        )
+        self._full_disk_filter = FullDiskFilter(is_peer_full)
         self._is_self_full = is_self_full
-        self._may_take_clock = True
-        self._may_give_clock = True
+        self._may_adopt_clock = True
+        self._may_send_clock = True
         self._clock_parts = [encode_clock(part) for part in snapshot.clock.split(CLOCK_PART_REPLICAS)]
         self._clocks_differ = True
         self._part_index = 0
-        self._turn_ms: int | None = None
+        self._resume_at_ms: int | None = None
         """When the bandwidth limit allows a request that is waiting."""
-        self._flight.send(
+        self._in_flight.send(
             ExchangeOpen(
                 snapshot.session,
                 snapshot.salt,
                 snapshot.root,
                 snapshot.row_count,
                 snapshot.clock_hash,
-                snapshot.frontier.name,
+                snapshot.gc_horizon.id,
                 snapshot.is_behind,
             ),
             now_ms,
         )
 
     @property
-    def has_begun(self) -> bool:
+    def has_started(self) -> bool:
         """True once the peer has answered the opening."""
-        return self.phase is not Phase.OPENING
+        return self.phase is not ExchangePhase.OPENING
 
     @property
-    def is_over(self) -> bool:
-        return self.phase in (Phase.COMPLETE, Phase.BROKEN, Phase.PUT_OFF)
+    def is_finished(self) -> bool:
+        return self.phase in (ExchangePhase.COMPLETE, ExchangePhase.FAILED, ExchangePhase.POSTPONED)
 
     @property
-    def may_bring(self) -> bool:
+    def may_receive(self) -> bool:
         """True while the session fetches entries, or may still begin to."""
-        return self.phase is Phase.SETTLING and self.found_difference
+        return self.phase is ExchangePhase.REPAIRING and self.found_difference
 
-    def is_unanswered(self, now_ms: int) -> bool:
+    def has_open_timed_out(self, now_ms: int) -> bool:
         """True if the opening has timed out, and nothing else has come from the peer either."""
-        return self.phase is Phase.OPENING and self._flight.is_silent(now_ms)
+        return self.phase is ExchangePhase.OPENING and self._in_flight.is_silent(now_ms)
 
     @property
     def common_clock(self) -> NodeClock | None:
@@ -203,263 +205,271 @@ class Exchange:
 
         A clock that was given to the peer proves nothing: the peer answers before it has committed it.
         """
-        return self._snapshot.clock if self.phase is Phase.COMPLETE and not self._clocks_differ else None
+        return (
+            self._snapshot.clock if self.phase is ExchangePhase.COMPLETE and not self._clocks_differ else None
+        )
 
     # -- inputs
 
     def handle_opened(
-        self, opened: ExchangeOpened, now_ms: int, *, may_bring: bool = True, link: PeerLink = UNLIMITED
+        self, opened: ExchangeOpened, now_ms: int, *, may_receive: bool = True, link: PeerLink = UNLIMITED
     ) -> None:
         """The peer has answered with its root and, if the roots differ, its first level.
 
         With ``may_bring`` False (another exchange brings entries just now) a difference puts this one off.
         Raises ``RemoteError`` or ``CorruptRowError``; the session is then broken.
         """
-        if self.phase is not Phase.OPENING:
+        if self.phase is not ExchangePhase.OPENING:
             return
         self.found_difference = (opened.root, opened.row_count) != (
             self._snapshot.root,
             self._snapshot.row_count,
         )
-        if self.found_difference and not may_bring:
-            self._end(Phase.PUT_OFF)
+        if self.found_difference and not may_receive:
+            self._finish(ExchangePhase.POSTPONED)
             return
-        with self._broken_by_errors():
-            lacked_count = abs(opened.row_count - self._snapshot.row_count)
-            self._flight.take_opened(link, now_ms, lacked_count=lacked_count)
-            self._take_opened(opened)
+        with self._fail_on_error():
+            missing_count = abs(opened.row_count - self._snapshot.row_count)
+            self._in_flight.handle_opened(link, now_ms, missing_count=missing_count)
+            self._start_repair(opened)
             self._advance(now_ms)
 
-    def handle_answer(
-        self, answer: ExchangeAnswer, now_ms: int
-    ) -> tuple[tuple[Carried, ...], tuple[Offer, ...]] | NodeClock | None:
+    def handle_response(
+        self, response: ExchangeResponse, now_ms: int
+    ) -> tuple[tuple[InlineEntry, ...], tuple[Offer, ...]] | NodeClock | None:
         """Take an answer. Returns what the replica is to merge: entries (then it calls ``handle_merged``), a
         clock, or nothing.
 
         Raises ``RemoteError`` for an answer that does not fit its request, or ``CorruptRowError``: the
         session is then broken.
         """
-        if self.is_over or self.phase is Phase.OPENING:
+        if self.is_finished or self.phase is ExchangePhase.OPENING:
             return None
-        request = self._flight.take_answered(answer, now_ms)
+        request = self._in_flight.match_response(response, now_ms)
         if request is None:
             return None
-        with self._broken_by_errors():
-            return self._take_answer(request, answer, now_ms)
+        with self._fail_on_error():
+            return self._process_response(request, response, now_ms)
 
     def handle_merged(
-        self, sequence: int, *, news_count: int, refused_count: int, lagging: list[Key], now_ms: int
+        self, sequence: int, *, changed_count: int, rejected_count: int, stale_on_peer: list[Key], now_ms: int
     ) -> None:
         """What an answer brought is durable. The peer lacks what the merge made of the ``lagging`` keys.
 
         Raises ``CorruptRowError``; the session is then broken.
         """
-        if not self._flight.end(sequence) or self.is_over:
+        if not self._in_flight.remove(sequence) or self.is_finished:
             return
-        self.brought_count += news_count
-        if refused_count:
-            self._may_take_clock = self._may_give_clock = False
-        self._agenda.give_keys(lagging)
-        with self._broken_by_errors():
+        self.repaired_count += changed_count
+        if rejected_count:
+            self._may_adopt_clock = self._may_send_clock = False
+        self._repair_queue.push_keys(stale_on_peer)
+        with self._fail_on_error():
             self._advance(now_ms)
 
-    def break_off(self) -> None:
+    def abort(self) -> None:
         """Give the session up. What was merged stays merged, and no clock is taken over.
 
         For instance because the peer does not know the session: it restarted, or answers too many already.
         """
-        if not self.is_over:
-            self._end(Phase.BROKEN)
+        if not self.is_finished:
+            self._finish(ExchangePhase.FAILED)
 
-    def handle_over(self, *, is_busy: bool) -> None:
+    def handle_closed(self, *, is_busy: bool) -> None:
         """The peer says that it has no such session."""
-        if not self.is_over:
-            self.phase = Phase.PUT_OFF if is_busy else Phase.BROKEN
+        if not self.is_finished:
+            self.phase = ExchangePhase.POSTPONED if is_busy else ExchangePhase.FAILED
 
-    def handle_heard(self, now_ms: int) -> None:
+    def handle_peer_activity(self, now_ms: int) -> None:
         """Any frame from the peer: it is alive and busy, so it is not given up soon."""
-        self._flight.handle_heard(now_ms)
+        self._in_flight.handle_peer_activity(now_ms)
 
-    def handle_chunk_asked(self, key: Key, now_ms: int) -> None:
+    def handle_chunk_requested(self, key: Key, now_ms: int) -> None:
         """The peer fetches a part of the large entry at ``key``."""
-        self._flight.handle_chunk_asked(key, now_ms)
+        self._in_flight.handle_chunk_requested(key, now_ms)
 
     def handle_connected(self, now_ms: int) -> None:
         """There is a new connection with the peer."""
-        self._flight.handle_connected(now_ms)
+        self._in_flight.handle_connected(now_ms)
 
     def handle_send_failed(self) -> None:
         """Frames for the peer were dropped. That ends an opening, because other peers are waiting."""
-        if self.phase is Phase.OPENING:
-            self._end(Phase.BROKEN)
-        self._flight.handle_send_failed()
+        if self.phase is ExchangePhase.OPENING:
+            self._finish(ExchangePhase.FAILED)
+        self._in_flight.handle_send_failed()
 
     def resume(self, now_ms: int) -> None:
         """Send the requests that have waited for the bandwidth limit, if their turn has come.
 
         Raises ``CorruptRowError``; the session is then broken.
         """
-        if self.phase is Phase.SETTLING and self._turn_ms is not None and self._turn_ms <= now_ms:
-            with self._broken_by_errors():
+        if (
+            self.phase is ExchangePhase.REPAIRING
+            and self._resume_at_ms is not None
+            and self._resume_at_ms <= now_ms
+        ):
+            with self._fail_on_error():
                 self._advance(now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         """Look for lost requests, and give up a peer that does not answer."""
-        if self.is_over:
+        if self.is_finished:
             return
-        if not self._flight.handle_timer(now_ms):
-            self._end(Phase.BROKEN)
+        if not self._in_flight.handle_timer(now_ms):
+            self._finish(ExchangePhase.FAILED)
 
     def next_deadline_ms(self) -> int | None:
-        if self.is_over:
+        if self.is_finished:
             return None
-        deadline_ms = self._flight.next_deadline_ms()
-        return deadline_ms if self._turn_ms is None else min(deadline_ms, self._turn_ms)
+        deadline_ms = self._in_flight.next_deadline_ms()
+        return deadline_ms if self._resume_at_ms is None else min(deadline_ms, self._resume_at_ms)
 
     def check_invariants(self) -> None:
-        self._flight.check_invariants()
-        is_moved = not self._flight.is_empty or self._turn_ms is not None
-        assert self.is_over or is_moved, "a session that nothing will move again"
+        self._in_flight.check_invariants()
+        can_progress = not self._in_flight.is_empty or self._resume_at_ms is not None
+        assert self.is_finished or can_progress, "a session that nothing will move again"
 
     # -- answers
 
-    def _take_opened(self, opened: ExchangeOpened) -> None:
+    def _start_repair(self, opened: ExchangeOpened) -> None:
         self._clocks_differ = opened.clock_hash != self._snapshot.clock_hash
         if opened.clock:
-            self.is_peer_behind = not decode_clock(opened.clock).includes(self._snapshot.frontier.seen)
-        self.phase = Phase.SETTLING
+            self.is_peer_behind = not decode_clock(opened.clock).includes(self._snapshot.gc_horizon.seen)
+        self.phase = ExchangePhase.REPAIRING
         if self.found_difference:
-            stream_count = self._flight.window.requests_max
-            self._findings.take_opened(opened, row_count=self._snapshot.row_count, stream_count=stream_count)
+            stream_count = self._in_flight.window.requests_max
+            self._diff.handle_opened(opened, row_count=self._snapshot.row_count, stream_count=stream_count)
 
-    def _take_answer(
-        self, request: Request, answer: ExchangeAnswer, now_ms: int
-    ) -> tuple[tuple[Carried, ...], tuple[Offer, ...]] | NodeClock | None:
-        if type(answer) is not _ANSWERS[type(request.message)]:
+    def _process_response(
+        self, request: PendingRequest, response: ExchangeResponse, now_ms: int
+    ) -> tuple[tuple[InlineEntry, ...], tuple[Offer, ...]] | NodeClock | None:
+        if type(response) is not _RESPONSE_TYPES[type(request.message)]:
             raise RemoteError(
-                f"{type(answer).__name__} is not a response to {type(request.message).__name__}"
+                f"{type(response).__name__} is not a response to {type(request.message).__name__}"
             )
-        match answer:
+        match response:
             case Compared():
-                self._findings.take_compared(answer, request.held)
+                self._diff.handle_compared(response, request.local_keys)
             case Fetched():
                 assert isinstance(request.message, Fetch)
-                is_filtered = bool(request.held) and self._is_self_full()
-                self._may_give_clock &= not is_filtered
-                self._findings.take_fetched(request.message, answer, request.held, is_filtered=is_filtered)
+                is_filtered = bool(request.local_keys) and self._is_self_full()
+                self._may_send_clock &= not is_filtered
+                self._diff.handle_fetched(
+                    request.message, response, request.local_keys, is_filtered=is_filtered
+                )
             case Given():
                 assert isinstance(request.message, Give)
-                if answer.refused_count:
-                    self._note_not_given()
-                self._findings.take_given(answer)
-                self._bury(request.message, answer.dead)
+                if response.rejected_count:
+                    self._record_undelivered()
+                self._diff.handle_given(response)
+                self._drop_deleted(request.message, response.stale_decisions)
             case ClockShared():
-                self._flight.end(answer.sequence)
-                return self._take_clock(answer, now_ms)
-        if isinstance(answer, Compared | Fetched) and (answer.entries or answer.offers):
+                self._in_flight.remove(response.sequence)
+                return self._handle_clock_part(response, now_ms)
+        if isinstance(response, Compared | Fetched) and (response.entries or response.offers):
             request.is_merging = True
             self._advance(now_ms)
-            return answer.entries, answer.offers
-        self._flight.end(answer.sequence)
+            return response.entries, response.offers
+        self._in_flight.remove(response.sequence)
         self._advance(now_ms)
         return None
 
-    def _note_not_given(self) -> None:
+    def _record_undelivered(self) -> None:
         """The peer has not merged an entry, and so has not judged it either.
 
         With the peer's clock, a node that is behind would take over the frontier while it may still hold a
         value that was deleted, which nobody would judge after that.
         """
-        self._may_give_clock = False
-        self._may_take_clock &= not self._snapshot.is_behind
+        self._may_send_clock = False
+        self._may_adopt_clock &= not self._snapshot.is_behind
 
-    def _bury(self, give: Give, verdicts: bytes) -> None:
+    def _drop_deleted(self, give: Give, decisions: bytes) -> None:
         """Remove what the peer has found dead, and fetch what it holds instead."""
-        items: tuple[Carried | Offer, ...] = (*give.entries, *give.offers)
-        for item, verdict in zip(items, verdicts, strict=False):
-            if verdict == DEAD or (verdict == REPLACED and _is_one_value(item)):
+        items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)
+        for item, decision in zip(items, decisions, strict=False):
+            if decision == ROW_DELETED or (decision == ROW_REPLACED and _is_lww_register(item)):
                 self._drop(item)
-            if verdict == REPLACED:  # of any other entry a part may be alive: the merge keeps that
-                hashed = self._hash_key(item.key)
-                self._agenda.fetch(hashed, hashed, held=item.key)
+            if decision == ROW_REPLACED:  # of any other entry a part may be alive: the merge keeps that
+                key_hash = self._hash_key(item.key)
+                self._repair_queue.fetch(key_hash, key_hash, local_key=item.key)
 
-    def _take_clock(self, answer: ClockShared, now_ms: int) -> NodeClock | None:
-        if answer.part_count > CLOCK_PARTS_MAX:
+    def _handle_clock_part(self, response: ClockShared, now_ms: int) -> NodeClock | None:
+        if response.part_count > CLOCK_PARTS_MAX:
             raise RemoteError(
-                f"a version vector of {answer.part_count} parts: at most {CLOCK_PARTS_MAX} are allowed"
+                f"a version vector of {response.part_count} parts: at most {CLOCK_PARTS_MAX} are allowed"
             )
-        self.roots_differ_at_end = answer.root != self._store.tree.root.sum
+        self.roots_differ_at_end = response.root != self._store.tree.root.sum
         self._part_index += 1
-        if self._part_index < max(answer.part_count, len(self._clock_parts)):
+        if self._part_index < max(response.part_count, len(self._clock_parts)):
             self._share_clock(now_ms)
         else:
-            self.phase = Phase.COMPLETE
-        return decode_clock(answer.clock) if answer.clock and self._may_take_clock else None
+            self.phase = ExchangePhase.COMPLETE
+        return decode_clock(response.clock) if response.clock and self._may_adopt_clock else None
 
     @contextmanager
-    def _broken_by_errors(self) -> Iterator[None]:
+    def _fail_on_error(self) -> Iterator[None]:
         """A session whose peer breaks the protocol, or whose rows cannot be read, ends; it never hangs."""
         try:
             yield
         except (RemoteError, CorruptRowError):
-            self._end(Phase.BROKEN)
+            self._finish(ExchangePhase.FAILED)
             raise
 
-    def _end(self, phase: Phase) -> None:
+    def _finish(self, phase: ExchangePhase) -> None:
         """End the session, and notify the peer, so that it is free for others."""
-        was_open = self.phase is not Phase.OPENING or phase is Phase.PUT_OFF
+        was_open = self.phase is not ExchangePhase.OPENING or phase is ExchangePhase.POSTPONED
         self.phase = phase
-        if was_open and (self.found_difference or phase is not Phase.COMPLETE):
+        if was_open and (self.found_difference or phase is not ExchangePhase.COMPLETE):
             self._outbox.send(self.peer, ExchangeOver(self.session, is_busy=False))
 
     # -- requests
 
     def _advance(self, now_ms: int) -> None:
         """Keep requests in flight while there is work; share clocks when there is none."""
-        window = self._flight.window
-        self._turn_ms = None
-        while not self._flight.is_full:
-            request = self._agenda.next_request(
-                self._flight.next_sequence,
-                is_comparing=self._flight.is_comparing,
+        window = self._in_flight.window
+        self._resume_at_ms = None
+        while not self._in_flight.is_full:
+            request = self._repair_queue.next_request(
+                self._in_flight.next_sequence,
+                is_comparing=self._in_flight.is_comparing,
                 batch_bytes=window.batch_bytes,
-                may_give=window.may_give(now_ms),
-                may_ask=window.may_ask(now_ms),
+                may_push=window.may_push(now_ms),
+                may_pull=window.may_pull(now_ms),
             )
             if request is None:
-                self._turn_ms = window.next_turn_ms(now_ms) if len(self._agenda) else None
+                self._resume_at_ms = window.next_allowed_ms(now_ms) if len(self._repair_queue) else None
                 break
-            message, held = request
+            message, local_keys = request
             if isinstance(message, Give):
-                message = self._withholding.filter_give(message)
-                if self._withholding.has_withheld:
-                    self._note_not_given()
-            self._flight.send(message, now_ms, held)
-        if not self._flight.is_empty or self.is_over or self.phase is Phase.SHARING:
+                message = self._full_disk_filter.filter_give(message)
+                if self._full_disk_filter.has_withheld:
+                    self._record_undelivered()
+            self._in_flight.send(message, now_ms, local_keys)
+        if not self._in_flight.is_empty or self.is_finished or self.phase is ExchangePhase.SHARING_CLOCKS:
             return
-        if self._turn_ms is not None:
+        if self._resume_at_ms is not None:
             return
         if not self._clocks_differ:
-            self._end(Phase.COMPLETE)
-        elif self._may_take_clock or self._may_give_clock:
-            self.phase = Phase.SHARING
+            self._finish(ExchangePhase.COMPLETE)
+        elif self._may_adopt_clock or self._may_send_clock:
+            self.phase = ExchangePhase.SHARING_CLOCKS
             self._share_clock(now_ms)
         else:
-            self._end(Phase.BROKEN)
+            self._finish(ExchangePhase.FAILED)
 
     def _share_clock(self, now_ms: int) -> None:
         parts = self._clock_parts
-        is_given = self._may_give_clock and self._part_index < len(parts)
-        clock = parts[self._part_index] if is_given else b""
+        sends_part = self._may_send_clock and self._part_index < len(parts)
+        clock = parts[self._part_index] if sends_part else b""
         root = self._store.tree.root.sum
-        sequence = self._flight.next_sequence
-        self._flight.send(ClockShare(self.session, sequence, self._part_index, clock, root), now_ms)
+        sequence = self._in_flight.next_sequence
+        self._in_flight.send(ClockShare(self.session, sequence, self._part_index, clock, root), now_ms)
 
 
-def _is_one_value(item: Carried | Offer) -> bool:
+def _is_lww_register(item: InlineEntry | Offer) -> bool:
     """True for a plain ``kv`` entry. What is large is one, too, for its value."""
-    is_plain = isinstance(item, Offer) or bool(peek_stamp(item.key, item.data))
-    return kind_of(item.key) is Kind.KV and is_plain
+    is_register = isinstance(item, Offer) or bool(peek_stamp(item.key, item.data))
+    return kind_of(item.key) is Kind.KV and is_register
 
 
-_ANSWERS: dict[type, type] = {Compare: Compared, Fetch: Fetched, Give: Given, ClockShare: ClockShared}
+_RESPONSE_TYPES: dict[type, type] = {Compare: Compared, Fetch: Fetched, Give: Given, ClockShare: ClockShared}

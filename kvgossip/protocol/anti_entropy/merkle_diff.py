@@ -11,16 +11,16 @@ from kvgossip.config import Tuning
 from kvgossip.errors import RemoteError
 from kvgossip.model.ids import Key
 from kvgossip.protocol.anti_entropy.hash_ranges import (
-    WHOLE,
-    Range,
+    FULL_RANGE,
+    HashRange,
     checked_range,
-    is_later,
+    is_newer,
+    unpack_bounds,
     unpack_hashes,
-    unpack_pairs,
     unpack_ranges,
 )
-from kvgossip.protocol.anti_entropy.in_flight import Held
-from kvgossip.protocol.anti_entropy.local_ranges import Beside, RangeView
+from kvgossip.protocol.anti_entropy.in_flight import KeysByHash
+from kvgossip.protocol.anti_entropy.local_ranges import RangeComparison, RangeView
 from kvgossip.protocol.anti_entropy.repair_queue import COMPARED_RANGES_MAX, RepairQueue
 from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire.messages import Compared, ExchangeOpened, Fetch, Fetched, Given
@@ -32,116 +32,122 @@ HashKey = Callable[[Key], int]
 class MerkleDiff:
     """Compares what the peer describes with the committed rows of this node."""
 
-    def __init__(self, view: RangeView, agenda: RepairQueue, hash_key: HashKey, tuning: Tuning) -> None:
+    def __init__(self, view: RangeView, repair_queue: RepairQueue, hash_key: HashKey, tuning: Tuning) -> None:
         self._view = view
         self._hash_key = hash_key
-        self._agenda = agenda
+        self._repair_queue = repair_queue
         self._tuning = tuning
 
-    def take_opened(self, opened: ExchangeOpened, *, row_count: int, stream_count: int) -> None:
+    def handle_opened(self, opened: ExchangeOpened, *, row_count: int, stream_count: int) -> None:
         """The roots differ. ``row_count``: how many rows this node had at the opening.
 
         An empty node copies ``stream_count`` ranges in parallel, each with one request at a time.
         """
         if opened.row_count == 0:
-            self._agenda.give(0, HASH_MAX)
+            self._repair_queue.push(0, HASH_MAX)
         elif row_count == 0:
             bounds = [(HASH_MAX + 1) * index // stream_count for index in range(stream_count + 1)]
             for first, end in pairwise(bounds):
-                self._agenda.stream(first, end - 1)
+                self._repair_queue.stream(first, end - 1)
         else:
-            self._descend(WHOLE, opened.fingerprints)
+            self._descend(FULL_RANGE, opened.fingerprints)
 
-    def take_compared(self, answer: Compared, held: Held) -> None:
-        if len(answer.children) + len(answer.rows) > COMPARED_RANGES_MAX:
+    def handle_compared(self, response: Compared, local_keys: KeysByHash) -> None:
+        if len(response.children) + len(response.rows) > COMPARED_RANGES_MAX:
             raise RemoteError(f"more than {COMPARED_RANGES_MAX} ranges described in one response")
-        for described in answer.children:
-            r = checked_range(described.prefix, described.bits)
-            if self._view.row_count(r) == 0:
-                self._agenda.fetch(r.first, r.last)
+        for described in response.children:
+            hash_range = checked_range(described.prefix, described.bits)
+            if self._view.row_count(hash_range) == 0:
+                self._repair_queue.fetch(hash_range.first, hash_range.last)
             else:
-                self._descend(r, described.fingerprints)
-        for beside in self._view.lay_beside(answer.rows, reads_on=True):
-            self._settle_rows(beside)
-        self._agenda.compare(unpack_ranges(answer.undescribed))
-        wanted = unpack_hashes(answer.wanted)
-        lacked_count = max(len(wanted) - answer.earlier_count, 0)
-        for hashed in wanted[:lacked_count]:
-            self._agenda.give(hashed, hashed)
-        for hashed in wanted[lacked_count:]:
-            if hashed not in held:
+                self._descend(hash_range, described.fingerprints)
+        for comparison in self._view.compare_listings(response.rows, read_all_listed=True):
+            self._diff_rows(comparison)
+        self._repair_queue.compare(unpack_ranges(response.undescribed))
+        wanted = unpack_hashes(response.wanted)
+        missing_count = max(len(wanted) - response.earlier_count, 0)
+        for key_hash in wanted[:missing_count]:
+            self._repair_queue.push(key_hash, key_hash)
+        for key_hash in wanted[missing_count:]:
+            if key_hash not in local_keys:
                 raise RemoteError("an earlier row at a hash at which none was listed")
-            self._agenda.give_later(held[hashed])
-        self._give_tied(answer, held)
+            self._repair_queue.push_newer(local_keys[key_hash])
+        self._push_collisions(response, local_keys)
 
-    def take_given(self, answer: Given) -> None:
+    def handle_given(self, response: Given) -> None:
         """Fetch the other keys that the peer has at the hashes of what it was given."""
-        for hashed in unpack_hashes(answer.tied):
-            self._agenda.fetch(hashed, hashed)
+        for key_hash in unpack_hashes(response.collisions):
+            self._repair_queue.fetch(key_hash, key_hash)
 
-    def take_fetched(self, request: Fetch, answer: Fetched, held: Held, *, is_filtered: bool) -> None:
+    def handle_fetched(
+        self, request: Fetch, response: Fetched, local_keys: KeysByHash, *, is_filtered: bool
+    ) -> None:
         """Fetch next what the answer left out.
 
         ``is_filtered``: the peer may have withheld values, so a row that is missing has not vanished there.
         """
-        self._give_tied(answer, held)
+        self._push_collisions(response, local_keys)
         if not is_filtered:
-            self._give_vanished(request, answer, held)
-        rest = unpack_pairs(request.ranges)[answer.done_count :]
-        if not rest:
+            self._push_vanished(request, response, local_keys)
+        remaining = unpack_bounds(request.ranges)[response.done_count :]
+        if not remaining:
             return
-        first, last = rest[0]
-        if not first <= answer.next_hash <= last:
+        first, last = remaining[0]
+        if not first <= response.next_hash <= last:
             raise RemoteError("the response to a fetch ends outside the requested range")
-        asked_from = (first, request.after)
-        if answer.done_count == 0 and (answer.next_hash, answer.next_after) <= asked_from:
+        requested_from = (first, request.after)
+        if response.done_count == 0 and (response.next_hash, response.next_after) <= requested_from:
             raise RemoteError("the response to a fetch does not continue from the requested position")
-        self._agenda.fetch_on(rest, at=answer.next_hash, after=answer.next_after, held=held)
+        self._repair_queue.resume_fetch(
+            remaining, from_hash=response.next_hash, after=response.next_after, local_keys=local_keys
+        )
 
-    def _give_tied(self, answer: Compared | Fetched, held: Held) -> None:
+    def _push_collisions(self, response: Compared | Fetched, local_keys: KeysByHash) -> None:
         """Give the rows at hashes where the answer brought another key than ours: the peer may lack ours."""
-        if not held:
+        if not local_keys:
             return
-        keys = [entry.key for entry in answer.entries] + [offer.key for offer in answer.offers]
-        places = [(self._hash_key(key), key) for key in keys]
-        for hashed in sorted({hashed for hashed, key in places if held.get(hashed, key) != key}):
-            self._agenda.give(hashed, hashed)
+        keys = [entry.key for entry in response.entries] + [offer.key for offer in response.offers]
+        positions = [(self._hash_key(key), key) for key in keys]
+        for key_hash in sorted(
+            {key_hash for key_hash, key in positions if local_keys.get(key_hash, key) != key}
+        ):
+            self._repair_queue.push(key_hash, key_hash)
 
-    def _give_vanished(self, request: Fetch, answer: Fetched, held: Held) -> None:
+    def _push_vanished(self, request: Fetch, response: Fetched, local_keys: KeysByHash) -> None:
         """Give our rows at hashes where the peer had one when it was compared, and has forgotten it since.
 
         No merge will show that the peer lacks ours.
         """
-        if not held:
+        if not local_keys:
             return
-        done = unpack_pairs(request.ranges)[: answer.done_count]
+        done = unpack_bounds(request.ranges)[: response.done_count]
         if request.after:  # an earlier answer has brought rows of this one
             done = done[1:]
-        keys = [entry.key for entry in answer.entries] + [offer.key for offer in answer.offers]
-        brought = {self._hash_key(key) for key in keys}
-        for hashed, _ in done:
-            if hashed in held and hashed not in brought:
-                self._agenda.give(hashed, hashed)
+        keys = [entry.key for entry in response.entries] + [offer.key for offer in response.offers]
+        received = {self._hash_key(key) for key in keys}
+        for key_hash, _ in done:
+            if key_hash in local_keys and key_hash not in received:
+                self._repair_queue.push(key_hash, key_hash)
 
-    def _descend(self, r: Range, theirs: bytes) -> None:
-        for child, is_empty_there in self._view.differing_children(r, theirs):
-            if is_empty_there:
-                self._agenda.give(child.first, child.last)
+    def _descend(self, hash_range: HashRange, remote: bytes) -> None:
+        for child, is_empty_on_peer in self._view.differing_children(hash_range, remote):
+            if is_empty_on_peer:
+                self._repair_queue.push(child.first, child.last)
             else:
-                self._agenda.compare([child])
+                self._repair_queue.compare([child])
 
-    def _settle_rows(self, beside: Beside) -> None:
+    def _diff_rows(self, comparison: RangeComparison) -> None:
         """The peer listed a whole range: fetch what is different or additional there, give what is later
         here."""
-        r, theirs, mine = beside.range, beside.theirs, beside.mine
-        others = {row.hash: row.key for row in beside.others}
-        for hashed, there in sorted(theirs.items()):
-            here = mine.get(hashed, {})
-            if hashed in others and is_later(here, there):
-                self._agenda.give_later(others[hashed])
-            elif not there.keys() <= here.keys():  # the merge shows whether the peer lags
-                self._agenda.fetch(hashed, hashed, held=others.get(hashed))
-            if len(here) > len(there):  # two keys with one hash, of which the peer has fewer
-                self._agenda.give(hashed, hashed)
-        if beside.row_count > self._tuning.rows_listed_max or not mine.keys() <= theirs.keys():
-            self._agenda.give(r.first, r.last, but=set(theirs))
+        hash_range, remote, local = comparison.range, comparison.remote, comparison.local
+        unmatched_keys = {row.hash: row.key for row in comparison.unmatched_rows}
+        for key_hash, remote_rows in sorted(remote.items()):
+            local_rows = local.get(key_hash, {})
+            if key_hash in unmatched_keys and is_newer(local_rows, remote_rows):
+                self._repair_queue.push_newer(unmatched_keys[key_hash])
+            elif not remote_rows.keys() <= local_rows.keys():  # the merge shows whether the peer lags
+                self._repair_queue.fetch(key_hash, key_hash, local_key=unmatched_keys.get(key_hash))
+            if len(local_rows) > len(remote_rows):  # two keys with one hash, of which the peer has fewer
+                self._repair_queue.push(key_hash, key_hash)
+        if comparison.row_count > self._tuning.rows_listed_max or not local.keys() <= remote.keys():
+            self._repair_queue.push(hash_range.first, hash_range.last, excluded=set(remote))

@@ -11,12 +11,12 @@ from itertools import islice
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
-from kvgossip.protocol.anti_entropy.hash_ranges import Range, pack_pairs
-from kvgossip.protocol.anti_entropy.in_flight import NONE_HELD, Held
+from kvgossip.protocol.anti_entropy.hash_ranges import HashRange, pack_bounds
+from kvgossip.protocol.anti_entropy.in_flight import NO_KEYS, KeysByHash
 from kvgossip.protocol.anti_entropy.local_ranges import RangeView
 from kvgossip.protocol.flow_control.repair_batch import exchange_parts
 from kvgossip.store.interface import Store
-from kvgossip.wire.messages import Carried, Compare, Fetch, Give, Offer
+from kvgossip.wire.messages import Compare, Fetch, Give, InlineEntry, Offer
 
 COMPARED_RANGES_MAX = 128
 """A request compares no more ranges than this, to bound the time that either side spends on it."""
@@ -26,19 +26,19 @@ COMPARED_RANGE_BYTES = 256
 FETCHED_HASH_BYTES = 384
 """What a range or a hash is assumed to add to a response. A request for a small batch names fewer of them,
 because the rest would have to be requested again."""
-GIVES_HELD_MAX = 64
+DEFERRED_PUSHES_MAX = 64
 """Keys or ranges to give that wait for the comparisons to end."""
-READ_FIRST = 4
+INITIAL_READ_COUNT = 4
 """How many entries are read together at first, while it is unknown how large they are. Each further group is
 twice as large, so if few fit into a message, few are read in vain."""
-_GIVE_SCAN_ROWS = 256
+_PUSH_SCAN_ROWS = 256
 
-ReadRows = Callable[[Sequence[Key]], list[Carried | Offer | None]]
+ReadRows = Callable[[Sequence[Key]], list[InlineEntry | Offer | None]]
 """Reads committed entries, each as it travels. Raises ``CorruptRowError``."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Fetch:
+class _FetchRange:
     """A range to fetch; if its first rows have come already, from behind the key ``after``.
 
     ``weight`` decides how many ranges share a request. ``held`` is for a range of a single hash: the key that
@@ -49,16 +49,16 @@ class _Fetch:
     last: int
     weight: int
     after: bytes = b""
-    held: Key | None = None
+    local_key: Key | None = None
 
 
 @dataclass(slots=True)
-class _Give:
+class _PushRange:
     """Rows to give: those of a range, except at the hashes in ``but``, and from behind the key ``after``."""
 
     first: int
     last: int
-    but: set[int] = field(default_factory=set)
+    excluded: set[int] = field(default_factory=set)
     after: Key | None = None
 
 
@@ -73,63 +73,69 @@ class RepairQueue:
         self._load = load
         self._view = view
         self._tuning = tuning
-        self._to_compare: list[Range] = []
+        self._to_compare: list[HashRange] = []
         """A stack, so ranges are compared depth first."""
-        self._to_fetch: deque[_Fetch] = deque()
-        self._to_give: deque[_Give] = deque()
-        self._keys_to_give: deque[Key] = deque()
-        self._later_keys: deque[Key] = deque()
+        self._to_fetch: deque[_FetchRange] = deque()
+        self._to_push: deque[_PushRange] = deque()
+        self._keys_to_push: deque[Key] = deque()
+        self._newer_keys: deque[Key] = deque()
 
     def __len__(self) -> int:
         """How many ranges and single entries wait."""
-        return len(self._to_compare) + len(self._to_fetch) + self._gives_count
+        return len(self._to_compare) + len(self._to_fetch) + self._push_count
 
     # -- what was found
 
-    def compare(self, ranges: list[Range]) -> None:
+    def compare(self, ranges: list[HashRange]) -> None:
         self._to_compare += ranges
 
-    def fetch(self, first: int, last: int, *, held: Key | None = None) -> None:
+    def fetch(self, first: int, last: int, *, local_key: Key | None = None) -> None:
         """Fetch a range, or a single hash at which this node has ``held``."""
-        self._to_fetch.append(_Fetch(first, last, _weight(first, last), held=held))
+        self._to_fetch.append(_FetchRange(first, last, _weight(first, last), local_key=local_key))
 
     def stream(self, first: int, last: int) -> None:
         """Fetch a range that is full of rows: it goes alone in its request."""
-        self._to_fetch.append(_Fetch(first, last, FETCH_WEIGHT_MAX))
+        self._to_fetch.append(_FetchRange(first, last, FETCH_WEIGHT_MAX))
 
-    def fetch_on(self, rest: list[tuple[int, int]], *, at: int, after: bytes, held: Held) -> None:
+    def resume_fetch(
+        self, remaining: list[tuple[int, int]], *, from_hash: int, after: bytes, local_keys: KeysByHash
+    ) -> None:
         """The answer to a fetch was cut: go on with its first range at a position, then with the others."""
-        for first, last in reversed(rest[1:]):
-            self._to_fetch.appendleft(_Fetch(first, last, _weight(first, last), held=held.get(first)))
-        first, last = rest[0]
-        self._to_fetch.appendleft(_Fetch(at, last, _weight(first, last), after, held.get(first)))
+        for first, last in reversed(remaining[1:]):
+            self._to_fetch.appendleft(
+                _FetchRange(first, last, _weight(first, last), local_key=local_keys.get(first))
+            )
+        first, last = remaining[0]
+        self._to_fetch.appendleft(
+            _FetchRange(from_hash, last, _weight(first, last), after, local_keys.get(first))
+        )
 
-    def give(self, first: int, last: int, *, but: set[int] | None = None) -> None:
+    def push(self, first: int, last: int, *, excluded: set[int] | None = None) -> None:
         """Give the rows of a range, but not those at some hashes."""
-        self._to_give.append(_Give(first, last, but or set()))
+        self._to_push.append(_PushRange(first, last, excluded or set()))
 
-    def give_keys(self, keys: list[Key]) -> None:
-        self._keys_to_give.extend(keys)
+    def push_keys(self, keys: list[Key]) -> None:
+        self._keys_to_push.extend(keys)
 
-    def give_later(self, key: Key) -> None:
+    def push_newer(self, key: Key) -> None:
         """Give an entry whose stamp is later than that of the peer's row at its hash."""
-        self._later_keys.append(key)
+        self._newer_keys.append(key)
 
     # -- requests
 
     def next_request(
-        self, sequence: int, *, is_comparing: bool, batch_bytes: int, may_give: bool, may_ask: bool
-    ) -> tuple[Compare | Fetch | Give, Held] | None:
+        self, sequence: int, *, is_comparing: bool, batch_bytes: int, may_push: bool, may_pull: bool
+    ) -> tuple[Compare | Fetch | Give, KeysByHash] | None:
         """The next request, or None for now. ``is_comparing``: an answer in flight may name more to give.
 
         ``may_give`` and ``may_ask`` say in which directions entries may travel now. Raises
         ``CorruptRowError``.
         """
-        if may_give and self._gives_count and not self._may_find_more_to_give(is_comparing):
+        if may_push and self._push_count and not self._should_defer_push(is_comparing):
             give = self._build_give(sequence, batch_bytes)
             if give is not None:
-                return give, NONE_HELD
-        if not may_ask:
+                return give, NO_KEYS
+        if not may_pull:
             return None
         if self._to_compare and not self._has_backlog:
             return self._build_compare(sequence, batch_bytes)
@@ -139,81 +145,83 @@ class RepairQueue:
 
     @property
     def _has_backlog(self) -> bool:
-        return max(self._gives_count, sum(fetch.weight for fetch in self._to_fetch)) >= FETCH_WEIGHT_MAX
+        return max(self._push_count, sum(fetch.weight for fetch in self._to_fetch)) >= FETCH_WEIGHT_MAX
 
     def _bytes_max(self, batch_bytes: int) -> int:
         """The size to request. A full batch needs no mention."""
         return batch_bytes if batch_bytes < self._tuning.batch_bytes_max else 0
 
     @property
-    def _gives_count(self) -> int:
-        return len(self._later_keys) + len(self._keys_to_give) + len(self._to_give)
+    def _push_count(self) -> int:
+        return len(self._newer_keys) + len(self._keys_to_push) + len(self._to_push)
 
-    def _may_find_more_to_give(self, is_comparing: bool) -> bool:
+    def _should_defer_push(self, is_comparing: bool) -> bool:
         """True while comparisons may still add to a small give: a second one would cost two more messages."""
-        if self._gives_count >= GIVES_HELD_MAX:
+        if self._push_count >= DEFERRED_PUSHES_MAX:
             return False
         return is_comparing or bool(self._to_compare)
 
     def _build_give(self, sequence: int, bytes_max: int) -> Give | None:
-        entries: list[Carried] = []
+        entries: list[InlineEntry] = []
         offers: list[Offer] = []
-        size = later_count = 0
+        size = newer_count = 0
         rows_max = exchange_parts(self._tuning).rows_max
-        together, is_full = READ_FIRST, False
-        while not is_full and (keys := self._next_keys_to_give()):
-            for item in self._load(list(islice(keys, min(together, rows_max - len(entries))))):
+        read_count, is_full = INITIAL_READ_COUNT, False
+        while not is_full and (keys := self._next_keys_to_push()):
+            for item in self._load(list(islice(keys, min(read_count, rows_max - len(entries))))):
                 key = keys.popleft()
-                later_count += keys is self._later_keys and item is not None
-                if isinstance(item, Carried):
+                newer_count += keys is self._newer_keys and item is not None
+                if isinstance(item, InlineEntry):
                     entries.append(item)
                     size += len(key) + len(item.data)
                 elif item is not None:
                     offers.append(item)
                 if is_full := size >= bytes_max or len(entries) >= rows_max or bool(offers):
                     break
-            together *= 2
+            read_count *= 2
         if not entries and not offers:
             return None
-        return Give(self._session, sequence, tuple(entries), tuple(offers), later_count)
+        return Give(self._session, sequence, tuple(entries), tuple(offers), newer_count)
 
-    def _next_keys_to_give(self) -> deque[Key]:
+    def _next_keys_to_push(self) -> deque[Key]:
         """The queue whose keys are next: first those of ``give_later``. Empty if nothing is left to give."""
-        if self._later_keys:
-            return self._later_keys
-        while self._to_give and not self._keys_to_give:
-            give = self._to_give[0]
-            rows = self._store.scan_places(give.first, give.last, rows_max=_GIVE_SCAN_ROWS, after=give.after)
-            self._keys_to_give += [key for hashed, key in rows if hashed not in give.but]
-            if len(rows) < _GIVE_SCAN_ROWS:
-                self._to_give.popleft()
+        if self._newer_keys:
+            return self._newer_keys
+        while self._to_push and not self._keys_to_push:
+            push_range = self._to_push[0]
+            rows = self._store.scan_positions(
+                push_range.first, push_range.last, rows_max=_PUSH_SCAN_ROWS, after=push_range.after
+            )
+            self._keys_to_push += [key for key_hash, key in rows if key_hash not in push_range.excluded]
+            if len(rows) < _PUSH_SCAN_ROWS:
+                self._to_push.popleft()
             else:
-                give.first, give.after = rows[-1]
-        return self._keys_to_give
+                push_range.first, push_range.after = rows[-1]
+        return self._keys_to_push
 
-    def _build_compare(self, sequence: int, batch_bytes: int) -> tuple[Compare, Held]:
+    def _build_compare(self, sequence: int, batch_bytes: int) -> tuple[Compare, KeysByHash]:
         bytes_max = self._bytes_max(batch_bytes)
         count = _count_for(bytes_max, COMPARED_RANGE_BYTES, COMPARED_RANGES_MAX)
         ranges = self._to_compare[-count:]
         del self._to_compare[-count:]
         children, rows, listed = self._view.describe(ranges)
-        held = {row.hash: row.key for rows_of_range in listed for row in rows_of_range}
-        return Compare(self._session, sequence, children, rows, bytes_max), held
+        local_keys = {row.hash: row.key for rows_of_range in listed for row in rows_of_range}
+        return Compare(self._session, sequence, children, rows, bytes_max), local_keys
 
-    def _build_fetch(self, sequence: int, batch_bytes: int) -> tuple[Fetch, Held]:
+    def _build_fetch(self, sequence: int, batch_bytes: int) -> tuple[Fetch, KeysByHash]:
         bytes_max = self._bytes_max(batch_bytes)
         weight_max = _count_for(bytes_max, FETCHED_HASH_BYTES, FETCH_WEIGHT_MAX)
         head = self._to_fetch.popleft()
-        taken = [head]
+        batch = [head]
         weight = head.weight
         while self._to_fetch and not self._to_fetch[0].after:
             weight += self._to_fetch[0].weight
             if weight > weight_max:
                 break
-            taken.append(self._to_fetch.popleft())
-        ranges = pack_pairs([(fetch.first, fetch.last) for fetch in taken])
-        held = {fetch.first: fetch.held for fetch in taken if fetch.held is not None}
-        return Fetch(self._session, sequence, ranges, head.after, bytes_max), held
+            batch.append(self._to_fetch.popleft())
+        ranges = pack_bounds([(fetch.first, fetch.last) for fetch in batch])
+        local_keys = {fetch.first: fetch.local_key for fetch in batch if fetch.local_key is not None}
+        return Fetch(self._session, sequence, ranges, head.after, bytes_max), local_keys
 
 
 def _count_for(bytes_max: int, item_bytes: int, count_max: int) -> int:

@@ -16,25 +16,25 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.protocol.flow_control.repair_batch import exchange_parts
-from kvgossip.protocol.flow_control.token_bucket import Bandwidth
+from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fetched, Give
 
 WINDOW_BYTES_MIN = 32 << 10
 """One second at 256 kbit/s."""
-WINDOW_BYTES_FIRST = 128 << 10
+INITIAL_BYTES_MIN = 128 << 10
 """The first window on a short link."""
-DISTANT_BYTES_FIRST = 512 << 10
-FIRST_BYTES_PER_MS = 3_500
+INITIAL_BYTES_MAX = 512 << 10
+INITIAL_BYTES_PER_RTT_MS = 3_500
 """The first window grows with the round trip by this much, up to ``DISTANT_BYTES_FIRST``, because each step
 of growth costs a round trip. On a narrow link the excess waits in the send queue, behind new writes."""
 WINDOW_BYTES_MAX = 2 << 20
-QUEUE_MS = 300
+QUEUE_DELAY_MS = 300
 """The delay that the window may add to a link beyond one more round trip. It also absorbs the jitter of busy
 nodes."""
 BATCHES_PER_WINDOW = 4
 """Under a bandwidth limit, this is also the least number of batches per second."""
 BATCH_BYTES_MIN = 2 << 10
-LOCAL_REQUESTS = 8
+LAN_REQUESTS = 8
 """Enough on a local network, where more only delay the node's clients. A large transfer has this many whole
 batches in flight (``protocol/flow_control/repair_batch.py``)."""
 ROUND_TRIP_MS_PER_REQUEST = 4
@@ -47,16 +47,16 @@ _ITEM_OVERHEAD_BYTES = 6
 class PeerLink:
     """What is known about the peer and the link to it."""
 
-    sizes_responses: bool = True
+    supports_size_limit: bool = True
     """False for releases up to 0.3.0, which do not know ``bytes_max`` of a request."""
-    bandwidth: Bandwidth | None = None
+    bandwidth: BandwidthLimit | None = None
 
 
 UNLIMITED = PeerLink()
 
 
 @dataclass(frozen=True, slots=True)
-class Reservation:
+class WindowReservation:
     """The share of the window that one outstanding request holds."""
 
     request_bytes: int
@@ -67,32 +67,32 @@ class Reservation:
     delivered_before: int
 
 
-class Window:
+class RequestWindow:
     """Sizes and paces the ``Compare``, ``Fetch`` and ``Give`` requests of one session."""
 
-    def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int, lacked_count: int = 0) -> None:
+    def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int, missing_count: int = 0) -> None:
         """``round_trip_ms``: how long the opening took. ``lacked_count``: how many entries one side lacks at
         least."""
-        is_large = link.sizes_responses and lacked_count > LOCAL_REQUESTS * tuning.batch_rows_max
-        self.local_requests = LOCAL_REQUESTS * (exchange_parts(tuning).per_batch if is_large else 1)
+        is_large = link.supports_size_limit and missing_count > LAN_REQUESTS * tuning.batch_rows_max
+        self.lan_requests = LAN_REQUESTS * (exchange_parts(tuning).per_batch if is_large else 1)
         """How many requests a local network takes, and how many responses may wait for their merge."""
         self._tuning = tuning
-        self._sizes_responses = link.sizes_responses
+        self._supports_size_limit = link.supports_size_limit
         self.bandwidth = link.bandwidth
-        self._size = min(max(round_trip_ms * FIRST_BYTES_PER_MS, WINDOW_BYTES_FIRST), DISTANT_BYTES_FIRST)
+        self._size = min(max(round_trip_ms * INITIAL_BYTES_PER_RTT_MS, INITIAL_BYTES_MIN), INITIAL_BYTES_MAX)
         self._reserved_bytes = 0
         self._reserved_count = 0
         self._delivered_bytes = 0
         self._round_trip_ms = round_trip_ms
-        self._give_ms: int | None = None
+        self._fastest_push_ms: int | None = None
         """The shortest time that a ``Give`` took. It includes a commit, which a slow disk makes long."""
-        self._fill: dict[type, float] = {Compare: 0.25, Fetch: 1.0, Give: 0.0}
+        self._fill_ratios: dict[type, float] = {Compare: 0.25, Fetch: 1.0, Give: 0.0}
         """The fraction of a batch that recent responses to each type of request have filled."""
 
     @property
     def requests_max(self) -> int:
-        allowed = max(self.local_requests, self._round_trip_ms // ROUND_TRIP_MS_PER_REQUEST)
-        if not self._sizes_responses:
+        allowed = max(self.lan_requests, self._round_trip_ms // ROUND_TRIP_MS_PER_REQUEST)
+        if not self._supports_size_limit:
             allowed = min(allowed, FULL_BATCH_REQUESTS)
         return min(allowed, self._tuning.exchange_requests_max)
 
@@ -105,42 +105,42 @@ class Window:
         return min(max(size, BATCH_BYTES_MIN), self._tuning.batch_bytes_max)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Two requests always fit, so that the link is not idle while one response is handled."""
         return self._reserved_count < 2 or self._reserved_bytes < self._size
 
-    def may_give(self, now_ms: int) -> bool:
+    def may_push(self, now_ms: int) -> bool:
         return self.bandwidth is None or now_ms >= self.bandwidth.send_at_ms
 
-    def may_ask(self, now_ms: int) -> bool:
+    def may_pull(self, now_ms: int) -> bool:
         return self.bandwidth is None or now_ms >= self.bandwidth.request_at_ms
 
-    def next_turn_ms(self, now_ms: int) -> int | None:
+    def next_allowed_ms(self, now_ms: int) -> int | None:
         """When the bandwidth limit next allows something that it forbids now; None if it forbids nothing."""
         if self.bandwidth is None:
             return None
-        turns = (self.bandwidth.send_at_ms, self.bandwidth.request_at_ms)
-        return min((at_ms for at_ms in turns if at_ms > now_ms), default=None)
+        allowed_times = (self.bandwidth.send_at_ms, self.bandwidth.request_at_ms)
+        return min((at_ms for at_ms in allowed_times if at_ms > now_ms), default=None)
 
-    def reserve(self, request: Compare | Fetch | Give, now_ms: int) -> Reservation:
+    def reserve(self, request: Compare | Fetch | Give, now_ms: int) -> WindowReservation:
         """``request`` is being sent."""
-        batch_bytes = self.batch_bytes if self._sizes_responses else self._tuning.batch_bytes_max
-        request_bytes, response_bytes = size_of(request), int(batch_bytes * self._fill[type(request)])
+        batch_bytes = self.batch_bytes if self._supports_size_limit else self._tuning.batch_bytes_max
+        request_bytes, response_bytes = size_of(request), int(batch_bytes * self._fill_ratios[type(request)])
         self._reserved_bytes += request_bytes + response_bytes
         self._reserved_count += 1
         if self.bandwidth is not None:
             offers = request.offers if isinstance(request, Give) else ()  # the peer will fetch these
             self.bandwidth.sent.charge(request_bytes + sum(offer.size for offer in offers), now_ms)
             self.bandwidth.received.charge(response_bytes, now_ms)
-        return Reservation(request_bytes, response_bytes, batch_bytes, self._delivered_bytes)
+        return WindowReservation(request_bytes, response_bytes, batch_bytes, self._delivered_bytes)
 
     def release(
         self,
-        reservation: Reservation,
+        reservation: WindowReservation,
         request: ExchangeMessage,
         response: ExchangeMessage,
         *,
-        took_ms: int | None,
+        elapsed_ms: int | None,
         now_ms: int,
     ) -> None:
         """A request was answered. ``took_ms`` is None if its duration says nothing about the link."""
@@ -151,28 +151,38 @@ class Window:
             self.bandwidth.received.charge(response_bytes - reservation.response_bytes, now_ms)
         kind = type(request)
         decay = 31 / 32 if kind is Fetch else 7 / 8  # full batches follow the short ends of streamed ranges
-        self._fill[kind] = max(response_bytes / reservation.batch_bytes, self._fill[kind] * decay)
+        self._fill_ratios[kind] = max(
+            response_bytes / reservation.batch_bytes, self._fill_ratios[kind] * decay
+        )
         delivered = reservation.request_bytes + response_bytes
         self._delivered_bytes += delivered
-        if took_ms is None:
+        if elapsed_ms is None:
             return
-        target_ms = self._learn_base_ms(took_ms, is_give=kind is Give) + self._round_trip_ms + QUEUE_MS
-        fitting = (self._delivered_bytes - reservation.delivered_before) * target_ms // max(took_ms, 1)
-        if took_ms <= target_ms:
-            self._size = max(self._size, min(fitting, self._size + 2 * delivered, WINDOW_BYTES_MAX))
-        elif not _only_descends(request):  # step by step, because a single lost packet also delays a response
-            self._size = min(self._size, max(fitting, self._size * 3 // 4, WINDOW_BYTES_MIN))
+        target_ms = (
+            self._update_base_delay_ms(elapsed_ms, is_push=kind is Give)
+            + self._round_trip_ms
+            + QUEUE_DELAY_MS
+        )
+        target_size = (self._delivered_bytes - reservation.delivered_before) * target_ms // max(elapsed_ms, 1)
+        if elapsed_ms <= target_ms:
+            self._size = max(self._size, min(target_size, self._size + 2 * delivered, WINDOW_BYTES_MAX))
+        elif not _is_fingerprints_only(
+            request
+        ):  # step by step, because a single lost packet also delays a response
+            self._size = min(self._size, max(target_size, self._size * 3 // 4, WINDOW_BYTES_MIN))
 
-    def _learn_base_ms(self, took_ms: int, *, is_give: bool) -> int:
+    def _update_base_delay_ms(self, elapsed_ms: int, *, is_push: bool) -> int:
         """The time that such a request takes without a queue."""
-        self._round_trip_ms = min(self._round_trip_ms, took_ms)
-        if not is_give:
+        self._round_trip_ms = min(self._round_trip_ms, elapsed_ms)
+        if not is_push:
             return self._round_trip_ms
-        self._give_ms = took_ms if self._give_ms is None else min(self._give_ms, took_ms)
-        return self._give_ms
+        self._fastest_push_ms = (
+            elapsed_ms if self._fastest_push_ms is None else min(self._fastest_push_ms, elapsed_ms)
+        )
+        return self._fastest_push_ms
 
 
-def _only_descends(request: ExchangeMessage) -> bool:
+def _is_fingerprints_only(request: ExchangeMessage) -> bool:
     """True for a comparison of fingerprints alone. Its delay is mostly the time that both sides compute."""
     return isinstance(request, Compare) and not request.rows
 

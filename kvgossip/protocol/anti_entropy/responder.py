@@ -17,30 +17,29 @@ from kvgossip.errors import RemoteError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter, IsFull
+from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter, IsDiskFull
 from kvgossip.protocol.anti_entropy.hash_ranges import (
-    WHOLE,
-    Range,
+    FULL_RANGE,
+    HashRange,
     checked_range,
-    is_later,
+    is_newer,
     pack_hashes,
     pack_ranges,
-    unpack_pairs,
+    unpack_bounds,
 )
 from kvgossip.protocol.anti_entropy.initiator import CLOCK_PART_REPLICAS
-from kvgossip.protocol.anti_entropy.local_ranges import Beside, RangeView, tied_hashes
+from kvgossip.protocol.anti_entropy.local_ranges import RangeComparison, RangeView, colliding_hashes
 from kvgossip.protocol.anti_entropy.repair_queue import (
     COMPARED_RANGES_MAX,
     FETCH_WEIGHT_MAX,
-    READ_FIRST,
+    INITIAL_READ_COUNT,
     ReadRows,
 )
 from kvgossip.protocol.flow_control.repair_batch import exchange_parts
 from kvgossip.protocol.gossip.log_replay import bytes_of
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.store.interface import Store, TreePlace
+from kvgossip.store.interface import Store, TreePosition
 from kvgossip.wire.messages import (
-    Carried,
     ClockShare,
     ClockShared,
     Compare,
@@ -53,6 +52,7 @@ from kvgossip.wire.messages import (
     Fetched,
     Give,
     Given,
+    InlineEntry,
     Offer,
 )
 
@@ -60,7 +60,7 @@ SESSION_IDLE_MS = 30_000
 """A session that asked nothing for this long is forgotten."""
 ACTIVE_MS = 3_000
 """A session that asked nothing for this long no longer keeps others away, and gives way if room is short."""
-DESCRIBED_MAX = 128
+DESCRIBED_RANGES_MAX = 128
 """Ranges that one ``Compared`` describes. It only names the others that differ."""
 OFFERS_MAX = 4
 """Offers of large entries in one answer."""
@@ -78,42 +78,42 @@ class _Session:
     opened: ExchangeOpened
     view: RangeView
     clock: NodeClock
-    idle_at_ms: int
-    may_bring: bool
+    expires_at_ms: int
+    may_push: bool
     """True while it may give entries to this node."""
     active_ms: int
     opened_ms: int
     is_behind: bool
     """The asking node has missed a frontier: what it gives is judged."""
-    withholding: FullDiskFilter
+    full_disk_filter: FullDiskFilter
     is_limited: bool
     """True if a bandwidth limit applies, so that it may take very long."""
-    brought_count: int = 0
+    repaired_count: int = 0
 
 
 @dataclass(slots=True)
-class _Parcel:
+class _ResponseBatch:
     """Entries of one answer, closed at the limits of a batch."""
 
     rows_max: int
     bytes_max: int
-    entries: list[Carried] = field(default_factory=list)
+    entries: list[InlineEntry] = field(default_factory=list)
     offers: list[Offer] = field(default_factory=list)
     size: int = 0
 
-    def add(self, item: Carried | Offer | None) -> None:
-        if isinstance(item, Carried):
+    def add(self, item: InlineEntry | Offer | None) -> None:
+        if isinstance(item, InlineEntry):
             self.entries.append(item)
             self.size += len(item.key) + len(item.data)
         elif item is not None:
             self.offers.append(item)
 
-    def add_until_full(self, items: list[Carried | Offer | None]) -> int:
+    def add_until_full(self, items: list[InlineEntry | Offer | None]) -> int:
         """Returns how many were added."""
-        carried = [item for item in items if isinstance(item, Carried)]
+        carried = [item for item in items if isinstance(item, InlineEntry)]
         size = self.size + bytes_of(carried)
-        has_room = len(self.entries) + len(items) <= self.rows_max and not self.is_full
-        if has_room and len(carried) == len(items) and size < self.bytes_max:  # nearly always
+        has_capacity = len(self.entries) + len(items) <= self.rows_max and not self.is_full
+        if has_capacity and len(carried) == len(items) and size < self.bytes_max:  # nearly always
             self.entries += carried
             self.size = size
             return len(items)
@@ -123,9 +123,9 @@ class _Parcel:
             self.add(item)
         return len(items)
 
-    def add_all(self, items: list[Carried | Offer | None]) -> bool:
+    def add_all(self, items: list[InlineEntry | Offer | None]) -> bool:
         """False, and nothing is added, if they would not fit one batch together."""
-        carried = [item for item in items if isinstance(item, Carried)]
+        carried = [item for item in items if isinstance(item, InlineEntry)]
         size = bytes_of(carried)
         offers_count = sum(isinstance(item, Offer) for item in items)
         if self.size + size > self.bytes_max or len(self.offers) + offers_count > OFFERS_MAX:
@@ -154,7 +154,7 @@ class ExchangeResponder:
         read_clock: ReadClock,
         tuning: Tuning,
         outbox: Outbox,
-        is_full: IsFull = lambda _: False,
+        is_full: IsDiskFull = lambda _: False,
     ) -> None:
         self._store = store
         self._load = load
@@ -163,15 +163,15 @@ class ExchangeResponder:
         self._outbox = outbox
         self._is_full = is_full
         self._sessions: dict[tuple[Address, int], _Session] = {}
-        self._given_way: dict[tuple[Address, int], int] = {}
+        self._evicted: dict[tuple[Address, int], int] = {}
         """Sessions that were ended for want of room, and until when that is remembered."""
 
     # -- inputs
 
-    def is_receiving(self, now_ms: int, *, counts_limited: bool = True) -> bool:
+    def is_receiving(self, now_ms: int, *, include_limited: bool = True) -> bool:
         """True while an active session may bring entries. There must not be a second such exchange."""
         return any(
-            s.may_bring and now_ms < s.active_ms + ACTIVE_MS and (counts_limited or not s.is_limited)
+            s.may_push and now_ms < s.active_ms + ACTIVE_MS and (include_limited or not s.is_limited)
             for s in self._sessions.values()
         )
 
@@ -199,32 +199,34 @@ class ExchangeResponder:
         clock, clock_hash = self._read_clock()
         is_equal = (root.sum, root.row_count) == (message.root, message.row_count)
         view = RangeView(self._store, message.salt, rows_listed_max=self._tuning.rows_listed_max)
-        fingerprints = b"" if is_equal else view.children(WHOLE)
-        told = encode_clock(clock) if message.is_behind else b""
-        opened = ExchangeOpened(message.session, root.sum, root.row_count, clock_hash, fingerprints, told)
+        fingerprints = b"" if is_equal else view.children(FULL_RANGE)
+        encoded_clock = encode_clock(clock) if message.is_behind else b""
+        opened = ExchangeOpened(
+            message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
+        )
         if not is_equal or clock_hash != message.clock_hash:
-            may_bring = not is_equal and (message.row_count > 0 or uses_own_limit)
-            self._end_bringing_of(sender)
-            is_busy = may_bring and (not may_receive or self.is_receiving(now_ms, counts_limited=is_limited))
-            if is_busy or (sender, message.session) in self._given_way:
+            may_push = not is_equal and (message.row_count > 0 or uses_own_limit)
+            self._supersede_sessions_of(sender)
+            is_busy = may_push and (not may_receive or self.is_receiving(now_ms, include_limited=is_limited))
+            if is_busy or (sender, message.session) in self._evicted:
                 self._outbox.send(sender, ExchangeOver(message.session, is_busy))
                 return
-            if not self._has_room(now_ms):  # an empty node needs any peer, and turns to another one
+            if not self._ensure_capacity(now_ms):  # an empty node needs any peer, and turns to another one
                 self._outbox.send(sender, ExchangeOver(message.session, is_busy=message.row_count > 0))
                 return
             # With equal clocks the asker shares none, so it could not be told that something was withheld.
             clocks_differ = clock_hash != message.clock_hash
-            withholding = FullDiskFilter(lambda: clocks_differ and self._is_full(sender))
+            full_disk_filter = FullDiskFilter(lambda: clocks_differ and self._is_full(sender))
             self._sessions[(sender, message.session)] = _Session(
                 opened,
                 view,
                 clock,
                 now_ms + SESSION_IDLE_MS,
-                may_bring,
+                may_push,
                 now_ms,
                 now_ms,
                 message.is_behind,
-                withholding,
+                full_disk_filter,
                 is_limited,
             )
         self._outbox.send(sender, opened)
@@ -240,22 +242,22 @@ class ExchangeResponder:
         if session is None:
             self._outbox.send(sender, ExchangeOver(request.session, is_busy=False))
             return None
-        session.idle_at_ms = now_ms + SESSION_IDLE_MS
+        session.expires_at_ms = now_ms + SESSION_IDLE_MS
         session.active_ms = now_ms
         match request:
             case Compare():
                 compared = self._compare(session.view, request)
-                self._outbox.send(sender, session.withholding.filter_answer(compared))
+                self._outbox.send(sender, session.full_disk_filter.filter_response(compared))
             case Fetch():
-                self._outbox.send(sender, session.withholding.filter_answer(self._fetch(request)))
+                self._outbox.send(sender, session.full_disk_filter.filter_response(self._fetch(request)))
             case Give():
                 return request
-            case ClockShare() if session.withholding.has_withheld:
-                session.may_bring = False
+            case ClockShare() if session.full_disk_filter.has_withheld:
+                session.may_push = False
                 self._outbox.send(sender, ExchangeOver(request.session, is_busy=False))
             case ClockShare():
                 clock = decode_clock(request.clock) if request.clock else None
-                session.may_bring = False  # every difference is settled
+                session.may_push = False  # every difference is settled
                 shared = self._share_clock(session, request)
                 if request.index == 0 and shared.part_count <= 1:  # nearly always the last request
                     session.active_ms = now_ms - ACTIVE_MS
@@ -269,10 +271,10 @@ class ExchangeResponder:
         session_id: int,
         sequence: int,
         *,
-        news_count: int,
-        refused_count: int,
-        later: Sequence[TreePlace] = (),
-        dead: bytes = b"",
+        changed_count: int,
+        rejected_count: int,
+        newer: Sequence[TreePosition] = (),
+        stale_decisions: bytes = b"",
     ) -> int:
         """What a ``Give`` brought is durable. ``later``: where it brought entries later than the rows here.
         ``dead``: the verdicts on what was judged.
@@ -280,22 +282,24 @@ class ExchangeResponder:
         Returns how many entries that were news this session has brought so far. Raises ``CorruptRowError``;
         nothing is then answered.
         """
-        tied = tied_hashes(self._store, later)
-        self._outbox.send(sender, Given(session_id, sequence, refused_count, pack_hashes(tied), dead))
+        collisions = colliding_hashes(self._store, newer)
+        self._outbox.send(
+            sender, Given(session_id, sequence, rejected_count, pack_hashes(collisions), stale_decisions)
+        )
         session = self._sessions.get((sender, session_id))
         if session is None:
-            return news_count
-        session.brought_count += news_count
-        return session.brought_count
+            return changed_count
+        session.repaired_count += changed_count
+        return session.repaired_count
 
-    def handle_over(self, sender: Address, session_id: int) -> None:
+    def handle_closed(self, sender: Address, session_id: int) -> None:
         """The asking node has ended its session."""
         self._sessions.pop((sender, session_id), None)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         """``to`` may not hear the answers. Its sessions keep nobody waiting unless it continues them."""
-        for (opener, _), session in self._sessions.items():
-            if opener == to:
+        for (initiator, _), session in self._sessions.items():
+            if initiator == to:
                 session.active_ms = min(session.active_ms, now_ms - ACTIVE_MS)
 
     def is_behind(self, sender: Address, session_id: int) -> bool:
@@ -309,145 +313,153 @@ class ExchangeResponder:
 
     def forget_peer(self, sender: Address) -> None:
         """The peer has started anew: its sessions are gone."""
-        for name in [name for name in self._sessions if name[0] == sender]:
-            del self._sessions[name]
+        for session_key in [session_key for session_key in self._sessions if session_key[0] == sender]:
+            del self._sessions[session_key]
 
-    def end_all(self) -> None:
+    def close_all(self) -> None:
         """Whoever goes on with an earlier session is answered that it is over."""
         self._sessions.clear()
 
     def handle_timer(self, now_ms: int) -> None:
-        for name in [n for n, s in self._sessions.items() if s.idle_at_ms <= now_ms]:
-            del self._sessions[name]
-        for name in [n for n, until_ms in self._given_way.items() if until_ms <= now_ms]:
-            del self._given_way[name]
+        for session_key in [
+            session_key for session_key, s in self._sessions.items() if s.expires_at_ms <= now_ms
+        ]:
+            del self._sessions[session_key]
+        for session_key in [
+            session_key for session_key, until_ms in self._evicted.items() if until_ms <= now_ms
+        ]:
+            del self._evicted[session_key]
 
     def next_deadline_ms(self) -> int | None:
-        return min((session.idle_at_ms for session in self._sessions.values()), default=None)
+        return min((session.expires_at_ms for session in self._sessions.values()), default=None)
 
     def check_invariants(self) -> None:
         assert len(self._sessions) <= self._tuning.exchange_sessions_max
 
-    def _has_room(self, now_ms: int) -> bool:
+    def _ensure_capacity(self, now_ms: int) -> bool:
         """True if there is room for one more session. If need be, an idle or a finished one is ended for it.
 
         Its opening is not answered again, because the clock could then be later than what was compared.
         """
         if len(self._sessions) < self._tuning.exchange_sessions_max:
             return True
-        name, idle = min(self._sessions.items(), key=lambda item: (item[1].may_bring, item[1].active_ms))
+        session_key, idle = min(
+            self._sessions.items(), key=lambda item: (item[1].may_push, item[1].active_ms)
+        )
         if now_ms < idle.active_ms + ACTIVE_MS:
             return False
-        del self._sessions[name]
-        self._given_way[name] = now_ms + SESSION_IDLE_MS
+        del self._sessions[session_key]
+        self._evicted[session_key] = now_ms + SESSION_IDLE_MS
         return True
 
-    def _end_bringing_of(self, sender: Address) -> None:
+    def _supersede_sessions_of(self, sender: Address) -> None:
         """A peer opens one exchange at a time, so its earlier ones are over, even if it has not said so."""
-        for (opener, _), session in self._sessions.items():
-            if opener == sender:
-                session.may_bring = False
+        for (initiator, _), session in self._sessions.items():
+            if initiator == sender:
+                session.may_push = False
 
     # -- answers
 
-    def _parcel_for(self, request: Compare | Fetch, *, rows_max: int) -> _Parcel:
+    def _new_batch(self, request: Compare | Fetch, *, rows_max: int) -> _ResponseBatch:
         bytes_max = self._tuning.batch_bytes_max
-        return _Parcel(rows_max, min(request.bytes_max or bytes_max, bytes_max))
+        return _ResponseBatch(rows_max, min(request.bytes_max or bytes_max, bytes_max))
 
     def _compare(self, view: RangeView, request: Compare) -> Compared:
         if len(request.children) + len(request.rows) > COMPARED_RANGES_MAX:
             raise RemoteError(f"more than {COMPARED_RANGES_MAX} ranges to compare")
-        differing: list[Range] = []
+        differing: list[HashRange] = []
         for described in request.children:
-            r = checked_range(described.prefix, described.bits)
-            differing += [child for child, _ in view.differing_children(r, described.fingerprints)]
-        parcel = self._parcel_for(request, rows_max=self._tuning.batch_rows_max)
-        lacked: list[int] = []
-        earlier: list[int] = []
-        for beside in view.lay_beside(request.rows):
-            self._settle_rows(beside, parcel, lacked, earlier, differing)
-        children, rows, _ = view.describe(differing[:DESCRIBED_MAX])
+            hash_range = checked_range(described.prefix, described.bits)
+            differing += [child for child, _ in view.differing_children(hash_range, described.fingerprints)]
+        batch = self._new_batch(request, rows_max=self._tuning.batch_rows_max)
+        missing: list[int] = []
+        outdated: list[int] = []
+        for comparison in view.compare_listings(request.rows):
+            self._diff_rows(comparison, batch, missing, outdated, differing)
+        children, rows, _ = view.describe(differing[:DESCRIBED_RANGES_MAX])
         return Compared(
             request.session,
             request.sequence,
             children,
             rows,
-            tuple(parcel.entries),
-            tuple(parcel.offers),
-            pack_hashes(lacked + earlier),
-            pack_ranges(differing[DESCRIBED_MAX:]),
-            len(earlier),
+            tuple(batch.entries),
+            tuple(batch.offers),
+            pack_hashes(missing + outdated),
+            pack_ranges(differing[DESCRIBED_RANGES_MAX:]),
+            len(outdated),
         )
 
-    def _settle_rows(
+    def _diff_rows(
         self,
-        beside: Beside,
-        parcel: _Parcel,
-        lacked: list[int],
-        earlier: list[int],
-        differing: list[Range],
+        comparison: RangeComparison,
+        batch: _ResponseBatch,
+        missing: list[int],
+        outdated: list[int],
+        differing: list[HashRange],
     ) -> None:
         """Compare a listed range. The parcel gets what is later, different or additional here.
 
         ``lacked`` and ``earlier`` get the hashes at which this node lacks a row, or has an earlier one. If
         the entries do not fit into the answer, the range is described instead, and the other side settles it.
         """
-        if parcel.is_full or beside.row_count > self._tuning.rows_listed_max:
-            differing.append(beside.range)
+        if batch.is_full or comparison.row_count > self._tuning.rows_listed_max:
+            differing.append(comparison.range)
             return
-        theirs, mine = beside.theirs, beside.mine
-        superseded = {h for h, there in theirs.items() if is_later(there, mine.get(h, {}))}
-        items = self._load([row.key for row in beside.others if row.hash not in superseded])
-        if not parcel.add_all(items):
-            differing.append(beside.range)
+        remote, local = comparison.remote, comparison.local
+        superseded = {h for h, remote_rows in remote.items() if is_newer(remote_rows, local.get(h, {}))}
+        items = self._load([row.key for row in comparison.unmatched_rows if row.hash not in superseded])
+        if not batch.add_all(items):
+            differing.append(comparison.range)
             return
-        earlier += sorted(superseded)
-        lacked += sorted(h for h, there in theirs.items() if len(mine.get(h, {})) < len(there))
+        outdated += sorted(superseded)
+        missing += sorted(h for h, remote_rows in remote.items() if len(local.get(h, {})) < len(remote_rows))
 
     def _fetch(self, request: Fetch) -> Fetched:
-        parcel = self._parcel_for(request, rows_max=exchange_parts(self._tuning).rows_max)
+        batch = self._new_batch(request, rows_max=exchange_parts(self._tuning).rows_max)
         after: Key | None = Key(request.after) if request.after else None
-        ranges = unpack_pairs(request.ranges)
+        ranges = unpack_bounds(request.ranges)
         if len(ranges) > FETCH_WEIGHT_MAX:
             raise RemoteError(f"more than {FETCH_WEIGHT_MAX} ranges to fetch")
         for index, (first, last) in enumerate(ranges):
-            at = first
+            next_hash = first
             while True:
-                rows_max = parcel.rows_max + 1 - len(parcel.entries)  # one more shows a rest
-                rows_max = min(rows_max, parcel.bytes_max // SCANNED_ROW_BYTES + 2)
-                rows = self._store.scan_places(at, last, rows_max=rows_max, after=after)
-                added_count = self._fill(parcel, rows)
+                rows_max = batch.rows_max + 1 - len(batch.entries)  # one more shows a rest
+                rows_max = min(rows_max, batch.bytes_max // SCANNED_ROW_BYTES + 2)
+                rows = self._store.scan_positions(next_hash, last, rows_max=rows_max, after=after)
+                added_count = self._fill(batch, rows)
                 if added_count:
-                    at, after = rows[added_count - 1]
+                    next_hash, after = rows[added_count - 1]
                 if added_count < len(rows):
-                    return self._fetched(request, parcel, index, at, after)
+                    return self._build_fetched(request, batch, index, next_hash, after)
                 if len(rows) < rows_max:
                     break
             after = None
-            if parcel.is_full and index + 1 < len(ranges):
-                return self._fetched(request, parcel, index + 1, ranges[index + 1][0], None)
-        return self._fetched(request, parcel, len(ranges), 0, None)
+            if batch.is_full and index + 1 < len(ranges):
+                return self._build_fetched(request, batch, index + 1, ranges[index + 1][0], None)
+        return self._build_fetched(request, batch, len(ranges), 0, None)
 
-    def _fill(self, parcel: _Parcel, rows: Sequence[TreePlace]) -> int:
+    def _fill(self, batch: _ResponseBatch, rows: Sequence[TreePosition]) -> int:
         """Add the entries of ``rows`` until the parcel is full. Returns how many were added.
 
         They are read in groups, each twice as large as the one before. So if few fit, few are read in vain.
         """
-        added_count, together = 0, READ_FIRST
-        while added_count < len(rows) and not parcel.is_full:
-            end = added_count + min(together, parcel.rows_max - len(parcel.entries))
-            added_count += parcel.add_until_full(self._load([key for _, key in rows[added_count:end]]))
-            together *= 2
+        added_count, read_count = 0, INITIAL_READ_COUNT
+        while added_count < len(rows) and not batch.is_full:
+            end = added_count + min(read_count, batch.rows_max - len(batch.entries))
+            added_count += batch.add_until_full(self._load([key for _, key in rows[added_count:end]]))
+            read_count *= 2
         return added_count
 
-    def _fetched(self, request: Fetch, parcel: _Parcel, done: int, at: int, after: Key | None) -> Fetched:
+    def _build_fetched(
+        self, request: Fetch, batch: _ResponseBatch, done_count: int, next_hash: int, after: Key | None
+    ) -> Fetched:
         return Fetched(
             request.session,
             request.sequence,
-            tuple(parcel.entries),
-            tuple(parcel.offers),
-            done,
-            at,
+            tuple(batch.entries),
+            tuple(batch.offers),
+            done_count,
+            next_hash,
             b"" if after is None else after,
         )
 

@@ -16,13 +16,13 @@ class RootCheck:
     """One question to all, and the answers so far."""
 
     sequence: int
-    asked: tuple[Address, ...]
+    queried: tuple[Address, ...]
     deadline_ms: int
-    answers: dict[Address, RootAnswer] = field(default_factory=dict)
+    responses: dict[Address, RootAnswer] = field(default_factory=dict)
 
     @property
-    def is_answered(self) -> bool:
-        return len(self.answers) == len(self.asked)
+    def is_complete(self) -> bool:
+        return len(self.responses) == len(self.queried)
 
 
 class RootChecks:
@@ -41,17 +41,17 @@ class RootChecks:
             self._outbox.send(address, RootAsk(check.sequence))
         return check
 
-    def handle_answer(self, sender: Address, answer: RootAnswer) -> None:
-        check = self._checks.get(answer.sequence)
-        if check is not None and sender in check.asked:
-            check.answers[sender] = answer
+    def handle_response(self, sender: Address, response: RootAnswer) -> None:
+        check = self._checks.get(response.sequence)
+        if check is not None and sender in check.queried:
+            check.responses[sender] = response
 
-    def take_ended(self, now_ms: int) -> list[RootCheck]:
+    def take_finished(self, now_ms: int) -> list[RootCheck]:
         """Checks that are answered by all, or whose time is up."""
-        ended = [c for c in self._checks.values() if c.is_answered or c.deadline_ms <= now_ms]
-        for check in ended:
+        finished = [c for c in self._checks.values() if c.is_complete or c.deadline_ms <= now_ms]
+        for check in finished:
             del self._checks[check.sequence]
-        return ended
+        return finished
 
     def next_deadline_ms(self) -> int | None:
         return min((check.deadline_ms for check in self._checks.values()), default=None)

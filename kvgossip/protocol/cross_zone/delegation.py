@@ -37,9 +37,9 @@ class _Request:
     """None while the request waits for a frame from the zone."""
     is_synced: bool = False
     """True once the gateway has all that this node had at ``since_ms``."""
-    asked_ms: int | None = None
+    first_sent_ms: int | None = None
     """When the first ``GatewayAsk`` was sent."""
-    answered_ms: int = 0
+    last_response_ms: int = 0
     contact_ms: int | None = None
     """When the first frame from the zone arrived."""
 
@@ -97,23 +97,23 @@ class Delegation:
             return
         self._retry_ms = now_ms + POLL_MS
         for zone in list(self._requests):
-            self._end(zone, now_ms, is_synced=False)
+            self._finish(zone, now_ms, is_synced=False)
 
-    def handle_answer(self, sender: Address, answer: GatewayAnswer, now_ms: int) -> None:
-        request = self._requests.get(answer.zone)
-        if sender != self._gateway or request is None or request.asked_ms is None:
+    def handle_response(self, sender: Address, response: GatewayAnswer, now_ms: int) -> None:
+        request = self._requests.get(response.zone)
+        if sender != self._gateway or request is None or request.first_sent_ms is None:
             return
-        request.answered_ms = now_ms
-        if answer.outcome is GatewayOutcome.PENDING:
+        request.last_response_ms = now_ms
+        if response.outcome is GatewayOutcome.PENDING:
             return
-        if answer.outcome is GatewayOutcome.SYNCED:
-            self._end(answer.zone, now_ms, is_synced=True)
+        if response.outcome is GatewayOutcome.SYNCED:
+            self._finish(response.zone, now_ms, is_synced=True)
         elif request.contact_ms is None:
-            request.poll_ms = request.asked_ms = None
-        elif request.contact_ms <= max(request.asked_ms, now_ms - 2 * self._timeout_ms):
-            self._end(answer.zone, now_ms, is_synced=False)
+            request.poll_ms = request.first_sent_ms = None
+        elif request.contact_ms <= max(request.first_sent_ms, now_ms - 2 * self._timeout_ms):
+            self._finish(response.zone, now_ms, is_synced=False)
         else:
-            request.asked_ms = None  # the zone may have come back after the gateway's last attempt
+            request.first_sent_ms = None  # the zone may have come back after the gateway's last attempt
 
     def handle_timer(self, now_ms: int) -> None:
         for zone, request in list(self._requests.items()):
@@ -124,17 +124,17 @@ class Delegation:
             if not request.is_synced:
                 self._sync_with(self._gateway, now_ms)
                 continue
-            if request.asked_ms is None:
-                request.asked_ms = request.answered_ms = now_ms
-            if now_ms >= request.answered_ms + SILENT_TIMEOUTS * self._timeout_ms:
-                self._end(zone, now_ms, is_synced=False)
+            if request.first_sent_ms is None:
+                request.first_sent_ms = request.last_response_ms = now_ms
+            if now_ms >= request.last_response_ms + SILENT_TIMEOUTS * self._timeout_ms:
+                self._finish(zone, now_ms, is_synced=False)
             else:
-                waited_ms = min(now_ms - request.asked_ms, GATEWAY_WAIT_MS_MAX)
+                waited_ms = min(now_ms - request.first_sent_ms, GATEWAY_WAIT_MS_MAX)
                 self._outbox.send(self._gateway, GatewayAsk(zone, waited_ms))
 
     def next_deadline_ms(self) -> int | None:
         return min((r.poll_ms for r in self._requests.values() if r.poll_ms is not None), default=None)
 
-    def _end(self, zone: str, now_ms: int, *, is_synced: bool) -> None:
+    def _finish(self, zone: str, now_ms: int, *, is_synced: bool) -> None:
         del self._requests[zone]
         self._handle_outcome(zone, is_synced, now_ms)

@@ -14,28 +14,28 @@ from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 class Reachability:
     """Evidence from exchanges and received frames, which counts for ``memory_ms``."""
 
-    def __init__(self, memory_ms: int, rng: Random) -> None:
-        self._memory_ms = memory_ms
+    def __init__(self, retention_ms: int, rng: Random) -> None:
+        self._retention_ms = retention_ms
         self._rng = rng
         self._live: frozenset[Address] = frozenset()
         self._failed_ms: dict[Address, int] = {}
         self._heard_ms: dict[Address, int] = {}
 
     def set_map(self, zone_map: ZoneMap) -> None:
-        zones = (zone_map.near, *zone_map.far.values())
+        zones = (zone_map.same_zone, *zone_map.other_zones.values())
         self._live = live = frozenset(peer.address for members in zones for peer in members)
         self._failed_ms = {address: at_ms for address, at_ms in self._failed_ms.items() if address in live}
         self._heard_ms = {address: at_ms for address, at_ms in self._heard_ms.items() if address in live}
 
-    def note_heard(self, peer: Address, now_ms: int) -> None:
+    def record_heard(self, peer: Address, now_ms: int) -> None:
         if peer in self._live:
             self._heard_ms[peer] = now_ms
 
-    def note_failed(self, peer: Address, now_ms: int) -> None:
+    def record_failed(self, peer: Address, now_ms: int) -> None:
         if peer in self._live:
             self._failed_ms[peer] = now_ms
 
-    def note_reached(self, peer: Address) -> None:
+    def record_reached(self, peer: Address) -> None:
         self._failed_ms.pop(peer, None)
 
     def has_failed(self, peer: Address, now_ms: int) -> bool:
@@ -43,9 +43,11 @@ class Reachability:
 
     def choose(self, members: Sequence[ZoneMember], now_ms: int) -> Address | None:
         """A random one of ``members`` that has not failed, preferably one that has sent a frame."""
-        able = [m.address for m in members if m.is_bootstrapped and not self.has_failed(m.address, now_ms)]
-        heard = [address for address in able if self._is_recent(self._heard_ms.get(address), now_ms)]
-        return self._rng.choice(heard or able) if able else None
+        candidates = [
+            m.address for m in members if m.is_bootstrapped and not self.has_failed(m.address, now_ms)
+        ]
+        heard = [address for address in candidates if self._is_recent(self._heard_ms.get(address), now_ms)]
+        return self._rng.choice(heard or candidates) if candidates else None
 
     def _is_recent(self, at_ms: int | None, now_ms: int) -> bool:
-        return at_ms is not None and now_ms < at_ms + self._memory_ms
+        return at_ms is not None and now_ms < at_ms + self._retention_ms

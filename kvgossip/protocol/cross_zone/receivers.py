@@ -16,11 +16,11 @@ from kvgossip.model.ids import Address
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RumorPush
 
-ZONE_SEQUENCES = 1 << 61
+ZONE_SEQUENCE_BASE = 1 << 61
 """Pushes to other zones have sequence numbers from here on, so their answers differ from those to gossip."""
-PROBE = RumorPush(ZONE_SEQUENCES, (), ())
+PROBE = RumorPush(ZONE_SEQUENCE_BASE, (), ())
 """Every release answers it, unless the node cannot accept entries."""
-BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCES + 1, (), ())
+BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, (), ())
 """Precedes a large push, so that the receiver does not fetch the same entries while it is in transit."""
 PROBED_MAX = 4
 PROBE_ROUNDS = 2
@@ -28,7 +28,7 @@ PROBE_ROUNDS = 2
 AVOID_MS = 30_000
 
 
-class Verdict(Enum):
+class ProbeResult(Enum):
     """The result of probing."""
 
     RECOVERED = "recovered"
@@ -38,15 +38,15 @@ class Verdict(Enum):
 
 
 @dataclass(slots=True)
-class _Probing:
+class _ProbeState:
     failed: Address
     deadline_ms: int
     round_count: int = 0
     probed: list[Address] = field(default_factory=list)
-    answered: list[Address] = field(default_factory=list)
+    responders: list[Address] = field(default_factory=list)
 
 
-class Receivers:
+class ZoneReceivers:
     """The live members of one other zone, as candidates for receiving this node's writes."""
 
     def __init__(self, tuning: Tuning, outbox: Outbox) -> None:
@@ -55,7 +55,7 @@ class Receivers:
         self.members: Sequence[Address] = ()
         """By rank; never empty once it is set."""
         self._avoided_until_ms: dict[Address, int] = {}
-        self._probing: _Probing | None = None
+        self._probing: _ProbeState | None = None
         self.is_unreachable = False
 
     @property
@@ -76,12 +76,12 @@ class Receivers:
     def handle_failed(self, address: Address, now_ms: int) -> None:
         """``address`` has not acknowledged a push. The first probes go out with the next ``take_verdict``."""
         if self._probing is None and not self.is_unreachable:
-            self._probing = _Probing(address, now_ms + self._tuning.rumor_interval_ms)
+            self._probing = _ProbeState(address, now_ms + self._tuning.rumor_interval_ms)
 
-    def handle_probe_answer(self, sender: Address, now_ms: int) -> None:
+    def handle_probe_response(self, sender: Address, now_ms: int) -> None:
         probing = self._probing
-        if probing is not None and sender in probing.probed and sender not in probing.answered:
-            probing.answered.append(sender)
+        if probing is not None and sender in probing.probed and sender not in probing.responders:
+            probing.responders.append(sender)
             wait_ms = 0 if sender == probing.failed else self._tuning.rumor_interval_ms
             probing.deadline_ms = min(probing.deadline_ms, now_ms + wait_ms)
 
@@ -89,33 +89,33 @@ class Receivers:
         """A relay has taken over, so no verdict is needed."""
         self._probing = None
 
-    def handle_heard(self) -> bool:
+    def handle_peer_activity(self) -> bool:
         """A frame has arrived from the zone. True if it was unreachable."""
         was_unreachable, self.is_unreachable = self.is_unreachable, False
         return was_unreachable
 
-    def take_verdict(self, now_ms: int) -> Verdict | None:
+    def poll_probes(self, now_ms: int) -> ProbeResult | None:
         """Send the probes that are due. Returns the result when probing ends."""
         probing = self._probing
         if probing is None or now_ms < probing.deadline_ms:
             return None
-        if not probing.answered and probing.round_count < PROBE_ROUNDS:
+        if not probing.responders and probing.round_count < PROBE_ROUNDS:
             self._probe(probing, now_ms)
             return None
         self._probing = None
-        if not probing.answered:
+        if not probing.responders:
             self.is_unreachable = True
-            return Verdict.UNREACHABLE
-        if probing.failed in probing.answered:
-            return Verdict.RECOVERED
+            return ProbeResult.UNREACHABLE
+        if probing.failed in probing.responders:
+            return ProbeResult.RECOVERED
         for address in self.members:
-            if address in probing.answered:
+            if address in probing.responders:
                 self._avoided_until_ms.pop(address, None)
                 break
             self._avoided_until_ms[address] = now_ms + AVOID_MS
-        return Verdict.REPLACED
+        return ProbeResult.REPLACED
 
-    def _probe(self, probing: _Probing, now_ms: int) -> None:
+    def _probe(self, probing: _ProbeState, now_ms: int) -> None:
         """Each round probes the failed node, and other nodes than the last round if there are enough."""
         others = [address for address in self._by_preference(now_ms) if address != probing.failed]
         others.sort(key=lambda address: address in probing.probed)

@@ -40,7 +40,7 @@ class _Backlog:
     until_ms: int
 
 
-class Reservations:
+class ZoneReservations:
     """The reservations and the incoming backlogs, by zone."""
 
     def __init__(self, tuning: Tuning) -> None:
@@ -50,7 +50,9 @@ class Reservations:
 
     def set_map(self, zone_map: ZoneMap) -> None:
         """Forget the transfers of members that are no longer live."""
-        self._backlogs = {zone: backlog for zone, backlog in self._backlogs.items() if zone in zone_map.far}
+        self._backlogs = {
+            zone: backlog for zone, backlog in self._backlogs.items() if zone in zone_map.other_zones
+        }
         self._reservations = {
             zone: reservation
             for zone, reservation in self._reservations.items()
@@ -73,17 +75,17 @@ class Reservations:
         until_ms = now_ms + OPENED_TIMEOUTS * self._timeout_ms
         if not self.is_reserved(peer.zone, now_ms):
             self._reservations[peer.zone] = _Reservation(peer.address, until_ms)
-        elif (reservation := self._held_by(peer)) is not None:
+        elif (reservation := self._reservation_of(peer)) is not None:
             reservation.is_running, reservation.until_ms = True, max(reservation.until_ms, until_ms)
 
-    def note_progress(self, peer: ZoneMember, now_ms: int, *, has_transferred: bool) -> None:
-        reservation = self._held_by(peer)
+    def record_progress(self, peer: ZoneMember, now_ms: int, *, has_transferred: bool) -> None:
+        reservation = self._reservation_of(peer)
         if reservation is not None and reservation.is_running:
             reservation.until_ms = now_ms + IDLE_TIMEOUTS * self._timeout_ms
             reservation.has_transferred |= has_transferred
 
-    def note_ended(self, peer: ZoneMember, now_ms: int) -> None:
-        reservation = self._held_by(peer)
+    def record_ended(self, peer: ZoneMember, now_ms: int) -> None:
+        reservation = self._reservation_of(peer)
         if reservation is None or not reservation.is_running:
             return
         if reservation.has_transferred:
@@ -100,12 +102,12 @@ class Reservations:
             writer.address, since_ms, now_ms + IDLE_TIMEOUTS * self._timeout_ms
         )
 
-    def note_pushed(self, writer: ZoneMember, now_ms: int) -> None:
+    def record_push(self, writer: ZoneMember, now_ms: int) -> None:
         """A push has arrived. If the backlog goes on, the next announcement follows shortly."""
         backlog = self._backlogs.get(writer.zone)
         if backlog is not None and backlog.writer == writer.address:
             backlog.until_ms = min(backlog.until_ms, now_ms + self._timeout_ms)
 
-    def _held_by(self, peer: ZoneMember) -> _Reservation | None:
+    def _reservation_of(self, peer: ZoneMember) -> _Reservation | None:
         reservation = self._reservations.get(peer.zone)
         return reservation if reservation is not None and reservation.peer == peer.address else None

@@ -16,13 +16,13 @@ from kvgossip.model.ids import Address
 SILENT_INTERVALS = 2
 SILENT_ROUND_TRIPS = 3
 """The search starts after this many round trips plus ``SILENT_INTERVALS`` times ``rumor_interval_ms``."""
-ASKED_MAX = 3
+CANDIDATES_PER_ATTEMPT = 3
 """How many zones are asked per attempt. Attempts are ``rumor_timeout_ms`` apart."""
 DIRECT_PROBE_MS = 10_000
 """How often the direct link is probed while a relay is in use."""
 
 
-class Route:
+class ZoneRoute:
     """The route from this node to one other zone."""
 
     def __init__(self, tuning: Tuning) -> None:
@@ -39,22 +39,22 @@ class Route:
     def is_searching(self) -> bool:
         return self._attempt_count > 0
 
-    def expect_answer(self, now_ms: int, *, transit_ms: int = 0) -> None:
+    def expect_response(self, now_ms: int, *, transit_ms: int = 0) -> None:
         """Start the silence timer, unless it is running. ``transit_ms`` allows for a large push."""
         if self.deadline_ms is None:
             self.deadline_ms = now_ms + SILENT_INTERVALS * self._tuning.rumor_interval_ms
             if self.heard_ms is not None:
                 self.deadline_ms += SILENT_ROUND_TRIPS * self._round_trip_ms + transit_ms
 
-    def note_round_trip(self, round_trip_ms: int) -> None:
+    def record_round_trip(self, round_trip_ms: int) -> None:
         self._round_trip_ms = (self._round_trip_ms + round_trip_ms) // 2
 
     def search(self, candidates: Sequence[Address], now_ms: int) -> list[Address]:
         """Start an attempt, and return the candidates to ask. Successive attempts rotate through them."""
-        first = self._attempt_count * ASKED_MAX % max(len(candidates), 1)
+        first = self._attempt_count * CANDIDATES_PER_ATTEMPT % max(len(candidates), 1)
         self._attempt_count += 1
         self.deadline_ms = now_ms + self._tuning.rumor_timeout_ms
-        return [*candidates[first:], *candidates[:first]][:ASKED_MAX]
+        return [*candidates[first:], *candidates[:first]][:CANDIDATES_PER_ATTEMPT]
 
     def use_relay(self, relay: str, now_ms: int) -> None:
         self.relay, self.deadline_ms, self._attempt_count = relay, now_ms + DIRECT_PROBE_MS, 0

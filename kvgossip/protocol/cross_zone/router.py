@@ -18,32 +18,32 @@ from random import Random
 
 from kvgossip.config import RumorTargets, Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.anti_entropy.initiator import Phase
+from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
 from kvgossip.protocol.cross_zone.delegation import POLL_MS, Delegation
 from kvgossip.protocol.cross_zone.reachability import Reachability
 from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, PROBED_MAX
-from kvgossip.protocol.cross_zone.reservations import Reservations
+from kvgossip.protocol.cross_zone.reservations import ZoneReservations
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire import messages as m
+from kvgossip.wire import messages
 
 REJOIN_TIMEOUTS = 3
 """How long a node that has been away waits for an exchange in its own zone before it turns to others, in
 multiples of ``exchange_timeout_ms``."""
 UNKNOWN_ZONE_TIMEOUTS = 2
 """How long a gateway waits to learn of a zone that it is asked to sync with."""
-MEMORY_TIMEOUTS = 10
+RETENTION_TIMEOUTS = 10
 """A failure is remembered for one periodic round, but at least for this long. Otherwise the first unreachable
 peer would be eligible again by the time the second one has failed, and the third would never be tried."""
-ASK_JITTER_MS = 50
+REQUEST_JITTER_MS = 50
 """How much the delays of two ``GatewayAsk`` messages may differ."""
-RELAYS_MAX = 4
+CASCADES_MAX = 4
 """How many exchanges may each trigger others after a membership change. Otherwise one per periodic round may.
 Under load every exchange finds something, so without a limit they would trigger each other forever."""
-RELAY_FANOUT = 2
+CASCADE_FANOUT = 2
 ZONES_AT_ONCE_MAX = 8
 
-WantAt = Callable[[Address, int], None]
+ScheduleExchange = Callable[[Address, int], None]
 """Schedules an exchange with a peer for a certain time, without starting it."""
 
 
@@ -51,19 +51,24 @@ class ZoneRouter:
     """Decides which exchanges with other zones this node opens and accepts."""
 
     def __init__(
-        self, tuning: Tuning, rng: Random, outbox: Outbox, read_me: Callable[[], ZoneMember], want_at: WantAt
+        self,
+        tuning: Tuning,
+        rng: Random,
+        outbox: Outbox,
+        read_local_member: Callable[[], ZoneMember],
+        schedule_exchange: ScheduleExchange,
     ) -> None:
         self._tuning = tuning
         self._timeout_ms = tuning.exchange_timeout_ms
         self._rng = rng
         self._outbox = outbox
-        self._read_me = read_me
-        self._want_at = want_at
+        self._read_local_member = read_local_member
+        self._schedule_exchange = schedule_exchange
         self._map = ZoneMap()
-        self._reservations = Reservations(tuning)
-        memory_ms = max(tuning.exchange_interval_ms, MEMORY_TIMEOUTS * self._timeout_ms)
-        self._reachability = Reachability(memory_ms, rng)
-        self._delegation = Delegation(tuning, outbox, want_at, self._handle_outcome)
+        self._reservations = ZoneReservations(tuning)
+        retention_ms = max(tuning.exchange_interval_ms, RETENTION_TIMEOUTS * self._timeout_ms)
+        self._reachability = Reachability(retention_ms, rng)
+        self._delegation = Delegation(tuning, outbox, schedule_exchange, self._handle_outcome)
         self._bypassed: set[str] = set()
         """The zones for which this node bypasses its gateway, until it has synced or tried every node."""
         self._accepts_until_ms: dict[str, int] = {}
@@ -72,66 +77,73 @@ class ZoneRouter:
         """When the last complete exchange with each zone's gateway began."""
         self._failed_ms: dict[str, int] = {}
         """When the last message of a failed exchange was sent to each zone."""
-        self._sources: set[Address] = set()
+        self._bootstrap_sources: set[Address] = set()
         """The peers whose data this node has copied while bootstrapping."""
         self._leaving: set[Address] = set()
         self._swapped: set[Address] = set()
         """The peers whose accepted exchange this node opens in their place, in order to pace it."""
         self._opened_ms = 0
         self._rejoin_until_ms = 0
-        self._relays_left = 0
-        self._relayed: tuple[Address, int] | None = None
+        self._cascades_left = 0
+        self._last_cascade: tuple[Address, int] | None = None
         """The peer and session of the last exchange that was allowed to trigger others."""
         self._round_count = 0
 
     # -- membership
 
     def set_map(self, zone_map: ZoneMap, now_ms: int) -> None:
-        before, self._map = self._map, zone_map
-        if not (zone_map.has_other_zones or before.has_other_zones):
+        previous, self._map = self._map, zone_map
+        if not (zone_map.has_other_zones or previous.has_other_zones):
             return
         self._reservations.set_map(zone_map)
         self._reachability.set_map(zone_map)
-        self._delegation.keep_only(zone_map.far)
+        self._delegation.keep_only(zone_map.other_zones)
         for times in (self._accepts_until_ms, self._synced_ms, self._failed_ms):
-            for zone in [zone for zone in times if zone not in zone_map.far]:
+            for zone in [zone for zone in times if zone not in zone_map.other_zones]:
                 del times[zone]
-        self._bypassed.intersection_update(zone_map.far)
-        self._sources &= {peer.address for peers in (zone_map.near, *zone_map.far.values()) for peer in peers}
-        self._leaving &= {peer.address for peers in zone_map.far.values() for peer in peers}
-        self._swapped &= {peer.address for peers in zone_map.far.values() for peer in peers}
-        self._relays_left = RELAYS_MAX
-        if zone_map.near and not before.near:
+        self._bypassed.intersection_update(zone_map.other_zones)
+        self._bootstrap_sources &= {
+            peer.address for peers in (zone_map.same_zone, *zone_map.other_zones.values()) for peer in peers
+        }
+        self._leaving &= {peer.address for peers in zone_map.other_zones.values() for peer in peers}
+        self._swapped &= {peer.address for peers in zone_map.other_zones.values() for peer in peers}
+        self._cascades_left = CASCADES_MAX
+        if zone_map.same_zone and not previous.same_zone:
             self._rejoin_until_ms = now_ms + REJOIN_TIMEOUTS * self._timeout_ms
-        elif zone_map.far and not before.far and zone_map.has_neighbors and not zone_map.near:
+        elif (
+            zone_map.other_zones
+            and not previous.other_zones
+            and zone_map.has_neighbors
+            and not zone_map.same_zone
+        ):
             self._rejoin_until_ms = now_ms + self._timeout_ms
         if self._find_delegate(now_ms) is None:
-            self._cover_for_lost_members(before, now_ms)
+            self._resync_after_member_loss(previous, now_ms)
 
     def handle_leaving(self, peer: Address) -> None:
         """``peer`` has only seconds to hand over its writes, so its exchanges do not wait."""
-        if self._map.find_far(peer) is not None:
+        if self._map.find_in_other_zone(peer) is not None:
             self._leaving.add(peer)
 
     def handle_swap(self, peer: Address) -> None:
         """This node has accepted an exchange with ``peer``, but will open it itself."""
-        if self._map.find_far(peer) is not None:
+        if self._map.find_in_other_zone(peer) is not None:
             self._swapped.add(peer)
 
     # -- decisions
 
     def may_open(self, address: Address, now_ms: int) -> bool:
         """True if an exchange with ``address`` may start now. Otherwise this arranges a replacement."""
-        peer = self._map.find_far(address)
+        peer = self._map.find_in_other_zone(address)
         if peer is None:
             return True
         if address in self._swapped:
             self._swapped.remove(address)
             self._opened_ms = now_ms
             return True
-        me = self._read_me()
-        if not me.is_bootstrapped:
-            return self._may_copy_from(address, now_ms)
+        local_member = self._read_local_member()
+        if not local_member.is_bootstrapped:
+            return self._may_bootstrap_from(address, now_ms)
         gateway = self._map.gateway_of(peer.zone)
         if gateway is None or not gateway.is_bootstrapped:
             return False  # an exchange follows when the zone is back, and new nodes choose their own source
@@ -140,10 +152,10 @@ class ZoneRouter:
                 self._delegate(peer.zone, now_ms)
                 return False
         elif peer != gateway and not self._reachability.has_failed(gateway.address, now_ms):
-            self._want_at(gateway.address, now_ms)
+            self._schedule_exchange(gateway.address, now_ms)
             return False
         if now_ms < self._rejoin_until_ms or self._reservations.is_blocked(peer, now_ms):
-            self._want_at(address, now_ms + POLL_MS)
+            self._schedule_exchange(address, now_ms + POLL_MS)
             return False
         self._opened_ms = now_ms
         return True
@@ -157,7 +169,7 @@ class ZoneRouter:
             return True
         if self._reservations.is_blocked(peer, now_ms):
             return False
-        if not (peer.knows_gateways and self._read_me().is_healthy):
+        if not (peer.supports_gateways and self._read_local_member().is_healthy):
             return True  # a node whose disk has failed can answer, but cannot sync with its gateway
         if self._find_delegate(now_ms) is not None and now_ms >= self._accepts_until_ms.get(peer.zone, 0):
             self._delegate(peer.zone, now_ms)
@@ -167,59 +179,61 @@ class ZoneRouter:
 
     def may_continue(self, address: Address, now_ms: int) -> bool:
         """False if another transfer has begun while this node was waiting for ``address`` to respond."""
-        peer = self._map.find_far(address)
+        peer = self._map.find_in_other_zone(address)
         return (
-            peer is None or not self._reservations.is_blocked(peer, now_ms) or not self._read_me().is_healthy
+            peer is None
+            or not self._reservations.is_blocked(peer, now_ms)
+            or not self._read_local_member().is_healthy
         )
 
     # -- events
 
     def handle_periodic_round(self, now_ms: int) -> None:
         """In addition to its random peer, a gateway syncs with the other zones in turn."""
-        self._relays_left = max(self._relays_left, 1)
-        if self._map.near and self._map.far and self._find_delegate(now_ms) is None:
-            zones = list(self._map.far)
+        self._cascades_left = max(self._cascades_left, 1)
+        if self._map.same_zone and self._map.other_zones and self._find_delegate(now_ms) is None:
+            zones = list(self._map.other_zones)
             self._round_count += 1
-            self._want_zones([zones[self._round_count % len(zones)]], now_ms)
+            self._schedule_zones([zones[self._round_count % len(zones)]], now_ms)
 
     def handle_difference(self, address: Address, now_ms: int) -> None:
         """An exchange with ``address`` has started, and the roots differ."""
-        peer = self._map.find_far(address)
+        peer = self._map.find_in_other_zone(address)
         if peer is not None:
             self._reservations.reserve(peer, now_ms)
 
-    def observe(self, sender: Address, message: m.Message, now_ms: int) -> None:
+    def observe(self, sender: Address, message: messages.Message, now_ms: int) -> None:
         """Learn from a received message what is being transferred."""
         if not self._map.has_other_zones:
             return
-        self._reachability.note_heard(sender, now_ms)
-        peer = self._map.find_far(sender)
+        self._reachability.record_heard(sender, now_ms)
+        peer = self._map.find_in_other_zone(sender)
         if peer is None:
             return
         self._delegation.handle_contact(peer.zone, now_ms)
         match message:
-            case m.RumorPush(BACKLOG_NOTICE.sequence) if peer.is_live:
+            case messages.RumorPush(BACKLOG_NOTICE.sequence) if peer.is_live:
                 self._reservations.expect_backlog(peer, now_ms)
-            case m.RumorPush() if message.entries:
-                self._reservations.note_pushed(peer, now_ms)
-            case m.Compare() | m.ChunkAsk() | m.Chunk():
-                self._reservations.note_progress(peer, now_ms, has_transferred=False)
-            case m.Compared():
+            case messages.RumorPush() if message.entries:
+                self._reservations.record_push(peer, now_ms)
+            case messages.Compare() | messages.ChunkAsk() | messages.Chunk():
+                self._reservations.record_progress(peer, now_ms, has_transferred=False)
+            case messages.Compared():
                 has_transferred = bool(message.entries or message.offers)
-                self._reservations.note_progress(peer, now_ms, has_transferred=has_transferred)
-            case m.Fetch() | m.Fetched() | m.Give() | m.Given():
-                self._reservations.note_progress(peer, now_ms, has_transferred=True)
-            case m.ClockShare() | m.ExchangeOver(is_busy=False):
-                self._reservations.note_ended(peer, now_ms)
+                self._reservations.record_progress(peer, now_ms, has_transferred=has_transferred)
+            case messages.Fetch() | messages.Fetched() | messages.Give() | messages.Given():
+                self._reservations.record_progress(peer, now_ms, has_transferred=True)
+            case messages.ClockShare() | messages.ExchangeOver(is_busy=False):
+                self._reservations.record_ended(peer, now_ms)
 
-    def handle_equal(self, address: Address, at_ms: int) -> None:
+    def handle_synced(self, address: Address, at_ms: int) -> None:
         """An exchange with ``address`` that either side began at ``at_ms`` has left no differences."""
         peer = self._map.find(address) if self._map.has_other_zones else None
         if peer is None:
             return
-        self._reachability.note_reached(address)
-        if peer.is_bootstrapped and not self._read_me().is_bootstrapped:
-            self._sources.add(address)
+        self._reachability.record_reached(address)
+        if peer.is_bootstrapped and not self._read_local_member().is_bootstrapped:
+            self._bootstrap_sources.add(address)
         if peer.zone == self._map.zone:
             self._rejoin_until_ms = 0
             self._delegation.handle_synced(address, at_ms)
@@ -228,24 +242,24 @@ class ZoneRouter:
         if peer == self._map.gateway_of(peer.zone):
             self._synced_ms[peer.zone] = max(at_ms, self._synced_ms.get(peer.zone, at_ms))
 
-    def handle_ended(self, address: Address, phase: Phase, now_ms: int) -> None:
+    def handle_ended(self, address: Address, phase: ExchangePhase, now_ms: int) -> None:
         """An exchange that this node opened has ended."""
         peer = self._map.find(address) if self._map.has_other_zones else None
         if peer is None:
             return
-        if phase is Phase.PUT_OFF:
-            self._reachability.note_reached(address)
+        if phase is ExchangePhase.POSTPONED:
+            self._reachability.record_reached(address)
             return
-        self._reservations.note_ended(peer, now_ms)
-        if phase is Phase.COMPLETE:
+        self._reservations.record_ended(peer, now_ms)
+        if phase is ExchangePhase.COMPLETE:
             return
-        self._reachability.note_failed(address, now_ms)
+        self._reachability.record_failed(address, now_ms)
         self._delegation.handle_failed(address, now_ms)
-        if peer.zone in self._map.far:
+        if peer.zone in self._map.other_zones:
             self._failed_ms[peer.zone] = max(self._opened_ms, now_ms - self._timeout_ms)
             self._try_another(peer.zone, now_ms)
         elif address == self._find_delegate(now_ms) or (
-            self._map.near and self._reachability.choose(self._map.near, now_ms) is None
+            self._map.same_zone and self._reachability.choose(self._map.same_zone, now_ms) is None
         ):
             self._bypass_any(now_ms)
 
@@ -253,27 +267,31 @@ class ZoneRouter:
         """An exchange has brought new entries. ``is_bulk``: too many to be gossiped onward."""
         if not self._map.has_other_zones:
             return
-        source = self._map.find_far(sender)
-        near = [peer.address for peer in self._map.near if peer.address != sender]
+        source = self._map.find_in_other_zone(sender)
+        neighbors = [peer.address for peer in self._map.same_zone if peer.address != sender]
         if source is not None and (is_bulk or self._tuning.rumor_targets is RumorTargets.MAIL):
-            for address in near:
-                self._want_at(address, now_ms)
-        if self._relayed != (sender, session):
-            if not self._relays_left:
+            for address in neighbors:
+                self._schedule_exchange(address, now_ms)
+        if self._last_cascade != (sender, session):
+            if not self._cascades_left:
                 return
-            self._relays_left -= 1
-            self._relayed = sender, session
+            self._cascades_left -= 1
+            self._last_cascade = sender, session
         if self._find_delegate(now_ms) is None:
-            self._want_zones([z for z in self._map.far if source is None or z != source.zone], now_ms)
-        elif is_bulk and near:  # in a large zone, this is faster than waiting for the gateway
-            for address in Random(session).sample(near, min(RELAY_FANOUT, len(near))):
-                self._want_at(address, now_ms)
+            self._schedule_zones(
+                [z for z in self._map.other_zones if source is None or z != source.zone], now_ms
+            )
+        elif is_bulk and neighbors:  # in a large zone, this is faster than waiting for the gateway
+            for address in Random(session).sample(neighbors, min(CASCADE_FANOUT, len(neighbors))):
+                self._schedule_exchange(address, now_ms)
 
-    def receive(self, sender: Address, message: m.GatewayAsk | m.GatewayAnswer, now_ms: int) -> None:
-        if isinstance(message, m.GatewayAsk):
-            self._outbox.send(sender, m.GatewayAnswer(message.zone, self._serve(message, now_ms)))
+    def receive(
+        self, sender: Address, message: messages.GatewayAsk | messages.GatewayAnswer, now_ms: int
+    ) -> None:
+        if isinstance(message, messages.GatewayAsk):
+            self._outbox.send(sender, messages.GatewayAnswer(message.zone, self._serve(message, now_ms)))
         else:
-            self._delegation.handle_answer(sender, message, now_ms)
+            self._delegation.handle_response(sender, message, now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         self._delegation.handle_timer(now_ms)
@@ -283,35 +301,37 @@ class ZoneRouter:
 
     # -- as the gateway
 
-    def _serve(self, ask: m.GatewayAsk, now_ms: int) -> m.GatewayOutcome:
-        gateway = self._map.gateway_of(ask.zone)
-        asked_ms = now_ms - ask.waited_ms - ASK_JITTER_MS
+    def _serve(self, request: messages.GatewayAsk, now_ms: int) -> messages.GatewayOutcome:
+        gateway = self._map.gateway_of(request.zone)
+        requested_ms = now_ms - request.waited_ms - REQUEST_JITTER_MS
         if gateway is None or self._find_delegate(now_ms) is not None:  # the membership tables differ
-            is_early = ask.waited_ms < UNKNOWN_ZONE_TIMEOUTS * self._timeout_ms
-            return m.GatewayOutcome.PENDING if is_early else m.GatewayOutcome.FAILED
+            is_early = request.waited_ms < UNKNOWN_ZONE_TIMEOUTS * self._timeout_ms
+            return messages.GatewayOutcome.PENDING if is_early else messages.GatewayOutcome.FAILED
         if not gateway.is_bootstrapped:
-            is_serving = self._reservations.is_reserved(ask.zone, now_ms)
-            return m.GatewayOutcome.PENDING if is_serving else m.GatewayOutcome.SYNCED
-        if self._synced_ms.get(ask.zone, asked_ms - 1) >= asked_ms:
-            return m.GatewayOutcome.SYNCED
-        if self._failed_ms.get(ask.zone, asked_ms - 1) >= asked_ms:
-            return m.GatewayOutcome.FAILED
-        self._want_at(gateway.address, now_ms)
-        return m.GatewayOutcome.PENDING
+            is_serving = self._reservations.is_reserved(request.zone, now_ms)
+            return messages.GatewayOutcome.PENDING if is_serving else messages.GatewayOutcome.SYNCED
+        if self._synced_ms.get(request.zone, requested_ms - 1) >= requested_ms:
+            return messages.GatewayOutcome.SYNCED
+        if self._failed_ms.get(request.zone, requested_ms - 1) >= requested_ms:
+            return messages.GatewayOutcome.FAILED
+        self._schedule_exchange(gateway.address, now_ms)
+        return messages.GatewayOutcome.PENDING
 
-    def _cover_for_lost_members(self, before: ZoneMap, now_ms: int) -> None:
+    def _resync_after_member_loss(self, previous: ZoneMap, now_ms: int) -> None:
         """A writer may have died before its writes crossed, or a gateway before it passed them on."""
-        if not set(before.near) <= set(self._map.near):
-            self._want_zones(list(self._map.far), now_ms)
+        if not set(previous.same_zone) <= set(self._map.same_zone):
+            self._schedule_zones(list(self._map.other_zones), now_ms)
             return
-        zones = [zone for zone in before.far if self._map.gateway_of(zone) != before.gateway_of(zone)]
-        self._want_zones([zone for zone in zones if zone in self._map.far], now_ms)
+        zones = [
+            zone for zone in previous.other_zones if self._map.gateway_of(zone) != previous.gateway_of(zone)
+        ]
+        self._schedule_zones([zone for zone in zones if zone in self._map.other_zones], now_ms)
 
-    def _want_zones(self, zones: list[str], now_ms: int) -> None:
+    def _schedule_zones(self, zones: list[str], now_ms: int) -> None:
         if len(zones) > ZONES_AT_ONCE_MAX:
             zones = self._rng.sample(zones, ZONES_AT_ONCE_MAX)
         for zone in zones:
-            self._want_at(self._map.far[zone][0].address, now_ms)
+            self._schedule_exchange(self._map.other_zones[zone][0].address, now_ms)
 
     # -- as another node
 
@@ -320,53 +340,53 @@ class ZoneRouter:
 
         If no node of a zone is healthy, its gateway may be unable to store or request anything.
         """
-        gateway = self._map.own_gateway(self._read_me())
-        delegate = gateway.address if gateway and gateway.knows_gateways and gateway.is_healthy else None
-        void = self._delegation.set_gateway(delegate)
-        self._want_zones([zone for zone in void if zone in self._map.far], now_ms)
+        gateway = self._map.own_gateway(self._read_local_member())
+        delegate = gateway.address if gateway and gateway.supports_gateways and gateway.is_healthy else None
+        canceled = self._delegation.set_gateway(delegate)
+        self._schedule_zones([zone for zone in canceled if zone in self._map.other_zones], now_ms)
         return delegate
 
     def _delegate(self, zone: str, now_ms: int) -> None:
         """Turn to the gateway, and meanwhile find out whether this node could reach ``zone`` itself."""
-        members = self._map.far.get(zone, [])
+        members = self._map.other_zones.get(zone, [])
         if self._delegation.request(zone, now_ms):
             for member in self._rng.sample(members, min(PROBED_MAX, len(members))):
                 self._outbox.send(member.address, PROBE)
 
     def _handle_outcome(self, zone: str, is_synced: bool, now_ms: int) -> None:
         self._accepts_until_ms[zone] = now_ms + self._tuning.exchange_interval_ms
-        gateway = self._map.own_gateway(self._read_me())
+        gateway = self._map.own_gateway(self._read_local_member())
         if not is_synced:
             self._bypassed.add(zone)
             self._try_another(zone, now_ms)
         elif gateway is not None:
-            self._want_at(gateway.address, now_ms)
+            self._schedule_exchange(gateway.address, now_ms)
 
     def _bypass_any(self, now_ms: int) -> None:
         """This node cannot reach its gateway, or no neighbor at all, so it syncs with another zone."""
-        members = [member for zone in self._map.far.values() for member in zone]
+        members = [member for zone in self._map.other_zones.values() for member in zone]
         address = self._reachability.choose(members, now_ms)
         peer = None if address is None else self._map.find(address)
         if peer is not None and not self._bypassed:
             self._bypassed.add(peer.zone)
-            self._want_at(peer.address, now_ms)
+            self._schedule_exchange(peer.address, now_ms)
 
     def _try_another(self, zone: str, now_ms: int) -> None:
-        address = self._reachability.choose(self._map.far.get(zone, ()), now_ms)
+        address = self._reachability.choose(self._map.other_zones.get(zone, ()), now_ms)
         if address is None:
             self._bypassed.discard(zone)
         else:
-            self._want_at(address, now_ms)
+            self._schedule_exchange(address, now_ms)
 
-    def _may_copy_from(self, address: Address, now_ms: int) -> bool:
+    def _may_bootstrap_from(self, address: Address, now_ms: int) -> bool:
         def is_untried(source: Address) -> bool:
-            return source not in self._sources and not self._reachability.has_failed(source, now_ms)
+            return source not in self._bootstrap_sources and not self._reachability.has_failed(source, now_ms)
 
         source = choose_source(self._map, is_untried)
         if source is None or source == address:
             return True
-        self._want_at(source, now_ms)
-        self._want_at(address, now_ms + self._timeout_ms)
+        self._schedule_exchange(source, now_ms)
+        self._schedule_exchange(address, now_ms + self._timeout_ms)
         return False
 
 
@@ -379,6 +399,6 @@ class ZoneRouter:
 
 def choose_source(zone_map: ZoneMap, is_untried: Callable[[Address], bool]) -> Address | None:
     """The best source that has not been tried yet; None if any peer is as good as another."""
-    gateways = [members[0] for members in zone_map.far.values()]
-    sources = (peer.address for peer in (*zone_map.near, *gateways) if peer.is_bootstrapped)
+    gateways = [members[0] for members in zone_map.other_zones.values()]
+    sources = (peer.address for peer in (*zone_map.same_zone, *gateways) if peer.is_bootstrapped)
     return next(filter(is_untried, sources), None)

@@ -23,19 +23,19 @@ from itertools import count
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.superseded_dots import SupersededDots
-from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, Receivers, Verdict
-from kvgossip.protocol.cross_zone.route import Route
+from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, ProbeResult, ZoneReceivers
+from kvgossip.protocol.cross_zone.route import ZoneRoute
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap
-from kvgossip.protocol.gossip.rumor_mongering import OVERTAKEN_BYTES, ReadRow, encode_overtaken
+from kvgossip.protocol.gossip.rumor_mongering import SUPERSEDED_DOT_BYTES, ReadRow, encode_superseded
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import Carried, Offer, RouteAnswer, RouteAsk, RumorAnswer, RumorPush
+from kvgossip.wire.messages import InlineEntry, Offer, RouteAnswer, RouteAsk, RumorAnswer, RumorPush
 
 PUSHES_MAX = 8
 BATCHES_MAX = 2
 """More than this many pushes are in flight only while together they are smaller than as many full batches."""
 SLOW_BYTES_PER_MS = 32
 """A push may take as long as it would at this rate (256 kbit/s) before its timeout starts."""
-PATIENCE_TIMEOUTS = 5
+STALL_TIMEOUTS = 5
 """A receiver that sends other frames but makes no progress has failed after this many timeouts."""
 
 
@@ -44,7 +44,7 @@ class _Update:
     """A key that a zone has not acknowledged. Its entry is read when it is sent."""
 
     key: Key
-    trail: SupersededDots
+    superseded_dots: SupersededDots
     relay_to: frozenset[str] = frozenset()
     """The zones to which the receiver should forward it."""
     is_repeat: bool = False
@@ -59,7 +59,7 @@ class _Push:
     started_ms: int
     """When it was sent, or when the receiver last made progress on it or on an earlier push."""
     heard_ms: int
-    is_overtaken: bool = False
+    is_lost: bool = False
     """A later push was acknowledged, so this one is lost rather than queued."""
 
 
@@ -73,9 +73,9 @@ class _Window:
 @dataclass(slots=True)
 class _Zone:
     name: str
-    receivers: Receivers
-    route: Route
-    askers: list[Address] = field(default_factory=list)
+    receivers: ZoneReceivers
+    route: ZoneRoute
+    route_requesters: list[Address] = field(default_factory=list)
     """The live peers that wait to learn whether this node reaches the zone."""
     updates: OrderedDict[Key, _Update] = field(default_factory=OrderedDict)
     entries: _Window = field(default_factory=_Window)
@@ -111,7 +111,7 @@ class ZoneSender:
         self._load_offer = load_offer
         self._map = ZoneMap()
         self._zones: dict[str, _Zone] = {}
-        self._zone_at: dict[Address, _Zone] = {}
+        self._zone_by_address: dict[Address, _Zone] = {}
         self._sequences = count(BACKLOG_NOTICE.sequence + 1)
         self._flush_ms: int | None = None
         self.skipped: list[Address] = []
@@ -126,9 +126,9 @@ class ZoneSender:
 
     def set_map(self, zone_map: ZoneMap, now_ms: int) -> None:
         previous, self._zones, self._map = self._zones, {}, zone_map
-        for name, members in zone_map.far.items():
+        for name, members in zone_map.other_zones.items():
             zone = self._zones[name] = previous.get(name) or _Zone(
-                name, Receivers(self._tuning, self._outbox), Route(self._tuning)
+                name, ZoneReceivers(self._tuning, self._outbox), ZoneRoute(self._tuning)
             )
             live = [member.address for member in members]
             zone.receivers.set_members(live)
@@ -136,15 +136,21 @@ class ZoneSender:
                 for to in [push.to for push in window.pushes.values() if push.to not in live]:
                     self._requeue(zone, window, to)
                     self._flush_by(now_ms)
-        self._zone_at = {address: zone for zone in self._zones.values() for address in zone.receivers.members}
+        self._zone_by_address = {
+            address: zone for zone in self._zones.values() for address in zone.receivers.members
+        }
         for name, zone in previous.items():
             if name not in self._zones:
                 self._abandon_relay(zone, zone.take_updates(), now_ms)
         for zone in self._zones.values():
-            zone.askers = [address for address in zone.askers if address in self._zone_at]
-            self._watch_silence(zone, now_ms)
+            zone.route_requesters = [
+                address for address in zone.route_requesters if address in self._zone_by_address
+            ]
+            self._start_silence_timer(zone, now_ms)
 
-    def add(self, key: Key, trail: SupersededDots, now_ms: int, *, except_zone: str | None = None) -> None:
+    def add(
+        self, key: Key, superseded_dots: SupersededDots, now_ms: int, *, except_zone: str | None = None
+    ) -> None:
         """Send the current version of ``key`` to every other zone but ``except_zone``."""
         relayed: dict[str, list[str]] = {}
         for name, zone in self._zones.items():
@@ -152,9 +158,9 @@ class ZoneSender:
                 relayed.setdefault(zone.route.relay, []).append(name)
         for name, zone in self._zones.items():
             if name in relayed:
-                self._enqueue(zone, _Update(key, trail, frozenset(relayed[name])), now_ms)
+                self._enqueue(zone, _Update(key, superseded_dots, frozenset(relayed[name])), now_ms)
             elif zone.route.relay is None and name != except_zone:
-                self._enqueue(zone, _Update(key, trail), now_ms)
+                self._enqueue(zone, _Update(key, superseded_dots), now_ms)
 
     def forward(
         self,
@@ -171,106 +177,106 @@ class ZoneSender:
             zone = self._zones[name]
             if not zone.is_direct:
                 self._outbox.send(sender, RouteAnswer(name, is_reachable=False))
-            for key, trail in updates:
-                self._reroute(zone, key, trail, now_ms)
+            for key, superseded_dots in updates:
+                self._reroute(zone, key, superseded_dots, now_ms)
 
-    def handle_route_ask(self, sender: Address, ask: RouteAsk, now_ms: int) -> None:
-        zone = self._zones.get(ask.zone)
-        if zone is not None and sender in self._zone_at:
-            if sender not in zone.askers:
-                zone.askers.append(sender)
+    def handle_route_request(self, sender: Address, request: RouteAsk, now_ms: int) -> None:
+        zone = self._zones.get(request.zone)
+        if zone is not None and sender in self._zone_by_address:
+            if sender not in zone.route_requesters:
+                zone.route_requesters.append(sender)
             self._probe(zone, now_ms)
 
-    def handle_route_answer(self, sender: Address, answer: RouteAnswer, now_ms: int) -> None:
-        zone, relay = self._zones.get(answer.zone), self._zone_at.get(sender)
+    def handle_route_response(self, sender: Address, response: RouteAnswer, now_ms: int) -> None:
+        zone, relay = self._zones.get(response.zone), self._zone_by_address.get(sender)
         if zone is None or relay is None or zone is relay:
             return
-        if answer.is_reachable and zone.route.is_searching and relay.is_direct:
+        if response.is_reachable and zone.route.is_searching and relay.is_direct:
             self._switch_to_relay(zone, relay, now_ms)
-        elif not answer.is_reachable and zone.route.relay == relay.name:
+        elif not response.is_reachable and zone.route.relay == relay.name:
             self._drop_route(zone, now_ms)
 
-    def note_replaced(self, key: Key, trail: SupersededDots) -> None:
+    def record_replaced(self, key: Key, superseded_dots: SupersededDots) -> None:
         """A peer's version has replaced the entry, and is what a queued update of ``key`` will carry."""
         for zone in self._zones.values():
             update = zone.updates.get(key)
             if update is not None:
-                update.trail = trail.after(update.trail)
+                update.superseded_dots = superseded_dots.superseding(update.superseded_dots)
 
     def take_skipped(self) -> list[Address]:
         taken, self.skipped = self.skipped, []
         return taken
 
-    def hurry(self, now_ms: int) -> None:
+    def flush_now(self, now_ms: int) -> None:
         """Send what is queued without waiting for more, because this node is about to leave."""
         if self._flush_ms is not None:
             self._flush_by(now_ms)
 
-    def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
+    def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
         """An answer that is late, duplicated or of the wrong length is ignored."""
-        zone = self._zone_at.get(sender)
+        zone = self._zone_by_address.get(sender)
         if zone is None:
             return
-        if answer.sequence == PROBE.sequence:
-            zone.receivers.handle_probe_answer(sender, now_ms)
-            while zone.askers:
-                self._outbox.send(zone.askers.pop(), RouteAnswer(zone.name, is_reachable=True))
+        if ack.sequence == PROBE.sequence:
+            zone.receivers.handle_probe_response(sender, now_ms)
+            while zone.route_requesters:
+                self._outbox.send(zone.route_requesters.pop(), RouteAnswer(zone.name, is_reachable=True))
             return
-        window = zone.entries if answer.sequence in zone.entries.pushes else zone.offers
-        push = window.pushes.get(answer.sequence)
-        if push is None or push.to != sender or len(push.updates) != len(answer.was_news):
+        window = zone.entries if ack.sequence in zone.entries.pushes else zone.offers
+        push = window.pushes.get(ack.sequence)
+        if push is None or push.to != sender or len(push.updates) != len(ack.was_new):
             return
-        del window.pushes[answer.sequence]
+        del window.pushes[ack.sequence]
         zone.route.use_direct_link()
         if window is zone.entries:
-            zone.route.note_round_trip(now_ms - push.started_ms)
-        self.useful_count += sum(map(bool, answer.was_news))
+            zone.route.record_round_trip(now_ms - push.started_ms)
+        self.useful_count += sum(map(bool, ack.was_new))
         for update in push.updates:
             if zone.updates.get(update.key) is update:
                 del zone.updates[update.key]
         for sequence, other in window.pushes.items():
-            if other.to == sender and sequence > answer.sequence:
+            if other.to == sender and sequence > ack.sequence:
                 other.started_ms = other.heard_ms = now_ms
             elif other.to == sender and window is zone.entries:
-                other.is_overtaken = True
+                other.is_lost = True
         self._flush(zone, now_ms)
 
-    def handle_fetching(self, sender: Address, now_ms: int) -> None:
+    def handle_chunk_requested(self, sender: Address, now_ms: int) -> None:
         """``sender`` has asked for a chunk, so it is working on what it was offered."""
-        zone = self._zone_at.get(sender)
+        zone = self._zone_by_address.get(sender)
         for push in () if zone is None else zone.offers.pushes.values():
             if push.to == sender:
                 push.started_ms = push.heard_ms = now_ms
 
-    def handle_heard(self, sender: Address, now_ms: int) -> bool:
+    def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
         """A frame has arrived from ``sender``. True if its zone has missed writes."""
-        zone = self._zone_at.get(sender)
+        zone = self._zone_by_address.get(sender)
         if zone is None:
             return False
         for window in zone.windows:
             for push in window.pushes.values():
-                if push.to == sender and not push.is_overtaken:
+                if push.to == sender and not push.is_lost:
                     push.heard_ms = now_ms
         zone.route.heard_ms = now_ms
         zone.route.use_direct_link()
-        return zone.receivers.handle_heard()
+        return zone.receivers.handle_peer_activity()
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        zone = self._zone_at.get(to)
+        zone = self._zone_by_address.get(to)
         if zone is None:
             return
         zone.route.heard_ms = None
         for window in zone.windows:
             if self._requeue(zone, window, to):
                 zone.receivers.handle_failed(to, now_ms)
-                self._watch_silence(zone, now_ms)
+                self._start_silence_timer(zone, now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         for zone, window, push in list(self._oldest_pushes()):
             if self._deadline_ms(push) <= now_ms:
                 self._requeue(zone, window, push.to)
                 zone.receivers.handle_failed(push.to, now_ms)
-                self._watch_silence(zone, now_ms)
+                self._start_silence_timer(zone, now_ms)
         is_due = self._flush_ms is not None and self._flush_ms <= now_ms
         if is_due:
             self._flush_ms = None
@@ -278,12 +284,12 @@ class ZoneSender:
             if zone.repair_ms is not None and zone.repair_ms <= now_ms:
                 zone.repair_ms = None
                 self._leave_to_anti_entropy(zone)
-            verdict = zone.receivers.take_verdict(now_ms)
-            if verdict is not None:
-                self._follow_verdict(zone, verdict, now_ms)
+            probe_result = zone.receivers.poll_probes(now_ms)
+            if probe_result is not None:
+                self._apply_probe_result(zone, probe_result, now_ms)
             if zone.route.deadline_ms is not None and zone.route.deadline_ms <= now_ms:
                 self._review_route(zone, now_ms)
-            if is_due or verdict is not None:
+            if is_due or probe_result is not None:
                 self._flush(zone, now_ms)
 
     def next_deadline_ms(self) -> int | None:
@@ -301,13 +307,13 @@ class ZoneSender:
             if zone.route.relay is not None:
                 assert self._zones[zone.route.relay].is_direct, "a relay is out of reach"
                 assert not zone.updates, "a write waits for a link that is not in use"
-            moving: set[Key] = set()
+            pending: set[Key] = set()
             for window in zone.windows:
                 assert len(window.pushes) <= PUSHES_MAX
                 is_due = self._flush_ms is not None or zone.receivers.probing_until_ms is not None
                 assert not window.queue or window.pushes or is_due, "a queue is stuck"
-                moving.update(window.queue, (u.key for push in window.pushes.values() for u in push.updates))
-            assert moving.issuperset(zone.updates), "a write is neither queued nor in flight"
+                pending.update(window.queue, (u.key for push in window.pushes.values() for u in push.updates))
+            assert pending.issuperset(zone.updates), "a write is neither queued nor in flight"
 
     # -- sending
 
@@ -317,7 +323,11 @@ class ZoneSender:
             return
         key = update.key
         if earlier := zone.updates.get(key):
-            update.trail = earlier.trail if update.is_repeat else update.trail.after(earlier.trail)
+            update.superseded_dots = (
+                earlier.superseded_dots
+                if update.is_repeat
+                else update.superseded_dots.superseding(earlier.superseded_dots)
+            )
         if unsent := zone.offers.queue.pop(key, None) or zone.entries.queue.get(key):
             update.relay_to |= unsent.relay_to
             update.is_repeat &= unsent.is_repeat
@@ -334,13 +344,13 @@ class ZoneSender:
         if to is None:
             return
         for window in zone.windows:
-            while window.queue and self._has_room(window):
+            while window.queue and self._has_capacity(window):
                 self._push(zone, window, to, now_ms)
         if zone.entries.queue and not zone.entries.pushes:  # an offered entry has shrunk
             self._flush_by(now_ms)
-        self._watch_silence(zone, now_ms)
+        self._start_silence_timer(zone, now_ms)
 
-    def _has_room(self, window: _Window) -> bool:
+    def _has_capacity(self, window: _Window) -> bool:
         if len(window.pushes) < BATCHES_MAX:
             return True
         size = sum(push.size for push in window.pushes.values())
@@ -349,22 +359,24 @@ class ZoneSender:
     def _push(self, zone: _Zone, window: _Window, to: Address, now_ms: int) -> None:
         """Send one batch. An update that turns out to belong to the other window moves there."""
         tuning = self._tuning
-        batch: list[tuple[_Update, Carried | Offer]] = []
+        batch: list[tuple[_Update, InlineEntry | Offer]] = []
         size = 0
         while window.queue and size < tuning.batch_bytes_max and len(batch) < tuning.batch_rows_max:
             if batch and next(iter(window.queue.values())).relay_to != batch[0][0].relay_to:
                 break
             key, update = window.queue.popitem(last=False)
             item = self._load_offer(key) if update.is_repeat else self._load(key)
-            proper = zone.offers if isinstance(item, Offer) and item.size > CHUNK_BYTES else zone.entries
+            target_window = (
+                zone.offers if isinstance(item, Offer) and item.size > CHUNK_BYTES else zone.entries
+            )
             if item is None:
                 del zone.updates[key]
-            elif proper is not window:
-                proper.queue[key] = update
+            elif target_window is not window:
+                target_window.queue[key] = update
             else:
                 batch.append((update, item))
                 size += item.size if isinstance(item, Offer) else len(key) + len(item.data)
-                size += OVERTAKEN_BYTES * len(update.trail.overtaken)
+                size += SUPERSEDED_DOT_BYTES * len(update.superseded_dots.superseded)
         if not batch:
             return
         batch.sort(key=lambda pair: isinstance(pair[1], Offer))  # the order of the answer
@@ -372,16 +384,16 @@ class ZoneSender:
         sequence = next(self._sequences)
         window.pushes[sequence] = _Push(to, updates, size, now_ms, now_ms)
         self.sent_count += len(items)
-        entries = tuple(item for item in items if isinstance(item, Carried))
+        entries = tuple(item for item in items if isinstance(item, InlineEntry))
         offers = tuple(item for item in items if isinstance(item, Offer))
-        overtaken = encode_overtaken(enumerate(update.trail.overtaken for update in updates))
+        superseded = encode_superseded(enumerate(update.superseded_dots.superseded for update in updates))
         if entries and (window.queue or size >= tuning.batch_bytes_max // 4):
             self._outbox.send(to, BACKLOG_NOTICE)
         relay_to = tuple(sorted(updates[0].relay_to))
         if relay_to and not self._can_relay(to):  # a node of an older release has become the receiver
             relay_to = ()
             self._abandon_relay(zone, updates, now_ms)
-        self._outbox.send(to, RumorPush(sequence, entries, offers, overtaken, relay_to=relay_to))
+        self._outbox.send(to, RumorPush(sequence, entries, offers, superseded, relay_to=relay_to))
 
     def _drop_oldest(self, zone: _Zone) -> None:
         key, _ = zone.updates.popitem(last=False)
@@ -395,13 +407,13 @@ class ZoneSender:
 
     # -- relays
 
-    def _watch_silence(self, zone: _Zone, now_ms: int) -> None:
+    def _start_silence_timer(self, zone: _Zone, now_ms: int) -> None:
         """Search for a relay if ``zone`` does not respond soon. That takes a third zone."""
         if len(self._zones) > 1 and (zone.updates or zone.receivers.is_unreachable):
             oldest = next(iter(zone.entries.pushes.values()), None)
             size = CHUNK_BYTES if zone.offers.pushes else 0
             size += 0 if oldest is None else oldest.size
-            zone.route.expect_answer(now_ms, transit_ms=size // SLOW_BYTES_PER_MS)
+            zone.route.expect_response(now_ms, transit_ms=size // SLOW_BYTES_PER_MS)
 
     def _review_route(self, zone: _Zone, now_ms: int) -> None:
         if zone.route.relay is not None:
@@ -435,14 +447,14 @@ class ZoneSender:
         updates = zone.take_updates()
         self._abandon_relay(zone, updates, now_ms)
         for update in updates:
-            self._reroute(zone, update.key, update.trail, now_ms)
+            self._reroute(zone, update.key, update.superseded_dots, now_ms)
 
-    def _reroute(self, zone: _Zone, key: Key, trail: SupersededDots, now_ms: int) -> None:
+    def _reroute(self, zone: _Zone, key: Key, superseded_dots: SupersededDots, now_ms: int) -> None:
         """Queue a key for ``zone`` alone. Its relay, if it has one, gets the entry by another push."""
         if zone.route.relay is None:
-            self._enqueue(zone, _Update(key, trail), now_ms)
+            self._enqueue(zone, _Update(key, superseded_dots), now_ms)
         else:
-            update = _Update(key, trail, frozenset([zone.name]), is_repeat=True)
+            update = _Update(key, superseded_dots, frozenset([zone.name]), is_repeat=True)
             self._enqueue(self._zones[zone.route.relay], update, now_ms)
 
     def _abandon_relay(self, relay: _Zone, updates: Sequence[_Update], now_ms: int) -> None:
@@ -452,11 +464,11 @@ class ZoneSender:
                 self._drop_route(zone, now_ms)
                 for update in updates:
                     if zone.name in update.relay_to:
-                        self._enqueue(zone, _Update(update.key, update.trail), now_ms)
+                        self._enqueue(zone, _Update(update.key, update.superseded_dots), now_ms)
 
     def _drop_route(self, zone: _Zone, now_ms: int) -> None:
         zone.route.use_direct_link()
-        self._watch_silence(zone, now_ms)
+        self._start_silence_timer(zone, now_ms)
 
     # -- failures
 
@@ -470,14 +482,17 @@ class ZoneSender:
     def _deadline_ms(self, push: _Push) -> int:
         timeout_ms = 2 * self._tuning.rumor_timeout_ms
         transit_ms = min(push.size, self._tuning.batch_bytes_max) // SLOW_BYTES_PER_MS
-        return transit_ms + min(push.heard_ms + timeout_ms, push.started_ms + PATIENCE_TIMEOUTS * timeout_ms)
+        return transit_ms + min(push.heard_ms + timeout_ms, push.started_ms + STALL_TIMEOUTS * timeout_ms)
 
-    def _follow_verdict(self, zone: _Zone, verdict: Verdict, now_ms: int) -> None:
-        if verdict is Verdict.UNREACHABLE:
+    def _apply_probe_result(self, zone: _Zone, probe_result: ProbeResult, now_ms: int) -> None:
+        if probe_result is ProbeResult.UNREACHABLE:
             self._abandon_relay(zone, zone.take_updates(), now_ms)
-            self._watch_silence(zone, now_ms)
+            self._start_silence_timer(zone, now_ms)
             self._leave_to_anti_entropy(zone)
-        elif verdict is Verdict.RECOVERED and len(zone.entries.queue) > self._tuning.hot_after_exchange_max:
+        elif (
+            probe_result is ProbeResult.RECOVERED
+            and len(zone.entries.queue) > self._tuning.hot_after_exchange_max
+        ):
             while zone.entries.queue:
                 del zone.updates[zone.entries.queue.popitem()[0]]
             self._leave_to_anti_entropy(zone)

@@ -21,7 +21,7 @@ class ZoneMember:
     is_bootstrapped: bool = True
     is_healthy: bool = True
     """It announces no health problem, such as a full disk or a shutdown."""
-    knows_gateways: bool = True
+    supports_gateways: bool = True
     """False for release 0.3.0 and earlier."""
     can_relay: bool = True
     """False for release 0.4.0 and earlier."""
@@ -29,7 +29,7 @@ class ZoneMember:
     @property
     def rank(self) -> tuple[bool, bool, bool, Address]:
         """The live member with the lowest rank in a zone is its gateway."""
-        return not self.is_bootstrapped, not self.is_healthy, not self.knows_gateways, self.address
+        return not self.is_bootstrapped, not self.is_healthy, not self.supports_gateways, self.address
 
 
 class ZoneMap:
@@ -39,32 +39,32 @@ class ZoneMap:
         self.zone = zone
         """The zone of this node."""
         # If two members share an address, the live one has replaced the other.
-        self._known = {peer.address: peer for peer in sorted(peers, key=lambda peer: peer.is_live)}
+        self._by_address = {peer.address: peer for peer in sorted(peers, key=lambda peer: peer.is_live)}
         live: dict[str, list[ZoneMember]] = {}
-        for peer in sorted(self._known.values(), key=lambda peer: peer.rank):
+        for peer in sorted(self._by_address.values(), key=lambda peer: peer.rank):
             if peer.is_live:
                 live.setdefault(peer.zone, []).append(peer)
-        self.near = live.pop(zone, [])
+        self.same_zone = live.pop(zone, [])
         """The live peers in this node's zone, by rank."""
-        self.far = dict(sorted(live.items()))
+        self.other_zones = dict(sorted(live.items()))
         """The live members of each other zone that has any, by rank."""
-        self.has_other_zones = any(peer.zone != zone for peer in self._known.values())
-        self.has_neighbors = any(peer.zone == zone for peer in self._known.values())
+        self.has_other_zones = any(peer.zone != zone for peer in self._by_address.values())
+        self.has_neighbors = any(peer.zone == zone for peer in self._by_address.values())
         """True if this node's zone has other members, live or not."""
 
     def find(self, address: Address) -> ZoneMember | None:
-        return self._known.get(address)
+        return self._by_address.get(address)
 
-    def find_far(self, address: Address) -> ZoneMember | None:
+    def find_in_other_zone(self, address: Address) -> ZoneMember | None:
         """The member at ``address``, live or not, if it is in another zone."""
-        peer = self._known.get(address)
+        peer = self._by_address.get(address)
         return peer if peer is not None and peer.zone != self.zone else None
 
     def gateway_of(self, zone: str) -> ZoneMember | None:
         """The gateway of another zone, or None if no member of that zone is live."""
-        members = self.far.get(zone)
+        members = self.other_zones.get(zone)
         return members[0] if members else None
 
-    def own_gateway(self, me: ZoneMember) -> ZoneMember | None:
+    def own_gateway(self, local_member: ZoneMember) -> ZoneMember | None:
         """The gateway of this node's zone, or None if this node is the gateway."""
-        return self.near[0] if self.near and self.near[0].rank < me.rank else None
+        return self.same_zone[0] if self.same_zone and self.same_zone[0].rank < local_member.rank else None

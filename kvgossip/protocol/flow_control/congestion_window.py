@@ -9,37 +9,37 @@ from kvgossip.config import CHUNK_BYTES
 
 WINDOW_BYTES_MIN = 2 * CHUNK_BYTES
 """One message keeps the link busy while the response to the other one is on its way."""
-WINDOW_BYTES_FIRST = 4 * CHUNK_BYTES
-QUEUE_MS = 250
+INITIAL_WINDOW_BYTES = 4 * CHUNK_BYTES
+QUEUE_DELAY_MS = 250
 """The queueing delay that a window may cause."""
-DISTANT_MS = 50
+HIGH_LATENCY_MS = 50
 """A peer is distant if none of its responses has taken less than this."""
 
 
-class Window:
+class CongestionWindow:
     """The limit for one kind of traffic with one peer. It never exceeds ``bytes_max``."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._least_ms: int | None = None
-        self.size = min(WINDOW_BYTES_FIRST, bytes_max)
+        self._min_delay_ms: int | None = None
+        self.size = min(INITIAL_WINDOW_BYTES, bytes_max)
         self.delay_ms = 0
         """How long the latest response took."""
 
     @property
-    def is_distant(self) -> bool:
-        return self._least_ms is not None and self._least_ms >= DISTANT_MS
+    def is_high_latency(self) -> bool:
+        return self._min_delay_ms is not None and self._min_delay_ms >= HIGH_LATENCY_MS
 
     @property
-    def is_near(self) -> bool:
+    def is_low_latency(self) -> bool:
         """False if the peer is distant, and before its first response."""
-        return self._least_ms is not None and self._least_ms < DISTANT_MS
+        return self._min_delay_ms is not None and self._min_delay_ms < HIGH_LATENCY_MS
 
     def handle_response(self, size: int, *, delay_ms: int, in_flight: int) -> None:
         """``size`` bytes of ``in_flight`` have been delivered, ``delay_ms`` after their only request."""
         self.delay_ms = delay_ms
-        self._least_ms = delay_ms if self._least_ms is None else min(self._least_ms, delay_ms)
-        if delay_ms > self._least_ms + QUEUE_MS:
+        self._min_delay_ms = delay_ms if self._min_delay_ms is None else min(self._min_delay_ms, delay_ms)
+        if delay_ms > self._min_delay_ms + QUEUE_DELAY_MS:
             self.size = max(self.size - size, WINDOW_BYTES_MIN)
         elif 2 * in_flight >= self.size:  # a window that is hardly used says nothing about the link
             self.size += size

@@ -17,23 +17,23 @@ PART_ROWS_MIN = 128
 """Reading or merging this many entries takes about 2 ms. Fewer would mostly add messages and commits."""
 
 
-class Parts(NamedTuple):
+class BatchSplit(NamedTuple):
     """A batch as ``per_batch`` messages of at most ``rows_max`` entries."""
 
     per_batch: int
     rows_max: int
 
 
-def backlog_parts(tuning: Tuning) -> Parts:
+def backlog_parts(tuning: Tuning) -> BatchSplit:
     """For the writes that a returning peer has missed."""
     return _split(tuning.batch_rows_max, BACKLOG_PARTS_MAX)
 
 
-def exchange_parts(tuning: Tuning) -> Parts:
+def exchange_parts(tuning: Tuning) -> BatchSplit:
     """For the entries that anti-entropy fetches or gives."""
     return _split(tuning.batch_rows_max, EXCHANGE_PARTS_MAX)
 
 
-def _split(batch_rows: int, parts_max: int) -> Parts:
+def _split(batch_rows: int, parts_max: int) -> BatchSplit:
     count = max(1, min(batch_rows // PART_ROWS_MIN, parts_max))
-    return Parts(count, batch_rows // count)
+    return BatchSplit(count, batch_rows // count)

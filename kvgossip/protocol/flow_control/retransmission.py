@@ -16,19 +16,21 @@ STALL_MS_MAX = 16_000
 """The longest wait for a response on a busy link: two full batches at ``SLOW_BYTES_PER_MS``."""
 
 
-class Backlog:
+class LinkBacklog:
     """For each peer with recent traffic, the time until which its link may be busy."""
 
     def __init__(self) -> None:
         self._busy_until_ms: dict[Address, int] = {}
 
-    def note_frame(self, peer: Address, size: int, now_ms: int) -> None:
+    def record_frame(self, peer: Address, size: int, now_ms: int) -> None:
         """A frame was sent to ``peer``, or came from it."""
         if size < LARGE_BYTES:
             return
         if peer not in self._busy_until_ms:
             recent_ms = now_ms - STALL_MS_MAX
-            self._busy_until_ms = {known: ms for known, ms in self._busy_until_ms.items() if ms > recent_ms}
+            self._busy_until_ms = {
+                address: ms for address, ms in self._busy_until_ms.items() if ms > recent_ms
+            }
         until_ms = max(self._busy_until_ms.get(peer, 0), now_ms) + size // SLOW_BYTES_PER_MS
         self._busy_until_ms[peer] = min(until_ms, now_ms + STALL_MS_MAX)
 
@@ -40,7 +42,7 @@ class Backlog:
 class PushTimer:
     """The retransmission timer for the unacknowledged pushes to one peer."""
 
-    def __init__(self, peer: Address, timeout_ms: int, backlog: Backlog) -> None:
+    def __init__(self, peer: Address, timeout_ms: int, backlog: LinkBacklog) -> None:
         self._peer = peer
         self._timeout_ms = timeout_ms
         self._backlog = backlog

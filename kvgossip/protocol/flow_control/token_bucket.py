@@ -16,20 +16,20 @@ class TokenBucket:
 
     def __init__(self, bytes_per_s: int) -> None:
         self._bytes_per_s = bytes_per_s
-        self._paid_us = -BURST_MS * 1_000
+        self._available_at_us = -BURST_MS * 1_000
 
     @property
-    def paid_ms(self) -> int:
+    def available_at_ms(self) -> int:
         """When everything that was charged will have been paid for."""
-        return -(-self._paid_us // 1_000)
+        return -(-self._available_at_us // 1_000)
 
     def charge(self, size: int, now_ms: int) -> None:
         """A negative ``size`` refunds an estimate that was too high."""
-        from_us = max(self._paid_us, (now_ms - BURST_MS) * 1_000)
-        self._paid_us = from_us + size * 1_000_000 // self._bytes_per_s
+        from_us = max(self._available_at_us, (now_ms - BURST_MS) * 1_000)
+        self._available_at_us = from_us + size * 1_000_000 // self._bytes_per_s
 
 
-class Bandwidth:
+class BandwidthLimit:
     """Both directions, each limited to ``bytes_per_s``."""
 
     def __init__(self, bytes_per_s: int) -> None:
@@ -40,9 +40,9 @@ class Bandwidth:
     @property
     def send_at_ms(self) -> int:
         """From when on data may be sent."""
-        return max(self.sent.paid_ms, self.received.paid_ms - REVERSE_DEBT_MS)
+        return max(self.sent.available_at_ms, self.received.available_at_ms - REVERSE_DEBT_MS)
 
     @property
     def request_at_ms(self) -> int:
         """From when on data may be requested."""
-        return max(self.received.paid_ms, self.sent.paid_ms - REVERSE_DEBT_MS)
+        return max(self.received.available_at_ms, self.sent.available_at_ms - REVERSE_DEBT_MS)

@@ -19,18 +19,18 @@ from typing import Generic, NamedTuple, TypeVar
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.wire.messages import NOT_ALL, LogNote
+from kvgossip.wire.messages import NOT_ALL_REACHABLE, DeliveryConfirmation
 
 T = TypeVar("T")
 
 
-class _Parcel(NamedTuple, Generic[T]):
+class _DeferredBatch(NamedTuple, Generic[T]):
     """The news of one push, which had the positions from ``start`` to before ``end``."""
 
     start: int
     end: int
-    came_ms: int
-    news: Sequence[T]
+    received_ms: int
+    updates: Sequence[T]
 
 
 @dataclass(slots=True)
@@ -38,57 +38,64 @@ class _Origin(Generic[T]):
     """What came from one node."""
 
     wait_until_ms: int = 0
-    parcels: deque[_Parcel[T]] = field(default_factory=deque)
+    batches: deque[_DeferredBatch[T]] = field(default_factory=deque)
 
 
 class DeferredRumors(Generic[T]):
     """``pass_on`` gets the sender and the news that was held back in vain, and the time."""
 
-    def __init__(self, tuning: Tuning, pass_on: Callable[[Address, Sequence[T], int], None]) -> None:
+    def __init__(self, tuning: Tuning, forward: Callable[[Address, Sequence[T], int], None]) -> None:
         self._tuning = tuning
-        self._pass_on = pass_on
+        self._forward = forward
         self._origins: dict[Address, _Origin[T]] = {}
-        self.members = NOT_ALL
+        self.members_fingerprint = NOT_ALL_REACHABLE
         """The fingerprint of the live members, this node among them."""
-        self.held_count = 0
-        self.spared_count = 0
+        self.deferred_count = 0
+        self.suppressed_count = 0
         """Versions that were not passed on, because all had them."""
 
-    def trusts(self, note: LogNote) -> bool:
+    def matches_membership(self, confirmation: DeliveryConfirmation) -> bool:
         """True if the sender of ``note`` reaches exactly those who are live here."""
-        return note.members == self.members != NOT_ALL
+        return confirmation.members == self.members_fingerprint != NOT_ALL_REACHABLE
 
-    def hold(
-        self, sender: Address, news: Sequence[T], note: LogNote, *, start: int, end: int, now_ms: int
+    def defer(
+        self,
+        sender: Address,
+        updates: Sequence[T],
+        confirmation: DeliveryConfirmation,
+        *,
+        start: int,
+        end: int,
+        now_ms: int,
     ) -> None:
         """A push that this node trusts is durable, and had ``news``."""
-        if self.held_count + len(news) > self._tuning.rumors_hot_max:
-            self._pass_on(sender, news, now_ms)
+        if self.deferred_count + len(updates) > self._tuning.rumors_hot_max:
+            self._forward(sender, updates, now_ms)
             return
         origin = self._origins.get(sender)
         if origin is None:
             origin = self._origins[sender] = _Origin()
-        self._extend_wait(origin, note, now_ms)
-        origin.parcels.append(_Parcel(start, end, now_ms, news))
-        self.held_count += len(news)
+        self._extend_wait(origin, confirmation, now_ms)
+        origin.batches.append(_DeferredBatch(start, end, now_ms, updates))
+        self.deferred_count += len(updates)
 
-    def handle_note(self, sender: Address, note: LogNote, now_ms: int) -> None:
+    def handle_confirmation(self, sender: Address, confirmation: DeliveryConfirmation, now_ms: int) -> None:
         """A push has come that says what all have."""
         origin = self._origins.get(sender)
-        if origin is None or not self.trusts(note):
+        if origin is None or not self.matches_membership(confirmation):
             return
-        self._extend_wait(origin, note, now_ms)
-        parcels, origin.parcels = origin.parcels, deque()
-        for parcel in parcels:
-            if note.had_from <= parcel.start and parcel.end <= note.had_to:
-                self.held_count -= len(parcel.news)
-                self.spared_count += len(parcel.news)
+        self._extend_wait(origin, confirmation, now_ms)
+        batches, origin.batches = origin.batches, deque()
+        for batch in batches:
+            if confirmation.acked_from <= batch.start and batch.end <= confirmation.acked_to:
+                self.deferred_count -= len(batch.updates)
+                self.suppressed_count += len(batch.updates)
             else:
-                origin.parcels.append(parcel)
-        if not origin.parcels:
+                origin.batches.append(batch)
+        if not origin.batches:
             del self._origins[sender]
 
-    def pass_on_all(self, now_ms: int) -> None:
+    def forward_all(self, now_ms: int) -> None:
         """Wait no longer, because this node is about to leave."""
         for origin in self._origins.values():
             origin.wait_until_ms = now_ms
@@ -96,23 +103,23 @@ class DeferredRumors(Generic[T]):
 
     def handle_timer(self, now_ms: int) -> None:
         for sender, origin in list(self._origins.items()):
-            while origin.parcels and self._deadline_ms(origin) <= now_ms:
-                news = origin.parcels.popleft().news
-                self.held_count -= len(news)
-                self._pass_on(sender, news, now_ms)
-            if not origin.parcels:
+            while origin.batches and self._deadline_ms(origin) <= now_ms:
+                updates = origin.batches.popleft().updates
+                self.deferred_count -= len(updates)
+                self._forward(sender, updates, now_ms)
+            if not origin.batches:
                 del self._origins[sender]
 
     def next_deadline_ms(self) -> int | None:
         return min(map(self._deadline_ms, self._origins.values())) if self._origins else None
 
     def check_invariants(self) -> None:
-        assert all(origin.parcels for origin in self._origins.values())
-        counts = [len(parcel.news) for origin in self._origins.values() for parcel in origin.parcels]
-        assert sum(counts) == self.held_count <= self._tuning.rumors_hot_max
+        assert all(origin.batches for origin in self._origins.values())
+        counts = [len(batch.updates) for origin in self._origins.values() for batch in origin.batches]
+        assert sum(counts) == self.deferred_count <= self._tuning.rumors_hot_max
 
     def _deadline_ms(self, origin: _Origin[T]) -> int:
-        return min(origin.wait_until_ms, origin.parcels[0].came_ms + self._tuning.rumor_timeout_ms)
+        return min(origin.wait_until_ms, origin.batches[0].received_ms + self._tuning.rumor_timeout_ms)
 
-    def _extend_wait(self, origin: _Origin[T], note: LogNote, now_ms: int) -> None:
-        origin.wait_until_ms = now_ms + max(self._tuning.rumor_interval_ms, note.wait_ms)
+    def _extend_wait(self, origin: _Origin[T], confirmation: DeliveryConfirmation, now_ms: int) -> None:
+        origin.wait_until_ms = now_ms + max(self._tuning.rumor_interval_ms, confirmation.wait_ms)

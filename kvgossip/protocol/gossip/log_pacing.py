@@ -19,7 +19,7 @@ PAUSE_PERCENT_MAX = 80
 """Of ``rumor_interval_ms``, for which peers hold news back."""
 
 
-class Pace:
+class LogPacer:
     """Says when the next round of pushes may begin."""
 
     def __init__(self, tuning: Tuning) -> None:
@@ -27,12 +27,12 @@ class Pace:
         self._window_ends_ms = 0
         self._window_count = 0
         self._busy_until_ms = 0
-        self._hurried_until_ms = 0
+        self._suspended_until_ms = 0
         self._waiting_count = 0
         """Writes since the last round."""
         self.pause_ends_ms = 0
 
-    def note_writes(self, count: int, now_ms: int) -> None:
+    def record_writes(self, count: int, now_ms: int) -> None:
         """Writes wait for the next round. A full batch ends the pause."""
         interval_ms = self._tuning.rumor_interval_ms
         if now_ms >= self._window_ends_ms:
@@ -44,17 +44,17 @@ class Pace:
         if self._waiting_count >= self._tuning.batch_rows_max:
             self.pause_ends_ms = 0
 
-    def note_round(self, round_trips_ms: Collection[int], now_ms: int) -> None:
+    def record_round(self, round_trips_ms: Collection[int], now_ms: int) -> None:
         """Pushes go out to peers whose answers have taken this long."""
         self._waiting_count = 0
-        if not round_trips_ms or not self._hurried_until_ms <= now_ms < self._busy_until_ms:
+        if not round_trips_ms or not self._suspended_until_ms <= now_ms < self._busy_until_ms:
             return
         round_trip_ms = median_low(round_trips_ms)
         if round_trip_ms >= SLOW_MS:
             pause_ms_max = self._tuning.rumor_interval_ms * PAUSE_PERCENT_MAX // 100
             self.pause_ends_ms = now_ms + min(PAUSE_ROUND_TRIPS * round_trip_ms, pause_ms_max)
 
-    def hurry(self, now_ms: int) -> None:
+    def suspend(self, now_ms: int) -> None:
         """Somebody waits until peers have a write: do not pause for a while."""
         self.pause_ends_ms = 0
-        self._hurried_until_ms = now_ms + self._tuning.rumor_interval_ms
+        self._suspended_until_ms = now_ms + self._tuning.rumor_interval_ms

@@ -22,29 +22,29 @@ from typing import NamedTuple
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.flow_control.congestion_window import Window
+from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.repair_batch import backlog_parts
 from kvgossip.protocol.flow_control.retransmission import SLOW_BYTES_PER_MS, PushTimer
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import MISSED_NOTE, Carried, RumorAnswer, RumorPush
+from kvgossip.wire.messages import REPLAY_MARKER, InlineEntry, RumorAnswer, RumorPush
 
 LOG_BYTES_MAX = 32 << 20
 """The most that a node keeps of its own writes for its peers, and that it sends one of them on its return."""
-MISSED_SEQUENCES = 1 << 63
+REPLAY_SEQUENCE_BASE = 1 << 63
 """The sequences of these pushes begin here."""
 PUSHES_MAX = 4
-DISTANT_PUSHES_MAX = 16
+HIGH_LATENCY_PUSHES_MAX = 16
 """Unacknowledged pushes to a distant peer, as far as the window allows."""
 WINDOW_BYTES_MAX = 2 << 20
 TRIES_MAX = 3
-LINK_MS = 1_500
+CONNECT_GRACE_MS = 1_500
 """Exchanges wait this long for the first answer: a link is tried about once a second."""
-HEALING_MS = 200
+REPLAY_GRACE_MS = 200
 """And this long after the last push has arrived."""
 
 
 class _Push(NamedTuple):
-    entries: Sequence[Carried]
+    entries: Sequence[InlineEntry]
     size: int
     sent_ms: int
 
@@ -53,26 +53,32 @@ class LogReplay:
     """``takes_wait`` is False for release 0.3.0, which would forward a push that announces further ones."""
 
     def __init__(
-        self, to: Address, tuning: Tuning, outbox: Outbox, sequences: Iterator[int], *, takes_wait: bool
+        self,
+        to: Address,
+        tuning: Tuning,
+        outbox: Outbox,
+        sequences: Iterator[int],
+        *,
+        supports_wait_hint: bool,
     ) -> None:
-        self._to = to
+        self._peer = to
         self._tuning = tuning
         self._outbox = outbox
         self._sequences = sequences
-        self._takes_wait = takes_wait
-        self._window = Window(WINDOW_BYTES_MAX)
+        self._supports_wait_hint = supports_wait_hint
+        self._window = CongestionWindow(WINDOW_BYTES_MAX)
         self._timer = PushTimer(to, tuning.rumor_timeout_ms, outbox.backlog)
-        self._unsent: deque[Carried] = deque()
+        self._unsent: deque[InlineEntry] = deque()
         self._pushes: dict[int, _Push] = {}
         """Those that are unanswered, by sequence."""
         self._last_probe = 0
-        self._parts = backlog_parts(tuning)
+        self._split = backlog_parts(tuning)
         self._part_count = 1
         """The number of pushes into which each batch of this backlog is split."""
-        self._is_much = False
-        self._holds_exchanges = False
+        self._is_large = False
+        self._postpones_exchanges = False
         self._tries_left = 0
-        self._has_answered = True
+        self._has_acked = True
         """False from a return until the first answer. A peer that is heard and never reached gets one push
         at a time, and holds up exchanges only once."""
         self.busy_until_ms = 0
@@ -86,47 +92,47 @@ class LogReplay:
     def deadline_ms(self) -> int | None:
         return self._timer.deadline_ms if self._pushes else None
 
-    def begin(self, lacked: Sequence[Carried], now_ms: int, *, is_limited: bool = False) -> None:
+    def begin(self, missed: Sequence[InlineEntry], now_ms: int, *, is_limited: bool = False) -> None:
         """The peer is back, and has not answered for ``lacked``.
 
         Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy. That takes it from
         one peer at a time, whereas all peers would send their own shares at once.
         """
-        if self._has_answered or not len(self):  # else a narrow link would get the same again and again
+        if self._has_acked or not len(self):  # else a narrow link would get the same again and again
             self._tries_left = TRIES_MAX
-        self._take_back()
-        latest = list({entry.key: entry for entry in chain(self._unsent, lacked)}.values())
-        self._is_much = len(latest) > self._tuning.hot_after_exchange_max
-        is_too_much = len(latest) > self._tuning.rumors_hot_max or bytes_of(latest) > LOG_BYTES_MAX
-        if not latest or is_too_much or (self._is_much and is_limited):
+        self._requeue_unacked()
+        latest = list({entry.key: entry for entry in chain(self._unsent, missed)}.values())
+        self._is_large = len(latest) > self._tuning.hot_after_exchange_max
+        exceeds_limits = len(latest) > self._tuning.rumors_hot_max or bytes_of(latest) > LOG_BYTES_MAX
+        if not latest or exceeds_limits or (self._is_large and is_limited):
             self._unsent.clear()
             return
-        self._holds_exchanges = self._is_much and self._has_answered
-        if self._holds_exchanges:
-            self.busy_until_ms = now_ms + LINK_MS
-        self._part_count = self._parts.per_batch if len(latest) > self._parts.rows_max else 1
-        self._unsent, self._has_answered = deque(latest), False
+        self._postpones_exchanges = self._is_large and self._has_acked
+        if self._postpones_exchanges:
+            self.busy_until_ms = now_ms + CONNECT_GRACE_MS
+        self._part_count = self._split.per_batch if len(latest) > self._split.rows_max else 1
+        self._unsent, self._has_acked = deque(latest), False
         self._send(now_ms)
 
-    def handle_heard(self, now_ms: int) -> None:
+    def handle_peer_activity(self, now_ms: int) -> None:
         if self._unsent and not self._pushes:
             self._send(now_ms)
 
-    def handle_answer(self, answer: RumorAnswer, now_ms: int) -> bool:
+    def handle_ack(self, ack: RumorAnswer, now_ms: int) -> bool:
         """False if it answers no push that waits for it."""
-        push = self._pushes.pop(answer.sequence, None)
+        push = self._pushes.pop(ack.sequence, None)
         if push is None:
-            is_probe = not answer.was_news and answer.sequence <= self._last_probe
-            if is_probe and any(sequence < answer.sequence for sequence in self._pushes):
+            is_probe = not ack.was_new and ack.sequence <= self._last_probe
+            if is_probe and any(sequence < ack.sequence for sequence in self._pushes):
                 self.handle_lost()
                 self._send(now_ms)
             return False
         in_flight = self._bytes_in_flight() + push.size
         self._window.handle_response(push.size, delay_ms=now_ms - push.sent_ms, in_flight=in_flight)
-        self._has_answered, self._tries_left = True, TRIES_MAX
-        self._holds_exchanges = self._is_much
-        if self._is_much:
-            self.busy_until_ms = now_ms + HEALING_MS
+        self._has_acked, self._tries_left = True, TRIES_MAX
+        self._postpones_exchanges = self._is_large
+        if self._is_large:
+            self.busy_until_ms = now_ms + REPLAY_GRACE_MS
         self._timer.restart(now_ms)
         self._send(now_ms)
         return True
@@ -134,7 +140,7 @@ class LogReplay:
     def handle_lost(self) -> None:
         """The pushes that are unanswered will stay so."""
         if self._pushes:
-            self._take_back()
+            self._requeue_unacked()
             self._tries_left -= 1
             if not self._tries_left:
                 self._unsent.clear()
@@ -146,44 +152,46 @@ class LogReplay:
             self.handle_lost()
             return
         self._last_probe = next(self._sequences)
-        self._outbox.send(self._to, RumorPush(self._last_probe, (), ()))
-        self._hold_exchanges()
+        self._outbox.send(self._peer, RumorPush(self._last_probe, (), ()))
+        self._postpone_exchanges()
 
     def check_invariants(self) -> None:
-        assert len(self._pushes) <= DISTANT_PUSHES_MAX * self._part_count
+        assert len(self._pushes) <= HIGH_LATENCY_PUSHES_MAX * self._part_count
         assert len(self) <= self._tuning.rumors_hot_max
 
     def _send(self, now_ms: int) -> None:
         if not self._pushes:
             self._timer.restart(now_ms)
-        while self._unsent and self._has_room():
+        while self._unsent and self._has_capacity():
             push = self._next_push(now_ms)
-            note = MISSED_NOTE if self._is_much else None
-            if self._takes_wait and self._holds_exchanges:
+            header = REPLAY_MARKER if self._is_large else None
+            if self._supports_wait_hint and self._postpones_exchanges:
                 wait_ms = max(push.size // SLOW_BYTES_PER_MS, self._window.delay_ms)
-                more = MISSED_NOTE._replace(wait_ms=self._tuning.rumor_timeout_ms + wait_ms)
-                if not self._has_answered:  # this small frame arrives long before the first push
-                    self._outbox.send(self._to, RumorPush(0, (), (), (), more))
+                continuation_header = REPLAY_MARKER._replace(wait_ms=self._tuning.rumor_timeout_ms + wait_ms)
+                if not self._has_acked:  # this small frame arrives long before the first push
+                    self._outbox.send(self._peer, RumorPush(0, (), (), (), continuation_header))
                 if self._unsent:
-                    note = more
+                    header = continuation_header
             sequence = next(self._sequences)
             self._pushes[sequence] = push
             self.sent_count += len(push.entries)
-            self._outbox.send(self._to, RumorPush(sequence, tuple(push.entries), (), (), note))
-        self._hold_exchanges()
+            self._outbox.send(self._peer, RumorPush(sequence, tuple(push.entries), (), (), header))
+        self._postpone_exchanges()
 
-    def _has_room(self) -> bool:
-        if not self._has_answered:
+    def _has_capacity(self) -> bool:
+        if not self._has_acked:
             return not self._pushes
-        pushes_max = (DISTANT_PUSHES_MAX if self._window.is_distant else PUSHES_MAX) * self._part_count
+        pushes_max = (
+            HIGH_LATENCY_PUSHES_MAX if self._window.is_high_latency else PUSHES_MAX
+        ) * self._part_count
         return len(self._pushes) < pushes_max and self._bytes_in_flight() < self._window.size
 
     def _next_push(self, now_ms: int) -> _Push:
         """Take a batch of at most half the window, so that new writes do not wait long on a narrow link."""
         bytes_max = min(self._tuning.batch_bytes_max, self._window.size // 2)
-        entries: list[Carried] = []
+        entries: list[InlineEntry] = []
         size = 0
-        while self._unsent and len(entries) < self._parts.rows_max and size < bytes_max:
+        while self._unsent and len(entries) < self._split.rows_max and size < bytes_max:
             entries.append(entry := self._unsent.popleft())
             size += len(entry.key) + len(entry.data)
         return _Push(entries, size, now_ms)
@@ -191,15 +199,15 @@ class LogReplay:
     def _bytes_in_flight(self) -> int:
         return sum(push.size for push in self._pushes.values())
 
-    def _hold_exchanges(self) -> None:
-        if self._holds_exchanges and self._pushes:
-            self.busy_until_ms = max(self.busy_until_ms, self._timer.deadline_ms + HEALING_MS)
+    def _postpone_exchanges(self) -> None:
+        if self._postpones_exchanges and self._pushes:
+            self.busy_until_ms = max(self.busy_until_ms, self._timer.deadline_ms + REPLAY_GRACE_MS)
 
-    def _take_back(self) -> None:
+    def _requeue_unacked(self) -> None:
         for push in reversed(self._pushes.values()):
             self._unsent.extendleft(reversed(push.entries))
         self._pushes.clear()
 
 
-def bytes_of(entries: Iterable[Carried]) -> int:
+def bytes_of(entries: Iterable[InlineEntry]) -> int:
     return sum(map(len, chain.from_iterable(entries)))

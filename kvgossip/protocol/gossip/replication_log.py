@@ -31,29 +31,35 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
-from kvgossip.protocol.flow_control.congestion_window import Window
+from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.retransmission import PushTimer
-from kvgossip.protocol.gossip.log_pacing import Pace
+from kvgossip.protocol.gossip.log_pacing import LogPacer
 from kvgossip.protocol.gossip.log_replay import (
-    DISTANT_PUSHES_MAX,
+    HIGH_LATENCY_PUSHES_MAX,
     LOG_BYTES_MAX,
-    MISSED_SEQUENCES,
+    REPLAY_SEQUENCE_BASE,
     WINDOW_BYTES_MAX,
     LogReplay,
     bytes_of,
 )
 from kvgossip.protocol.gossip.rumor_mongering import (
-    OVERTAKEN_BYTES,
     PUSHES_MAX,
+    SUPERSEDED_DOT_BYTES,
     TIMEOUTS_MAX,
-    encode_overtaken,
+    encode_superseded,
 )
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
+from kvgossip.wire.messages import (
+    NOT_ALL_REACHABLE,
+    DeliveryConfirmation,
+    InlineEntry,
+    RumorAnswer,
+    RumorPush,
+)
 
-LOG_SEQUENCES = 1 << 62
+LOG_SEQUENCE_BASE = 1 << 62
 """Sequences from this one on belong to the log, and the last of them to what peers have missed."""
-GATHER_MS = 20
+COALESCE_MS = 20
 """While a push is unanswered, further writes gather for this long, unless they fill a batch."""
 WAIT_ROUND_TRIPS = 4
 """Peers are asked to wait for the word that all have a write for this many round trips to the slowest one."""
@@ -61,7 +67,7 @@ SLOW_MS = 500
 """A peer whose answers take this long is on a slow link, however near it is."""
 BURST_MS_MAX = 60_000
 """A burst of writes postpones anti-entropy with a slow peer for at most this long."""
-TELL_PARTS = 5
+CONFIRM_DELAY_DIVISOR = 5
 """That all have a write waits for the next push, for one part in this many of ``rumor_interval_ms``."""
 
 
@@ -70,7 +76,7 @@ class LogPeer(NamedTuple):
 
     address: Address
     replica: ReplicaId
-    takes_wait: bool = False
+    supports_wait_hint: bool = False
     """True if it understands a note that announces more of what it has missed."""
 
 
@@ -82,23 +88,23 @@ class _Push:
     count: int
     size: int
     sent_ms: int
-    is_answered: bool = False
+    is_acked: bool = False
 
 
 @dataclass(slots=True)
-class _Reader:
+class _PeerCursor:
     """How far one peer is in the log."""
 
     peer: LogPeer
-    missed: LogReplay
+    replay: LogReplay
     timer: PushTimer
-    began: int
-    answered: int
+    start: int
+    acked: int
     sent: int
-    told: int = 0
+    confirmed: int = 0
     """The last position of which it was told that all have it."""
     pushes: deque[_Push] = field(default_factory=deque)
-    window: Window = field(default_factory=lambda: Window(WINDOW_BYTES_MAX))
+    window: CongestionWindow = field(default_factory=lambda: CongestionWindow(WINDOW_BYTES_MAX))
     probed: int = 0
     """The position at which the last probe was sent, if the pushes before it were not repeated since."""
     round_trip_ms: int = 0
@@ -106,11 +112,11 @@ class _Reader:
     timeouts: int = 0
     behind_since_ms: int | None = None
     """When it fell behind by more than a batch; None once it has nearly caught up."""
-    again_ms: int = 0
+    retry_at_ms: int = 0
     """No push goes to it before this time."""
 
     @property
-    def is_silent(self) -> bool:
+    def is_unresponsive(self) -> bool:
         return self.timeouts >= TIMEOUTS_MAX
 
     @property
@@ -118,11 +124,11 @@ class _Reader:
         return sum(push.size for push in self.pushes)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if it may be sent another push."""
         if len(self.pushes) < PUSHES_MAX:
             return True
-        is_open = self.window.is_distant and len(self.pushes) < DISTANT_PUSHES_MAX
+        is_open = self.window.is_high_latency and len(self.pushes) < HIGH_LATENCY_PUSHES_MAX
         return is_open and self.bytes_in_flight < self.window.size
 
 
@@ -140,61 +146,65 @@ class ReplicationLog:
         self._is_limited = is_limited
         self._tuning = tuning
         self._outbox = outbox
-        self._entries: list[Carried] = []
-        self._overtaken: dict[int, tuple[Dot, ...]] = {}
+        self._entries: list[InlineEntry] = []
+        self._superseded: dict[int, tuple[Dot, ...]] = {}
         """By position, for the few entries that took the place of others within one commit."""
-        self._first = self._end = LOG_SEQUENCES + (start_number >> 3)
+        self._first = self._end = LOG_SEQUENCE_BASE + (start_number >> 3)
         self._bytes_count = 0
-        self._missed_sequences = count(MISSED_SEQUENCES + (start_number >> 3))
-        self._readers: dict[Address, _Reader] = {}
-        self._down: dict[ReplicaId, int] = {}
+        self._replay_sequences = count(REPLAY_SEQUENCE_BASE + (start_number >> 3))
+        self._cursors: dict[Address, _PeerCursor] = {}
+        self._down_positions: dict[ReplicaId, int] = {}
         """Where the members stand that are down."""
-        self._members = NOT_ALL
-        self._settled = self._end
+        self._members_fingerprint = NOT_ALL_REACHABLE
+        self._acked_by_all = self._end
         """Up to this position all live peers have answered."""
-        self._pace = Pace(tuning)
-        self._due_ms: int | None = None
-        self._tell_ms: int | None = None
-        self.skipping: list[Address] = []
+        self._pacer = LogPacer(tuning)
+        self._send_at_ms: int | None = None
+        self._confirm_at_ms: int | None = None
+        self.peers_to_sync: list[Address] = []
         """Live peers that will not get some entries, until ``take_skipping``."""
         self.added_count = self.useful_count = 0
         self._sent_count = 0
 
     @property
-    def has_readers(self) -> bool:
-        return bool(self._readers or self._down)
+    def has_peers(self) -> bool:
+        return bool(self._cursors or self._down_positions)
 
     @property
     def hot_count(self) -> int:
         """How many entries are on their way to a peer that answers."""
-        behind = [reader.answered for reader in self._readers.values() if not reader.is_silent]
-        return self._end - min(behind, default=self._end)
+        positions = [cursor.acked for cursor in self._cursors.values() if not cursor.is_unresponsive]
+        return self._end - min(positions, default=self._end)
 
     @property
-    def unshared_count(self) -> int:
+    def unreplicated_count(self) -> int:
         """How many entries the live peer lacks that is furthest, of those that have skipped none of them."""
-        readers = [r for r in self._readers.values() if r.began <= self._settled or len(r.missed)]
-        return min((self._end - reader.answered + len(reader.missed) for reader in readers), default=0)
+        cursors = [
+            cursor
+            for cursor in self._cursors.values()
+            if cursor.start <= self._acked_by_all or len(cursor.replay)
+        ]
+        return min((self._end - cursor.acked + len(cursor.replay) for cursor in cursors), default=0)
 
     @property
     def sent_count(self) -> int:
-        return self._sent_count + sum(reader.missed.sent_count for reader in self._readers.values())
+        return self._sent_count + sum(cursor.replay.sent_count for cursor in self._cursors.values())
 
-    def is_healing(self, now_ms: int) -> bool:
+    def is_replaying(self, now_ms: int) -> bool:
         """True while some peer gets much that it has missed."""
-        return any(now_ms < reader.missed.busy_until_ms for reader in self._readers.values())
+        return any(now_ms < cursor.replay.busy_until_ms for cursor in self._cursors.values())
 
-    def is_delivering(self, address: Address, lacked_count: int, now_ms: int) -> bool:
+    def is_delivering(self, address: Address, missing_count: int, now_ms: int) -> bool:
         """True while a burst of writes is on its way to a slow peer, which anti-entropy would send again.
 
         False if the peer lacks more entries than that, as one does that has just joined.
         """
-        reader = self._readers.get(address)
-        if reader is None or reader.behind_since_ms is None or reader.timeouts or not reader.pushes:
+        cursor = self._cursors.get(address)
+        if cursor is None or cursor.behind_since_ms is None or cursor.timeouts or not cursor.pushes:
             return False
-        is_slow = not reader.window.is_near or reader.round_trip_ms >= SLOW_MS
-        is_recent = now_ms < reader.behind_since_ms + BURST_MS_MAX
-        return is_slow and is_recent and lacked_count <= self._end - reader.answered
+        is_slow = not cursor.window.is_low_latency or cursor.round_trip_ms >= SLOW_MS
+        is_recent = now_ms < cursor.behind_since_ms + BURST_MS_MAX
+        return is_slow and is_recent and missing_count <= self._end - cursor.acked
 
     # -- inputs
 
@@ -203,262 +213,275 @@ class ReplicationLog:
     ) -> None:
         """Who gets the log, and for whom it is kept. ``members`` is the fingerprint of ``live`` and this
         node."""
-        before, self._readers, self._members = self._readers, {}, members
-        positions = self._down | {reader.peer.replica: reader.answered for reader in before.values()}
+        previous, self._cursors, self._members_fingerprint = self._cursors, {}, members
+        positions = self._down_positions | {cursor.peer.replica: cursor.acked for cursor in previous.values()}
         for peer in live:
-            reader = before.get(peer.address)
-            if reader is None or reader.peer != peer:
+            cursor = previous.get(peer.address)
+            if cursor is None or cursor.peer != peer:
                 position = positions.get(peer.replica, self._end)
-                missed = LogReplay(
+                replay = LogReplay(
                     peer.address,
                     self._tuning,
                     self._outbox,
-                    self._missed_sequences,
-                    takes_wait=peer.takes_wait,
+                    self._replay_sequences,
+                    supports_wait_hint=peer.supports_wait_hint,
                 )
                 timer = PushTimer(peer.address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
-                reader = _Reader(peer, missed, timer, position, position, position)
-                self._bring_back(reader, now_ms)
-            self._readers[peer.address] = reader
-        gone = [reader for address, reader in before.items() if self._readers.get(address) is not reader]
-        self._sent_count += sum(reader.missed.sent_count for reader in gone)
-        self._down = {replica: positions[replica] for replica in down if replica in positions}
-        self._settle(now_ms)
+                cursor = _PeerCursor(peer, replay, timer, position, position, position)
+                self._resume_peer(cursor, now_ms)
+            self._cursors[peer.address] = cursor
+        removed = [cursor for address, cursor in previous.items() if self._cursors.get(address) is not cursor]
+        self._sent_count += sum(cursor.replay.sent_count for cursor in removed)
+        self._down_positions = {replica: positions[replica] for replica in down if replica in positions}
+        self._update_acked_by_all(now_ms)
 
-    def add(self, entries: Sequence[Carried], overtaken: Mapping[int, tuple[Dot, ...]], now_ms: int) -> None:
+    def add(
+        self, entries: Sequence[InlineEntry], superseded: Mapping[int, tuple[Dot, ...]], now_ms: int
+    ) -> None:
         """Writes of this node's clients are durable. ``overtaken`` goes by the index in ``entries``."""
-        for index, dots in overtaken.items():
-            self._overtaken[self._end + index] = dots
+        for index, dots in superseded.items():
+            self._superseded[self._end + index] = dots
         self._entries += entries
         self._end += len(entries)
         self._bytes_count += bytes_of(entries)
         self.added_count += len(entries)
-        self._pace.note_writes(len(entries), now_ms)
-        self._want_round(now_ms)
+        self._pacer.record_writes(len(entries), now_ms)
+        self._schedule_round(now_ms)
         if len(self._entries) > self._tuning.rumors_hot_max or self._bytes_count > LOG_BYTES_MAX:
-            self._make_room(now_ms)
+            self._enforce_size_limit(now_ms)
 
     def close(self, now_ms: int) -> None:
         """The log is not used any more, until ``set_peers``."""
-        self.skipping += [address for address, r in self._readers.items() if r.answered < self._end]
-        self.set_peers((), down=(), members=NOT_ALL, now_ms=now_ms)
+        self.peers_to_sync += [
+            address for address, cursor in self._cursors.items() if cursor.acked < self._end
+        ]
+        self.set_peers((), down=(), members=NOT_ALL_REACHABLE, now_ms=now_ms)
 
-    def take_skipping(self) -> list[Address]:
+    def take_peers_to_sync(self) -> list[Address]:
         """The peers to which an exchange has to bring what the log does not."""
-        taken, self.skipping = self.skipping, []
+        taken, self.peers_to_sync = self.peers_to_sync, []
         return taken
 
-    def hurry(self, now_ms: int) -> None:
+    def flush_now(self, now_ms: int) -> None:
         """Send everything at once, because this node is about to leave."""
-        self._want_send(now_ms)
+        self._schedule_send(now_ms)
 
     def end_pause(self, now_ms: int) -> None:
         """A client waits until peers have its write."""
-        self._pace.hurry(now_ms)
-        if self._due_ms is not None:
-            self._want_round(now_ms)
+        self._pacer.suspend(now_ms)
+        if self._send_at_ms is not None:
+            self._schedule_round(now_ms)
 
-    def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
+    def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
         """Ignored if it is late, doubled or of another length than the push."""
-        reader = self._readers.get(sender)
-        if reader is None:
+        cursor = self._cursors.get(sender)
+        if cursor is None:
             return
-        if answer.sequence >= MISSED_SEQUENCES:
-            if reader.missed.handle_answer(answer, now_ms):
-                self.useful_count += answer.was_news.count(1)
+        if ack.sequence >= REPLAY_SEQUENCE_BASE:
+            if cursor.replay.handle_ack(ack, now_ms):
+                self.useful_count += ack.was_new.count(1)
             return
-        pushes, named = reader.pushes, (answer.sequence, len(answer.was_news), False)
-        push = next((push for push in pushes if (push.sequence, push.count, push.is_answered) == named), None)
+        pushes, expected = cursor.pushes, (ack.sequence, len(ack.was_new), False)
+        push = next((push for push in pushes if (push.sequence, push.count, push.is_acked) == expected), None)
         if push is None:
-            if not answer.was_news and reader.answered < answer.sequence <= reader.probed:
-                self._go_back(reader, now_ms)
+            if not ack.was_new and cursor.acked < ack.sequence <= cursor.probed:
+                self._rewind(cursor, now_ms)
             return
-        push.is_answered = True
+        push.is_acked = True
         delay_ms = now_ms - push.sent_ms
-        reader.window.handle_response(push.size, delay_ms=delay_ms, in_flight=reader.bytes_in_flight)
-        reader.round_trip_ms = max(delay_ms, reader.round_trip_ms * 7 // 8)
-        self.useful_count += answer.was_news.count(1)
-        while pushes and pushes[0].is_answered:
-            reader.answered, reader.timeouts = pushes.popleft().sequence, 0
-            reader.timer.restart(now_ms)
-        self._settle(now_ms)
-        if self._due_ms is None or self._end - reader.sent >= self._tuning.batch_rows_max:
-            self._send(reader, now_ms)
-        elif reader.sent < self._end:
-            self._want_round(now_ms)
+        cursor.window.handle_response(push.size, delay_ms=delay_ms, in_flight=cursor.bytes_in_flight)
+        cursor.round_trip_ms = max(delay_ms, cursor.round_trip_ms * 7 // 8)
+        self.useful_count += ack.was_new.count(1)
+        while pushes and pushes[0].is_acked:
+            cursor.acked, cursor.timeouts = pushes.popleft().sequence, 0
+            cursor.timer.restart(now_ms)
+        self._update_acked_by_all(now_ms)
+        if self._send_at_ms is None or self._end - cursor.sent >= self._tuning.batch_rows_max:
+            self._send(cursor, now_ms)
+        elif cursor.sent < self._end:
+            self._schedule_round(now_ms)
 
-    def handle_heard(self, sender: Address, now_ms: int) -> bool:
+    def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
         """Any frame came from ``sender``: it is reachable. True if it had been left out."""
-        reader = self._readers.get(sender)
-        if reader is None:
+        cursor = self._cursors.get(sender)
+        if cursor is None:
             return False
-        if not reader.is_silent:
-            reader.missed.handle_heard(now_ms)
+        if not cursor.is_unresponsive:
+            cursor.replay.handle_peer_activity(now_ms)
             return False
-        self._bring_back(reader, now_ms)
-        self._settle(now_ms)
+        self._resume_peer(cursor, now_ms)
+        self._update_acked_by_all(now_ms)
         return True
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         """What was on its way to ``to`` may be lost."""
-        reader = self._readers.get(to)
-        if reader is not None:
-            reader.missed.handle_lost()
-            if reader.pushes:
-                self._go_back(reader, now_ms + self._tuning.rumor_interval_ms)
+        cursor = self._cursors.get(to)
+        if cursor is not None:
+            cursor.replay.handle_lost()
+            if cursor.pushes:
+                self._rewind(cursor, now_ms + self._tuning.rumor_interval_ms)
 
     def handle_timer(self, now_ms: int) -> None:
-        for reader in self._readers.values():
-            if reader.pushes and reader.timer.deadline_ms <= now_ms:
-                self._time_out(reader, now_ms)
-            reader.missed.handle_timer(now_ms)
-        if self._due_ms is not None and self._due_ms <= now_ms:
-            self._due_ms = None
-            self._pace.note_round([reader.round_trip_ms for reader in self._readers.values()], now_ms)
-            for reader in self._readers.values():
-                self._send(reader, now_ms)
-        if self._tell_ms is not None and self._tell_ms <= now_ms:
-            self._tell_ms = None
-            if self._due_ms is None or self._due_ms != self._pace.pause_ends_ms:  # else that round says it
-                self._tell()
+        for cursor in self._cursors.values():
+            if cursor.pushes and cursor.timer.deadline_ms <= now_ms:
+                self._time_out(cursor, now_ms)
+            cursor.replay.handle_timer(now_ms)
+        if self._send_at_ms is not None and self._send_at_ms <= now_ms:
+            self._send_at_ms = None
+            self._pacer.record_round([cursor.round_trip_ms for cursor in self._cursors.values()], now_ms)
+            for cursor in self._cursors.values():
+                self._send(cursor, now_ms)
+        if self._confirm_at_ms is not None and self._confirm_at_ms <= now_ms:
+            self._confirm_at_ms = None
+            if (
+                self._send_at_ms is None or self._send_at_ms != self._pacer.pause_ends_ms
+            ):  # else that round says it
+                self._send_confirmations()
 
     def next_deadline_ms(self) -> int | None:
-        deadlines = [due_ms for due_ms in (self._due_ms, self._tell_ms) if due_ms is not None]
-        for reader in self._readers.values():
-            if reader.pushes:
-                deadlines.append(reader.timer.deadline_ms)
-            if reader.missed.deadline_ms is not None:
-                deadlines.append(reader.missed.deadline_ms)
+        deadlines = [due_ms for due_ms in (self._send_at_ms, self._confirm_at_ms) if due_ms is not None]
+        for cursor in self._cursors.values():
+            if cursor.pushes:
+                deadlines.append(cursor.timer.deadline_ms)
+            if cursor.replay.deadline_ms is not None:
+                deadlines.append(cursor.replay.deadline_ms)
         return min(deadlines, default=None)
 
     def check_invariants(self) -> None:
         assert self._end - self._first == len(self._entries) <= self._tuning.rumors_hot_max
         assert bytes_of(self._entries) == self._bytes_count <= LOG_BYTES_MAX
-        assert all(self._first <= position < self._end for position in self._overtaken)
-        assert all(self._first <= position <= self._end for position in self._down.values())
-        for reader in self._readers.values():
-            assert max(self._first, reader.began) <= reader.answered <= reader.sent <= self._end
-            assert reader.answered + sum(push.count for push in reader.pushes) == reader.sent
-            assert len(reader.pushes) <= DISTANT_PUSHES_MAX
-            reader.missed.check_invariants()
-            is_moved = reader.pushes or self._due_ms is not None or reader.is_silent
-            assert is_moved or reader.sent == self._end, "writes that nothing will send"
+        assert all(self._first <= position < self._end for position in self._superseded)
+        assert all(self._first <= position <= self._end for position in self._down_positions.values())
+        for cursor in self._cursors.values():
+            assert max(self._first, cursor.start) <= cursor.acked <= cursor.sent <= self._end
+            assert cursor.acked + sum(push.count for push in cursor.pushes) == cursor.sent
+            assert len(cursor.pushes) <= HIGH_LATENCY_PUSHES_MAX
+            cursor.replay.check_invariants()
+            can_progress = cursor.pushes or self._send_at_ms is not None or cursor.is_unresponsive
+            assert can_progress or cursor.sent == self._end, "writes that nothing will send"
 
     # -- new writes
 
-    def _want_send(self, at_ms: int) -> None:
-        if self._due_ms is None or at_ms < self._due_ms:
-            self._due_ms = at_ms
+    def _schedule_send(self, at_ms: int) -> None:
+        if self._send_at_ms is None or at_ms < self._send_at_ms:
+            self._send_at_ms = at_ms
 
-    def _want_round(self, now_ms: int) -> None:
-        self._want_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pace.pause_ends_ms))
+    def _schedule_round(self, now_ms: int) -> None:
+        self._schedule_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pacer.pause_ends_ms))
 
-    def _send(self, reader: _Reader, now_ms: int) -> None:
+    def _send(self, cursor: _PeerCursor, now_ms: int) -> None:
         """Send a peer as much as it may have unanswered."""
         rows_max = self._tuning.batch_rows_max
-        if self._end - reader.answered <= self._tuning.hot_after_exchange_max:
-            reader.behind_since_ms = None
-        elif reader.behind_since_ms is None and self._end - reader.answered > rows_max:
-            reader.behind_since_ms = now_ms
-        while reader.sent < self._end and reader.has_room and not reader.is_silent:
-            ready_ms = reader.again_ms
-            if reader.pushes and self._end - reader.sent < rows_max:
-                ready_ms = reader.pushes[-1].sent_ms + GATHER_MS
+        if self._end - cursor.acked <= self._tuning.hot_after_exchange_max:
+            cursor.behind_since_ms = None
+        elif cursor.behind_since_ms is None and self._end - cursor.acked > rows_max:
+            cursor.behind_since_ms = now_ms
+        while cursor.sent < self._end and cursor.has_capacity and not cursor.is_unresponsive:
+            ready_ms = cursor.retry_at_ms
+            if cursor.pushes and self._end - cursor.sent < rows_max:
+                ready_ms = cursor.pushes[-1].sent_ms + COALESCE_MS
             if now_ms < ready_ms:
-                self._want_send(ready_ms)
+                self._schedule_send(ready_ms)
                 return
-            entries, overtaken = self._batch_at(reader.sent)
-            reader.sent += len(entries)
-            if not reader.pushes:
-                reader.timer.restart(now_ms)
-            reader.pushes.append(_Push(reader.sent, len(entries), bytes_of(entries), now_ms))
+            entries, superseded = self._batch_at(cursor.sent)
+            cursor.sent += len(entries)
+            if not cursor.pushes:
+                cursor.timer.restart(now_ms)
+            cursor.pushes.append(_Push(cursor.sent, len(entries), bytes_of(entries), now_ms))
             self._sent_count += len(entries)
-            note = self._note()
-            reader.told = note.had_to
+            confirmation = self._build_confirmation()
+            cursor.confirmed = confirmation.acked_to
             self._outbox.send(
-                reader.peer.address, RumorPush(reader.sent, entries, (), encode_overtaken(overtaken), note)
+                cursor.peer.address,
+                RumorPush(cursor.sent, entries, (), encode_superseded(superseded), confirmation),
             )
 
-    def _batch_at(self, start: int) -> tuple[tuple[Carried, ...], list[tuple[int, tuple[Dot, ...]]]]:
+    def _batch_at(self, start: int) -> tuple[tuple[InlineEntry, ...], list[tuple[int, tuple[Dot, ...]]]]:
         """The entries of one push, and by their index the writes that they have overtaken."""
         index, bytes_max = start - self._first, self._tuning.batch_bytes_max
         entries = self._entries[index : index + self._tuning.batch_rows_max]
-        if not self._overtaken and self._bytes_count < bytes_max:  # nearly always
+        if not self._superseded and self._bytes_count < bytes_max:  # nearly always
             return tuple(entries), []
-        overtaken: list[tuple[int, tuple[Dot, ...]]] = []
+        superseded: list[tuple[int, tuple[Dot, ...]]] = []
         size = 0
-        for place, (key, data) in enumerate(entries):
+        for offset, (key, data) in enumerate(entries):
             if size >= bytes_max:
-                return tuple(entries[:place]), overtaken
+                return tuple(entries[:offset]), superseded
             size += len(key) + len(data)
-            if dots := self._overtaken.get(start + place):
-                overtaken.append((place, dots))
-                size += OVERTAKEN_BYTES * len(dots)
-        return tuple(entries), overtaken
+            if dots := self._superseded.get(start + offset):
+                superseded.append((offset, dots))
+                size += SUPERSEDED_DOT_BYTES * len(dots)
+        return tuple(entries), superseded
 
-    def _time_out(self, reader: _Reader, now_ms: int) -> None:
-        if reader.timer.extend(now_ms):
-            reader.probed = reader.sent
-            self._outbox.send(reader.peer.address, RumorPush(reader.sent, (), ()))
+    def _time_out(self, cursor: _PeerCursor, now_ms: int) -> None:
+        if cursor.timer.extend(now_ms):
+            cursor.probed = cursor.sent
+            self._outbox.send(cursor.peer.address, RumorPush(cursor.sent, (), ()))
         else:
-            self._go_back(reader, now_ms)
+            self._rewind(cursor, now_ms)
 
-    def _go_back(self, reader: _Reader, again_ms: int) -> None:
+    def _rewind(self, cursor: _PeerCursor, retry_at_ms: int) -> None:
         """A push was not answered. It is sent once more, and after that the peer is silent."""
-        reader.pushes.clear()
-        reader.sent, reader.again_ms, reader.probed = reader.answered, again_ms, 0
-        reader.timeouts += 1
-        self._want_send(again_ms)
+        cursor.pushes.clear()
+        cursor.sent, cursor.retry_at_ms, cursor.probed = cursor.acked, retry_at_ms, 0
+        cursor.timeouts += 1
+        self._schedule_send(retry_at_ms)
 
     # -- all have it
 
-    def _note(self) -> LogNote:
-        readers = self._readers.values()
-        if any(reader.timeouts for reader in readers):
-            return LogNote(NOT_ALL, 0, 0)
-        wait_ms = WAIT_ROUND_TRIPS * max(reader.round_trip_ms for reader in readers)
-        return LogNote(self._members, max(reader.began for reader in readers), self._settled, wait_ms)
+    def _build_confirmation(self) -> DeliveryConfirmation:
+        cursors = self._cursors.values()
+        if any(cursor.timeouts for cursor in cursors):
+            return DeliveryConfirmation(NOT_ALL_REACHABLE, 0, 0)
+        wait_ms = WAIT_ROUND_TRIPS * max(cursor.round_trip_ms for cursor in cursors)
+        return DeliveryConfirmation(
+            self._members_fingerprint, max(cursor.start for cursor in cursors), self._acked_by_all, wait_ms
+        )
 
-    def _settle(self, now_ms: int) -> None:
+    def _update_acked_by_all(self, now_ms: int) -> None:
         """Positions have moved: see what all live peers have, and drop what nobody needs."""
-        settled = min((reader.answered for reader in self._readers.values()), default=self._end)
-        if settled > self._settled and self._tell_ms is None and len(self._readers) > 1:
-            self._tell_ms = now_ms + self._tuning.rumor_interval_ms // TELL_PARTS
-        self._settled = settled
-        self._drop_before(min([settled, *self._down.values()]))
+        acked_by_all = min((cursor.acked for cursor in self._cursors.values()), default=self._end)
+        if acked_by_all > self._acked_by_all and self._confirm_at_ms is None and len(self._cursors) > 1:
+            self._confirm_at_ms = now_ms + self._tuning.rumor_interval_ms // CONFIRM_DELAY_DIVISOR
+        self._acked_by_all = acked_by_all
+        self._drop_before(min([acked_by_all, *self._down_positions.values()]))
 
-    def _tell(self) -> None:
+    def _send_confirmations(self) -> None:
         """Tell those who were sent nothing since that all have some writes."""
-        if len(self._readers) < 2:
+        if len(self._cursors) < 2:
             return
-        note = self._note()
-        for address, reader in self._readers.items():
-            if note.had_to > max(note.had_from, reader.told):
-                reader.told = note.had_to
-                self._outbox.send(address, RumorPush(0, (), (), (), note))
+        confirmation = self._build_confirmation()
+        for address, cursor in self._cursors.items():
+            if confirmation.acked_to > max(confirmation.acked_from, cursor.confirmed):
+                cursor.confirmed = confirmation.acked_to
+                self._outbox.send(address, RumorPush(0, (), (), (), confirmation))
 
     # -- what a peer has missed
 
-    def _bring_back(self, reader: _Reader, now_ms: int) -> None:
+    def _resume_peer(self, cursor: _PeerCursor, now_ms: int) -> None:
         """A peer goes on at the end of the log. What lies before is sent beside that."""
-        lacked = self._entries[reader.answered - self._first :]
-        reader.began = reader.answered = reader.sent = self._end
-        reader.timeouts = reader.again_ms = 0
-        reader.missed.begin(lacked, now_ms, is_limited=self._is_limited(reader.peer.address))
+        missed_entries = self._entries[cursor.acked - self._first :]
+        cursor.start = cursor.acked = cursor.sent = self._end
+        cursor.timeouts = cursor.retry_at_ms = 0
+        cursor.replay.begin(missed_entries, now_ms, is_limited=self._is_limited(cursor.peer.address))
 
     # -- room
 
-    def _make_room(self, now_ms: int) -> None:
+    def _enforce_size_limit(self, now_ms: int) -> None:
         """The log is too long. Those who are furthest behind skip all of it, and get it by an exchange."""
         while len(self._entries) > self._tuning.rumors_hot_max or self._bytes_count > LOG_BYTES_MAX:
-            self._down = {replica: at for replica, at in self._down.items() if at > self._first}
-            for reader in self._readers.values():
-                if reader.answered == self._first:
-                    reader.pushes.clear()
-                    reader.began = reader.answered = reader.sent = self._end
-                    if not reader.is_silent:
-                        self.skipping.append(reader.peer.address)
-            self._settle(now_ms)
+            self._down_positions = {
+                replica: position
+                for replica, position in self._down_positions.items()
+                if position > self._first
+            }
+            for cursor in self._cursors.values():
+                if cursor.acked == self._first:
+                    cursor.pushes.clear()
+                    cursor.start = cursor.acked = cursor.sent = self._end
+                    if not cursor.is_unresponsive:
+                        self.peers_to_sync.append(cursor.peer.address)
+            self._update_acked_by_all(now_ms)
 
     def _drop_before(self, position: int) -> None:
         first = self._first
@@ -467,6 +490,6 @@ class ReplicationLog:
         self._bytes_count -= bytes_of(self._entries[: position - first])
         del self._entries[: position - first]
         self._first = position
-        if self._overtaken:
+        if self._superseded:
             for dropped in range(first, position):
-                self._overtaken.pop(dropped, None)
+                self._superseded.pop(dropped, None)

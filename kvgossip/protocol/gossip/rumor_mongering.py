@@ -45,22 +45,22 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import NO_TRAIL, SupersededDots
+from kvgossip.model.superseded_dots import NO_SUPERSEDED_DOTS, SupersededDots
 from kvgossip.protocol.flow_control.retransmission import PushTimer
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.peer_selection import choose_at_random
-from kvgossip.wire.messages import Carried, Offer, Overtaken, RumorAnswer, RumorPull, RumorPush
+from kvgossip.wire.messages import InlineEntry, Offer, RumorAnswer, RumorPull, RumorPush, SupersededWrites
 
 PUSHES_MAX = 2
 """Unanswered pushes to one peer."""
 LARGE_PUSHES_MAX = 4
 """Further ones that offer entries of a chunk or more. They are answered only after their transfers."""
-OVERTAKEN_BYTES = 28
+SUPERSEDED_DOT_BYTES = 28
 """About what an overtaken write takes in a push."""
 TIMEOUTS_MAX = 2
 """After this many time-outs in a row a peer gets no more rumors until a frame comes from it."""
 
-ReadRow = Callable[[Key], Carried | Offer | None]
+ReadRow = Callable[[Key], InlineEntry | Offer | None]
 """The committed entry of a key, as it travels; None if there is none that can be read."""
 
 
@@ -70,14 +70,14 @@ class Rumor:
 
     key: Key
     version: int
-    knows: set[Address]
+    known_by: set[Address]
     useless_count: int = 0
-    waiting: set[Address] = field(default_factory=set)
+    pending_peers: set[Address] = field(default_factory=set)
     """Peers that it is queued for or was sent to, unanswered."""
     is_scheduled: bool = False
-    is_own: bool = False
+    is_unsent_local_write: bool = False
     """A client wrote it here, and it was not sent to anybody yet."""
-    trail: SupersededDots = NO_TRAIL
+    superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS
 
 
 @dataclass(slots=True)
@@ -94,7 +94,7 @@ class _Push:
 
 
 @dataclass(slots=True)
-class _Contact:
+class _PeerState:
     """What is on its way to one address."""
 
     queue: deque[Rumor] = field(default_factory=deque)
@@ -114,16 +114,16 @@ class RumorMonger:
         self._outbox = outbox
         self._load = load
         self._hot: OrderedDict[Key, Rumor] = OrderedDict()
-        self._due: deque[tuple[int, Rumor]] = deque()
+        self._first_rounds: deque[tuple[int, Rumor]] = deque()
         """When to send fresh rumors, in order of time."""
-        self._due_again: deque[tuple[int, Rumor]] = deque()
+        self._later_rounds: deque[tuple[int, Rumor]] = deque()
         """When to send other rumors again, in order of time."""
-        self._peers: dict[Address, _Contact] = {}
+        self._peers: dict[Address, _PeerState] = {}
         self._pushes: dict[int, _Push] = {}
         self._next_sequence = 1
-        self._is_informed = tuning.rumor_targets is not RumorTargets.UNIFORM
-        self._mails = tuning.rumor_targets is RumorTargets.MAIL
-        self._pulls = tuning.rumor_direction is not RumorDirection.PUSH
+        self._skips_informed_peers = tuning.rumor_targets is not RumorTargets.UNIFORM
+        self._uses_direct_mail = tuning.rumor_targets is RumorTargets.MAIL
+        self._uses_pull = tuning.rumor_direction is not RumorDirection.PUSH
         self._next_pull_ms = 0
         self._targets: Sequence[Address] = ()
         self.serial_peers: Collection[Address] = ()
@@ -145,21 +145,21 @@ class RumorMonger:
         return self._made_hot_count - len(self._hot)
 
     @property
-    def unshared_count(self) -> int:
+    def unreplicated_count(self) -> int:
         """How many hot versions no peer is known to have. Takes a step for each hot version."""
-        return sum(not rumor.knows for rumor in self._hot.values())
+        return sum(not rumor.known_by for rumor in self._hot.values())
 
     def is_hot(self, key: Key) -> bool:
         return key in self._hot
 
     # -- inputs
 
-    def hurry(self, now_ms: int) -> None:
+    def flush_now(self, now_ms: int) -> None:
         """Send everything hot at once, because this node is about to leave."""
-        for due in (self._due, self._due_again):
-            waiting = [(now_ms, rumor) for _, rumor in due]
-            due.clear()
-            due.extend(waiting)
+        for rounds in (self._first_rounds, self._later_rounds):
+            rescheduled = [(now_ms, rumor) for _, rumor in rounds]
+            rounds.clear()
+            rounds.extend(rescheduled)
 
     def set_targets(self, targets: Sequence[Address]) -> None:
         """Set the live peers to gossip with.
@@ -171,9 +171,9 @@ class RumorMonger:
             present = set(targets)
             for address in [a for a in self._peers if a not in present]:
                 self._forget_peer(address)
-        if self._mails:
+        if self._uses_direct_mail:
             for rumor in list(self._hot.values()):
-                self._drop_if_nothing_moves(rumor)
+                self._drop_if_idle(rumor)
 
     def make_hot(
         self,
@@ -181,41 +181,48 @@ class RumorMonger:
         version: int,
         source: Address | None,
         now_ms: int,
-        trail: SupersededDots = NO_TRAIL,
+        superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS,
         *,
-        was_held: bool = False,
+        was_deferred: bool = False,
     ) -> None:
         """A version is news here. ``source`` is the peer that sent it, None if a client or another zone did.
 
         ``was_held``: it has waited for a round already, and a later version may have come meanwhile.
         """
         old = self._hot.get(key)
-        if was_held and old is not None and old.version != version and old.trail.includes(trail):
+        if (
+            was_deferred
+            and old is not None
+            and old.version != version
+            and old.superseded_dots.includes(superseded_dots)
+        ):
             return
         self._hot.pop(key, None)
         if old is not None and old.version == version:
             self._hot[key] = old
             if source is not None:
-                self.note_known(key, version, source)
+                self.record_known_by(key, version, source)
             return
-        if old is not None and old.is_own:
+        if old is not None and old.is_unsent_local_write:
             source = None  # the new version has a write of this node, which ``source`` lacks
         targets = self._targets
-        if self._is_informed and not self._pulls and len(targets) == 1 and targets[0] == source:
+        if self._skips_informed_peers and not self._uses_pull and len(targets) == 1 and targets[0] == source:
             return  # the only peer has sent it
-        if self._mails and source is not None and old is None:
+        if self._uses_direct_mail and source is not None and old is None:
             return  # only its origin mails it; but a key that was hot here goes out in its merged version
         self._made_hot_count += 1
-        if old is not None and any(address not in old.knows for address in targets):
-            trail = trail.after(old.trail)
-        knows = set() if source is None else {source}
-        rumor = Rumor(key, version, knows, is_own=source is None, trail=trail)
+        if old is not None and any(address not in old.known_by for address in targets):
+            superseded_dots = superseded_dots.superseding(old.superseded_dots)
+        known_by = set() if source is None else {source}
+        rumor = Rumor(
+            key, version, known_by, is_unsent_local_write=source is None, superseded_dots=superseded_dots
+        )
         self._hot[key] = rumor
-        if source is not None and not was_held and len(targets) <= self._tuning.own_fanout:
+        if source is not None and not was_deferred and len(targets) <= self._tuning.own_fanout:
             # Its origin sends it to everybody just now. To make sure, this node joins in a round later.
-            self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
+            self._schedule(rumor, self._later_rounds, now_ms + self._tuning.rumor_interval_ms)
         else:
-            self._schedule(rumor, self._due, now_ms + self._tuning.rumor_coalesce_ms)
+            self._schedule(rumor, self._first_rounds, now_ms + self._tuning.rumor_coalesce_ms)
         if len(self._hot) > self._tuning.rumors_hot_max:
             self._hot.popitem(last=False)
             self.was_dropped = True
@@ -225,35 +232,35 @@ class RumorMonger:
         was_dropped, self.was_dropped = self.was_dropped, False
         return was_dropped
 
-    def note_known(self, key: Key, version: int, peer: Address) -> None:
+    def record_known_by(self, key: Key, version: int, peer: Address) -> None:
         """``peer`` showed that it holds this version: do not offer it there."""
         rumor = self._hot.get(key)
         if rumor is not None and rumor.version == version:
-            rumor.knows.add(peer)
-            if self._mails:
-                self._drop_if_nothing_moves(rumor)
+            rumor.known_by.add(peer)
+            if self._uses_direct_mail:
+                self._drop_if_idle(rumor)
 
-    def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
+    def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
         """Feedback on a push. Ignored if it is late, doubled or of another length than the push."""
-        push = self._pushes.get(answer.sequence)
-        if push is None and not answer.was_news:
-            self._handle_probed(sender, answer.sequence, now_ms)
-        if push is None or push.to != sender or len(push.rumors) != len(answer.was_news):
+        push = self._pushes.get(ack.sequence)
+        if push is None and not ack.was_new:
+            self._handle_probe_ack(sender, ack.sequence, now_ms)
+        if push is None or push.to != sender or len(push.rumors) != len(ack.was_new):
             return
-        self._end_push(answer.sequence, push)
-        for rumor, was_news in zip(push.rumors, answer.was_news, strict=True):
-            rumor.waiting.discard(sender)
-            rumor.knows.add(sender)
+        self._remove_push(ack.sequence, push)
+        for rumor, was_new in zip(push.rumors, ack.was_new, strict=True):
+            rumor.pending_peers.discard(sender)
+            rumor.known_by.add(sender)
             if self._hot.get(rumor.key) is not rumor:
                 continue  # overwritten or over meanwhile
-            self.useful_count += was_news
-            if self._loses_interest(rumor, was_news=bool(was_news)):
+            self.useful_count += was_new
+            if self._loses_interest(rumor, was_new=bool(was_new)):
                 del self._hot[rumor.key]
             elif not rumor.is_scheduled:
-                self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
+                self._schedule(rumor, self._later_rounds, now_ms + self._tuning.rumor_interval_ms)
         self._flush_peer(sender, now_ms)
 
-    def handle_fetching(self, sender: Address, key: Key, now_ms: int) -> None:
+    def handle_chunk_requested(self, sender: Address, key: Key, now_ms: int) -> None:
         """``sender`` has asked for a chunk of ``key``. What was offered after it is waiting for its turn."""
         pushes = [(s, push) for s, push in self._pushes.items() if push.to == sender and push.offered]
         first = min((sequence for sequence, push in pushes if key in push.offered), default=None)
@@ -267,47 +274,47 @@ class RumorMonger:
         """``sender`` asks for news: push it the hot versions that it may lack."""
         if sender in self._targets:
             for rumor in list(islice(self._hot.values(), self._tuning.batch_rows_max)):
-                if self._may_go_to(rumor, sender):
+                if self._may_send_to(rumor, sender):
                     self._enqueue(rumor, sender)
         self._flush_peer(sender, now_ms)
 
-    def handle_heard(self, sender: Address, now_ms: int) -> bool:
+    def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
         """Any frame came from ``sender``: it is reachable. True if it had been left out."""
         peer = self._peers.get(sender)
         if peer is None or peer.timeouts == 0:
             return False
-        was_silent = peer.timeouts >= TIMEOUTS_MAX
+        was_unresponsive = peer.timeouts >= TIMEOUTS_MAX
         peer.timeouts = 0
-        if was_silent and self._mails:  # its mail was kept
+        if was_unresponsive and self._uses_direct_mail:  # its mail was kept
             for rumor in self._hot.values():
-                if self._may_go_to(rumor, sender):
+                if self._may_send_to(rumor, sender):
                     self._enqueue(rumor, sender)
             self._flush_peer(sender, now_ms)
-        return was_silent
+        return was_unresponsive
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         """What was on its way to ``to`` may be lost: neither useful nor useless; try again later."""
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == to]:
-            self._give_back(sequence, push, now_ms)
+            self._fail_push(sequence, push, now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.timer.deadline_ms <= now_ms]:
             self._time_out(sequence, push, now_ms)
-        if self._due and self._due[0][0] <= now_ms:
-            for _ in range(len(self._due)):
-                self._take_turn(self._due, now_ms)
-        while self._due_again and self._due_again[0][0] <= now_ms:
-            self._take_turn(self._due_again, now_ms)
+        if self._first_rounds and self._first_rounds[0][0] <= now_ms:
+            for _ in range(len(self._first_rounds)):
+                self._run_next_round(self._first_rounds, now_ms)
+        while self._later_rounds and self._later_rounds[0][0] <= now_ms:
+            self._run_next_round(self._later_rounds, now_ms)
         for address in list(self._peers):
             self._flush_peer(address, now_ms)
-        if self._pulls and now_ms >= self._next_pull_ms:
+        if self._uses_pull and now_ms >= self._next_pull_ms:
             self._next_pull_ms = now_ms + self._tuning.rumor_interval_ms
             if self._targets:
                 self._outbox.send(self._rng.choice(self._targets), RumorPull())
 
     def next_deadline_ms(self) -> int | None:
-        deadlines = [due[0][0] for due in (self._due, self._due_again) if due]
-        if self._pulls:
+        deadlines = [rounds[0][0] for rounds in (self._first_rounds, self._later_rounds) if rounds]
+        if self._uses_pull:
             deadlines.append(self._next_pull_ms)
         if self._pushes:
             # Pushes are in the order of their deadlines.
@@ -322,43 +329,50 @@ class RumorMonger:
             assert peer.pushes == are_large.count(False) <= PUSHES_MAX
             assert peer.large_pushes == are_large.count(True) <= LARGE_PUSHES_MAX
         for rumor in self._hot.values():
-            is_moved = rumor.is_scheduled or rumor.waiting or self._pulls or self._is_kept(rumor)
-            assert is_moved, "a hot rumor that nothing will move again"
+            can_progress = (
+                rumor.is_scheduled
+                or rumor.pending_peers
+                or self._uses_pull
+                or self._awaits_unresponsive_peer(rumor)
+            )
+            assert can_progress, "a hot rumor that nothing will move again"
 
     # -- policy
 
-    def _loses_interest(self, rumor: Rumor, *, was_news: bool) -> bool:
+    def _loses_interest(self, rumor: Rumor, *, was_new: bool) -> bool:
         """True if a version is no longer hot after this contact.
 
         Only this method distinguishes feedback from blind, and counter from coin.
         """
-        if was_news and self._tuning.rumor_feedback:
+        if was_new and self._tuning.rumor_feedback:
             rumor.useless_count = 0
             return False
-        if self._mails:
+        if self._uses_direct_mail:
             return False  # it is sent until every peer has answered, or is silent
         rumor.useless_count += 1
         if self._tuning.rumor_coin:
             return self._rng.randrange(self._tuning.rumor_k) == 0
         return rumor.useless_count >= self._tuning.rumor_k
 
-    def _may_go_to(self, rumor: Rumor, address: Address) -> bool:
+    def _may_send_to(self, rumor: Rumor, address: Address) -> bool:
         """True if ``address`` may lack a version. Uniform targets do not ask who knows it already."""
-        return address not in rumor.waiting and not (self._is_informed and address in rumor.knows)
+        return address not in rumor.pending_peers and not (
+            self._skips_informed_peers and address in rumor.known_by
+        )
 
     # -- contacts
 
-    def _schedule(self, rumor: Rumor, due: deque[tuple[int, Rumor]], at_ms: int) -> None:
+    def _schedule(self, rumor: Rumor, rounds: deque[tuple[int, Rumor]], at_ms: int) -> None:
         rumor.is_scheduled = True
-        due.append((at_ms, rumor))
+        rounds.append((at_ms, rumor))
 
-    def _take_turn(self, due: deque[tuple[int, Rumor]], now_ms: int) -> None:
-        _, rumor = due.popleft()
+    def _run_next_round(self, rounds: deque[tuple[int, Rumor]], now_ms: int) -> None:
+        _, rumor = rounds.popleft()
         rumor.is_scheduled = False
         if self._hot.get(rumor.key) is rumor:
-            self._contact(rumor, now_ms)
+            self._spread(rumor, now_ms)
 
-    def _contact(self, rumor: Rumor, now_ms: int) -> None:
+    def _spread(self, rumor: Rumor, now_ms: int) -> None:
         """Queue a version for some peers. It is no longer hot if no peer is left that may lack it.
 
         While one is left, a further round follows. Otherwise peers that do not answer would keep the version
@@ -366,50 +380,52 @@ class RumorMonger:
         """
         if self._tuning.rumor_direction is RumorDirection.PULL:
             return  # it waits to be asked for
-        if not self._targets and not rumor.waiting:
+        if not self._targets and not rumor.pending_peers:
             del self._hot[rumor.key]  # there is nobody to send it to
             return
 
-        def is_open(address: Address) -> bool:
-            return self._may_go_to(rumor, address) and not self._is_silent(address)
+        def is_eligible(address: Address) -> bool:
+            return self._may_send_to(rumor, address) and not self._is_unresponsive(address)
 
-        for address in self._choose(rumor, is_open):
+        for address in self._choose_targets(rumor, is_eligible):
             self._enqueue(rumor, address)
-        rumor.is_own = False
+        rumor.is_unsent_local_write = False
         # Few peers know a version that is hot here, so ``any`` looks at few of many targets.
-        if any(map(is_open, self._targets)):
-            self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
-        elif not rumor.waiting and not self._is_kept(rumor):
+        if any(map(is_eligible, self._targets)):
+            self._schedule(rumor, self._later_rounds, now_ms + self._tuning.rumor_interval_ms)
+        elif not rumor.pending_peers and not self._awaits_unresponsive_peer(rumor):
             del self._hot[rumor.key]
 
-    def _choose(self, rumor: Rumor, is_open: Callable[[Address], bool]) -> list[Address]:
-        if self._mails:
-            return list(filter(is_open, self._targets))
+    def _choose_targets(self, rumor: Rumor, is_eligible: Callable[[Address], bool]) -> list[Address]:
+        if self._uses_direct_mail:
+            return list(filter(is_eligible, self._targets))
         tuning = self._tuning
-        chosen = choose_at_random(self._rng, self._targets, count=tuning.fanout, is_open=is_open)
-        if rumor.is_own and len(chosen) < tuning.own_fanout:
+        chosen = choose_at_random(self._rng, self._targets, count=tuning.fanout, is_eligible=is_eligible)
+        if rumor.is_unsent_local_write and len(chosen) < tuning.own_fanout:
             chosen += choose_at_random(
                 self._rng,
                 self._targets,
                 count=tuning.own_fanout - len(chosen),
-                is_open=lambda address: address not in chosen and is_open(address),
+                is_eligible=lambda address: address not in chosen and is_eligible(address),
             )
         return chosen
 
     def _enqueue(self, rumor: Rumor, address: Address) -> None:
-        rumor.waiting.add(address)
-        self._peers.setdefault(address, _Contact()).queue.append(rumor)
+        rumor.pending_peers.add(address)
+        self._peers.setdefault(address, _PeerState()).queue.append(rumor)
 
-    def _is_kept(self, rumor: Rumor) -> bool:
+    def _awaits_unresponsive_peer(self, rumor: Rumor) -> bool:
         """True if it is mail for a peer that is silent: sent on its return, dropped when it is down."""
-        return self._mails and any(a not in rumor.knows and self._is_silent(a) for a in self._targets)
+        return self._uses_direct_mail and any(
+            a not in rumor.known_by and self._is_unresponsive(a) for a in self._targets
+        )
 
-    def _drop_if_nothing_moves(self, rumor: Rumor) -> None:
+    def _drop_if_idle(self, rumor: Rumor) -> None:
         """Drop mail when the silent peers that it was kept for know it, or are down."""
-        if not (rumor.is_scheduled or rumor.waiting or self._is_kept(rumor)):
+        if not (rumor.is_scheduled or rumor.pending_peers or self._awaits_unresponsive_peer(rumor)):
             del self._hot[rumor.key]
 
-    def _is_silent(self, address: Address) -> bool:
+    def _is_unresponsive(self, address: Address) -> bool:
         peer = self._peers.get(address)
         return peer is not None and peer.timeouts >= TIMEOUTS_MAX
 
@@ -424,13 +440,13 @@ class RumorMonger:
         ):
             self._push_large(address, peer, now_ms)
 
-    def _push(self, address: Address, peer: _Contact, now_ms: int) -> None:
+    def _push(self, address: Address, peer: _PeerState, now_ms: int) -> None:
         """Send one batch of entries and offers, up to the limits.
 
         An offer counts with the size of the entry that it offers, because the peer fetches that before it
         answers.
         """
-        entries: list[tuple[Rumor, Carried]] = []
+        entries: list[tuple[Rumor, InlineEntry]] = []
         offers: list[tuple[Rumor, Offer]] = []
         size = count = 0
         while peer.queue and size < self._tuning.batch_bytes_max and count < self._tuning.batch_rows_max:
@@ -439,7 +455,7 @@ class RumorMonger:
             item = self._load(rumor.key) if is_hot else None
             if is_hot and item is None:
                 del self._hot[rumor.key]
-            if item is None or (address in rumor.knows and self._is_informed):
+            if item is None or (address in rumor.known_by and self._skips_informed_peers):
                 peer.queue.popleft()
                 self._skip(rumor, address, now_ms)
                 continue
@@ -447,7 +463,7 @@ class RumorMonger:
                 self._queue_large(peer, peer.queue.popleft(), item)
                 continue
             size += item.size if isinstance(item, Offer) else len(item.key) + len(item.data)
-            size += OVERTAKEN_BYTES * len(rumor.trail.overtaken)
+            size += SUPERSEDED_DOT_BYTES * len(rumor.superseded_dots.superseded)
             if count and size > 2 * self._tuning.batch_bytes_max:
                 break  # a large one goes alone
             peer.queue.popleft()
@@ -460,7 +476,7 @@ class RumorMonger:
             peer.pushes += 1
             self._send(address, entries, offers, now_ms, is_large=False)
 
-    def _queue_large(self, peer: _Contact, rumor: Rumor, offer: Offer) -> None:
+    def _queue_large(self, peer: _PeerState, rumor: Rumor, offer: Offer) -> None:
         """Queue an offer, and drop obsolete ones so that they do not pile up behind a slow transfer."""
         if len(peer.large_queue) >= 2 * len(self._hot):
             peer.large_queue = deque(
@@ -468,13 +484,15 @@ class RumorMonger:
             )
         peer.large_queue.append((rumor, offer))
 
-    def _push_large(self, address: Address, peer: _Contact, now_ms: int) -> None:
+    def _push_large(self, address: Address, peer: _PeerState, now_ms: int) -> None:
         """Offer the next large entries, up to the size of a batch."""
         offers: list[tuple[Rumor, Offer]] = []
         size = 0
         while peer.large_queue and size < self._tuning.batch_bytes_max:
             rumor, offer = peer.large_queue.popleft()
-            if self._hot.get(rumor.key) is not rumor or (address in rumor.knows and self._is_informed):
+            if self._hot.get(rumor.key) is not rumor or (
+                address in rumor.known_by and self._skips_informed_peers
+            ):
                 self._skip(rumor, address, now_ms)
             else:
                 offers.append((rumor, offer))
@@ -486,7 +504,7 @@ class RumorMonger:
     def _send(
         self,
         address: Address,
-        entries: list[tuple[Rumor, Carried]],
+        entries: list[tuple[Rumor, InlineEntry]],
         offers: list[tuple[Rumor, Offer]],
         now_ms: int,
         *,
@@ -500,16 +518,16 @@ class RumorMonger:
         self._pushes[sequence] = _Push(address, rumors, timer, {r.key: r for r, _ in offers}, is_large)
         self.sent_count += len(rumors)
         carried, offered = tuple(item for _, item in entries), tuple(item for _, item in offers)
-        overtaken = encode_overtaken(enumerate(rumor.trail.overtaken for rumor in rumors))
-        self._outbox.send(address, RumorPush(sequence, carried, offered, overtaken))
+        superseded = encode_superseded(enumerate(rumor.superseded_dots.superseded for rumor in rumors))
+        self._outbox.send(address, RumorPush(sequence, carried, offered, superseded))
 
     def _skip(self, rumor: Rumor, address: Address, now_ms: int) -> None:
         """A version no longer waits for ``address``. If it is still hot, another round follows."""
-        rumor.waiting.discard(address)
+        rumor.pending_peers.discard(address)
         if self._hot.get(rumor.key) is rumor and not rumor.is_scheduled:
-            self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
+            self._schedule(rumor, self._later_rounds, now_ms + self._tuning.rumor_interval_ms)
 
-    def _end_push(self, sequence: int, push: _Push) -> None:
+    def _remove_push(self, sequence: int, push: _Push) -> None:
         del self._pushes[sequence]
         peer = self._peers.get(push.to)
         if peer is not None and push.is_large:
@@ -524,7 +542,7 @@ class RumorMonger:
         """
         is_current = all(self._hot.get(key) is rumor for key, rumor in push.offered.items())
         if not (is_current and push.timer.extend(now_ms)):
-            self._give_back(sequence, push, now_ms)
+            self._fail_push(sequence, push, now_ms)
             return
         self._pushes[sequence] = self._pushes.pop(sequence)
         if not push.is_being_fetched:
@@ -532,19 +550,19 @@ class RumorMonger:
             self._outbox.send(push.to, RumorPush(self._next_sequence, (), ()))
             self._next_sequence += 1
 
-    def _handle_probed(self, sender: Address, probe: int, now_ms: int) -> None:
+    def _handle_probe_ack(self, sender: Address, probe: int, now_ms: int) -> None:
         """A probe was answered, so the unanswered pushes before it are lost."""
         peer = self._peers.get(sender)
         if peer is None or probe > peer.last_probe:
             return
         for sequence, push in list(self._pushes.items()):
             if push.to == sender and sequence < probe and not push.is_being_fetched:
-                self._give_back(sequence, push, now_ms)
+                self._fail_push(sequence, push, now_ms)
         self._flush_peer(sender, now_ms)
 
-    def _give_back(self, sequence: int, push: _Push, now_ms: int) -> None:
+    def _fail_push(self, sequence: int, push: _Push, now_ms: int) -> None:
         """A push was not answered: treat it as if it had not been sent."""
-        self._end_push(sequence, push)
+        self._remove_push(sequence, push)
         peer = self._peers.get(push.to)
         if peer is not None:
             peer.timeouts += 1
@@ -556,18 +574,18 @@ class RumorMonger:
     def _forget_peer(self, address: Address) -> None:
         """A peer is no longer live: nothing waits for it."""
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == address]:
-            self._give_back(sequence, push, 0)
+            self._fail_push(sequence, push, 0)
         self._skip_queued(self._peers.pop(address), address, 0)
 
-    def _skip_queued(self, peer: _Contact, address: Address, now_ms: int) -> None:
+    def _skip_queued(self, peer: _PeerState, address: Address, now_ms: int) -> None:
         while peer.queue:
             self._skip(peer.queue.popleft(), address, now_ms)
         while peer.large_queue:
             self._skip(peer.large_queue.popleft()[0], address, now_ms)
 
 
-def encode_overtaken(by_place: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[Overtaken, ...]:
+def encode_superseded(by_index: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[SupersededWrites, ...]:
     """The writes that the items of a push have overtaken, as they travel."""
     return tuple(
-        Overtaken(place, encode_clock(NodeClock().with_dots(dots))) for place, dots in by_place if dots
+        SupersededWrites(index, encode_clock(NodeClock().with_dots(dots))) for index, dots in by_index if dots
     )

@@ -13,144 +13,153 @@ from dataclasses import dataclass, replace
 
 from kvgossip.model.ids import Address, Generation, ReplicaId, StartNumber
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import NO_START, Hello, Known
+from kvgossip.wire.messages import NO_START, Hello, ReplicaInfo
 
 REPLICAS_MAX = 4_096
 """Replicas whose previous start is remembered. Those met first are forgotten first."""
-TWINS_TOLD_MAX = 4
+CLONES_GREETED_MAX = 4
 """How many other addresses under the same replica id are greeted at a new start. Usually there are none.
 There are one or two while copies of a directory have not noticed each other."""
 
-Greatest = Callable[[ReplicaId], int]
+ReadMaxCounter = Callable[[ReplicaId], int]
 """The greatest counter of a replica that this node has seen."""
 
 
 @dataclass(slots=True)
-class _Acquaintance:
+class _Handshake:
     """Which replica is at an address, and whether it has said what it knows of this node (its *word*)."""
 
-    known: Known | None = None
-    has_its_word: bool = False
+    identity: ReplicaInfo | None = None
+    has_peer_view: bool = False
 
 
 class AddressBook:
     """All addresses that this start has received from or sent to."""
 
-    def __init__(self, outbox: Outbox, greatest: Greatest) -> None:
+    def __init__(self, outbox: Outbox, read_max_counter: ReadMaxCounter) -> None:
         self._outbox = outbox
-        self._greatest = greatest
-        self._at: dict[Address, _Acquaintance] = {}
-        self._latest: dict[ReplicaId, Known] = {}
-        self._before: dict[ReplicaId, Known] = {}
+        self._read_max_counter = read_max_counter
+        self._handshakes: dict[Address, _Handshake] = {}
+        self._latest: dict[ReplicaId, ReplicaInfo] = {}
+        self._prior_views: dict[ReplicaId, ReplicaInfo] = {}
 
     def replica_at(self, address: Address) -> ReplicaId | None:
         """The replica that said Hello from ``address``; None if none has since the last connection."""
-        acquaintance = self._at.get(address)
-        return None if acquaintance is None or acquaintance.known is None else acquaintance.known.replica
+        handshake = self._handshakes.get(address)
+        return None if handshake is None or handshake.identity is None else handshake.identity.replica
 
-    def has_word_of(self, address: Address) -> bool:
+    def is_handshake_complete(self, address: Address) -> bool:
         """True once the replica at ``address`` has said what it knows of this node. Data waits for that."""
-        acquaintance = self._at.get(address)
-        return acquaintance is not None and acquaintance.has_its_word
+        handshake = self._handshakes.get(address)
+        return handshake is not None and handshake.has_peer_view
 
-    def is_stranger(self, address: Address) -> bool:
+    def is_unknown(self, address: Address) -> bool:
         """True if nothing was ever received from ``address`` or sent there: a Hello must then go first."""
-        return address not in self._at
+        return address not in self._handshakes
 
-    def renewed_at(self, address: Address, known: Known) -> ReplicaId | None:
+    def former_replica_id(self, address: Address, identity: ReplicaInfo) -> ReplicaId | None:
         """The former replica id of ``known``, if it has taken a new one because it is a copy; else None.
 
         That shows by a new replica id with the start number that is known at ``address``.
         """
-        acquaintance = self._at.get(address)
-        old = None if acquaintance is None else acquaintance.known
-        if old is None or old.start_number != known.start_number or old.replica == known.replica:
+        handshake = self._handshakes.get(address)
+        old = None if handshake is None else handshake.identity
+        if old is None or old.start_number != identity.start_number or old.replica == identity.replica:
             return None
         return old.replica
 
     def handle_new_identity(self) -> None:
         """This node has taken a new replica id: no peer has said yet what it knows of it."""
-        for acquaintance in self._at.values():
-            acquaintance.has_its_word = False
+        for handshake in self._handshakes.values():
+            handshake.has_peer_view = False
 
     def forget(self, address: Address) -> None:
         """Whoever is at ``address`` has to say Hello again."""
-        self._at.pop(address, None)
+        self._handshakes.pop(address, None)
 
-    def refuse(self, sender: Address, hello: Hello, me: Known) -> None:
+    def reject(self, sender: Address, hello: Hello, local: ReplicaInfo) -> None:
         """Whoever is at ``sender`` does not belong here, as far as is known. Tell it once who this is."""
         self.forget(sender)
-        if hello.your_start != me.start_number:
-            self._outbox.send(sender, Hello(me, None, False, hello.me.start_number))
+        if hello.receiver_start != local.start_number:
+            self._outbox.send(sender, Hello(local, None, False, hello.sender.start_number))
 
-    def greet(self, to: Address, me: Known) -> None:
+    def greet(self, to: Address, local: ReplicaInfo) -> None:
         """Send a Hello, as at every new connection.
 
         The replica at ``to`` stays known until another start says Hello from there. That is safe, because a
         new start knows nobody, so a Hello is the first message that it sends.
         """
-        self._outbox.send(to, self.hello_for(to, me))
+        self._outbox.send(to, self.hello_for(to, local))
 
-    def hello_for(self, to: Address, me: Known) -> Hello:
+    def hello_for(self, to: Address, local: ReplicaInfo) -> Hello:
         """A Hello with what is known of the replica at ``to``."""
-        acquaintance = self._at.setdefault(to, _Acquaintance())
-        known = acquaintance.known
-        if known is None:
-            return Hello(me, None, acquaintance.has_its_word, NO_START)
-        return Hello(me, self._known_before(known), acquaintance.has_its_word, known.start_number)
+        handshake = self._handshakes.setdefault(to, _Handshake())
+        identity = handshake.identity
+        if identity is None:
+            return Hello(local, None, handshake.has_peer_view, NO_START)
+        return Hello(local, self._prior_view(identity), handshake.has_peer_view, identity.start_number)
 
-    def handle_hello(self, sender: Address, hello: Hello, me: Known) -> bool:
+    def handle_hello(self, sender: Address, hello: Hello, local: ReplicaInfo) -> bool:
         """Note who is at ``sender``, and answer until both sides have said what they know of each other.
 
         Returns True if this start was not known at ``sender`` before.
         """
-        acquaintance = self._at.setdefault(sender, _Acquaintance())
-        old, acquaintance.known = acquaintance.known, hello.me
-        is_new = old is None or (old.replica, old.start_number) != (hello.me.replica, hello.me.start_number)
+        handshake = self._handshakes.setdefault(sender, _Handshake())
+        old, handshake.identity = handshake.identity, hello.sender
+        is_new = old is None or (old.replica, old.start_number) != (
+            hello.sender.replica,
+            hello.sender.start_number,
+        )
         if is_new:
-            acquaintance.has_its_word = False
-        means_me = hello.your_start == me.start_number  # and not an earlier start of this node
-        if means_me and hello.you is not None and hello.you.replica == me.replica:
-            acquaintance.has_its_word = True
-        you = self._known_before(hello.me)
-        if not (means_me and hello.has_your_word):
-            self._outbox.send(sender, Hello(me, you, acquaintance.has_its_word, hello.me.start_number))
+            handshake.has_peer_view = False
+        is_for_this_process = (
+            hello.receiver_start == local.start_number
+        )  # and not an earlier start of this node
+        if is_for_this_process and hello.receiver is not None and hello.receiver.replica == local.replica:
+            handshake.has_peer_view = True
+        peer_view = self._prior_view(hello.sender)
+        if not (is_for_this_process and hello.has_receiver_report):
+            self._outbox.send(
+                sender, Hello(local, peer_view, handshake.has_peer_view, hello.sender.start_number)
+            )
         if is_new:
-            self._greet_twins(sender, hello.me, me)
+            self._greet_clones(sender, hello.sender, local)
         return is_new
 
-    def _greet_twins(self, sender: Address, known: Known, me: Known) -> None:
+    def _greet_clones(self, sender: Address, identity: ReplicaInfo, local: ReplicaInfo) -> None:
         """Greet other addresses under the same replica id, so that a copy there hears of this start."""
-        twins = [
+        clones = [
             address
-            for address, other in self._at.items()
-            if other.known is not None and other.known.replica == known.replica and address != sender
+            for address, other in self._handshakes.items()
+            if other.identity is not None and other.identity.replica == identity.replica and address != sender
         ]
-        for address in twins[:TWINS_TOLD_MAX]:
-            self.greet(address, me)
+        for address in clones[:CLONES_GREETED_MAX]:
+            self.greet(address, local)
 
-    def _known_before(self, known: Known) -> Known:
+    def _prior_view(self, identity: ReplicaInfo) -> ReplicaInfo:
         """What was known of a replica before its present start was first heard of.
 
         Only that can show a copy: what became known later may come from the present start itself.
         """
-        latest = self._latest.get(known.replica)
-        if latest is not None and latest.start_number == known.start_number:
-            return self._before[known.replica]
-        if latest is not None and known.generation < latest.generation:
+        latest = self._latest.get(identity.replica)
+        if latest is not None and latest.start_number == identity.start_number:
+            return self._prior_views[identity.replica]
+        if latest is not None and identity.generation < latest.generation:
             return latest  # an older start than the one that is known: certainly a copy
-        before = latest or Known(known.replica, Generation(0), StartNumber(0), 0)
-        counter = max(before.counter, self._greatest(known.replica))
-        self._before[known.replica] = replace(before, counter=counter)
-        self._latest[known.replica] = known
+        prior = latest or ReplicaInfo(identity.replica, Generation(0), StartNumber(0), 0)
+        counter = max(prior.counter, self._read_max_counter(identity.replica))
+        self._prior_views[identity.replica] = replace(prior, counter=counter)
+        self._latest[identity.replica] = identity
         if len(self._latest) > REPLICAS_MAX:
             oldest = next(iter(self._latest))
-            del self._latest[oldest], self._before[oldest]
-        return self._before[known.replica]
+            del self._latest[oldest], self._prior_views[oldest]
+        return self._prior_views[identity.replica]
 
 
-def shows_copy(me: Known, you: Known) -> bool:
+def indicates_clone(local: ReplicaInfo, peer_view: ReplicaInfo) -> bool:
     """True if ``you``, which a peer knows of this replica, is another start of it and not an earlier one."""
     return (
-        you.replica == me.replica and you.start_number != me.start_number and you.generation >= me.generation
+        peer_view.replica == local.replica
+        and peer_view.start_number != local.start_number
+        and peer_view.generation >= local.generation
     )

@@ -30,7 +30,7 @@ class Bridges:
         self._known: deque[Address] = deque(maxlen=BRIDGES_MAX)
         self._next_sweep_ms = 0
         self._sequence: int | None = None
-        self._asked: list[Address] = []
+        self._candidates: list[Address] = []
         """The helpers of the latest second round, which belongs to the probe ``_sequence``."""
 
     def known(self, excluded: Collection[Address]) -> list[Address]:
@@ -48,7 +48,7 @@ class Bridges:
         only_heard: bool,
     ) -> list[Address]:
         """Choose a probe's second round. ``only_heard`` omits members that have never sent a frame here."""
-        zone = self._table.me.zone
+        zone = self._table.local_member.zone
         peers = [p for p in self._table.live() if p.suspicion is None and p.member.peer not in excluded]
         if only_heard:
             peers = [peer for peer in peers if peer.heard_ms is not None]
@@ -57,10 +57,10 @@ class Bridges:
         count = self._tuning.probe_helpers
         if 0 < count < len(peers) and now_ms >= self._next_sweep_ms:
             count, self._next_sweep_ms = SWEPT_MAX, now_ms + SWEEP_INTERVALS * self._tuning.probe_interval_ms
-        self._sequence, self._asked = sequence, [peer.member.peer for peer in peers[:count]]
-        return self._asked
+        self._sequence, self._candidates = sequence, [peer.member.peer for peer in peers[:count]]
+        return self._candidates
 
     def handle_ack(self, sender: Address, sequence: int) -> None:
         """An ack counts even if its probe has ended, so that a slow or a second bridge is found too."""
-        if sequence == self._sequence and sender in self._asked and sender not in self._known:
+        if sequence == self._sequence and sender in self._candidates and sender not in self._known:
             self._known.append(sender)

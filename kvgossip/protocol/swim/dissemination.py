@@ -17,13 +17,13 @@ from kvgossip.model.member import Member
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import Claim, MemberNews, Record
 
-FIRST_MS = 10
+COALESCE_MS = 10
 """How long the first news waits, so that other news can travel with it."""
 CLAIM_BYTES = 34
 """The most that a claim takes on the wire."""
-RECORD_HEAD_BYTES = 150
+RECORD_FIXED_BYTES = 150
 """The most that a record takes besides its texts."""
-NEWS_MEMBERS_MAX = 1_024
+QUEUED_MEMBERS_MAX = 1_024
 """Members with news at a time. Of more, the oldest news is dropped, and digests find the difference."""
 
 ChooseAddresses = Callable[[int], Sequence[Address]]
@@ -31,21 +31,21 @@ ChooseAddresses = Callable[[int], Sequence[Address]]
 
 
 @dataclass(slots=True)
-class _Item:
+class _QueuedUpdate:
     """An item of news, and how often it was sent."""
 
-    news: Record | Claim
-    count: int = 0
+    update: Record | Claim
+    transmit_count: int = 0
 
 
-class MemberNewsQueue:
+class MemberUpdateQueue:
     """The news that is still to be sent, by member."""
 
-    def __init__(self, tuning: Tuning, outbox: Outbox, choose: ChooseAddresses) -> None:
+    def __init__(self, tuning: Tuning, outbox: Outbox, choose_peers: ChooseAddresses) -> None:
         self._tuning = tuning
         self._outbox = outbox
-        self._choose = choose
-        self._items: dict[ReplicaId, list[_Item]] = {}
+        self._choose_peers = choose_peers
+        self._items: dict[ReplicaId, list[_QueuedUpdate]] = {}
         self._next_round_ms: int | None = None
         self._last_round_ms = 0
         self.sent_count = 0
@@ -53,20 +53,20 @@ class MemberNewsQueue:
     def __len__(self) -> int:
         return sum(map(len, self._items.values()))
 
-    def add(self, news: Record | Claim) -> None:
+    def add(self, update: Record | Claim) -> None:
         """Queue an item. It replaces those that it makes obsolete.
 
         Claims of several nodes that suspect the same incarnation are all kept.
         """
-        replica = news.member.replica if isinstance(news, Record) else news.replica
-        if replica not in self._items and len(self._items) >= NEWS_MEMBERS_MAX:
+        replica = update.member.replica if isinstance(update, Record) else update.replica
+        if replica not in self._items and len(self._items) >= QUEUED_MEMBERS_MAX:
             del self._items[next(iter(self._items))]
-        if isinstance(news, Record):
-            self._items[replica] = [_Item(news)]
+        if isinstance(update, Record):
+            self._items[replica] = [_QueuedUpdate(update)]
             return
         items = self._items.setdefault(replica, [])
-        items[:] = [i for i in items if isinstance(i.news, Record) or i.news.standing == news.standing]
-        items.append(_Item(news))
+        items[:] = [i for i in items if isinstance(i.update, Record) or i.update.claim == update.claim]
+        items.append(_QueuedUpdate(update))
 
     def clear(self) -> None:
         self._items.clear()
@@ -76,16 +76,18 @@ class MemberNewsQueue:
             self._next_round_ms = None
             return
         if self._next_round_ms is None:
-            self._next_round_ms = max(now_ms + FIRST_MS, self._last_round_ms + self._tuning.news_interval_ms)
+            self._next_round_ms = max(
+                now_ms + COALESCE_MS, self._last_round_ms + self._tuning.news_interval_ms
+            )
         if now_ms < self._next_round_ms:
             return
         self._last_round_ms = now_ms
         self._next_round_ms = now_ms + self._tuning.news_interval_ms
-        for address in self._choose(self._tuning.news_fanout):
-            news = self.take(self._tuning.member_message_bytes_max // 2, member_count)
-            if news is None:
+        for address in self._choose_peers(self._tuning.news_fanout):
+            message = self.take(self._tuning.member_message_bytes_max // 2, member_count)
+            if message is None:
                 return
-            self._outbox.send(address, news)
+            self._outbox.send(address, message)
 
     def next_deadline_ms(self) -> int | None:
         return self._next_round_ms
@@ -98,22 +100,22 @@ class MemberNewsQueue:
         records: list[Record] = []
         claims: list[Claim] = []
         queued = [item for items in self._items.values() for item in items]
-        for item in sorted(queued, key=lambda item: (item.count, isinstance(item.news, Record))):
-            size = item_bytes(item.news)
+        for item in sorted(queued, key=lambda item: (item.transmit_count, isinstance(item.update, Record))):
+            size = item_bytes(item.update)
             if size > bytes_max:
                 continue
             bytes_max -= size
-            item.count += 1
-            if isinstance(item.news, Record):
-                records.append(item.news)
+            item.transmit_count += 1
+            if isinstance(item.update, Record):
+                records.append(item.update)
             else:
-                claims.append(item.news)
+                claims.append(item.update)
             if bytes_max < CLAIM_BYTES:
                 break
         self._items = {
-            replica: left
+            replica: remaining
             for replica, items in self._items.items()
-            if (left := [item for item in items if item.count < limit])
+            if (remaining := [item for item in items if item.transmit_count < limit])
         }
         if not records and not claims:
             return None
@@ -129,4 +131,4 @@ def item_bytes(item: Record | Claim) -> int:
 def record_bytes(member: Member) -> int:
     texts = (member.name, member.peer, member.api, member.software, member.zone, *member.troubles)
     tags = [text for tag in member.tags for text in tag]
-    return RECORD_HEAD_BYTES + sum(len(text.encode()) + 3 for text in (*texts, *tags))
+    return RECORD_FIXED_BYTES + sum(len(text.encode()) + 3 for text in (*texts, *tags))

@@ -40,9 +40,9 @@ from kvgossip.wire.messages import Ack, MemberNews, Nack, Ping, PingReq
 RELAYED_MAX = 64
 """Pings that this node does for others at a time."""
 LARGE_CLUSTER = 33
-FIRST_PROBES = 5
+NEWCOMER_PROBES = 5
 """Among more than ``LARGE_CLUSTER`` members, one that was never heard gets up to this many probes."""
-PATIENCE_MS = 60_000
+NEWCOMER_GRACE_WINDOW_MS = 60_000
 """The time in which a node excuses the probes of one newcomer. More would hide dead members for long."""
 SEQUENCE_MASK = (1 << 32) - 1
 REPLICA_MASK = (1 << 64) - 1
@@ -69,10 +69,10 @@ class Probe:
 
 
 @dataclass(frozen=True, slots=True)
-class _Relayed:
+class _RelayedPing:
     """A ping on behalf of another node."""
 
-    asker: Address
+    requester: Address
     sequence: int
     target: ReplicaId
     nack_ms: int
@@ -99,19 +99,19 @@ class FailureDetector:
         self._outbox = outbox
         self._choose_helpers = choose_helpers
         self._bridges = Bridges(table, tuning)
-        self._near_order: list[ReplicaId] = []
-        self._far_order: list[ReplicaId] = []
-        self._watches = False
+        self._same_zone_order: list[ReplicaId] = []
+        self._other_zone_order: list[ReplicaId] = []
+        self._is_successor_turn = False
         """True if the last turn was the successor's."""
-        self._far_due = rng.random()
+        self._cross_zone_credit = rng.random()
         """Grows by ``cross_zone_share`` a turn; at 1 it is the turn of another zone."""
         self._urgent: dict[ReplicaId, None] = {}
-        self._excused_ms: deque[int] = deque(maxlen=FIRST_PROBES - 1)
+        self._ignored_failures_ms: deque[int] = deque(maxlen=NEWCOMER_PROBES - 1)
         """When this node last excused failed probes of newcomers."""
         self._probe: Probe | None = None
-        self._timed: Probe | None = None
+        self._rtt_probe: Probe | None = None
         """The last probe, until its ack comes: any frame ends a probe, only the ack gives a round trip."""
-        self._relayed: dict[int, _Relayed] = {}
+        self._relayed: dict[int, _RelayedPing] = {}
         self._sequence = rng.getrandbits(31)
         self._next_probe_ms = now_ms + rng.randrange(tuning.probe_interval_ms)
         self.sent_count = 0
@@ -119,38 +119,38 @@ class FailureDetector:
 
     # -- inputs
 
-    def hurry(self, replica: ReplicaId) -> None:
+    def prioritize(self, replica: ReplicaId) -> None:
         """A member is suspected: perhaps probe it soon. The chance is such that a few of all nodes do."""
-        share = 2 * (self._tuning.probe_helpers + 1) / max(self._table.present_count, 1)
-        if self._rng.random() < share:
+        probability = 2 * (self._tuning.probe_helpers + 1) / max(self._table.present_count, 1)
+        if self._rng.random() < probability:
             self._urgent[replica] = None
 
     def handle_ping(self, sender: Address, ping: Ping) -> None:
         """Answer, unless the ping is for another replica that had this address before."""
-        if ping.target == self._table.me.replica:
+        if ping.target == self._table.local_member.replica:
             self._outbox.send(sender, Ack(ping.sequence, self._table.fingerprint))
 
-    def handle_ping_req(self, sender: Address, asked: PingReq, now_ms: int) -> None:
-        target = self._table.peers.get(asked.target)
+    def handle_ping_req(self, sender: Address, request: PingReq, now_ms: int) -> None:
+        target = self._table.peers.get(request.target)
         if target is None or len(self._relayed) >= RELAYED_MAX:
             return
         sequence = self._next_sequence()
         nack_ms = now_ms + self._timeout_ms(target)
-        self._relayed[sequence] = _Relayed(sender, asked.sequence, asked.target, nack_ms)
+        self._relayed[sequence] = _RelayedPing(sender, request.sequence, request.target, nack_ms)
         self._ping(target, sequence)
 
     def handle_ack(self, sender: Address, ack: Ack, now_ms: int) -> None:
         relayed = self._relayed.pop(ack.sequence, None)
         if relayed is not None:
-            self._outbox.send(relayed.asker, Ack(relayed.sequence, self._table.fingerprint))
+            self._outbox.send(relayed.requester, Ack(relayed.sequence, self._table.fingerprint))
             return
         self._bridges.handle_ack(sender, ack.sequence)
-        timed, probe = self._timed, self._probe
-        if timed is not None and ack.sequence == timed.sequence and sender == timed.address:
-            self._timed = None
-            target = self._table.peers.get(timed.target)
+        rtt_probe, probe = self._rtt_probe, self._probe
+        if rtt_probe is not None and ack.sequence == rtt_probe.sequence and sender == rtt_probe.address:
+            self._rtt_probe = None
+            target = self._table.peers.get(rtt_probe.target)
             if target is not None:
-                target.round_trip_ms = now_ms - timed.started_ms
+                target.round_trip_ms = now_ms - rtt_probe.started_ms
         if probe is not None and ack.sequence == probe.sequence:
             self._succeed()
 
@@ -158,7 +158,7 @@ class FailureDetector:
         if self._probe is not None and nack.sequence == self._probe.sequence:
             self._probe.nack_count += 1
 
-    def handle_heard(self, replica: ReplicaId) -> None:
+    def handle_peer_activity(self, replica: ReplicaId) -> None:
         """Any frame came from ``replica`` itself."""
         if self._probe is not None and self._probe.target == replica:
             self._succeed()
@@ -170,20 +170,20 @@ class FailureDetector:
 
     def handle_timer(self, now_ms: int) -> ReplicaId | None:
         """Do what is due. Returns the member to be suspected if a probe has failed."""
-        self._answer_askers(now_ms)
-        probe, blamed = self._probe, None
+        self._send_due_nacks(now_ms)
+        probe, suspect = self._probe, None
         if probe is not None and now_ms >= probe.indirect_ms and not probe.helpers:
-            self._ask_helpers(probe, now_ms)
+            self._start_indirect_probe(probe, now_ms)
         if probe is not None and probe.second_round_ms is not None and now_ms >= probe.second_round_ms:
-            self._ask_more_helpers(probe, now_ms)
+            self._start_second_round(probe, now_ms)
         if probe is not None and now_ms >= probe.deadline_ms:
             self._probe = None
-            blamed = self._judge(probe, now_ms)
+            suspect = self._handle_probe_failure(probe, now_ms)
         if self._probe is None and now_ms >= self._next_probe_ms:
-            self._begin(now_ms)
-        return blamed
+            self._start_probe(now_ms)
+        return suspect
 
-    def ask(self, target: TrackedMember) -> None:
+    def ping_now(self, target: TrackedMember) -> None:
         """Ping a member outside of its turn. Any frame from it is an answer."""
         sequence = self._next_sequence()
         self._ping(target, sequence)
@@ -191,26 +191,26 @@ class FailureDetector:
             for address in self._bridges.known([target.member.peer])[:1]:
                 self._outbox.send(address, PingReq(sequence, target.member.replica))
 
-    def excuse(self) -> None:
+    def handle_local_stall(self) -> None:
         """This node stood still: give up its probe, because what it did not hear says nothing."""
-        self._probe = self._timed = None
+        self._probe = self._rtt_probe = None
         self._relayed.clear()
 
     def next_deadline_ms(self) -> int:
-        due = [relayed.nack_ms for relayed in self._relayed.values()]
+        deadlines = [relayed.nack_ms for relayed in self._relayed.values()]
         if self._probe is None:
-            due.append(self._next_probe_ms)
+            deadlines.append(self._next_probe_ms)
         else:
-            due.append(self._probe.deadline_ms)
+            deadlines.append(self._probe.deadline_ms)
             if not self._probe.helpers:
-                due.append(self._probe.indirect_ms)
+                deadlines.append(self._probe.indirect_ms)
             elif self._probe.second_round_ms is not None:
-                due.append(self._probe.second_round_ms)
-        return min(due)
+                deadlines.append(self._probe.second_round_ms)
+        return min(deadlines)
 
     # -- the probe
 
-    def _begin(self, now_ms: int) -> None:
+    def _start_probe(self, now_ms: int) -> None:
         interval_ms = self._tuning.probe_interval_ms * self._health.multiplier
         self._next_probe_ms = now_ms + interval_ms
         target = self._next_target(now_ms)
@@ -218,7 +218,7 @@ class FailureDetector:
             return
         timeout_ms = self._timeout_ms(target) * self._health.multiplier
         replica, address = target.member.replica, target.member.peer
-        self._probe = self._timed = Probe(
+        self._probe = self._rtt_probe = Probe(
             self._next_sequence(),
             replica,
             address,
@@ -239,62 +239,64 @@ class FailureDetector:
             replica = next(iter(self._urgent))
             del self._urgent[replica]
             peer = self._table.peers.get(replica)
-            if peer is not None and peer.standing.is_present:
+            if peer is not None and peer.claim.is_present:
                 return peer
-        late = self._latest(now_ms)
-        if late is not None:
-            return late
-        self._far_due += self._far_share() if self._table.far else 0
-        is_far = self._far_due >= 1
-        self._far_due -= is_far
-        self._watches = not self._watches
-        if self._watches and not is_far:
+        overdue = self._most_overdue(now_ms)
+        if overdue is not None:
+            return overdue
+        self._cross_zone_credit += self._cross_zone_share() if self._table.other_zone else 0
+        is_other_zone = self._cross_zone_credit >= 1
+        self._cross_zone_credit -= is_other_zone
+        self._is_successor_turn = not self._is_successor_turn
+        if self._is_successor_turn and not is_other_zone:
             successor = self._successor()
             if successor is not None:
                 return successor
-        return self._next_in_turn(is_far=is_far) or self._next_in_turn(is_far=not is_far)
+        return self._next_round_robin(is_other_zone=is_other_zone) or self._next_round_robin(
+            is_other_zone=not is_other_zone
+        )
 
-    def _far_share(self) -> float:
+    def _cross_zone_share(self) -> float:
         """While a member of another zone is suspected, its zone may be cut off: it gets half of the turns."""
         peers = self._table.peers
-        is_far_suspected = any(self._is_far(peers[replica]) for replica in self._table.suspects)
-        return max(self._tuning.cross_zone_share, 0.5 * is_far_suspected)
+        has_other_zone_suspect = any(self._is_other_zone(peers[replica]) for replica in self._table.suspects)
+        return max(self._tuning.cross_zone_share, 0.5 * has_other_zone_suspect)
 
     def _successor(self) -> TrackedMember | None:
         """The live member with the next replica id, of this zone if there is one. So every member is the
         successor of one other."""
-        me, table = self._table.me, self._table
-        pool = table.near.order or table.far.order
+        local_member, table = self._table.local_member, self._table
+        pool = table.same_zone.order or table.other_zone.order
         if not pool:
             return None
-        return table.peers[min(pool, key=lambda replica: (replica - me.replica) & REPLICA_MASK)]
+        return table.peers[min(pool, key=lambda replica: (replica - local_member.replica) & REPLICA_MASK)]
 
-    def _next_in_turn(self, *, is_far: bool) -> TrackedMember | None:
-        order = self._far_order if is_far else self._near_order
+    def _next_round_robin(self, *, is_other_zone: bool) -> TrackedMember | None:
+        order = self._other_zone_order if is_other_zone else self._same_zone_order
         for _ in range(2):
             while order:
                 peer = self._table.peers.get(order.pop())
-                if peer is not None and peer.standing.is_present and self._is_far(peer) == is_far:
+                if peer is not None and peer.claim.is_present and self._is_other_zone(peer) == is_other_zone:
                     return peer
             peers = self._table.peers.items()
-            order += [r for r, p in peers if p.standing.is_present and self._is_far(p) == is_far]
+            order += [r for r, p in peers if p.claim.is_present and self._is_other_zone(p) == is_other_zone]
             self._rng.shuffle(order)
         return None
 
-    def _latest(self, now_ms: int) -> TrackedMember | None:
+    def _most_overdue(self, now_ms: int) -> TrackedMember | None:
         """The member that is latest by its own history, if any is late and not suspected yet."""
         overdue_ms = now_ms - 2 * self._tuning.probe_interval_ms
-        late: tuple[float, TrackedMember] | None = None
+        overdue: tuple[float, TrackedMember] | None = None
         for peer in self._table.peers.values():
-            if peer.heard_ms is None or peer.heard_ms > overdue_ms or not peer.standing.is_present:
+            if peer.heard_ms is None or peer.heard_ms > overdue_ms or not peer.claim.is_present:
                 continue
-            if peer.suspicion is None and peer.phi.is_telling(self._tuning):
+            if peer.suspicion is None and peer.phi.is_reliable(self._tuning):
                 phi = peer.phi.phi(now_ms, self._tuning)
-                if phi >= self._tuning.phi_threshold and (late is None or phi > late[0]):
-                    late = (phi, peer)
-        return None if late is None else late[1]
+                if phi >= self._tuning.phi_threshold and (overdue is None or phi > overdue[0]):
+                    overdue = (phi, peer)
+        return None if overdue is None else overdue[1]
 
-    def _ask_helpers(self, probe: Probe, now_ms: int) -> None:
+    def _start_indirect_probe(self, probe: Probe, now_ms: int) -> None:
         helpers = [p.member.peer for p in self._choose_helpers(self._tuning.probe_helpers, probe.target)]
         helpers += self._bridges.known([probe.address, *helpers])
         if helpers and len(helpers) < self._table.present_count - 2:
@@ -306,7 +308,7 @@ class FailureDetector:
         if not helpers:  # nobody to ask: ask the target once more
             self._outbox.send(probe.address, Ping(probe.sequence, probe.target))
 
-    def _ask_more_helpers(self, probe: Probe, now_ms: int) -> None:
+    def _start_second_round(self, probe: Probe, now_ms: int) -> None:
         """Start the second round.
 
         If every helper has sent a nack, the target is most likely dead. The round then does not delay the
@@ -318,7 +320,7 @@ class FailureDetector:
         is_unanimous = probe.nack_count >= len(probe.helpers)
         if target is None or target.suspicion is not None:
             return
-        if is_large and is_unanimous and not self._is_far(target):
+        if is_large and is_unanimous and not self._is_other_zone(target):
             return
         excluded = (probe.address, *probe.helpers)
         helpers = self._bridges.search(probe.sequence, target, excluded, now_ms, only_heard=is_large)
@@ -327,45 +329,49 @@ class FailureDetector:
         if helpers and not is_unanimous:
             probe.deadline_ms = max(probe.deadline_ms, now_ms + self._timeout_ms(target))
 
-    def _judge(self, probe: Probe, now_ms: int) -> ReplicaId | None:
+    def _handle_probe_failure(self, probe: Probe, now_ms: int) -> ReplicaId | None:
         self.failed_count += 1
         # Each helper owes an ack or a nack: if none of them answers, this node may be deaf itself.
         if probe.helpers != (probe.address,) and not probe.nack_count:
-            self._health.blame()
+            self._health.record_failure()
         target = self._table.peers.get(probe.target)
-        if target is None or not target.standing.is_present:
+        if target is None or not target.claim.is_present:
             return None
         is_new = target.heard_ms is None and target.suspicion is None
-        if is_new and self._table.present_count > LARGE_CLUSTER and self._is_patient(now_ms):
+        if is_new and self._table.present_count > LARGE_CLUSTER and self._use_newcomer_grace(now_ms):
             self._urgent[probe.target] = None
             return None
-        is_late = target.phi.phi(now_ms, self._tuning) >= self._tuning.phi_threshold
-        return probe.target if is_late or not target.phi.is_telling(self._tuning) else None
+        is_overdue = target.phi.phi(now_ms, self._tuning) >= self._tuning.phi_threshold
+        return probe.target if is_overdue or not target.phi.is_reliable(self._tuning) else None
 
-    def _is_patient(self, now_ms: int) -> bool:
+    def _use_newcomer_grace(self, now_ms: int) -> bool:
         """True if one more failed probe of a newcomer is excused."""
-        excused_ms = self._excused_ms
-        if len(excused_ms) == excused_ms.maxlen and now_ms < excused_ms[0] + PATIENCE_MS:
+        ignored_ms = self._ignored_failures_ms
+        if len(ignored_ms) == ignored_ms.maxlen and now_ms < ignored_ms[0] + NEWCOMER_GRACE_WINDOW_MS:
             return False
-        excused_ms.append(now_ms)
+        ignored_ms.append(now_ms)
         return True
 
     def _succeed(self) -> None:
         self._probe = None
-        self._health.praise()
+        self._health.record_success()
 
     # -- pings for others
 
-    def _answer_askers(self, now_ms: int) -> None:
+    def _send_due_nacks(self, now_ms: int) -> None:
         for sequence in [s for s, relayed in self._relayed.items() if now_ms >= relayed.nack_ms]:
             relayed = self._relayed.pop(sequence)
-            self._outbox.send(relayed.asker, Nack(relayed.sequence))
+            self._outbox.send(relayed.requester, Nack(relayed.sequence))
 
     def _timeout_ms(self, target: TrackedMember) -> int:
-        return self._tuning.probe_timeout_far_ms if self._is_far(target) else self._tuning.probe_timeout_ms
+        return (
+            self._tuning.probe_timeout_far_ms
+            if self._is_other_zone(target)
+            else self._tuning.probe_timeout_ms
+        )
 
-    def _is_far(self, target: TrackedMember) -> bool:
-        return target.member.zone != self._table.me.zone
+    def _is_other_zone(self, target: TrackedMember) -> bool:
+        return target.member.zone != self._table.local_member.zone
 
     def _next_sequence(self) -> int:
         self._sequence = (self._sequence + 1) & SEQUENCE_MASK

@@ -15,8 +15,8 @@ class LocalHealth:
         self._tuning = tuning
         self.multiplier = 1
 
-    def blame(self, points: int = 1) -> None:
+    def record_failure(self, points: int = 1) -> None:
         self.multiplier = min(self.multiplier + points, self._tuning.health_multiplier_max)
 
-    def praise(self) -> None:
+    def record_success(self) -> None:
         self.multiplier = max(self.multiplier - 1, 1)

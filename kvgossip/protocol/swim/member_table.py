@@ -30,7 +30,7 @@ from kvgossip.wire.messages import Claim, Record
 
 MEMBERS_MAX = 4_096
 """Other members that a node remembers, those that are gone among them: some 1 KiB each."""
-NOBODY = ReplicaId(0)
+NO_REPLICA = ReplicaId(0)
 _ROW = struct.Struct(">QIQIB")
 _ID = struct.Struct(">Q")
 _U64_MASK = (1 << 64) - 1
@@ -41,17 +41,17 @@ class TrackedMember:
     """A member other than this node."""
 
     member: Member
-    standing: MemberClaim
-    is_proven: bool
-    changed: int
+    claim: MemberClaim
+    is_confirmed: bool
+    change_sequence: int
     """The table's count of changes when this row last changed. Rows that changed last are sent first."""
     suspicion: Suspicion | None = None
-    is_hearsay: bool = False
+    is_second_hand: bool = False
     """True if this start learned of it from others, and no frame of its own has come yet."""
     heard_ms: int | None = None
     joined_ms: int | None = None
     """When this node learned of it; None if that was before this start."""
-    leads_to: Address | None = None
+    redirects_to: Address | None = None
     """What the node that answered at its address advertises, if that is another address."""
     notified_ms: int | None = None
     """When it last got a notice that it is gone here, although it speaks."""
@@ -61,21 +61,21 @@ class TrackedMember:
 
     @property
     def is_live(self) -> bool:
-        return self.is_proven and self.standing.is_present
+        return self.is_confirmed and self.claim.is_present
 
     @property
     def is_forgotten(self) -> bool:
-        return self.standing.state is MemberState.FORGOTTEN
+        return self.claim.state is MemberState.FORGOTTEN
 
     @property
-    def is_ghost(self) -> bool:
+    def is_evictable(self) -> bool:
         """True if it is gone, and this node knows only from others that it ever existed."""
-        return self.is_hearsay and not self.standing.is_present
+        return self.is_second_hand and not self.claim.is_present
 
     @property
-    def is_silent(self) -> bool:
+    def needs_reconnect(self) -> bool:
         """True if this node keeps trying to reach it: it is down, or was not heard of in this start."""
-        return self.standing.state is MemberState.DOWN or (self.standing.is_present and not self.is_proven)
+        return self.claim.state is MemberState.DOWN or (self.claim.is_present and not self.is_confirmed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class MemberChange:
 
     kind: str
     member: Member
-    standing: MemberClaim
+    claim: MemberClaim
 
 
 class MemberTable:
@@ -92,38 +92,38 @@ class MemberTable:
 
     def __init__(
         self,
-        me: Member,
-        known: Iterable[MemberRow],
+        local_member: Member,
+        stored_rows: Iterable[MemberRow],
         *,
         tuning: Tuning,
-        spread: Callable[[Record | Claim], None],
+        disseminate: Callable[[Record | Claim], None],
     ) -> None:
-        self.me = me
-        self.standing = MemberClaim(me.generation)
+        self.local_member = local_member
+        self.claim = MemberClaim(local_member.generation)
         self.peers: dict[ReplicaId, TrackedMember] = {}
-        self.fingerprint = _hash(me, self.standing)
+        self.fingerprint = _hash(local_member, self.claim)
         self.present_count = 1
         """How many members are alive or suspect, this node included."""
-        self.near, self.far = ReplicaPool(), ReplicaPool()
+        self.same_zone, self.other_zone = ReplicaPool(), ReplicaPool()
         """The live members of this node's zone, and those of the others."""
-        self.silent: dict[ReplicaId, TrackedMember] = {}
+        self.to_reconnect: dict[ReplicaId, TrackedMember] = {}
         self.suspects: dict[ReplicaId, Suspicion] = {}
-        self._ghosts: dict[ReplicaId, TrackedMember] = {}
+        self._evictable: dict[ReplicaId, TrackedMember] = {}
         self._departed: dict[ReplicaId, TrackedMember] = {}
         """Those that have left or are forgotten."""
         self._dropped: list[ReplicaId] = []
-        self.found_copy = False
+        self.clone_detected = False
         """True if a later start of this node's own replica id was heard of since ``take_found_copy``."""
         self.refuted_count = 0
-        self.strangers_refused = 0
+        self.rejected_count = 0
         self._is_leaving = False
         self._tuning = tuning
-        self._spread = spread
+        self._disseminate = disseminate
         self._change_count = 0
         self._changes: list[MemberChange] = []
-        for row in known:
-            if row.member.replica != me.replica:
-                self._insert(TrackedMember(row.member, row.standing, is_proven=False, changed=0))
+        for row in stored_rows:
+            if row.member.replica != local_member.replica:
+                self._insert(TrackedMember(row.member, row.claim, is_confirmed=False, change_sequence=0))
 
     # -- queries
 
@@ -133,30 +133,30 @@ class MemberTable:
 
     def live(self) -> Iterator[TrackedMember]:
         """The live members, but none at this node's own address: it had the address before."""
-        own = self.me.peer
-        return (peer for peer in self.peers.values() if peer.is_live and peer.member.peer != own)
+        local_address = self.local_member.peer
+        return (peer for peer in self.peers.values() if peer.is_live and peer.member.peer != local_address)
 
     @property
     def has_live(self) -> bool:
-        return bool(self.near) or bool(self.far)
+        return bool(self.same_zone) or bool(self.other_zone)
 
-    def has_room_for(self, standing: MemberClaim) -> bool:
+    def has_capacity_for(self, claim: MemberClaim) -> bool:
         """True if a stranger of that standing would be remembered. A full table takes none that is gone."""
-        return len(self.peers) < MEMBERS_MAX or (bool(self._ghosts or self._departed) and standing.is_present)
+        return len(self.peers) < MEMBERS_MAX or (bool(self._evictable or self._departed) and claim.is_present)
 
-    def waited_for(self) -> list[TrackedMember]:
+    def expected_members(self) -> list[TrackedMember]:
         """All members but those that have left: what must not go wrong for them waits until they are
         there."""
-        return [peer for peer in self.known() if peer.standing.state < MemberState.LEFT]
+        return [peer for peer in self.known() if peer.claim.state < MemberState.LEFT]
 
     @property
     def has_majority(self) -> bool:
         """True if more than half of the members that are waited for are present, this node included."""
         return 2 * self.present_count > 1 + len(self.peers) - len(self._departed)
 
-    def waited_fingerprint(self) -> int:
+    def expected_fingerprint(self) -> int:
         """The fingerprint of the set of members that are waited for, this node among them."""
-        replicas = [self.me.replica, *(peer.member.replica for peer in self.waited_for())]
+        replicas = [self.local_member.replica, *(peer.member.replica for peer in self.expected_members())]
         return xxh3_64_intdigest(b"".join(map(_ID.pack, sorted(replicas))))
 
     def known(self) -> Iterator[TrackedMember]:
@@ -164,20 +164,20 @@ class MemberTable:
         return (peer for peer in self.peers.values() if not peer.is_forgotten)
 
     def record_of(self, replica: ReplicaId) -> Record | None:
-        if replica == self.me.replica:
-            return Record(self.me, self.standing)
+        if replica == self.local_member.replica:
+            return Record(self.local_member, self.claim)
         peer = self.peers.get(replica)
-        return None if peer is None or peer.is_forgotten else Record(peer.member, peer.standing)
+        return None if peer is None or peer.is_forgotten else Record(peer.member, peer.claim)
 
     @property
-    def has_news(self) -> bool:
+    def has_changes(self) -> bool:
         """True if there are changes or dropped members to take, or a copy was found."""
-        return bool(self._changes or self._dropped or self.found_copy)
+        return bool(self._changes or self._dropped or self.clone_detected)
 
-    def take_found_copy(self) -> bool:
+    def take_clone_detected(self) -> bool:
         """True if this node's directory turned out to be a copy since the last call."""
-        found_copy, self.found_copy = self.found_copy, False
-        return found_copy
+        clone_detected, self.clone_detected = self.clone_detected, False
+        return clone_detected
 
     def take_changes(self) -> list[MemberChange]:
         """What changed since the last call, for the log, the table on disk, and whoever reacts to a heal."""
@@ -190,135 +190,141 @@ class MemberTable:
         return taken
 
     def check_invariants(self) -> None:
-        assert self.me.replica not in self.peers
-        fingerprint = _hash(self.me, self.standing)
+        assert self.local_member.replica not in self.peers
+        fingerprint = _hash(self.local_member, self.claim)
         for replica, peer in self.peers.items():
             assert replica == peer.member.replica
-            assert peer.standing.generation == peer.member.generation
-            assert (peer.suspicion is not None) == (peer.standing.state is MemberState.SUSPECT)
+            assert peer.claim.generation == peer.member.generation
+            assert (peer.suspicion is not None) == (peer.claim.state is MemberState.SUSPECT)
             assert (replica in self.suspects) == (peer.suspicion is not None)
-            fingerprint += _hash(peer.member, peer.standing)
-            assert (replica in self.near or replica in self.far) == peer.is_live
-            assert not (replica in self.near and replica in self.far)
-            assert (replica in self.silent) == peer.is_silent
-            assert (replica in self._ghosts) == peer.is_ghost
-            assert (replica in self._departed) == (peer.standing.state >= MemberState.LEFT)
+            fingerprint += _hash(peer.member, peer.claim)
+            assert (replica in self.same_zone or replica in self.other_zone) == peer.is_live
+            assert not (replica in self.same_zone and replica in self.other_zone)
+            assert (replica in self.to_reconnect) == peer.needs_reconnect
+            assert (replica in self._evictable) == peer.is_evictable
+            assert (replica in self._departed) == (peer.claim.state >= MemberState.LEFT)
         assert len(self.peers) <= MEMBERS_MAX
-        for found in (
-            self.silent,
-            self._ghosts,
+        for index in (
+            self.to_reconnect,
+            self._evictable,
             self._departed,
             self.suspects,
-            self.near.order,
-            self.far.order,
+            self.same_zone.order,
+            self.other_zone.order,
         ):
-            assert all(replica in self.peers for replica in found)
+            assert all(replica in self.peers for replica in index)
         assert self.fingerprint == fingerprint & _U64_MASK
-        assert self.present_count == 1 + sum(p.standing.is_present for p in self.peers.values())
+        assert self.present_count == 1 + sum(p.claim.is_present for p in self.peers.values())
 
     # -- this node
 
-    def set_me(self, me: Member) -> None:
+    def set_local_member(self, local_member: Member) -> None:
         """Replace this node's own record and raise its version. A new replica id begins at version 1."""
-        if me.replica != self.me.replica:
-            gone = self.peers.pop(me.replica, None)
-            assert gone is None, "a new replica id is nobody's"
-            self._set_own(replace(me, version=1), MemberClaim(me.generation))
+        if local_member.replica != self.local_member.replica:
+            existing = self.peers.pop(local_member.replica, None)
+            assert existing is None, "a new replica id is nobody's"
+            self._set_local_row(replace(local_member, version=1), MemberClaim(local_member.generation))
             self._is_leaving = False
         else:
-            self._set_own(replace(me, version=self.me.version + 1), self.standing)
-        self._spread(Record(self.me, self.standing))
+            self._set_local_row(replace(local_member, version=self.local_member.version + 1), self.claim)
+        self._disseminate(Record(self.local_member, self.claim))
 
-    def set_my_load(self, me: Member) -> None:
+    def set_local_load(self, local_member: Member) -> None:
         """Replace this node's own record if only load and root differ. Digests spread that, not news."""
-        self._set_own(replace(me, version=self.me.version + 1), self.standing)
+        self._set_local_row(replace(local_member, version=self.local_member.version + 1), self.claim)
 
     def leave(self) -> Claim:
         """This node leaves. Returns the claim that says so."""
         self._is_leaving = True
-        self._set_own(self.me, self.standing.worsened(MemberState.LEFT))
-        claim = Claim(self.me.replica, self.standing, NOBODY)
-        self._spread(claim)
-        return claim
+        self._set_local_row(self.local_member, self.claim.worsened(MemberState.LEFT))
+        message = Claim(self.local_member.replica, self.claim, NO_REPLICA)
+        self._disseminate(message)
+        return message
 
     # -- merges
 
-    def take_record(self, record: Record, now_ms: int) -> None:
+    def merge_record(self, record: Record, now_ms: int) -> None:
         """Merge a member's record, whoever sent it."""
-        member, standing = record.member, record.standing
-        if member.replica == self.me.replica:
-            self.hear_of_me(member.version, standing, member)
+        member, claim = record.member, record.claim
+        if member.replica == self.local_member.replica:
+            self.handle_report_about_self(member.version, claim, member)
             return
         peer = self.peers.get(member.replica)
         if peer is None:
-            self._meet(record, now_ms)
+            self._add_member(record, now_ms)
             return
         merged = peer.member.merge(member)
         if merged is not peer.member:
             self._update(peer, merged)
-        if standing.generation == peer.member.generation:
-            self.take_claim(Claim(member.replica, standing, NOBODY), now_ms)
+        if claim.generation == peer.member.generation:
+            self.merge_claim(Claim(member.replica, claim, NO_REPLICA), now_ms)
 
-    def take_claim(self, claim: Claim, now_ms: int) -> None:
+    def merge_claim(self, message: Claim, now_ms: int) -> None:
         """Merge a claim about a member, whoever sent it. One about a stranger or another start is ignored."""
-        if claim.replica == self.me.replica:
-            self.hear_of_me(0, claim.standing)
+        if message.replica == self.local_member.replica:
+            self.handle_report_about_self(0, message.claim)
             return
-        peer = self.peers.get(claim.replica)
-        if peer is None or claim.standing.generation != peer.member.generation:
+        peer = self.peers.get(message.replica)
+        if peer is None or message.claim.generation != peer.member.generation:
             return
-        standing = claim.standing
-        if standing.state is MemberState.DOWN and peer.standing.is_present:
-            if standing.incarnation < peer.standing.incarnation:
+        claim = message.claim
+        if claim.state is MemberState.DOWN and peer.claim.is_present:
+            if claim.incarnation < peer.claim.incarnation:
                 return
-            standing = standing.worsened(MemberState.SUSPECT)
-            self._suspect(peer, standing, claim.by, now_ms)
+            claim = claim.worsened(MemberState.SUSPECT)
+            self._merge_suspicion(peer, claim, message.suspected_by, now_ms)
             if peer.suspicion is not None:
-                peer.suspicion.hasten()
-        elif standing.state is MemberState.SUSPECT:
-            self._suspect(peer, standing, claim.by, now_ms)
-        elif standing.outranks(peer.standing):
-            self._set_standing(peer, standing)
+                peer.suspicion.shorten_to_minimum()
+        elif claim.state is MemberState.SUSPECT:
+            self._merge_suspicion(peer, claim, message.suspected_by, now_ms)
+        elif claim.outranks(peer.claim):
+            self._set_claim(peer, claim)
 
-    def hear_of_me(self, version: int, standing: MemberClaim, member: Member | None = None) -> None:
+    def handle_report_about_self(
+        self, version: int, claim: MemberClaim, member: Member | None = None
+    ) -> None:
         """A peer has a record or standing of this node itself, which only this node may change.
 
         If it is newer than this node's own, this node answers with a still newer one. If it is of a later
         start, this node's directory was copied.
         """
-        if standing.generation != self.me.generation:
-            self.found_copy |= standing.generation > self.me.generation
+        if claim.generation != self.local_member.generation:
+            self.clone_detected |= claim.generation > self.local_member.generation
             return
-        if standing.outranks(self.standing):
-            self._refute(standing)
-        is_forged = member is not None and member.merge(self.me) is member and member != self.me
-        if version > self.me.version or is_forged:
-            self._set_own(replace(self.me, version=version + 1), self.standing)
-            self._spread(Record(self.me, self.standing))
+        if claim.outranks(self.claim):
+            self._refute(claim)
+        is_forged = (
+            member is not None and member.merge(self.local_member) is member and member != self.local_member
+        )
+        if version > self.local_member.version or is_forged:
+            self._set_local_row(replace(self.local_member, version=version + 1), self.claim)
+            self._disseminate(Record(self.local_member, self.claim))
 
-    def prove(self, replica: ReplicaId) -> None:
+    def confirm(self, replica: ReplicaId) -> None:
         """The member was heard, or a peer's digest agrees with our row: if it is present, it is now live."""
         peer = self.peers.get(replica)
-        if peer is not None and not peer.is_proven:
-            peer.is_proven = True
-            self._sort(peer)
-            if peer.standing.is_present:
-                self._note("alive", peer)
+        if peer is not None and not peer.is_confirmed:
+            peer.is_confirmed = True
+            self._reindex(peer)
+            if peer.claim.is_present:
+                self._record_change("alive", peer)
 
     # -- own evidence
 
-    def note_heard(self, peer: TrackedMember, now_ms: int) -> None:
+    def record_heard(self, peer: TrackedMember, now_ms: int) -> None:
         """A frame came from ``peer`` itself."""
-        peer.heard_ms, peer.leads_to = now_ms, None
-        if peer.is_hearsay:
-            peer.is_hearsay = False
-            self._sort(peer)
+        peer.heard_ms, peer.redirects_to = now_ms, None
+        if peer.is_second_hand:
+            peer.is_second_hand = False
+            self._reindex(peer)
 
-    def accuse(self, replica: ReplicaId, now_ms: int) -> None:
+    def suspect(self, replica: ReplicaId, now_ms: int) -> None:
         """This node's probe of a member has failed."""
         peer = self.peers.get(replica)
-        if peer is not None and peer.standing.is_present:
-            self._suspect(peer, peer.standing.worsened(MemberState.SUSPECT), self.me.replica, now_ms)
+        if peer is not None and peer.claim.is_present:
+            self._merge_suspicion(
+                peer, peer.claim.worsened(MemberState.SUSPECT), self.local_member.replica, now_ms
+            )
 
     def declare(self, replica: ReplicaId, state: MemberState) -> None:
         """Set a worse state that this node has found itself.
@@ -327,8 +333,8 @@ class MemberTable:
         it is forgotten.
         """
         peer = self.peers.get(replica)
-        if peer is not None and peer.standing.state < state:
-            self._set_standing(peer, peer.standing.worsened(state))
+        if peer is not None and peer.claim.state < state:
+            self._set_claim(peer, peer.claim.worsened(state))
 
     def drop(self, replica: ReplicaId) -> None:
         """Remove a member that was forgotten long ago."""
@@ -338,17 +344,17 @@ class MemberTable:
     def clear(self) -> None:
         """Know nobody any more, and say nothing of it."""
         for peer in list(self.peers.values()):
-            self.near.discard(peer.member.replica)
-            self.far.discard(peer.member.replica)
+            self.same_zone.discard(peer.member.replica)
+            self.other_zone.discard(peer.member.replica)
             self.suspects.pop(peer.member.replica, None)
-            self.present_count -= peer.standing.is_present
+            self.present_count -= peer.claim.is_present
             self._remove(peer)
         self._changes.clear()
 
-    def note_suspicion_renewed(self, replica: ReplicaId, now_ms: int) -> None:
+    def restart_suspicion(self, replica: ReplicaId, now_ms: int) -> None:
         """The suspect was heard meanwhile, but has not refuted: its time begins anew."""
         peer = self.peers[replica]
-        peer.suspicion = self.suspects[replica] = self._new_suspicion(self.me.replica, now_ms)
+        peer.suspicion = self.suspects[replica] = self._new_suspicion(self.local_member.replica, now_ms)
 
     # -- details
 
@@ -356,42 +362,42 @@ class MemberTable:
         try:
             refuted = claimed.refuted()
         except EncodingError:  # a peer lies: only this node raises its incarnation
-            self.found_copy = True
+            self.clone_detected = True
             return
         self.refuted_count += 1
         if self._is_leaving:
             refuted = refuted.worsened(MemberState.LEFT)
-        self._set_own(self.me, refuted)
-        self._spread(Claim(self.me.replica, refuted, NOBODY))
+        self._set_local_row(self.local_member, refuted)
+        self._disseminate(Claim(self.local_member.replica, refuted, NO_REPLICA))
 
-    def _set_own(self, me: Member, standing: MemberClaim) -> None:
-        self._add_to_fingerprint(-_hash(self.me, self.standing) + _hash(me, standing))
-        self.me, self.standing = me, standing
+    def _set_local_row(self, local_member: Member, claim: MemberClaim) -> None:
+        self._add_to_fingerprint(-_hash(self.local_member, self.claim) + _hash(local_member, claim))
+        self.local_member, self.claim = local_member, claim
 
-    def _meet(self, record: Record, now_ms: int) -> None:
+    def _add_member(self, record: Record, now_ms: int) -> None:
         """Add a stranger, unless it is forgotten or there is no room for it."""
-        standing = record.standing
-        if standing.state is MemberState.FORGOTTEN:
+        claim = record.claim
+        if claim.state is MemberState.FORGOTTEN:
             return
-        if not self.has_room_for(standing):
-            self.strangers_refused += 1
+        if not self.has_capacity_for(claim):
+            self.rejected_count += 1
             return
         if len(self.peers) >= MEMBERS_MAX:
-            self._remove(next(iter((self._ghosts or self._departed).values())))
-        is_suspect = standing.state is MemberState.SUSPECT
+            self._remove(next(iter((self._evictable or self._departed).values())))
+        is_suspect = claim.state is MemberState.SUSPECT
         peer = TrackedMember(
-            record.member, standing, is_proven=True, changed=0, is_hearsay=True, joined_ms=now_ms
+            record.member, claim, is_confirmed=True, change_sequence=0, is_second_hand=True, joined_ms=now_ms
         )
         if is_suspect:
-            peer.standing = replace(standing, state=MemberState.ALIVE)
+            peer.claim = replace(claim, state=MemberState.ALIVE)
         self._insert(peer)
         self._touch(peer)
-        self._note("joined", peer)
-        if peer.standing.is_present:
-            self._note("alive", peer)
-        self._spread(Record(peer.member, peer.standing))
+        self._record_change("joined", peer)
+        if peer.claim.is_present:
+            self._record_change("alive", peer)
+        self._disseminate(Record(peer.member, peer.claim))
         if is_suspect:
-            self._suspect(peer, standing, NOBODY, now_ms)
+            self._merge_suspicion(peer, claim, NO_REPLICA, now_ms)
 
     def _update(self, peer: TrackedMember, member: Member) -> None:
         """Take over a later record of ``peer``."""
@@ -400,114 +406,120 @@ class MemberTable:
         differs = member.differs_durably(old) or member.troubles != old.troubles
         was_live = peer.is_live
         if is_restart:
-            peer.is_proven, peer.phi = True, PhiHistory()
+            peer.is_confirmed, peer.phi = True, PhiHistory()
             self._replace_row(peer, member, MemberClaim(member.generation))
-            self._note("restarted", peer)
+            self._record_change("restarted", peer)
         else:
-            self._replace_row(peer, member, peer.standing)
+            self._replace_row(peer, member, peer.claim)
             if differs:
-                self._note("changed", peer)
+                self._record_change("changed", peer)
         if differs:
-            self._spread(Record(member, peer.standing))
+            self._disseminate(Record(member, peer.claim))
         has_moved = member.peer != old.peer and peer.is_live
         if is_restart or has_moved or (peer.is_live and not was_live):
-            self._note("alive", peer)
+            self._record_change("alive", peer)
 
-    def _suspect(self, peer: TrackedMember, standing: MemberClaim, by: ReplicaId, now_ms: int) -> None:
-        if standing.outranks(peer.standing):
-            peer.suspicion = self.suspects[peer.member.replica] = self._new_suspicion(by, now_ms)
-            self._replace_row(peer, peer.member, standing)
-            self._note("suspect", peer)
-        elif standing != peer.standing or peer.suspicion is None or not peer.suspicion.confirm(by):
+    def _merge_suspicion(
+        self, peer: TrackedMember, claim: MemberClaim, accuser: ReplicaId, now_ms: int
+    ) -> None:
+        if claim.outranks(peer.claim):
+            peer.suspicion = self.suspects[peer.member.replica] = self._new_suspicion(accuser, now_ms)
+            self._replace_row(peer, peer.member, claim)
+            self._record_change("suspect", peer)
+        elif claim != peer.claim or peer.suspicion is None or not peer.suspicion.confirm(accuser):
             return
-        self._spread(Claim(peer.member.replica, standing, by))
+        self._disseminate(Claim(peer.member.replica, claim, accuser))
 
-    def _new_suspicion(self, by: ReplicaId, now_ms: int) -> Suspicion:
-        return Suspicion(by, member_count=self.present_count, tuning=self._tuning, now_ms=now_ms)
+    def _new_suspicion(self, accuser: ReplicaId, now_ms: int) -> Suspicion:
+        return Suspicion(accuser, member_count=self.present_count, tuning=self._tuning, now_ms=now_ms)
 
-    def _set_standing(self, peer: TrackedMember, standing: MemberClaim) -> None:
-        was_live, old = peer.is_live, peer.standing
-        peer.is_proven |= standing.state is MemberState.ALIVE
-        self._replace_row(peer, peer.member, standing)
-        self._spread(Claim(peer.member.replica, standing, NOBODY))
-        if standing.state is MemberState.ALIVE:
+    def _set_claim(self, peer: TrackedMember, claim: MemberClaim) -> None:
+        was_live, old = peer.is_live, peer.claim
+        peer.is_confirmed |= claim.state is MemberState.ALIVE
+        self._replace_row(peer, peer.member, claim)
+        self._disseminate(Claim(peer.member.replica, claim, NO_REPLICA))
+        if claim.state is MemberState.ALIVE:
             if not was_live or old.state is MemberState.SUSPECT:
-                self._note("alive", peer)
-        elif standing.state is not old.state:
-            self._note(standing.state.name.lower(), peer)
+                self._record_change("alive", peer)
+        elif claim.state is not old.state:
+            self._record_change(claim.state.name.lower(), peer)
 
-    def _replace_row(self, peer: TrackedMember, member: Member, standing: MemberClaim) -> None:
-        self._add_to_fingerprint(-_hash(peer.member, peer.standing) + _hash(member, standing))
-        self.present_count += standing.is_present - peer.standing.is_present
-        peer.member, peer.standing = member, standing
-        if standing.state is not MemberState.SUSPECT:
+    def _replace_row(self, peer: TrackedMember, member: Member, claim: MemberClaim) -> None:
+        self._add_to_fingerprint(-_hash(peer.member, peer.claim) + _hash(member, claim))
+        self.present_count += claim.is_present - peer.claim.is_present
+        peer.member, peer.claim = member, claim
+        if claim.state is not MemberState.SUSPECT:
             peer.suspicion = None
             self.suspects.pop(member.replica, None)
-        self._sort(peer)
+        self._reindex(peer)
         self._touch(peer)
 
     def _insert(self, peer: TrackedMember) -> None:
-        if peer.standing.state is MemberState.SUSPECT:  # a suspicion of an earlier start, which is void
-            peer.standing = replace(peer.standing, state=MemberState.ALIVE)
+        if peer.claim.state is MemberState.SUSPECT:  # a suspicion of an earlier start, which is void
+            peer.claim = replace(peer.claim, state=MemberState.ALIVE)
         self.peers[peer.member.replica] = peer
-        self.present_count += peer.standing.is_present
-        self._add_to_fingerprint(_hash(peer.member, peer.standing))
-        self._sort(peer)
+        self.present_count += peer.claim.is_present
+        self._add_to_fingerprint(_hash(peer.member, peer.claim))
+        self._reindex(peer)
 
     def _remove(self, peer: TrackedMember) -> None:
         replica = peer.member.replica
         del self.peers[replica]
-        self.silent.pop(replica, None)
-        self._ghosts.pop(replica, None)
+        self.to_reconnect.pop(replica, None)
+        self._evictable.pop(replica, None)
         self._departed.pop(replica, None)
-        self._add_to_fingerprint(-_hash(peer.member, peer.standing))
+        self._add_to_fingerprint(-_hash(peer.member, peer.claim))
         self._dropped.append(replica)
 
-    def _sort(self, peer: TrackedMember) -> None:
+    def _reindex(self, peer: TrackedMember) -> None:
         """Put ``peer`` into the pools from which members are chosen, and take it out of the others."""
         replica = peer.member.replica
-        pools = (self.near, self.far) if peer.member.zone == self.me.zone else (self.far, self.near)
+        pools = (
+            (self.same_zone, self.other_zone)
+            if peer.member.zone == self.local_member.zone
+            else (self.other_zone, self.same_zone)
+        )
         pools[1].discard(replica)
         if peer.is_live:
             pools[0].add(replica)
         else:
             pools[0].discard(replica)
-        if peer.is_silent:
-            self.silent[replica] = peer
+        if peer.needs_reconnect:
+            self.to_reconnect[replica] = peer
         else:
-            self.silent.pop(replica, None)
-        if peer.is_ghost:
-            self._ghosts[replica] = peer
+            self.to_reconnect.pop(replica, None)
+        if peer.is_evictable:
+            self._evictable[replica] = peer
         else:
-            self._ghosts.pop(replica, None)
-        if peer.standing.state >= MemberState.LEFT:
+            self._evictable.pop(replica, None)
+        if peer.claim.state >= MemberState.LEFT:
             self._departed[replica] = peer
         else:
             self._departed.pop(replica, None)
 
     def _touch(self, peer: TrackedMember) -> None:
         self._change_count += 1
-        peer.changed = self._change_count
+        peer.change_sequence = self._change_count
 
-    def _note(self, kind: str, peer: TrackedMember) -> None:
-        self._changes.append(MemberChange(kind, peer.member, peer.standing))
+    def _record_change(self, kind: str, peer: TrackedMember) -> None:
+        self._changes.append(MemberChange(kind, peer.member, peer.claim))
 
     def _add_to_fingerprint(self, difference: int) -> None:
         self.fingerprint = (self.fingerprint + difference) & _U64_MASK
 
 
-def _hash(member: Member, standing: MemberClaim) -> int:
+def _hash(member: Member, claim: MemberClaim) -> int:
     """The hash of what two nodes must agree on; 0 for a member that is forgotten."""
-    if standing.state is MemberState.FORGOTTEN:
+    if claim.state is MemberState.FORGOTTEN:
         return 0
-    row = _ROW.pack(member.replica, standing.generation, member.version, standing.incarnation, standing.state)
+    row = _ROW.pack(member.replica, claim.generation, member.version, claim.incarnation, claim.state)
     return xxh3_64_intdigest(row)
 
 
 def claim_about(peer: TrackedMember) -> Claim:
     """The claim that passes on the standing of ``peer`` as this node knows it."""
-    by = min(peer.suspicion.by) if peer.suspicion is not None else NOBODY
-    return Claim(peer.member.replica, peer.standing, by)
+    accuser = min(peer.suspicion.accusers) if peer.suspicion is not None else NO_REPLICA
+    return Claim(peer.member.replica, peer.claim, accuser)
 
 
 def addresses(peers: Iterable[TrackedMember]) -> list[Address]:

@@ -9,7 +9,7 @@ from kvgossip.protocol.peer_selection import choose_by_zone
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 
 
-class PeerChoice:
+class PeerSampler:
     """Random choices without repetition among the live members."""
 
     def __init__(self, table: MemberTable, *, tuning: Tuning, rng: Random) -> None:
@@ -20,8 +20,8 @@ class PeerChoice:
     def choose(self, count: int) -> list[TrackedMember]:
         """At most ``count`` live members, usually of this node's zone."""
         table, share = self._table, self._tuning.cross_zone_share
-        near, far = table.near.order, table.far.order
-        chosen = choose_by_zone(self._rng, near, far, count=count, far_share=share)
+        same_zone, other_zone = table.same_zone.order, table.other_zone.order
+        chosen = choose_by_zone(self._rng, same_zone, other_zone, count=count, cross_zone_share=share)
         return [table.peers[replica] for replica in chosen]
 
     def helpers(self, count: int, target: ReplicaId) -> list[TrackedMember]:
@@ -34,14 +34,14 @@ class PeerChoice:
 
     def sample(self) -> TrackedMember | None:
         """One live and fit member, uniformly, whatever its zone: independent of all earlier choices."""
-        fit = [peer for peer in self._table.live() if peer.member.is_fit]
-        return self._rng.choice(fit) if fit else None
+        healthy = [peer for peer in self._table.live() if peer.member.is_fit]
+        return self._rng.choice(healthy) if healthy else None
 
     def _choose(self, count: int, peers: Iterable[TrackedMember]) -> list[TrackedMember]:
-        near: list[TrackedMember] = []
-        far: list[TrackedMember] = []
-        zone = self._table.me.zone
+        same_zone: list[TrackedMember] = []
+        other_zone: list[TrackedMember] = []
+        zone = self._table.local_member.zone
         for peer in peers:
-            (near if peer.member.zone == zone else far).append(peer)
+            (same_zone if peer.member.zone == zone else other_zone).append(peer)
         share = self._tuning.cross_zone_share
-        return choose_by_zone(self._rng, near, far, count=count, far_share=share)
+        return choose_by_zone(self._rng, same_zone, other_zone, count=count, cross_zone_share=share)

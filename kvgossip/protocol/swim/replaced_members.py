@@ -22,12 +22,12 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import Member
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 
-REPLACED_PROBES = 30
+FORGET_AFTER_PROBES = 30
 """Half a minute by default: longer than an address leads to the wrong node while nodes restart."""
 
 
 class _Replacement(NamedTuple):
-    earlier: ReplicaId
+    predecessor: ReplicaId
     successor: ReplicaId
     is_first_hand: bool
     """True if this node has the evidence to forget the earlier instance."""
@@ -38,48 +38,50 @@ class ReplacedMembers:
 
     def __init__(self, table: MemberTable, tuning: Tuning) -> None:
         self._table = table
-        self._wait_ms = REPLACED_PROBES * tuning.probe_interval_ms
+        self._wait_ms = FORGET_AFTER_PROBES * tuning.probe_interval_ms
         self._since_ms: dict[ReplicaId, int] = {}
 
-    def find(self, now_ms: int) -> list[ReplicaId]:
+    def find_forgettable(self, now_ms: int) -> list[ReplicaId]:
         """The members to forget now. To be called once in a probe interval."""
-        replaced = [found.earlier for found in self._replacements() if found.is_first_hand]
+        replaced = [found.predecessor for found in self._replacements() if found.is_first_hand]
         self._since_ms = {replica: self._since_ms.get(replica, now_ms) for replica in replaced}
         return [replica for replica, since_ms in self._since_ms.items() if now_ms >= since_ms + self._wait_ms]
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:
         """For each earlier instance, the live member that has replaced it."""
-        return {found.earlier: found.successor for found in self._replacements()}
+        return {found.predecessor: found.successor for found in self._replacements()}
 
     def _replacements(self) -> Iterator[_Replacement]:
         table = self._table
         if table.present_count > len(table.peers):
             return
-        live = {table.me.name: [table.me]}
+        live = {table.local_member.name: [table.local_member]}
         for peer in table.live():
             live.setdefault(peer.member.name, []).append(peer.member)
         for peer in table.known():
-            if peer.member.name in live and not peer.standing.is_present:
+            if peer.member.name in live and not peer.claim.is_present:
                 found = self._replacement_of(peer, live[peer.member.name])
                 if found is not None:
                     yield found
 
-    def _replacement_of(self, gone: TrackedMember, namesakes: list[Member]) -> _Replacement | None:
-        earlier = gone.member
-        for member in namesakes:
-            if member.peer in (earlier.peer, gone.leads_to):
-                return _Replacement(earlier.replica, member.replica, is_first_hand=True)
-        candidates = [member for member in namesakes if _port(member) == _port(earlier)]
-        if len(candidates) != 1 or not self._came_after(candidates[0], gone):
+    def _replacement_of(self, absent: TrackedMember, same_name: list[Member]) -> _Replacement | None:
+        predecessor = absent.member
+        for member in same_name:
+            if member.peer in (predecessor.peer, absent.redirects_to):
+                return _Replacement(predecessor.replica, member.replica, is_first_hand=True)
+        candidates = [member for member in same_name if _port(member) == _port(predecessor)]
+        if len(candidates) != 1 or not self._joined_after(candidates[0], absent):
             return None
-        return _Replacement(earlier.replica, candidates[0].replica, is_first_hand=not gone.is_hearsay)
+        return _Replacement(
+            predecessor.replica, candidates[0].replica, is_first_hand=not absent.is_second_hand
+        )
 
-    def _came_after(self, member: Member, gone: TrackedMember) -> bool:
+    def _joined_after(self, member: Member, absent: TrackedMember) -> bool:
         """True if ``member`` joined during this start, and ``gone`` has not been heard since."""
-        if member is self._table.me:
-            return gone.is_hearsay
+        if member is self._table.local_member:
+            return absent.is_second_hand
         joined_ms = self._table.peers[member.replica].joined_ms
-        return joined_ms is not None and (gone.heard_ms is None or gone.heard_ms < joined_ms)
+        return joined_ms is not None and (absent.heard_ms is None or absent.heard_ms < joined_ms)
 
 
 def _port(member: Member) -> str:

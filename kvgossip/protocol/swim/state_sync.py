@@ -21,17 +21,17 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.dissemination import CLAIM_BYTES, record_bytes
-from kvgossip.protocol.swim.member_table import NOBODY, MemberTable, TrackedMember, claim_about
+from kvgossip.protocol.swim.member_table import NO_REPLICA, MemberTable, TrackedMember, claim_about
 from kvgossip.wire.messages import Claim, MemberAck, MemberAck2, MemberDigest, MemberNews, MemberSyn, Record
 
 DIGEST_BYTES = 34
 """The most that one digest takes on the wire."""
-ASKED_MAX = 64
+REQUESTED_MAX = 64
 """Records asked for at a time. One answer has no room for many more."""
-ASKED_BYTES = 9
+REQUESTED_ID_BYTES = 9
 
 
-class MemberGossip:
+class MemberStateSync:
     """Both sides of the exchange; it remembers nothing between messages but when it last asked."""
 
     def __init__(self, table: MemberTable, *, tuning: Tuning, rng: Random, outbox: Outbox) -> None:
@@ -39,73 +39,77 @@ class MemberGossip:
         self._tuning = tuning
         self._rng = rng
         self._outbox = outbox
-        self._asked_ms: int | None = None
+        self._last_started_ms: int | None = None
 
     def begin(self, address: Address) -> None:
         """Compare tables with the node at ``address``."""
-        digests, is_whole = self._digests()
-        self._outbox.send(address, MemberSyn(digests, is_whole))
+        digests, is_complete = self._digests()
+        self._outbox.send(address, MemberSyn(digests, is_complete))
 
     def begin_if_due(self, address: Address, now_ms: int) -> None:
         """Compare tables, but at most once in ``digest_interval_ms``: news on its way may settle it."""
-        if self._asked_ms is None or now_ms >= self._asked_ms + self._tuning.digest_interval_ms:
-            self._asked_ms = now_ms
+        if self._last_started_ms is None or now_ms >= self._last_started_ms + self._tuning.digest_interval_ms:
+            self._last_started_ms = now_ms
             self.begin(address)
 
     def handle_syn(self, sender: Address, syn: MemberSyn, now_ms: int) -> None:
-        records, claims, asked = self._compare(syn.digests, now_ms)
+        records, claims, requested = self._compare(syn.digests, now_ms)
         digests: tuple[MemberDigest, ...] = ()
-        if syn.is_whole:
+        if syn.is_complete:
             mentioned = {digest.replica for digest in syn.digests}
             records += self._unmentioned(mentioned)
         else:
             digests, _ = self._digests()
-        room = self._tuning.member_message_bytes_max - len(digests) * DIGEST_BYTES - ASKED_MAX * ASKED_BYTES
-        sent_records, sent_claims = _fitting(records, claims, room)
+        budget = (
+            self._tuning.member_message_bytes_max
+            - len(digests) * DIGEST_BYTES
+            - REQUESTED_MAX * REQUESTED_ID_BYTES
+        )
+        sent_records, sent_claims = _truncate_to_fit(records, claims, budget)
         has_more = len(sent_records) + len(sent_claims) < len(records) + len(claims)
         self._outbox.send(
-            sender, MemberAck(digests, sent_records, sent_claims, tuple(asked[:ASKED_MAX]), has_more)
+            sender, MemberAck(digests, sent_records, sent_claims, tuple(requested[:REQUESTED_MAX]), has_more)
         )
 
     def handle_ack(self, sender: Address, ack: MemberAck, now_ms: int) -> None:
-        before = self._table.fingerprint
-        self.take(ack, now_ms)
-        records, claims, asked = self._compare(ack.digests, now_ms)
+        old_fingerprint = self._table.fingerprint
+        self.merge(ack, now_ms)
+        records, claims, requested = self._compare(ack.digests, now_ms)
         included = {record.member.replica for record in records}
-        for replica in ack.asked:
+        for replica in ack.requested:
             record = self._table.record_of(replica)
             if record is not None and replica not in included:
                 records.append(record)
-        room = self._tuning.member_message_bytes_max - ASKED_MAX * ASKED_BYTES
-        fitting = _fitting(records, claims, room)
-        if asked:
-            self._outbox.send(sender, MemberAck((), *fitting, tuple(asked[:ASKED_MAX]), False))
+        budget = self._tuning.member_message_bytes_max - REQUESTED_MAX * REQUESTED_ID_BYTES
+        payload = _truncate_to_fit(records, claims, budget)
+        if requested:
+            self._outbox.send(sender, MemberAck((), *payload, tuple(requested[:REQUESTED_MAX]), False))
         elif records or claims:
-            self._outbox.send(sender, MemberAck2(*fitting))
-        if asked or (ack.has_more and self._table.fingerprint != before):
+            self._outbox.send(sender, MemberAck2(*payload))
+        if requested or (ack.has_more and self._table.fingerprint != old_fingerprint):
             self.begin(sender)
 
-    def take(self, message: MemberAck | MemberAck2 | MemberNews, now_ms: int) -> None:
+    def merge(self, message: MemberAck | MemberAck2 | MemberNews, now_ms: int) -> None:
         """Merge the records and claims of a message into the table."""
         for record in message.records:
-            self._table.take_record(record, now_ms)
+            self._table.merge_record(record, now_ms)
         for claim in message.claims:
-            self._table.take_claim(claim, now_ms)
+            self._table.merge_claim(claim, now_ms)
 
     # -- digests
 
     def _digests(self) -> tuple[tuple[MemberDigest, ...], bool]:
         """The digests that fit into a message, and whether they are of all members."""
         table = self._table
-        room = self._tuning.member_message_bytes_max // 2 // DIGEST_BYTES - 1
+        budget = self._tuning.member_message_bytes_max // 2 // DIGEST_BYTES - 1
         peers = list(table.known())
-        is_whole = len(peers) <= room
-        if not is_whole:
-            peers.sort(key=lambda peer: -peer.changed)
-            fresh = room // 2
-            peers = peers[:fresh] + self._rng.sample(peers[fresh:], room - fresh)
-        own = MemberDigest(table.me.replica, table.me.version, table.standing)
-        return (own, *map(_digest, peers)), is_whole
+        is_complete = len(peers) <= budget
+        if not is_complete:
+            peers.sort(key=lambda peer: -peer.change_sequence)
+            recent_count = budget // 2
+            peers = peers[:recent_count] + self._rng.sample(peers[recent_count:], budget - recent_count)
+        local_digest = MemberDigest(table.local_member.replica, table.local_member.version, table.claim)
+        return (local_digest, *map(_digest, peers)), is_complete
 
     def _compare(
         self, digests: Sequence[MemberDigest], now_ms: int
@@ -114,58 +118,62 @@ class MemberGossip:
         table = self._table
         records: list[Record] = []
         claims: list[Claim] = []
-        newer_there: list[ReplicaId] = []
+        newer_on_peer: list[ReplicaId] = []
         for digest in digests:
-            replica, told = digest.replica, digest.standing
-            if replica == table.me.replica:
-                table.hear_of_me(digest.version, told)
-                theirs = (told.generation, digest.version)
-                if theirs < (table.me.generation, table.me.version):
-                    records.append(Record(table.me, table.standing))
-                elif table.standing.outranks(told):
-                    claims.append(Claim(replica, table.standing, NOBODY))
+            replica, remote_claim = digest.replica, digest.claim
+            if replica == table.local_member.replica:
+                table.handle_report_about_self(digest.version, remote_claim)
+                remote_version = (remote_claim.generation, digest.version)
+                if remote_version < (table.local_member.generation, table.local_member.version):
+                    records.append(Record(table.local_member, table.claim))
+                elif table.claim.outranks(remote_claim):
+                    claims.append(Claim(replica, table.claim, NO_REPLICA))
                 continue
             peer = table.peers.get(replica)
             if peer is None:
-                if told.state is not MemberState.FORGOTTEN and table.has_room_for(told):
-                    newer_there.append(replica)
+                if remote_claim.state is not MemberState.FORGOTTEN and table.has_capacity_for(remote_claim):
+                    newer_on_peer.append(replica)
                 continue
-            mine = (peer.member.generation, peer.member.version)
-            theirs = (told.generation, digest.version)
-            if theirs > mine:
-                newer_there.append(replica)
-            elif theirs < mine and not peer.is_forgotten:
-                records.append(Record(peer.member, peer.standing))
-            if peer.standing.outranks(told) and theirs >= mine:
+            local_version = (peer.member.generation, peer.member.version)
+            remote_version = (remote_claim.generation, digest.version)
+            if remote_version > local_version:
+                newer_on_peer.append(replica)
+            elif remote_version < local_version and not peer.is_forgotten:
+                records.append(Record(peer.member, peer.claim))
+            if peer.claim.outranks(remote_claim) and remote_version >= local_version:
                 claims.append(claim_about(peer))
-            elif told.generation == peer.member.generation:
-                table.take_claim(Claim(replica, told, NOBODY), now_ms)
-                table.prove(replica)
-        return records, claims, newer_there
+            elif remote_claim.generation == peer.member.generation:
+                table.merge_claim(Claim(replica, remote_claim, NO_REPLICA), now_ms)
+                table.confirm(replica)
+        return records, claims, newer_on_peer
 
     def _unmentioned(self, mentioned: set[ReplicaId]) -> list[Record]:
         """The records of members that a whole SYN did not mention, those changed last first."""
         table = self._table
         peers = [peer for peer in table.known() if peer.member.replica not in mentioned]
-        peers.sort(key=lambda peer: -peer.changed)
-        records = [Record(peer.member, peer.standing) for peer in peers]
-        return records if table.me.replica in mentioned else [Record(table.me, table.standing), *records]
+        peers.sort(key=lambda peer: -peer.change_sequence)
+        records = [Record(peer.member, peer.claim) for peer in peers]
+        return (
+            records
+            if table.local_member.replica in mentioned
+            else [Record(table.local_member, table.claim), *records]
+        )
 
 
 def _digest(peer: TrackedMember) -> MemberDigest:
-    return MemberDigest(peer.member.replica, peer.member.version, peer.standing)
+    return MemberDigest(peer.member.replica, peer.member.version, peer.claim)
 
 
-def _fitting(
-    records: Iterable[Record], claims: Iterable[Claim], room: int
+def _truncate_to_fit(
+    records: Iterable[Record], claims: Iterable[Claim], budget: int
 ) -> tuple[tuple[Record, ...], tuple[Claim, ...]]:
     """As many as fit ``room`` bytes, claims first."""
-    kept_claims = tuple(claims)[: room // CLAIM_BYTES]
-    room -= len(kept_claims) * CLAIM_BYTES
+    kept_claims = tuple(claims)[: budget // CLAIM_BYTES]
+    budget -= len(kept_claims) * CLAIM_BYTES
     kept: list[Record] = []
     for record in records:
         size = record_bytes(record.member)
-        if size <= room:
-            room -= size
+        if size <= budget:
+            budget -= size
             kept.append(record)
     return tuple(kept), kept_claims

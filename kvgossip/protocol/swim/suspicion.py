@@ -19,38 +19,46 @@ from kvgossip.model.ids import ReplicaId
 class Suspicion:
     """The suspicion of one incarnation of one member."""
 
-    __slots__ = ("_expected", "_max_ms", "_min_ms", "asked_count", "asked_ms", "by", "started_ms")
+    __slots__ = (
+        "_expected_confirmations",
+        "_max_ms",
+        "_min_ms",
+        "accusers",
+        "final_ping_count",
+        "last_ping_ms",
+        "started_ms",
+    )
 
-    def __init__(self, by: ReplicaId, *, member_count: int, tuning: Tuning, now_ms: int) -> None:
+    def __init__(self, accuser: ReplicaId, *, member_count: int, tuning: Tuning, now_ms: int) -> None:
         """``member_count``: how many members are present, including this node and the suspect."""
-        self.by = {by}
+        self.accusers = {accuser}
         self.started_ms = now_ms
-        self.asked_count = 0
+        self.final_ping_count = 0
         """How many last pings this node has sent to the suspect itself."""
-        self.asked_ms = now_ms
+        self.last_ping_ms = now_ms
         scale = max(1.0, log10(max(member_count, 1)))
         self._min_ms = round(tuning.suspicion_mult * tuning.probe_interval_ms * scale)
         self._max_ms = tuning.suspicion_max_mult * self._min_ms
-        self._expected = max(min(tuning.probe_helpers, member_count - 2), 0)
+        self._expected_confirmations = max(min(tuning.probe_helpers, member_count - 2), 0)
 
-    def confirm(self, by: ReplicaId) -> bool:
+    def confirm(self, accuser: ReplicaId) -> bool:
         """The node ``by`` (0: unknown) suspects the member, too. True if that is worth passing on."""
-        if not by or by in self.by or len(self.by) > self._expected:
+        if not accuser or accuser in self.accusers or len(self.accusers) > self._expected_confirmations:
             return False
-        self.by.add(by)
+        self.accusers.add(accuser)
         return True
 
-    def hasten(self) -> None:
+    def shorten_to_minimum(self) -> None:
         """The time is up at another node: shorten it here to the minimum."""
         self._max_ms = self._min_ms
 
-    def excuse(self, stall_ms: int) -> None:
+    def discount_stall(self, stall_ms: int) -> None:
         """This node stood still for ``stall_ms`` and could not hear a refutation: extend the time by that."""
         self.started_ms += stall_ms
 
     @property
     def deadline_ms(self) -> int:
-        if not self._expected:
+        if not self._expected_confirmations:
             return self.started_ms + self._min_ms
-        share = min(log(len(self.by)) / log(self._expected + 1), 1.0)
-        return self.started_ms + round(self._max_ms - (self._max_ms - self._min_ms) * share)
+        fraction = min(log(len(self.accusers)) / log(self._expected_confirmations + 1), 1.0)
+        return self.started_ms + round(self._max_ms - (self._max_ms - self._min_ms) * fraction)

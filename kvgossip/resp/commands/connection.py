@@ -4,22 +4,22 @@ from base64 import b64encode
 from time import monotonic
 
 from kvgossip.model.tokens.session_token import Session, encode_session
-from kvgossip.resp.arguments import SYNTAX, integer
-from kvgossip.resp.client_state import Client, Commands, Mode, unknown_subcommand, wrong_arity
+from kvgossip.resp.arguments import SYNTAX_ERROR, parse_integer
+from kvgossip.resp.client_state import CommandMode, CommandTable, RedisClient, unknown_subcommand, wrong_arity
 from kvgossip.resp.commands.keys import ONLY_DATABASE_0
 from kvgossip.resp.commands.server import REDIS_VERSION
-from kvgossip.resp.replies import OK, CommandError, Reply, error_text, shown, status, verbatim
-from kvgossip.service.caller import WAIT_S, Caller, check_ready
+from kvgossip.resp.replies import OK, CommandError, Reply, error_text, format_argument, status, verbatim
+from kvgossip.service.caller import DEFAULT_WAIT_S, Caller, check_ready
 from kvgossip.service.errors import OperationError
 from kvgossip.service.keyspace.wait import wait_for_replicas
 
-COMMANDS = Commands()
+COMMANDS = CommandTable()
 LABEL_BYTES_MAX = 1_024
 _PONG = status("PONG")
 
 
-@COMMANDS.add("ping", -1, Mode.PLAIN)
-def ping(client: Client, *message: bytes) -> Reply:
+@COMMANDS.add("ping", -1, CommandMode.NO_DATA)
+def ping(client: RedisClient, *message: bytes) -> Reply:
     """A node that is not ready fails this, so that a health check sends clients elsewhere."""
     if len(message) > 1:
         raise wrong_arity("ping")
@@ -29,66 +29,66 @@ def ping(client: Client, *message: bytes) -> Reply:
     return message[0] if message else _PONG
 
 
-@COMMANDS.add("echo", 2, Mode.PLAIN)
-def echo(_: Client, message: bytes) -> Reply:
+@COMMANDS.add("echo", 2, CommandMode.NO_DATA)
+def echo(_: RedisClient, message: bytes) -> Reply:
     return message
 
 
-@COMMANDS.add("readwrite", 1, Mode.PLAIN)
-@COMMANDS.add("readonly", 1, Mode.PLAIN)
-def ignore(_: Client) -> Reply:
+@COMMANDS.add("readwrite", 1, CommandMode.NO_DATA)
+@COMMANDS.add("readonly", 1, CommandMode.NO_DATA)
+def ignore(_: RedisClient) -> Reply:
     """Every node serves reads and writes."""
     return OK
 
 
-@COMMANDS.add("select", 2, Mode.PLAIN)
-def select(_: Client, database: bytes) -> Reply:
-    if integer(database):
+@COMMANDS.add("select", 2, CommandMode.NO_DATA)
+def select(_: RedisClient, database: bytes) -> Reply:
+    if parse_integer(database):
         raise CommandError(ONLY_DATABASE_0)
     return OK
 
 
-@COMMANDS.add("quit", -1, Mode.PLAIN)
-def quit_(client: Client, *_: bytes) -> Reply:
+@COMMANDS.add("quit", -1, CommandMode.NO_DATA)
+def quit_(client: RedisClient, *_: bytes) -> Reply:
     client.is_quitting = True
     return OK
 
 
-@COMMANDS.add("reset", 1, Mode.PLAIN)
-def reset(client: Client) -> Reply:
+@COMMANDS.add("reset", 1, CommandMode.NO_DATA)
+def reset(client: RedisClient) -> Reply:
     client.reset()
     return status("RESET")
 
 
-@COMMANDS.add("auth", -2, Mode.WAIT)
-async def auth(client: Client, *words: bytes) -> Reply:
-    if len(words) > 2:
-        raise CommandError(SYNTAX)
-    if len(words) == 1 and client.node.guard is None:
+@COMMANDS.add("auth", -2, CommandMode.WAIT)
+async def auth(client: RedisClient, *arguments: bytes) -> Reply:
+    if len(arguments) > 2:
+        raise CommandError(SYNTAX_ERROR)
+    if len(arguments) == 1 and client.node.guard is None:
         raise CommandError(
             "ERR AUTH <password> called without any password configured for the default user. This node has"
             " no --accounts, so it needs no password."
         )
-    await _authenticate(client, words[0] if words[1:] else b"default", words[-1])
+    await _authenticate(client, arguments[0] if arguments[1:] else b"default", arguments[-1])
     return OK
 
 
-@COMMANDS.add("hello", -1, Mode.WAIT)
-async def hello(client: Client, version: bytes | None = None, *words: bytes) -> Reply:
+@COMMANDS.add("hello", -1, CommandMode.WAIT)
+async def hello(client: RedisClient, version: bytes | None = None, *arguments: bytes) -> Reply:
     protocol = client.protocol
     if version is not None:
-        protocol = integer(version, "ERR Protocol version is not an integer or out of range")
+        protocol = parse_integer(version, "ERR Protocol version is not an integer or out of range")
     if protocol not in (2, 3):
         raise CommandError("NOPROTO unsupported protocol version")
     options: dict[bytes, tuple[bytes, ...]] = {}
-    while words:
-        count = {b"auth": 2, b"setname": 1}.get(words[0].lower(), len(words))
-        if count >= len(words) or words[0].lower() in options:
-            raise CommandError(f"ERR Syntax error in HELLO option '{shown(words[0])}'")
-        options[words[0].lower()], words = words[1 : 1 + count], words[1 + count :]
+    while arguments:
+        count = {b"auth": 2, b"setname": 1}.get(arguments[0].lower(), len(arguments))
+        if count >= len(arguments) or arguments[0].lower() in options:
+            raise CommandError(f"ERR Syntax error in HELLO option '{format_argument(arguments[0])}'")
+        options[arguments[0].lower()], arguments = arguments[1 : 1 + count], arguments[1 + count :]
     if b"auth" in options:
         await _authenticate(client, *options[b"auth"])
-    if client.is_anonymous:
+    if client.needs_auth:
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto>"
             " AUTH <user> <pass> option can be used to authenticate the client and select the RESP version"
@@ -104,13 +104,13 @@ async def hello(client: Client, version: bytes | None = None, *words: bytes) -> 
         b"mode": b"standalone",
         b"role": b"master",
         b"modules": [],
-        **({b"availability_zone": client.port.zone} if client.port.zone else {}),
+        **({b"availability_zone": client.server.zone} if client.server.zone else {}),
     }
 
 
-@COMMANDS.add("client", -2, Mode.PLAIN)
-def client_(client: Client, subcommand: bytes, *words: bytes) -> Reply:
-    match subcommand.lower(), *[word.lower() for word in words[:3]]:
+@COMMANDS.add("client", -2, CommandMode.NO_DATA)
+def client_(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply:
+    match subcommand.lower(), *[argument.lower() for argument in arguments[:3]]:
         case (b"id",):
             return client.id
         case (b"getname",):
@@ -118,14 +118,14 @@ def client_(client: Client, subcommand: bytes, *words: bytes) -> Reply:
         case (b"info",):
             return verbatim(_describe(client))
         case (b"list",):
-            may_observe = client.keyspace.caller.permit.rights.may_observe
-            return verbatim("".join(map(_describe, client.port.clients if may_observe else [client])))
+            may_observe = client.keyspace.caller.permit.permissions.may_observe
+            return verbatim("".join(map(_describe, client.server.clients if may_observe else [client])))
         case b"setname", _:
-            _set_label(client, "name", words[0])
+            _set_label(client, "name", arguments[0])
         case b"setinfo", (b"lib-name" | b"lib-ver") as label, _:
-            _set_label(client, label.decode(), words[1])
+            _set_label(client, label.decode(), arguments[1])
         case b"reply", (b"on" | b"off") as state:
-            client.is_silent, client.skipped_replies = state == b"off", 0
+            client.are_replies_off, client.skipped_replies = state == b"off", 0
         case b"reply", b"skip":
             client.skipped_replies = 2
         case b"no-evict" | b"no-touch", b"on" | b"off":
@@ -135,73 +135,73 @@ def client_(client: Client, subcommand: bytes, *words: bytes) -> Reply:
     return OK
 
 
-@COMMANDS.add("wait", 3, Mode.WAIT)
-async def wait(client: Client, replicas: bytes, timeout: bytes) -> Reply:
+@COMMANDS.add("wait", 3, CommandMode.WAIT)
+async def wait(client: RedisClient, replicas: bytes, timeout: bytes) -> Reply:
     return await wait_for_replicas(
-        client.keyspace, integer(replicas), _parse_timeout_s(timeout), on_disk=False
+        client.keyspace, parse_integer(replicas), _parse_timeout_s(timeout), on_disk=False
     )
 
 
-@COMMANDS.add("waitaof", 4, Mode.WAIT)
-async def waitaof(client: Client, local: bytes, replicas: bytes, timeout: bytes) -> Reply:
+@COMMANDS.add("waitaof", 4, CommandMode.WAIT)
+async def waitaof(client: RedisClient, local: bytes, replicas: bytes, timeout: bytes) -> Reply:
     """Every write is on the disk of this node before it is acknowledged, if the node has one."""
-    has_disk, wanted, timeout_s = (
+    has_disk, replica_count, timeout_s = (
         client.node.settings.data_dir is not None,
-        integer(replicas),
+        parse_integer(replicas),
         _parse_timeout_s(timeout),
     )
-    if integer(local) and not has_disk:
+    if parse_integer(local) and not has_disk:
         raise CommandError(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled: this node has no"
             " --data-dir"
         )
-    return [int(has_disk), await wait_for_replicas(client.keyspace, wanted, timeout_s, on_disk=True)]
+    return [int(has_disk), await wait_for_replicas(client.keyspace, replica_count, timeout_s, on_disk=True)]
 
 
-@COMMANDS.add("kvgossip", -2, Mode.WAIT)
-async def kvgossip(client: Client, subcommand: bytes, *token: bytes) -> Reply:
+@COMMANDS.add("kvgossip", -2, CommandMode.WAIT)
+async def kvgossip(client: RedisClient, subcommand: bytes, *token: bytes) -> Reply:
     """``KVGOSSIP SESSION [token]``: wait for a session, and return a token for all that this node has."""
     if subcommand.lower() != b"session" or len(token) > 1:
         raise unknown_subcommand("kvgossip", subcommand)
     node, resumed = (
         client.node,
-        client.port.service.sessions.read(token[0].decode("latin-1")) if token else None,
+        client.server.service.sessions.read(token[0].decode("latin-1")) if token else None,
     )
-    await Caller(node, session=resumed).enter(WAIT_S)
+    await Caller(node, session=resumed).wait_until_servable(DEFAULT_WAIT_S)
     session = node.replica.go_on(Session(node.replica.clock), ())
     return encode_session(node.secret, session, node.replica.frontier).encode()
 
 
-async def _authenticate(client: Client, name: bytes, secret: bytes) -> None:
+async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None:
     """Clients send the name ``default`` if they were given only a password, which may be any token."""
-    access, address, caller = client.port.service.access, client.address[0], client.keyspace.caller
+    access, address, caller = client.server.service.access, client.address[0], client.keyspace.caller
     credentials = f"Bearer {secret.decode('latin-1')}"
-    if name != b"default" or access.recognize(credentials, address) is None:
+    if name != b"default" or access.authenticate_cached(credentials, address) is None:
         credentials = f"Basic {b64encode(name + b':' + secret).decode()}"
 
     def revoke(_: object, error: OperationError) -> None:
         client.output.end(error_text(error))
 
     permit = await access.authenticate(credentials, address, revoke)
-    permit.use_keys()
+    permit.track_key_permissions()
     if client.notifier is not None:
         access.release(permit)
         raise CommandError("ERR unsubscribe before you authenticate again")
     access.release(caller.permit)
-    caller.permit, client.is_anonymous = permit, False
+    caller.permit, client.needs_auth = permit, False
 
 
-def _set_label(client: Client, label: str, text: bytes) -> None:
+def _set_label(client: RedisClient, label: str, text: bytes) -> None:
     if len(text) > LABEL_BYTES_MAX or not all(0x21 <= byte <= 0x7E for byte in text):
-        what = "Client names" if label == "name" else label
+        subject = "Client names" if label == "name" else label
         raise CommandError(
-            f"ERR {what} cannot contain spaces, newlines or special characters, or exceed"
+            f"ERR {subject} cannot contain spaces, newlines or special characters, or exceed"
             f" {LABEL_BYTES_MAX} bytes."
         )
     client.labels[label] = text
 
 
-def _describe(client: Client) -> str:
+def _describe(client: RedisClient) -> str:
     now_s = monotonic()
     fields = {
         "id": client.id,
@@ -225,7 +225,7 @@ def _describe(client: Client) -> str:
 
 
 def _parse_timeout_s(text: bytes) -> float | None:
-    timeout_ms = integer(text, "ERR timeout is not an integer or out of range")
+    timeout_ms = parse_integer(text, "ERR timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise CommandError("ERR timeout is negative")
     return timeout_ms / 1_000 or None

@@ -3,197 +3,219 @@
 from functools import partial
 
 from kvgossip.model.ids import Kind
-from kvgossip.resp.arguments import SYNTAX, expiry_ms, integer, is_integer, literal_prefix, matcher
-from kvgossip.resp.client_state import ALL_KEYS, NO_KEYS, Client, Commands, Mode, unknown_subcommand
+from kvgossip.resp.arguments import (
+    SYNTAX_ERROR,
+    compile_glob,
+    expiry_ms,
+    is_integer,
+    literal_prefix,
+    parse_integer,
+)
+from kvgossip.resp.client_state import (
+    ALL_KEYS,
+    NO_KEYS,
+    CommandMode,
+    CommandTable,
+    RedisClient,
+    unknown_subcommand,
+)
 from kvgossip.resp.commands.scanning import COUNT_MAX, parse_scan
-from kvgossip.resp.replies import OK, CommandError, Reply, shown, status
-from kvgossip.service.keyspace import generic as names
-from kvgossip.service.keyspace import listing
+from kvgossip.resp.replies import OK, CommandError, Reply, format_argument, status
+from kvgossip.service.keyspace import generic, listing
 from kvgossip.service.keyspace.keyspace import Steps
 
-COMMANDS = Commands()
+COMMANDS = CommandTable()
 ONLY_DATABASE_0 = "ERR DB index is out of range: use database 0 and a key prefix"
 _TYPE_NAMES = {None: "none", Kind.KV: "string", Kind.MAP: "hash", Kind.SET: "set"}
 _TWO_KEYS = (1, 2, 1)
 
 
-@COMMANDS.add("unlink", -2, Mode.WRITE, ALL_KEYS)
-@COMMANDS.add("del", -2, Mode.WRITE, ALL_KEYS)
-def delete(client: Client, *keys: bytes) -> Steps[Reply]:
-    client.keyspace.demand_write(keys)
-    yield from client.keyspace.demand_known(map(client.keyspace.key_of, keys))
+@COMMANDS.add("unlink", -2, CommandMode.WRITE, ALL_KEYS)
+@COMMANDS.add("del", -2, CommandMode.WRITE, ALL_KEYS)
+def delete(client: RedisClient, *keys: bytes) -> Steps[Reply]:
+    client.keyspace.require_write(keys)
+    yield from client.keyspace.require_known(map(client.keyspace.key_of, keys))
     deleted = 0
     for name in dict.fromkeys(keys):
-        deleted += yield from names.delete(client.keyspace, name)
+        deleted += yield from generic.delete(client.keyspace, name)
         yield
     return deleted
 
 
-@COMMANDS.add("touch", -2, Mode.READ, ALL_KEYS)
-@COMMANDS.add("exists", -2, Mode.READ, ALL_KEYS)
-def exists(client: Client, *keys: bytes) -> Steps[Reply]:
-    found = 0
+@COMMANDS.add("touch", -2, CommandMode.READ, ALL_KEYS)
+@COMMANDS.add("exists", -2, CommandMode.READ, ALL_KEYS)
+def exists(client: RedisClient, *keys: bytes) -> Steps[Reply]:
+    count = 0
     for name in keys:
-        found += (yield from client.keyspace.look_up(name))[0] is not None
+        count += (yield from client.keyspace.look_up(name))[0] is not None
         yield
-    return found
+    return count
 
 
-@COMMANDS.add("type", 2, Mode.READ)
-def type_(client: Client, name: bytes) -> Steps[Reply]:
+@COMMANDS.add("type", 2, CommandMode.READ)
+def type_(client: RedisClient, name: bytes) -> Steps[Reply]:
     return status(_TYPE_NAMES[(yield from client.keyspace.look_up(name))[0]])
 
 
-def _expire(command: str, client: Client, name: bytes, time: bytes, *words: bytes) -> Steps[Reply]:
-    keyspace, options = client.keyspace, {word.lower() for word in words}
-    for word in words:
-        if word.lower() not in (b"nx", b"xx", b"gt", b"lt"):
-            raise CommandError(f"ERR Unsupported option {shown(word)}")
+def _expire(command: str, client: RedisClient, name: bytes, time: bytes, *arguments: bytes) -> Steps[Reply]:
+    keyspace, options = client.keyspace, {argument.lower() for argument in arguments}
+    for argument in arguments:
+        if argument.lower() not in (b"nx", b"xx", b"gt", b"lt"):
+            raise CommandError(f"ERR Unsupported option {format_argument(argument)}")
     if b"nx" in options and len(options) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if {b"gt", b"lt"} <= options:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
     unit_ms, since_ms = 1 if command[0] == "p" else 1_000, 0 if command.endswith("at") else keyspace.wall_ms
-    at_ms = expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=False)
-    keyspace.demand_write([name])
-    found = yield from names.find(keyspace, name)
-    if found is None:
+    expires_ms = expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=False)
+    keyspace.require_write([name])
+    existing = yield from generic.find(keyspace, name)
+    if existing is None:
         return 0
-    old_ms = found.expires_ms
-    holds = {b"nx": not old_ms, b"xx": old_ms, b"gt": 0 < old_ms < at_ms, b"lt": not old_ms or at_ms < old_ms}
-    if not all(holds[option] for option in options):
+    old_ms = existing.expires_ms
+    conditions = {
+        b"nx": not old_ms,
+        b"xx": old_ms,
+        b"gt": 0 < old_ms < expires_ms,
+        b"lt": not old_ms or expires_ms < old_ms,
+    }
+    if not all(conditions[option] for option in options):
         return 0
-    yield from names.expire(keyspace, found.key, at_ms)
-    client.port.expired_count += at_ms <= keyspace.wall_ms
+    yield from generic.expire(keyspace, existing.key, expires_ms)
+    client.server.expired_count += expires_ms <= keyspace.wall_ms
     return 1
 
 
-def _ttl(command: str, client: Client, name: bytes) -> Steps[Reply]:
-    found = yield from names.find(client.keyspace, name)
-    if found is None or not found.expires_ms:
-        return -2 if found is None else -1
-    time_ms = found.expires_ms - (client.keyspace.wall_ms if command.endswith("ttl") else 0)
+def _ttl(command: str, client: RedisClient, name: bytes) -> Steps[Reply]:
+    existing = yield from generic.find(client.keyspace, name)
+    if existing is None or not existing.expires_ms:
+        return -2 if existing is None else -1
+    time_ms = existing.expires_ms - (client.keyspace.wall_ms if command.endswith("ttl") else 0)
     return time_ms if command[0] == "p" else (time_ms + 500) // 1_000
 
 
 for _name in ("expire", "pexpire", "expireat", "pexpireat"):
-    COMMANDS.add(_name, -3, Mode.WRITE)(partial(_expire, _name))
+    COMMANDS.add(_name, -3, CommandMode.WRITE)(partial(_expire, _name))
 for _name in ("ttl", "pttl", "expiretime", "pexpiretime"):
-    COMMANDS.add(_name, 2, Mode.READ)(partial(_ttl, _name))
+    COMMANDS.add(_name, 2, CommandMode.READ)(partial(_ttl, _name))
 
 
-@COMMANDS.add("persist", 2, Mode.WRITE)
-def persist(client: Client, name: bytes) -> Steps[Reply]:
-    client.keyspace.demand_write([name])
-    found = yield from names.find(client.keyspace, name)
-    if found is None or not found.expires_ms:
+@COMMANDS.add("persist", 2, CommandMode.WRITE)
+def persist(client: RedisClient, name: bytes) -> Steps[Reply]:
+    client.keyspace.require_write([name])
+    existing = yield from generic.find(client.keyspace, name)
+    if existing is None or not existing.expires_ms:
         return 0
-    names.persist(client.keyspace, found.key)
+    generic.persist(client.keyspace, existing.key)
     return 1
 
 
-@COMMANDS.add("keys", 2, Mode.READ, NO_KEYS)
-def keys_(client: Client, pattern: bytes) -> Steps[Reply]:
-    return (yield from _list(client, pattern, None, 0, None))[1]
+@COMMANDS.add("keys", 2, CommandMode.READ, NO_KEYS)
+def keys_(client: RedisClient, pattern: bytes) -> Steps[Reply]:
+    return (yield from _list_keys(client, pattern, None, 0, None))[1]
 
 
-@COMMANDS.add("scan", -2, Mode.READ, NO_KEYS)
-def scan(client: Client, cursor: bytes, *words: bytes) -> Steps[Reply]:
-    options = parse_scan(cursor, words, b"type")
+@COMMANDS.add("scan", -2, CommandMode.READ, NO_KEYS)
+def scan(client: RedisClient, cursor: bytes, *arguments: bytes) -> Steps[Reply]:
+    options = parse_scan(cursor, arguments, b"type")
     count = COUNT_MAX if literal_prefix(options.pattern) else options.page_size
-    next_cursor, found = yield from _list(client, options.pattern, options.own, options.cursor, count)
-    return [b"%d" % next_cursor, found]
+    next_cursor, matched = yield from _list_keys(
+        client, options.pattern, options.extra_operand, options.cursor, count
+    )
+    return [b"%d" % next_cursor, matched]
 
 
-@COMMANDS.add("dbsize", 1, Mode.READ, NO_KEYS)
-def dbsize(client: Client) -> Steps[Reply]:
+@COMMANDS.add("dbsize", 1, CommandMode.READ, NO_KEYS)
+def dbsize(client: RedisClient) -> Steps[Reply]:
     return (yield from listing.count_names(client.keyspace))
 
 
-@COMMANDS.add("randomkey", 1, Mode.READ, NO_KEYS)
-def randomkey(client: Client) -> Steps[Reply]:
-    return (yield from listing.pick_name(client.keyspace))
+@COMMANDS.add("randomkey", 1, CommandMode.READ, NO_KEYS)
+def randomkey(client: RedisClient) -> Steps[Reply]:
+    return (yield from listing.random_name(client.keyspace))
 
 
-def _rename(replaces: bool, client: Client, old: bytes, new: bytes) -> Steps[Reply]:
+def _rename(replaces: bool, client: RedisClient, old: bytes, new: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
-    keyspace.demand_write((old, new))
-    source = yield from names.find(keyspace, old)
+    keyspace.require_write((old, new))
+    source = yield from generic.find(keyspace, old)
     if source is None:
         raise CommandError("ERR no such key")
-    if old == new or (not replaces and (yield from names.find(keyspace, new))):
+    if old == new or (not replaces and (yield from generic.find(keyspace, new))):
         return OK if replaces else 0
-    yield from names.copy(keyspace, source, new)
-    yield from names.delete(keyspace, old)
+    yield from generic.copy(keyspace, source, new)
+    yield from generic.delete(keyspace, old)
     return OK if replaces else 1
 
 
-COMMANDS.add("rename", 3, Mode.WRITE, _TWO_KEYS)(partial(_rename, True))
-COMMANDS.add("renamenx", 3, Mode.WRITE, _TWO_KEYS)(partial(_rename, False))
+COMMANDS.add("rename", 3, CommandMode.WRITE, _TWO_KEYS)(partial(_rename, True))
+COMMANDS.add("renamenx", 3, CommandMode.WRITE, _TWO_KEYS)(partial(_rename, False))
 
 
-@COMMANDS.add("copy", -3, Mode.WRITE, _TWO_KEYS)
-def copy(client: Client, old: bytes, new: bytes, *words: bytes) -> Steps[Reply]:
-    keyspace, replaces, left = client.keyspace, False, iter(words)
-    for word in map(bytes.lower, left):
-        if word == b"replace":
+@COMMANDS.add("copy", -3, CommandMode.WRITE, _TWO_KEYS)
+def copy(client: RedisClient, old: bytes, new: bytes, *arguments: bytes) -> Steps[Reply]:
+    keyspace, replaces, remaining = client.keyspace, False, iter(arguments)
+    for argument in map(bytes.lower, remaining):
+        if argument == b"replace":
             replaces = True
-        elif word != b"db" or (database := next(left, None)) is None:
-            raise CommandError(SYNTAX)
-        elif integer(database):
+        elif argument != b"db" or (database := next(remaining, None)) is None:
+            raise CommandError(SYNTAX_ERROR)
+        elif parse_integer(database):
             raise CommandError(ONLY_DATABASE_0)
     if old == new:
         raise CommandError("ERR source and destination objects are the same")
-    keyspace.demand_write([new])
-    source = yield from names.find(keyspace, old)
-    if source is None or (not replaces and (yield from names.find(keyspace, new))):
+    keyspace.require_write([new])
+    source = yield from generic.find(keyspace, old)
+    if source is None or (not replaces and (yield from generic.find(keyspace, new))):
         return 0
-    yield from names.copy(keyspace, source, new)
+    yield from generic.copy(keyspace, source, new)
     return 1
 
 
-@COMMANDS.add("object", -2, Mode.READ, (2, 2, 1))
-def object_(client: Client, subcommand: bytes, *keys: bytes) -> Steps[Reply]:
-    asked = subcommand.lower()
-    if asked not in (b"encoding", b"idletime", b"refcount") or len(keys) != 1:
+@COMMANDS.add("object", -2, CommandMode.READ, (2, 2, 1))
+def object_(client: RedisClient, subcommand: bytes, *keys: bytes) -> Steps[Reply]:
+    attribute = subcommand.lower()
+    if attribute not in (b"encoding", b"idletime", b"refcount") or len(keys) != 1:
         raise unknown_subcommand("object", subcommand)
     kind, value = yield from client.keyspace.look_up(keys[0])
-    if kind is None or asked != b"encoding":
-        return None if kind is None else int(asked == b"refcount")
+    if kind is None or attribute != b"encoding":
+        return None if kind is None else int(attribute == b"refcount")
     return b"hashtable" if value is None else b"int" if is_integer(value.body) else b"raw"
 
 
-@COMMANDS.add("memory", -2, Mode.READ, (2, 2, 1))
-def memory(client: Client, subcommand: bytes, *words: bytes) -> Steps[Reply]:
-    if subcommand.lower() != b"usage" or len(words) not in (1, 3):
+@COMMANDS.add("memory", -2, CommandMode.READ, (2, 2, 1))
+def memory(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Steps[Reply]:
+    if subcommand.lower() != b"usage" or len(arguments) not in (1, 3):
         raise unknown_subcommand("memory", subcommand)
-    return (yield from names.read_state(client.keyspace, words[0])).size or None
+    return (yield from generic.read_fingerprint(client.keyspace, arguments[0])).size or None
 
 
-@COMMANDS.add("flushall", -1, Mode.WRITE, NO_KEYS)
-@COMMANDS.add("flushdb", -1, Mode.WRITE, NO_KEYS)
-def flush(client: Client, *words: bytes) -> Steps[Reply]:
-    if [word.lower() for word in words] not in ([], [b"sync"], [b"async"]):
-        raise CommandError(SYNTAX)
+@COMMANDS.add("flushall", -1, CommandMode.WRITE, NO_KEYS)
+@COMMANDS.add("flushdb", -1, CommandMode.WRITE, NO_KEYS)
+def flush(client: RedisClient, *arguments: bytes) -> Steps[Reply]:
+    if [argument.lower() for argument in arguments] not in ([], [b"sync"], [b"async"]):
+        raise CommandError(SYNTAX_ERROR)
     if not client.node.settings.redis_flush:
         raise CommandError(
             "ERR FLUSHDB and FLUSHALL are disabled, because they delete all keys on all nodes; start the node"
             " with --redis-flush to allow them"
         )
-    yield from names.flush(client.keyspace)
+    yield from generic.flush(client.keyspace)
     return OK
 
 
-def _list(
-    client: Client, pattern: bytes, type_name: bytes | None, cursor: int, count: int | None
+def _list_keys(
+    client: RedisClient, pattern: bytes, type_name: bytes | None, cursor: int, count: int | None
 ) -> Steps[tuple[int, list[bytes]]]:
-    keyspace, matches, found = client.keyspace, matcher(pattern), list[bytes]()
+    keyspace, matches, matched = client.keyspace, compile_glob(pattern), list[bytes]()
 
     def visit(kind: Kind, name: bytes) -> None:
         keyspace.cost += len(pattern) * len(name) >> 12
         if matches(name) and (type_name is None or type_name == _TYPE_NAMES[kind].encode()):
-            keyspace.collect(len(name))
-            found.append(name)
+            keyspace.charge_result(len(name))
+            matched.append(name)
 
     prefix = literal_prefix(pattern)
-    return (yield from listing.list_names(keyspace, visit, prefix=prefix, cursor=cursor, count=count)), found
+    return (
+        yield from listing.list_names(keyspace, visit, prefix=prefix, cursor=cursor, count=count)
+    ), matched

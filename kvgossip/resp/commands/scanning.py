@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from kvgossip.model.ids import ID_MAX, Kind
 from kvgossip.node.read_path.view import View
-from kvgossip.resp.arguments import INT64_MAX, SYNTAX, integer, matcher
+from kvgossip.resp.arguments import INT64_MAX, SYNTAX_ERROR, compile_glob, parse_integer
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.service.keyspace import collections, listing
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
@@ -20,61 +20,61 @@ class ScanOptions(NamedTuple):
     cursor: int
     pattern: bytes
     page_size: int
-    own: bytes | None
+    extra_operand: bytes | None
     """The operand of the option that only this command has; empty if that has none."""
 
 
-def parse_scan(cursor: bytes, words: Sequence[bytes], own_option: bytes = b"") -> ScanOptions:
+def parse_scan(cursor: bytes, arguments: Sequence[bytes], extra_option: bytes = b"") -> ScanOptions:
     if not cursor.isdigit() or len(cursor) > 20 or int(cursor) > ID_MAX:
         raise CommandError("ERR invalid cursor")
-    pattern, count, own, left = b"*", COUNT_MIN, None, iter(words)
-    for word in map(bytes.lower, left):
-        operand = b"" if word == b"novalues" else next(left, None)
-        if operand is None or not word or word not in (b"match", b"count", own_option):
-            raise CommandError(SYNTAX)
-        if word == b"match":
+    pattern, count, extra_operand, remaining = b"*", COUNT_MIN, None, iter(arguments)
+    for argument in map(bytes.lower, remaining):
+        operand = b"" if argument == b"novalues" else next(remaining, None)
+        if operand is None or not argument or argument not in (b"match", b"count", extra_option):
+            raise CommandError(SYNTAX_ERROR)
+        if argument == b"match":
             pattern = operand
-        elif word == own_option:
-            own = operand.lower()
-        elif (count := integer(operand)) < 1:
-            raise CommandError(SYNTAX)
-    return ScanOptions(int(cursor), pattern, min(max(count, COUNT_MIN), COUNT_MAX), own)
+        elif argument == extra_option:
+            extra_operand = operand.lower()
+        elif (count := parse_integer(operand)) < 1:
+            raise CommandError(SYNTAX_ERROR)
+    return ScanOptions(int(cursor), pattern, min(max(count, COUNT_MIN), COUNT_MAX), extra_operand)
 
 
 def scan_collection(keyspace: Keyspace, kind: Kind, name: bytes, options: ScanOptions) -> Steps[Reply]:
-    matches, items = matcher(options.pattern), list[bytes]()
-    has_values = kind is Kind.MAP and options.own is None
+    matches, items = compile_glob(options.pattern), list[bytes]()
+    has_values = kind is Kind.MAP and options.extra_operand is None
 
     def visit(view: View) -> None:
         element = collections.name_of_element(view.key)
         if view.value is not None and matches(element):
-            keyspace.collect(len(element) + len(view.value.body))
+            keyspace.charge_result(len(element) + len(view.value.body))
             items.extend((element, view.value.body) if has_values else (element,))
 
-    whole = yield from collections.open_collection(keyspace, kind, name)
+    collection = yield from collections.open_collection(keyspace, kind, name)
     cursor = yield from listing.list_elements(
-        keyspace, whole, visit, cursor=options.cursor, count=options.page_size
+        keyspace, collection, visit, cursor=options.cursor, count=options.page_size
     )
     return [b"%d" % cursor, items]
 
 
 def parse_sample_size(text: bytes, *, has_values: bool = False) -> int:
-    count = integer(text)
+    count = parse_integer(text)
     if abs(count) > (INT64_MAX // 2 if has_values else INT64_MAX):
         raise CommandError("ERR value is out of range")
     return count
 
 
-def draw(keyspace: Keyspace, items: dict[bytes, bytes], count: int) -> Steps[list[bytes]]:
+def sample_elements(keyspace: Keyspace, items: dict[bytes, bytes], count: int) -> Steps[list[bytes]]:
     """Return ``count`` different elements, or with a negative count, that many which may repeat."""
     elements = list(items)
     if count >= 0 or not elements:
         return sample(elements, min(abs(count), len(elements)))
-    keyspace.collect(0, -count)
-    drawn = []
+    keyspace.charge_result(0, -count)
+    sampled = []
     for _ in range(-count):
-        drawn.append(element := choice(elements))
-        keyspace.collect(len(element) + len(items[element]), 0)
-        keyspace.cost += len(drawn) % 4 == 0
+        sampled.append(element := choice(elements))
+        keyspace.charge_result(len(element) + len(items[element]), 0)
+        keyspace.cost += len(sampled) % 4 == 0
         yield
-    return drawn
+    return sampled

@@ -6,25 +6,24 @@ from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.node.write_path.operations import Write
 from kvgossip.resp import cached_gets
-from kvgossip.resp.arguments import SYNTAX, decimal, decimal_sum, expiry_ms, integer
-from kvgossip.resp.client_state import ALL_KEYS, Client, Commands, Mode, wrong_arity
+from kvgossip.resp.arguments import SYNTAX_ERROR, decimal_sum, expiry_ms, parse_decimal, parse_integer
+from kvgossip.resp.client_state import ALL_KEYS, CommandMode, CommandTable, RedisClient, wrong_arity
 from kvgossip.resp.replies import OK, CommandError, Reply
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service.completeness import can_report_absence
-from kvgossip.service.keyspace import generic as names
-from kvgossip.service.keyspace import strings
+from kvgossip.service.keyspace import generic, strings
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps, WrongTypeError
 
-COMMANDS = Commands()
+COMMANDS = CommandTable()
 _PAIRS = (1, -1, 2)
-_TIMES = {b"ex": (1_000, True), b"px": (1, True), b"exat": (1_000, False), b"pxat": (1, False)}
+_EXPIRY_OPTIONS = {b"ex": (1_000, True), b"px": (1, True), b"exat": (1_000, False), b"pxat": (1, False)}
 """The unit of each option, and whether it counts from now."""
 
 
-class Options(NamedTuple):
+class SetOptions(NamedTuple):
     """Of SET and GETEX."""
 
     condition: bytes = b""
@@ -34,11 +33,11 @@ class Options(NamedTuple):
     time: bytes = b""
 
 
-_NO_OPTIONS = Options()
+_NO_OPTIONS = SetOptions()
 
 
-@COMMANDS.add("get", 2, Mode.READ)
-def get(client: Client, name: bytes) -> Reply | Steps[Reply]:
+@COMMANDS.add("get", 2, CommandMode.READ)
+def get(client: RedisClient, name: bytes) -> Reply | Steps[Reply]:
     keyspace = client.keyspace
     view = keyspace.read(keyspace.key_of(name))
     if view.value is None:
@@ -49,44 +48,44 @@ def get(client: Client, name: bytes) -> Reply | Steps[Reply]:
         )
     if keyspace.rows is client.node.replica:
         cached_gets.store(client, view)
-    keyspace.collect(len(view.value.body))
+    keyspace.charge_result(len(view.value.body))
     return view.value.body
 
 
-@COMMANDS.add("mget", -2, Mode.READ, ALL_KEYS)
-def mget(client: Client, *keys: bytes) -> Steps[Reply]:
+@COMMANDS.add("mget", -2, CommandMode.READ, ALL_KEYS)
+def mget(client: RedisClient, *keys: bytes) -> Steps[Reply]:
     keyspace, bodies = client.keyspace, []
     for name in keys:
         body = _body_of(keyspace.get(keyspace.key_of(name)))
-        keyspace.collect(len(body or b""))
+        keyspace.charge_result(len(body or b""))
         bodies.append(body)
         yield
     return bodies
 
 
-@COMMANDS.add("strlen", 2, Mode.READ)
-def strlen(client: Client, name: bytes) -> Steps[Reply]:
+@COMMANDS.add("strlen", 2, CommandMode.READ)
+def strlen(client: RedisClient, name: bytes) -> Steps[Reply]:
     return len(_body_of((yield from strings.get(client.keyspace, name))) or b"")
 
 
-@COMMANDS.add("substr", 4, Mode.READ)
-@COMMANDS.add("getrange", 4, Mode.READ)
-def getrange(client: Client, name: bytes, first: bytes, last: bytes) -> Steps[Reply]:
-    start, end = integer(first), integer(last)
+@COMMANDS.add("substr", 4, CommandMode.READ)
+@COMMANDS.add("getrange", 4, CommandMode.READ)
+def getrange(client: RedisClient, name: bytes, first: bytes, last: bytes) -> Steps[Reply]:
+    start, end = parse_integer(first), parse_integer(last)
     body = _body_of((yield from strings.get(client.keyspace, name))) or b""
     if end < start < 0:
         return b""
-    start, end = (max(0, at + len(body)) if at < 0 else at for at in (start, end))
+    start, end = (max(0, index + len(body)) if index < 0 else index for index in (start, end))
     return body[start : end + 1]
 
 
-@COMMANDS.add("set", -3, Mode.WRITE)
-def set_(client: Client, name: bytes, body: bytes, *words: bytes) -> Reply | Steps[Reply]:
+@COMMANDS.add("set", -3, CommandMode.WRITE)
+def set_(client: RedisClient, name: bytes, body: bytes, *arguments: bytes) -> Reply | Steps[Reply]:
     keyspace = client.keyspace
-    if words:
-        return _set_with_options(keyspace, name, body, *words)
-    rest = strings.put_one(keyspace, strings.prepare(keyspace, name, body))
-    return OK if rest is None else _ok_after(rest)
+    if arguments:
+        return _set_with_options(keyspace, name, body, *arguments)
+    remaining_steps = strings.put_one(keyspace, strings.prepare(keyspace, name, body))
+    return OK if remaining_steps is None else _ok_after(remaining_steps)
 
 
 def _ok_after(steps: Steps[object]) -> Steps[Reply]:
@@ -94,57 +93,61 @@ def _ok_after(steps: Steps[object]) -> Steps[Reply]:
     return OK
 
 
-def _set_with_options(keyspace: Keyspace, name: bytes, body: bytes, *words: bytes) -> Steps[Reply]:
-    options, old, is_set = _parse_options("set", words), None, True
-    expires_ms = _parse_time(keyspace, "set", options.time_option, options.time)
+def _set_with_options(keyspace: Keyspace, name: bytes, body: bytes, *arguments: bytes) -> Steps[Reply]:
+    options, old, should_write = _parse_options("set", arguments), None, True
+    expires_ms = _parse_expiry(keyspace, "set", options.time_option, options.time)
     if options.condition or options.returns_old or options.time_option == b"keepttl":
-        keyspace.demand_write([name])
+        keyspace.require_write([name])
         kind, old = yield from keyspace.look_up(name)
         if kind is not None and old is None and (options.returns_old or options.condition == b"ifeq"):
             raise WrongTypeError
-        holds = {b"nx": kind is None, b"xx": kind is not None, b"ifeq": _body_of(old) == options.expected}
-        is_set = holds.get(options.condition, True)
-        if options.time_option == b"keepttl" and (found := (yield from names.find(keyspace, name))):
-            expires_ms = found.expires_ms
-    if is_set and 0 < expires_ms <= keyspace.wall_ms:
-        yield from names.delete(keyspace, name)
-    elif is_set:
+        conditions = {
+            b"nx": kind is None,
+            b"xx": kind is not None,
+            b"ifeq": _body_of(old) == options.expected,
+        }
+        should_write = conditions.get(options.condition, True)
+        if options.time_option == b"keepttl" and (existing := (yield from generic.find(keyspace, name))):
+            expires_ms = existing.expires_ms
+    if should_write and 0 < expires_ms <= keyspace.wall_ms:
+        yield from generic.delete(keyspace, name)
+    elif should_write:
         content_type = NX_CONTENT_TYPE if options.condition == b"nx" else ""
         yield from strings.put(keyspace, [strings.prepare(keyspace, name, body, expires_ms, content_type)])
-    return _body_of(old) if options.returns_old else OK if is_set else None
+    return _body_of(old) if options.returns_old else OK if should_write else None
 
 
 def _set_with_ttl(
-    command: str, option: bytes, client: Client, name: bytes, ttl: bytes, body: bytes
+    command: str, option: bytes, client: RedisClient, name: bytes, ttl: bytes, body: bytes
 ) -> Steps[Reply]:
     keyspace = client.keyspace
-    expires_ms = _parse_time(keyspace, command, option, ttl)
+    expires_ms = _parse_expiry(keyspace, command, option, ttl)
     yield from strings.put(keyspace, [strings.prepare(keyspace, name, body, expires_ms)])
     return OK
 
 
-COMMANDS.add("setex", 4, Mode.WRITE)(partial(_set_with_ttl, "setex", b"ex"))
-COMMANDS.add("psetex", 4, Mode.WRITE)(partial(_set_with_ttl, "psetex", b"px"))
+COMMANDS.add("setex", 4, CommandMode.WRITE)(partial(_set_with_ttl, "setex", b"ex"))
+COMMANDS.add("psetex", 4, CommandMode.WRITE)(partial(_set_with_ttl, "psetex", b"px"))
 
 
-@COMMANDS.add("setnx", 3, Mode.WRITE)
-def setnx(client: Client, name: bytes, body: bytes) -> Steps[Reply]:
+@COMMANDS.add("setnx", 3, CommandMode.WRITE)
+def setnx(client: RedisClient, name: bytes, body: bytes) -> Steps[Reply]:
     return int((yield from _set_with_options(client.keyspace, name, body, b"nx")) is not None)
 
 
-@COMMANDS.add("getset", 3, Mode.WRITE)
-def getset(client: Client, name: bytes, body: bytes) -> Steps[Reply]:
+@COMMANDS.add("getset", 3, CommandMode.WRITE)
+def getset(client: RedisClient, name: bytes, body: bytes) -> Steps[Reply]:
     return _set_with_options(client.keyspace, name, body, b"get")
 
 
-@COMMANDS.add("mset", -3, Mode.WRITE, _PAIRS)
-def mset(client: Client, *pairs: bytes) -> Steps[Reply]:
+@COMMANDS.add("mset", -3, CommandMode.WRITE, _PAIRS)
+def mset(client: RedisClient, *pairs: bytes) -> Steps[Reply]:
     yield from strings.put(client.keyspace, (yield from _prepare_pairs(client.keyspace, "mset", pairs, "")))
     return OK
 
 
-@COMMANDS.add("msetnx", -3, Mode.WRITE, _PAIRS)
-def msetnx(client: Client, *pairs: bytes) -> Steps[Reply]:
+@COMMANDS.add("msetnx", -3, CommandMode.WRITE, _PAIRS)
+def msetnx(client: RedisClient, *pairs: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
     writes = yield from _prepare_pairs(keyspace, "msetnx", pairs, NX_CONTENT_TYPE)
     for name in pairs[::2]:
@@ -155,29 +158,29 @@ def msetnx(client: Client, *pairs: bytes) -> Steps[Reply]:
     return 1
 
 
-@COMMANDS.add("getdel", 2, Mode.WRITE)
-def getdel(client: Client, name: bytes) -> Steps[Reply]:
+@COMMANDS.add("getdel", 2, CommandMode.WRITE)
+def getdel(client: RedisClient, name: bytes) -> Steps[Reply]:
     value = yield from strings.get(client.keyspace, name)
-    yield from names.delete(client.keyspace, name)
+    yield from generic.delete(client.keyspace, name)
     return _body_of(value)
 
 
-@COMMANDS.add("getex", -2, Mode.WRITE)
-def getex(client: Client, name: bytes, *words: bytes) -> Steps[Reply]:
+@COMMANDS.add("getex", -2, CommandMode.WRITE)
+def getex(client: RedisClient, name: bytes, *arguments: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
-    options, key = _parse_options("getex", words), keyspace.key_of(name, Act.WRITE)
+    options, key = _parse_options("getex", arguments), keyspace.key_of(name, Action.WRITE)
     value = yield from strings.get(keyspace, name)
     if value is None:
         return None
-    if expires_ms := _parse_time(keyspace, "getex", options.time_option, options.time):
-        yield from names.expire(keyspace, key, expires_ms)
+    if expires_ms := _parse_expiry(keyspace, "getex", options.time_option, options.time):
+        yield from generic.expire(keyspace, key, expires_ms)
     elif value.expires_ms and options.time_option:
-        names.persist(keyspace, key)
+        generic.persist(keyspace, key)
     return value.body
 
 
-@COMMANDS.add("append", 3, Mode.WRITE)
-def append(client: Client, name: bytes, tail: bytes) -> Steps[Reply]:
+@COMMANDS.add("append", 3, CommandMode.WRITE)
+def append(client: RedisClient, name: bytes, tail: bytes) -> Steps[Reply]:
     old = yield from strings.get(client.keyspace, name)
     body = _body_of(old) or b""
     _check_size(len(body) + len(tail))
@@ -185,9 +188,9 @@ def append(client: Client, name: bytes, tail: bytes) -> Steps[Reply]:
     return len(body) + len(tail)
 
 
-@COMMANDS.add("setrange", 4, Mode.WRITE)
-def setrange(client: Client, name: bytes, offset: bytes, part: bytes) -> Steps[Reply]:
-    start = integer(offset)
+@COMMANDS.add("setrange", 4, CommandMode.WRITE)
+def setrange(client: RedisClient, name: bytes, offset: bytes, part: bytes) -> Steps[Reply]:
+    start = parse_integer(offset)
     if start < 0:
         raise CommandError("ERR offset is out of range")
     old = yield from strings.get(client.keyspace, name)
@@ -199,22 +202,22 @@ def setrange(client: Client, name: bytes, offset: bytes, part: bytes) -> Steps[R
     return len(body)
 
 
-def _increment(sign: int, client: Client, name: bytes, amount: bytes = b"1") -> Steps[Reply]:
-    keyspace, number = client.keyspace, integer(amount)
+def _increment(sign: int, client: RedisClient, name: bytes, amount: bytes = b"1") -> Steps[Reply]:
+    keyspace, delta = client.keyspace, parse_integer(amount)
     old = yield from strings.get(keyspace, name, is_type_check=True)
     if old is not None:
-        integer(old.body)
-    return strings.increment(keyspace, keyspace.key_of(name), sign * number)
+        parse_integer(old.body)
+    return strings.increment(keyspace, keyspace.key_of(name), sign * delta)
 
 
 for _name, _arity, _sign in (("incr", 2, 1), ("decr", 2, -1), ("incrby", 3, 1), ("decrby", 3, -1)):
-    COMMANDS.add(_name, _arity, Mode.WRITE)(partial(_increment, _sign))
+    COMMANDS.add(_name, _arity, CommandMode.WRITE)(partial(_increment, _sign))
 
 
-@COMMANDS.add("incrbyfloat", 3, Mode.WRITE)
-def incrbyfloat(client: Client, name: bytes, amount: bytes) -> Steps[Reply]:
+@COMMANDS.add("incrbyfloat", 3, CommandMode.WRITE)
+def incrbyfloat(client: RedisClient, name: bytes, amount: bytes) -> Steps[Reply]:
     old = yield from strings.get(client.keyspace, name)
-    body = decimal_sum(decimal(b"0" if old is None else old.body), decimal(amount))
+    body = decimal_sum(parse_decimal(b"0" if old is None else old.body), parse_decimal(amount))
     strings.replace(client.keyspace, name, old, body)
     return body
 
@@ -245,30 +248,30 @@ def _prepare_pairs(
     return writes
 
 
-def _parse_options(command: str, words: Sequence[bytes]) -> Options:
-    options, is_set, left = _NO_OPTIONS, command == "set", iter(words)
-    for word in map(bytes.lower, left):
-        operand = next(left, None) if word in _TIMES or word == b"ifeq" else b""
+def _parse_options(command: str, arguments: Sequence[bytes]) -> SetOptions:
+    options, is_set_command, remaining = _NO_OPTIONS, command == "set", iter(arguments)
+    for argument in map(bytes.lower, remaining):
+        operand = next(remaining, None) if argument in _EXPIRY_OPTIONS or argument == b"ifeq" else b""
         if operand is None:
-            raise CommandError(SYNTAX)
-        if is_set and word in (b"nx", b"xx", b"ifeq") and options.condition in (b"", word):
-            options = options._replace(condition=word, expected=operand)
-        elif is_set and word == b"get":
+            raise CommandError(SYNTAX_ERROR)
+        if is_set_command and argument in (b"nx", b"xx", b"ifeq") and options.condition in (b"", argument):
+            options = options._replace(condition=argument, expected=operand)
+        elif is_set_command and argument == b"get":
             options = options._replace(returns_old=True)
-        elif options.time_option in (b"", word) and (
-            word in _TIMES or word == (b"keepttl" if is_set else b"persist")
+        elif options.time_option in (b"", argument) and (
+            argument in _EXPIRY_OPTIONS or argument == (b"keepttl" if is_set_command else b"persist")
         ):
-            options = options._replace(time_option=word, time=operand)
+            options = options._replace(time_option=argument, time=operand)
         else:
-            raise CommandError(SYNTAX)
+            raise CommandError(SYNTAX_ERROR)
     return options
 
 
-def _parse_time(keyspace: Keyspace, command: str, option: bytes, time: bytes) -> int:
+def _parse_expiry(keyspace: Keyspace, command: str, option: bytes, time: bytes) -> int:
     """Return the expiry time that an option gives, or 0 if it gives none."""
-    if option not in _TIMES:
+    if option not in _EXPIRY_OPTIONS:
         return 0
-    unit_ms, is_relative = _TIMES[option]
+    unit_ms, is_relative = _EXPIRY_OPTIONS[option]
     since_ms = keyspace.wall_ms if is_relative else 0
     return min(
         expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=True), STAMP_MS_MAX

@@ -1,6 +1,6 @@
 """All supported commands."""
 
-from kvgossip.resp.client_state import Commands
+from kvgossip.resp.client_state import CommandTable
 from kvgossip.resp.commands import (
     connection,
     hashes,
@@ -12,7 +12,7 @@ from kvgossip.resp.commands import (
     transactions,
 )
 
-COMMANDS = Commands(
+COMMANDS = CommandTable(
     (name, command)
     for group in (connection, server, strings, keys, transactions, hashes, sets, notifications)
     for name, command in group.COMMANDS.items()

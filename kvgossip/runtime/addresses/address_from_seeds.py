@@ -12,70 +12,78 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from kvgossip.runtime.addresses.address_discovery import address_towards
+from kvgossip.runtime.addresses.address_discovery import source_address_for
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.interfaces import IpAddress, own_addresses
-from kvgossip.runtime.addresses.resolver import LookupFailedError, Names
+from kvgossip.runtime.addresses.interfaces import IpAddress, interface_addresses
+from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 
 LOOKUP_TIMEOUT_S = 1.0
 """For all seeds together: a start does not wait longer for a name server."""
 
 
-class OwnAddress(NamedTuple):
+class HostCandidate(NamedTuple):
     """A host to advertise, and why, as the end of a sentence."""
 
     host: str
-    because: str
+    reason: str
 
 
-class _Seed(NamedTuple):
+class _ResolvedSeed(NamedTuple):
     endpoint: Endpoint
-    here: list[IpAddress]
+    local_ips: list[IpAddress]
     """Those of its addresses that are this machine's."""
-    elsewhere: list[IpAddress]
+    remote_ips: list[IpAddress]
 
 
-async def place_by_seeds(
-    seeds: Sequence[str], port: int, names: Names, *, knows_host_name: bool
-) -> OwnAddress | None:
+async def infer_host_from_seeds(
+    seeds: Sequence[str], port: int, resolver: DnsResolver, *, peers_know_host_name: bool
+) -> HostCandidate | None:
     """``port``: where this node listens for others. None if the seeds tell nothing.
 
     ``knows_host_name``: the other nodes are expected to know the name of this host, which then says more than
     an address on the way to them.
     """
-    typed = [endpoint for endpoint in map(Endpoint.parse, seeds) if not endpoint.is_loopback]
-    own = {address for _, address in own_addresses() if not address.is_link_local}
-    found = await asyncio.gather(*(_look_up(endpoint, own, names) for endpoint in typed))
-    return next(_places(found, port, knows_host_name=knows_host_name), None)
+    endpoints = [endpoint for endpoint in map(Endpoint.parse, seeds) if not endpoint.is_loopback]
+    interface_ips = {address for _, address in interface_addresses() if not address.is_link_local}
+    resolved = await asyncio.gather(
+        *(_resolve_seed(endpoint, interface_ips, resolver) for endpoint in endpoints)
+    )
+    return next(_candidates(resolved, port, peers_know_host_name=peers_know_host_name), None)
 
 
-async def _look_up(endpoint: Endpoint, own: set[IpAddress], names: Names) -> _Seed:
+async def _resolve_seed(
+    endpoint: Endpoint, interface_ips: set[IpAddress], resolver: DnsResolver
+) -> _ResolvedSeed:
     hosts: Sequence[str] = (endpoint.host,)
     if not endpoint.is_numeric:
         try:
-            hosts = await names.look_up(endpoint.host, LOOKUP_TIMEOUT_S)
+            hosts = await resolver.resolve(endpoint.host, LOOKUP_TIMEOUT_S)
         except LookupFailedError:
             hosts = ()
     addresses = [ip_address(host) for host in hosts]
-    here = [address for address in addresses if address in own or address.is_loopback]
-    return _Seed(endpoint, here, [address for address in addresses if address not in here])
+    local_ips = [address for address in addresses if address in interface_ips or address.is_loopback]
+    return _ResolvedSeed(endpoint, local_ips, [address for address in addresses if address not in local_ips])
 
 
-def _places(seeds: Sequence[_Seed], port: int, *, knows_host_name: bool) -> Iterator[OwnAddress]:
+def _candidates(
+    seeds: Sequence[_ResolvedSeed], port: int, *, peers_know_host_name: bool
+) -> Iterator[HostCandidate]:
     """The best one first."""
-    mine = [seed for seed in seeds if seed.here and seed.endpoint.port == port]
-    for endpoint, _, elsewhere in mine:
-        if not elsewhere:
-            yield OwnAddress(endpoint.host, f"the seed {endpoint} is this node")
-    for endpoint, here, _ in mine:  # one name for several machines
-        for address in sorted(here, key=lambda address: address.version):
+    local_seeds = [seed for seed in seeds if seed.local_ips and seed.endpoint.port == port]
+    for endpoint, _, remote_ips in local_seeds:
+        if not remote_ips:
+            yield HostCandidate(endpoint.host, f"the seed {endpoint} is this node")
+    for endpoint, local_ips, _ in local_seeds:  # one name for several machines
+        for address in sorted(local_ips, key=lambda address: address.version):
             if not address.is_loopback:
-                yield OwnAddress(str(address), f"the seed {endpoint} resolves to this address, among others")
-    for endpoint, _, elsewhere in () if knows_host_name else seeds:
-        for address in elsewhere:
+                yield HostCandidate(
+                    str(address), f"the seed {endpoint} resolves to this address, among others"
+                )
+    for endpoint, _, remote_ips in () if peers_know_host_name else seeds:
+        for address in remote_ips:
             try:
-                towards = address_towards(str(address), endpoint.port)
+                source_ip = source_address_for(str(address), endpoint.port)
             except OSError:
                 continue  # there is no way to that network
-            if not ip_address(towards).is_link_local:
-                yield OwnAddress(towards, f"this is its address on the route to the seed {endpoint}")
+            if not ip_address(source_ip).is_link_local:
+                yield HostCandidate(source_ip, f"this is its address on the route to the seed {endpoint}")

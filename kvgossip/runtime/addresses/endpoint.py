@@ -18,7 +18,7 @@ from kvgossip.model.member import ADDRESS_CHARS_MAX
 PORT_MAX = 65_535
 PEER_PORT = 7701
 """The port for other nodes, wherever none is named."""
-_NEVER_IN_HOSTS = "[]/@?#;,| "
+_INVALID_HOST_CHARS = "[]/@?#;,| "
 _WILDCARDS = frozenset(("", "0.0.0.0", "::"))
 _LOOPBACK_NAMES = frozenset(("localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"))
 
@@ -37,7 +37,7 @@ class Endpoint(NamedTuple):
     def parse(text: str) -> "Endpoint":
         """Raises ``EndpointError``."""
         text = text.strip()
-        _check_is_one(text)
+        _check_single_address(text)
         host, colon, digits = text.rpartition(":")
         if not colon or not digits.isascii() or not digits.isdigit():
             raise EndpointError(f"{text!r} is not an address: write host:port, such as 127.0.0.1:7701")
@@ -54,9 +54,11 @@ class Endpoint(NamedTuple):
                 f"the address has {len(text)} characters: at most {ADDRESS_CHARS_MAX} are allowed"
             )
         is_subnet = "/" in host and _is_subnet(host)
-        strange = next((char for char in host if not char.isprintable() or char in _NEVER_IN_HOSTS), None)
-        if strange is not None and not is_subnet:
-            raise EndpointError(f"{text!r}: a host name cannot contain the character {strange!r}")
+        invalid_char = next(
+            (char for char in host if not char.isprintable() or char in _INVALID_HOST_CHARS), None
+        )
+        if invalid_char is not None and not is_subnet:
+            raise EndpointError(f"{text!r}: a host name cannot contain the character {invalid_char!r}")
         return Endpoint(host, int(digits))
 
     @staticmethod
@@ -88,7 +90,7 @@ class Endpoint(NamedTuple):
         return Endpoint.parse_remote(text)
 
     @staticmethod
-    def of(sock: socket) -> "Endpoint":
+    def from_socket(sock: socket) -> "Endpoint":
         """Where a socket is bound."""
         host, port = sock.getsockname()[:2]
         return Endpoint(host, port)
@@ -126,7 +128,7 @@ class Endpoint(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def is_only_here(address: str) -> bool:
+def is_loopback_address(address: str) -> bool:
     """True if ``address``, which may be any text of a peer, leads each machine to itself."""
     try:
         return Endpoint.parse(address).is_loopback
@@ -142,12 +144,12 @@ def _is_subnet(host: str) -> bool:
     return True
 
 
-def _check_is_one(text: str) -> None:
+def _check_single_address(text: str) -> None:
     """Raise ``EndpointError`` if ``text`` is a URL, or several addresses."""
     scheme, is_url, rest = text.partition("://")
     if is_url:
-        place = rest.partition("/")[0] or "127.0.0.1:7701"
-        raise EndpointError(f"{text!r} is a URL: write it without {scheme}://, such as {place}")
+        authority = rest.partition("/")[0] or "127.0.0.1:7701"
+        raise EndpointError(f"{text!r} is a URL: write it without {scheme}://, such as {authority}")
     first, *others = re.split(r"[\s;,|]+", text)
     if ":" in first and others:
         raise EndpointError(f"{text!r} is more than one address: name one, or separate seeds by commas")

@@ -13,54 +13,54 @@ from typing import TypeAlias
 
 IpAddress: TypeAlias = IPv4Address | IPv6Address
 
-_IPV4_AT, _IPV6_AT = 4, 8
+_IPV4_OFFSET, _IPV6_OFFSET = 4, 8
 """Where the address begins in a ``sockaddr_in`` and a ``sockaddr_in6``."""
 
-NONE_LISTED = "none that this process may list (a systemd unit must allow AF_NETLINK)"
+NO_ADDRESSES_HINT = "none that this process may list (a systemd unit must allow AF_NETLINK)"
 
 
-class _Entry(ctypes.Structure):
+class _IfAddrs(ctypes.Structure):
     """The beginning of ``struct ifaddrs``, which is the same on Linux, macOS and the BSDs."""
 
 
-_Entry._fields_ = [
-    ("next", ctypes.POINTER(_Entry)),
+_IfAddrs._fields_ = [
+    ("next", ctypes.POINTER(_IfAddrs)),
     ("name", ctypes.c_char_p),
     ("flags", ctypes.c_uint),
     ("address", ctypes.c_void_p),
 ]
 
 
-def own_addresses() -> list[tuple[str, IpAddress]]:
+def interface_addresses() -> list[tuple[str, IpAddress]]:
     """All addresses of this machine, each with the name of its interface.
 
     Empty if the system does not tell: the systemd units of earlier releases forbid netlink, which lists them.
     """
     libc = ctypes.CDLL(None)
-    first = ctypes.POINTER(_Entry)()
+    first = ctypes.POINTER(_IfAddrs)()
     if libc.getifaddrs(ctypes.byref(first)) != 0:
         return []
     try:
-        return list(_read(first))
+        return list(_iter_addresses(first))
     finally:
         libc.freeifaddrs(first)
 
 
-def _read(entry: "ctypes._Pointer[_Entry]") -> Iterator[tuple[str, IpAddress]]:
+def _iter_addresses(entry: "ctypes._Pointer[_IfAddrs]") -> Iterator[tuple[str, IpAddress]]:
     while entry:
-        found = entry.contents
-        if found.address:
-            head = ctypes.string_at(found.address, 2)
+        ifaddr = entry.contents
+        if ifaddr.address:
+            head = ctypes.string_at(ifaddr.address, 2)
             # The BSDs have the length in the first byte, and the family in the second.
             family = int.from_bytes(head, sys.byteorder) if sys.platform == "linux" else head[1]
             if family == socket.AF_INET:
-                yield found.name.decode(), IPv4Address(ctypes.string_at(found.address + _IPV4_AT, 4))
+                yield ifaddr.name.decode(), IPv4Address(ctypes.string_at(ifaddr.address + _IPV4_OFFSET, 4))
             elif family == socket.AF_INET6:
-                yield found.name.decode(), IPv6Address(ctypes.string_at(found.address + _IPV6_AT, 16))
-        entry = found.next
+                yield ifaddr.name.decode(), IPv6Address(ctypes.string_at(ifaddr.address + _IPV6_OFFSET, 16))
+        entry = ifaddr.next
 
 
-def address_meant_by(host: str) -> str | None:
+def resolve_interface_or_subnet(host: str) -> str | None:
     """The address of this machine that an interface (``eth0``) or a subnet (``10.0.0.0/8``) means.
 
     None if ``host`` is neither, but a name or an address. Of several addresses, IPv4 comes first. Raises
@@ -69,19 +69,19 @@ def address_meant_by(host: str) -> str | None:
     is_subnet = "/" in host
     if not is_subnet and not _is_interface(host):
         return None
-    every = own_addresses()
+    all_addresses = interface_addresses()
     if is_subnet:
         subnet = ip_network(host, strict=False)
-        found = [address for _, address in every if address in subnet]
+        matches = [address for _, address in all_addresses if address in subnet]
     else:
-        found = [address for name, address in every if name == host and not address.is_link_local]
-    if not found:
-        shown = ", ".join(f"{address} ({name})" for name, address in every) or NONE_LISTED
-        raise OSError(f"this host has no address in {host}; it has {shown}")
-    return str(min(found, key=lambda address: address.version))
+        matches = [address for name, address in all_addresses if name == host and not address.is_link_local]
+    if not matches:
+        listing = ", ".join(f"{address} ({name})" for name, address in all_addresses) or NO_ADDRESSES_HINT
+        raise OSError(f"this host has no address in {host}; it has {listing}")
+    return str(min(matches, key=lambda address: address.version))
 
 
-def normal(host: str) -> str:
+def normalize_ip(host: str) -> str:
     """A numeric host without the form that IPv4 has on a socket for both families (``::ffff:10.0.0.1``)."""
     try:
         address = ip_address(host)
@@ -91,15 +91,15 @@ def normal(host: str) -> str:
     return str(mapped or address)
 
 
-def is_own_address(host: str) -> bool:
+def is_local_address(host: str) -> bool:
     """True if a numeric host is this machine."""
-    address = ip_address(normal(host))
-    return address.is_loopback or any(address == own for _, own in own_addresses())
+    address = ip_address(normalize_ip(host))
+    return address.is_loopback or any(address == local for _, local in interface_addresses())
 
 
-def is_on_internet(host: str) -> bool:
+def is_public_address(host: str) -> bool:
     """True if all the world may reach a numeric host, because its address is not of a private network."""
-    return ip_address(normal(host)).is_global
+    return ip_address(normalize_ip(host)).is_global
 
 
 def _is_interface(host: str) -> bool:

@@ -15,7 +15,7 @@ from kvgossip.runtime.addresses.endpoint import PORT_MAX, Endpoint
 
 _HOST = re.compile(r"(?:\[([0-9A-Fa-f:.]{2,45})\]|([0-9A-Za-z._-]{1,254}))(?::([0-9]{0,5}))?")
 _ORIGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]{0,63})://([^/?#]*)(.*)", re.DOTALL)
-_PORTS = {"http": 80, "https": 443}
+_DEFAULT_PORTS = {"http": 80, "https": 443}
 """What a scheme implies where no port is named."""
 
 
@@ -32,10 +32,10 @@ class Host(NamedTuple):
     @staticmethod
     def parse(text: str) -> "Host | None":
         """The host in ``text``; None if it is not one."""
-        found = _HOST.fullmatch(text)
-        if found is None:
+        match = _HOST.fullmatch(text)
+        if match is None:
             return None
-        address, name, digits = found.groups()
+        address, name, digits = match.groups()
         port = int(digits) if digits else None
         if port is not None and port > PORT_MAX:
             return None
@@ -48,7 +48,7 @@ class Host(NamedTuple):
             return None
 
     @property
-    def is_fixed(self) -> bool:
+    def is_rebinding_safe(self) -> bool:
         """True for an IP address and ``localhost``: nobody can make them point elsewhere."""
         return self.name == "localhost" or Endpoint(self.name, 0).is_numeric
 
@@ -73,26 +73,26 @@ class Origin(NamedTuple):
                 "'null' matches every page without an origin: serve the page from a host, and allow that"
                 " origin"
             )
-        found = _ORIGIN.fullmatch(text)
-        host = Host.parse(found[2]) if found else None
-        if found is None or host is None:
+        match = _ORIGIN.fullmatch(text)
+        host = Host.parse(match[2]) if match else None
+        if match is None or host is None:
             raise OriginError(
                 f"{text!r} is not an origin: write scheme://host or scheme://host:port, such as"
                 " https://app.example"
             )
-        scheme = found[1].lower()
-        origin = Origin(scheme, host.name, _PORTS.get(scheme) if host.port is None else host.port)
-        if found[3]:
+        scheme = match[1].lower()
+        origin = Origin(scheme, host.name, _DEFAULT_PORTS.get(scheme) if host.port is None else host.port)
+        if match[3]:
             raise OriginError(f"{text!r} contains more than an origin: write {origin}")
         return origin
 
-    def is_at(self, host: Host) -> bool:
+    def matches_host(self, host: Host) -> bool:
         """True if the page comes from ``host``, by HTTP or (through a proxy) by HTTPS."""
-        port = _PORTS.get(self.scheme) if host.port is None else host.port
-        return self.scheme in _PORTS and (self.name, self.port) == (host.name, port)
+        port = _DEFAULT_PORTS.get(self.scheme) if host.port is None else host.port
+        return self.scheme in _DEFAULT_PORTS and (self.name, self.port) == (host.name, port)
 
     def __str__(self) -> str:
         """As browsers write it."""
         name = f"[{self.name}]" if ":" in self.name else self.name
-        is_implied = self.port == _PORTS.get(self.scheme)
-        return f"{self.scheme}://{name}" if is_implied else f"{self.scheme}://{name}:{self.port}"
+        is_default_port = self.port == _DEFAULT_PORTS.get(self.scheme)
+        return f"{self.scheme}://{name}" if is_default_port else f"{self.scheme}://{name}:{self.port}"

@@ -9,12 +9,12 @@ from collections.abc import Iterable
 
 from kvgossip.runtime.addresses.endpoint import PEER_PORT, Endpoint
 
-ONLY_HERE = f"127.0.0.1:{PEER_PORT}"
-EVERYWHERE = f"[::]:{PEER_PORT}"
+LOOPBACK_ONLY = f"127.0.0.1:{PEER_PORT}"
+ALL_INTERFACES = f"[::]:{PEER_PORT}"
 """All addresses of the machine, those of IPv4 too."""
 
 
-def choose_peer_listen(seeds: Iterable[str], *, holds_secret: bool) -> str:
+def choose_peer_listen(seeds: Iterable[str], *, has_stored_secret: bool) -> str:
     """``holds_secret``: the data directory has the secret of the cluster in it."""
-    has_seed_elsewhere = any(not Endpoint.parse_seed(seed).is_loopback for seed in seeds)
-    return EVERYWHERE if holds_secret or has_seed_elsewhere else ONLY_HERE
+    has_remote_seed = any(not Endpoint.parse_seed(seed).is_loopback for seed in seeds)
+    return ALL_INTERFACES if has_stored_secret or has_remote_seed else LOOPBACK_ONLY

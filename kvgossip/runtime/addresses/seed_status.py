@@ -11,7 +11,7 @@ from enum import StrEnum
 
 from kvgossip.model.ids import Address
 
-ANSWERS_MAX = 4_096
+DIAL_RESULTS_MAX = 4_096
 """Addresses whose last answer is kept; the one noted longest ago is dropped first."""
 
 
@@ -29,11 +29,11 @@ class SeedState(StrEnum):
     """No address was ever found behind the name."""
 
 
-_ORDER = {state: place for place, state in enumerate(SeedState)}
+_ORDER = {state: rank for rank, state in enumerate(SeedState)}
 
 
 @dataclass(frozen=True, slots=True)
-class SeedAnswer:
+class DialResult:
     state: SeedState
     reason: str = ""
     """Why it was not reached, for people."""
@@ -46,37 +46,40 @@ class SeedStatus:
     """A seed as it was configured, and its last answer."""
 
     seed: str
-    answer: SeedAnswer
+    result: DialResult
 
 
-class Answers:
+class DialResults:
     """The last answer of each address that was tried."""
 
     def __init__(self) -> None:
-        self._last: dict[Address, SeedAnswer] = {}
+        self._last: dict[Address, DialResult] = {}
 
-    def note(self, address: Address, state: SeedState, reason: str = "") -> None:
-        earlier = self._last.pop(address, None)
-        was_reached = state is SeedState.REACHED or (earlier is not None and earlier.was_reached)
-        self._last[address] = SeedAnswer(state, reason, was_reached)
-        if len(self._last) > ANSWERS_MAX:
+    def record(self, address: Address, state: SeedState, reason: str = "") -> None:
+        previous = self._last.pop(address, None)
+        was_reached = state is SeedState.REACHED or (previous is not None and previous.was_reached)
+        self._last[address] = DialResult(state, reason, was_reached)
+        if len(self._last) > DIAL_RESULTS_MAX:
             del self._last[next(iter(self._last))]
 
-    def of(self, address: Address) -> SeedAnswer:
-        return self._last.get(address, SeedAnswer(SeedState.UNTRIED))
+    def get(self, address: Address) -> DialResult:
+        return self._last.get(address, DialResult(SeedState.UNTRIED))
 
 
-def report(
-    seeds: Sequence[tuple[str, Sequence[Address], str]], answer_of: Callable[[Address], SeedAnswer]
+def seed_statuses(
+    seeds: Sequence[tuple[str, Sequence[Address], str]], result_of: Callable[[Address], DialResult]
 ) -> list[SeedStatus]:
     """The status of each seed. ``seeds``: its name, the addresses behind it, and why there are none."""
 
-    def status(name: str, addresses: Sequence[Address], trouble: str) -> SeedAnswer:
-        named = answer_of(Address(name))  # a node may advertise the very name, and need not be dialled then
-        if named.state is SeedState.ITSELF:
-            return named
-        if not addresses and named.state is SeedState.UNTRIED:
-            return SeedAnswer(SeedState.UNRESOLVED, trouble) if trouble else named
-        return min([named, *map(answer_of, addresses)], key=lambda answer: _ORDER[answer.state])
+    def best_result(name: str, addresses: Sequence[Address], lookup_error: str) -> DialResult:
+        by_name = result_of(Address(name))  # a node may advertise the very name, and need not be dialled then
+        if by_name.state is SeedState.ITSELF:
+            return by_name
+        if not addresses and by_name.state is SeedState.UNTRIED:
+            return DialResult(SeedState.UNRESOLVED, lookup_error) if lookup_error else by_name
+        return min([by_name, *map(result_of, addresses)], key=lambda result: _ORDER[result.state])
 
-    return [SeedStatus(name, status(name, addresses, trouble)) for name, addresses, trouble in seeds]
+    return [
+        SeedStatus(name, best_result(name, addresses, lookup_error))
+        for name, addresses, lookup_error in seeds
+    ]

@@ -24,23 +24,28 @@ class CommitDelay:
     """Is told what comes, and asked once in each turn of the loop."""
 
     def __init__(self) -> None:
-        self._until_s: float | None = None
+        self._deadline_s: float | None = None
         """None while no commit is delayed."""
-        self._has_news = False
+        self._has_new_input = False
 
     def handle_committed(self, row_count: int, now_s: float) -> None:
         """A commit has ended. Its answers go out in the next turn."""
-        self._until_s = now_s + DELAY_S_MAX if ROWS_MIN <= row_count < ROWS_MAX else None
-        self._has_news = True
+        self._deadline_s = now_s + DELAY_S_MAX if ROWS_MIN <= row_count < ROWS_MAX else None
+        self._has_new_input = True
 
-    def note_input(self) -> None:
+    def record_input(self) -> None:
         """A write or a frame has come."""
-        self._has_news = True
+        self._has_new_input = True
 
-    def is_over(self, write_count: int, now_s: float) -> bool:
+    def may_commit(self, write_count: int, now_s: float) -> bool:
         """True if a commit of ``write_count`` writes may begin. Else ask again in the next turn."""
-        if self._until_s is not None and self._has_news and write_count < ROWS_MAX and now_s < self._until_s:
-            self._has_news = False
+        if (
+            self._deadline_s is not None
+            and self._has_new_input
+            and write_count < ROWS_MAX
+            and now_s < self._deadline_s
+        ):
+            self._has_new_input = False
             return False
-        self._until_s = None
+        self._deadline_s = None
         return True

@@ -16,17 +16,17 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.node.interface.effects import Event
-from kvgossip.runtime.clock import shared_pause_s
+from kvgossip.runtime.clock import aligned_delay_s
 from kvgossip.store.interface import Store
 from kvgossip.store.rocks.store import RocksStore
 
-ASK_PAUSE_S = 2.0
+POLL_INTERVAL_S = 2.0
 RETRY_S = 60.0
 RETRY_S_MAX = 24 * 3_600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Compaction:
+class CompactionResult:
     """One that has ended. ``error``: why it failed."""
 
     number: int
@@ -44,15 +44,15 @@ class Compactor:
         self._store = store if isinstance(store, RocksStore) else None
         self._log = log
         self._quiet_s = tuning.compaction_quiet_ms / 1_000
-        self._asked = asyncio.Event()
-        self._begun_count = 0
-        self._ended_count = 0
+        self._requested = asyncio.Event()
+        self._started_count = 0
+        self._completed_count = 0
         self._freed_bytes = 0
         self._retry_s = RETRY_S
-        self._next_s = 0.0
+        self._retry_at_s = 0.0
         """When the next one may begin that nobody asked for."""
         self.is_running = False
-        self.last: Compaction | None = None
+        self.last: CompactionResult | None = None
 
     @property
     def garbage_bytes(self) -> int:
@@ -61,35 +61,35 @@ class Compactor:
 
     def counters(self) -> dict[str, int]:
         """Totals since the start."""
-        return {"compactions": self._ended_count, "compaction_freed_bytes": self._freed_bytes}
+        return {"compactions": self._completed_count, "compaction_freed_bytes": self._freed_bytes}
 
-    def ask(self) -> int:
+    def request(self) -> int:
         """Begin a compaction as soon as none runs. Returns its number."""
-        self._asked.set()
-        return self._begun_count + 1
+        self._requested.set()
+        return self._started_count + 1
 
     async def run(self) -> None:
         """Compact whenever that is due, as long as the node runs."""
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._asked.wait(), shared_pause_s(ASK_PAUSE_S))
-            began_s = time.monotonic()
+                await asyncio.wait_for(self._requested.wait(), aligned_delay_s(POLL_INTERVAL_S))
+            started_s = time.monotonic()
             try:
-                if self._asked.is_set() or self._is_due(began_s):
-                    await self._compact(began_s)
+                if self._requested.is_set() or self._is_due(started_s):
+                    await self._compact(started_s)
             except Exception as error:  # also one of the library: this task lives as long as the node
-                self._handle_failed(began_s, str(error) or repr(error))
+                self._handle_failed(started_s, str(error) or repr(error))
 
     def _is_due(self, now_s: float) -> bool:
         return (
             self._store is not None
-            and now_s >= self._next_s
+            and now_s >= self._retry_at_s
             and self._store.needs_compaction(quiet_s=self._quiet_s)
         )
 
-    async def _compact(self, began_s: float) -> None:
-        self._asked.clear()
-        self._begun_count += 1
+    async def _compact(self, started_s: float) -> None:
+        self._requested.clear()
+        self._started_count += 1
         self.is_running = True
         freed_bytes = disk_bytes = 0
         try:
@@ -97,9 +97,9 @@ class Compactor:
                 freed_bytes, disk_bytes = await asyncio.to_thread(self._store.compact)
         finally:
             self.is_running = False
-        duration_s = time.monotonic() - began_s
-        self.last = Compaction(self._begun_count, duration_s, freed_bytes, disk_bytes)
-        self._ended_count += 1
+        duration_s = time.monotonic() - started_s
+        self.last = CompactionResult(self._started_count, duration_s, freed_bytes, disk_bytes)
+        self._completed_count += 1
         self._freed_bytes += freed_bytes
         self._retry_s = RETRY_S
         duration_ms = round(duration_s * 1_000)
@@ -110,9 +110,9 @@ class Compactor:
             )
         )
 
-    def _handle_failed(self, began_s: float, reason: str) -> None:
+    def _handle_failed(self, started_s: float, reason: str) -> None:
         now_s = time.monotonic()
-        self.last = Compaction(self._begun_count, now_s - began_s, error=reason)
-        self._next_s = now_s + self._retry_s
+        self.last = CompactionResult(self._started_count, now_s - started_s, error=reason)
+        self._retry_at_s = now_s + self._retry_s
         self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
         self._log(Event("compaction-failed", {"reason": reason}))

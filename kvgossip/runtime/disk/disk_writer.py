@@ -19,12 +19,12 @@ class StoreWriter:
     """Performs ``store.write`` for each batch and calls ``report`` on the event loop when it has ended."""
 
     def __init__(
-        self, store: Store, report: Callable[[Batch, StoreError | None], None], durations_s: Histogram
+        self, store: Store, on_done: Callable[[Batch, StoreError | None], None], durations_s: Histogram
     ) -> None:
         """``durations_s`` gets the time that each write took, failed ones included."""
         self._store = store
         self._durations_s = durations_s
-        self._report = report
+        self._on_done = on_done
         self._loop = asyncio.get_running_loop()
         self._mailbox: SimpleQueue[Batch | None] = SimpleQueue()
         self._thread = Thread(target=self._run, name="store-writer", daemon=True)
@@ -40,11 +40,11 @@ class StoreWriter:
         """
         deadline_s = monotonic() + timeout_s
         self._mailbox.put(None)
-        if not await _has_ended(self._thread, deadline_s):
+        if not await _join(self._thread, deadline_s):
             return False
-        closing = Thread(target=self._store.close, name="store-closing", daemon=True)
-        closing.start()
-        return await _has_ended(closing, deadline_s)
+        close_thread = Thread(target=self._store.close, name="store-closing", daemon=True)
+        close_thread.start()
+        return await _join(close_thread, deadline_s)
 
     def _run(self) -> None:
         while (batch := self._mailbox.get()) is not None:
@@ -52,7 +52,7 @@ class StoreWriter:
             error = self._write(batch)
             self._durations_s.observe(monotonic() - started_s)
             with suppress(RuntimeError):  # the loop is closed: nobody waits for the answer
-                self._loop.call_soon_threadsafe(self._report, batch, error)
+                self._loop.call_soon_threadsafe(self._on_done, batch, error)
 
     def _write(self, batch: Batch) -> StoreError | None:
         try:
@@ -64,7 +64,7 @@ class StoreWriter:
         return None
 
 
-async def _has_ended(thread: Thread, deadline_s: float) -> bool:
+async def _join(thread: Thread, deadline_s: float) -> bool:
     """Wait until ``thread`` ends. False if it still runs at ``deadline_s``."""
     await asyncio.to_thread(thread.join, max(deadline_s - monotonic(), 0.0))
     return not thread.is_alive()

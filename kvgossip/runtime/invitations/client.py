@@ -11,29 +11,29 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from http.client import HTTPException, HTTPSConnection
 
-from kvgossip.errors import LocalError, by_reason, why_not_reached
+from kvgossip.errors import LocalError, connect_failure_reason, group_by_reason
 from kvgossip.model.cluster_secret import mac, mac_is_valid
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.invitations.server import INVITATIONS_PATH, PROOF, TAPPED
-from kvgossip.security.invitation import Invitation, InvitationError, answered, asked
-from kvgossip.security.tls.certificate import channel_binding, hash_shown_on
+from kvgossip.runtime.invitations.server import INVITATIONS_PATH, PROOF_HEADER, TLS_INTERCEPTED
+from kvgossip.security.invitation import Invitation, InvitationError, request_mac_input, response_mac_input
+from kvgossip.security.tls.certificate import channel_binding, peer_certificate_hash
 
 CONNECT_TIMEOUT_S = 3.0
-ANSWER_TIMEOUT_S = 10.0
+RESPONSE_TIMEOUT_S = 10.0
 """Longer than a slow disk takes for three syncs."""
-_ANSWER_BYTES_MAX = 256 << 10
-_CLOSED = (
+_RESPONSE_BYTES_MAX = 256 << 10
+_CLOSED_MESSAGE = (
     "it closed the connection without a response; try again, and if it uses --tls-ca, give this node"
     " --tls-cert and --tls-ca too"
 )
 
 
-class NotReachedError(InvitationError):
+class InviterUnreachableError(InvitationError):
     """The node that invites did not answer. Ask again: the invitation may still be open."""
 
 
 @dataclass(frozen=True, slots=True)
-class Welcome:
+class JoinCredentials:
     """What a machine needs to be a member."""
 
     cluster: str
@@ -43,7 +43,7 @@ class Welcome:
     """Members, the one that has invited first."""
 
 
-class Invited:
+class InvitationClient:
     """A connection to the node that has made an invitation. It has proven that."""
 
     def __init__(
@@ -60,78 +60,86 @@ class Invited:
         try:
             self._connection.connect()
         except ssl.SSLError:
-            raise NotReachedError(
+            raise InviterUnreachableError(
                 "it does not use TLS; does that node have a secret, and is this its peer port?"
             ) from None
         except (OSError, UnicodeError) as error:
-            raise NotReachedError(why_not_reached(error)) from None
+            raise InviterUnreachableError(connect_failure_reason(error)) from None
         self._connection.auto_open = 0  # another connection could lead to somebody else
-        self._connection.sock.settimeout(ANSWER_TIMEOUT_S)
-        self._certificate = hash_shown_on(self._connection.sock).hex()
+        self._connection.sock.settimeout(RESPONSE_TIMEOUT_S)
+        self._certificate_hash = peer_certificate_hash(self._connection.sock).hex()
         self._binding = channel_binding(self._connection.sock).hex()
         try:
-            said = self._ask({"is_new": is_new})
+            document = self._request({"is_new": is_new})
         except InvitationError:
             self.close()
             raise
-        self.node, self.cluster = str(said.get("node")), str(said.get("cluster"))
+        self.node, self.cluster = str(document.get("node")), str(document.get("cluster"))
 
-    def take_in(self, applicant: str, node: str) -> Welcome:
+    def redeem(self, applicant_id: str, node: str) -> JoinCredentials:
         """Use the invitation. Raises ``NotReachedError`` or ``InvitationError``."""
-        said = self._ask({"applicant": applicant, "node": node})
-        seeds = said.get("seeds")
-        others = seeds if isinstance(seeds, list) else []
-        return Welcome(
+        document = self._request({"applicant": applicant_id, "node": node})
+        seeds = document.get("seeds")
+        other_seeds = seeds if isinstance(seeds, list) else []
+        return JoinCredentials(
             self.cluster,
-            b64decode(str(said.get("secret"))),
-            tuple(dict.fromkeys((self.address, *map(str, others)))),
+            b64decode(str(document.get("secret"))),
+            tuple(dict.fromkeys((self.address, *map(str, other_seeds)))),
         )
 
     def close(self) -> None:
         self._connection.close()
 
-    def _ask(self, question: Mapping[str, object]) -> dict[str, object]:
+    def _request(self, fields: Mapping[str, object]) -> dict[str, object]:
         """The answer to a question, if it comes from the node that invites, and nobody sits between."""
         invitation = self._invitation
-        body = json.dumps({**question, "certificate": self._certificate, "binding": self._binding}).encode()
-        proof = mac(invitation.key, asked(invitation.id, body))
+        body = json.dumps(
+            {**fields, "certificate": self._certificate_hash, "binding": self._binding}
+        ).encode()
+        proof = mac(invitation.key, request_mac_input(invitation.id, body))
         try:
-            self._connection.request("POST", INVITATIONS_PATH + invitation.id, body, {PROOF: proof.hex()})
-            answer = self._connection.getresponse()
-            text = answer.read(_ANSWER_BYTES_MAX)
+            self._connection.request(
+                "POST", INVITATIONS_PATH + invitation.id, body, {PROOF_HEADER: proof.hex()}
+            )
+            response = self._connection.getresponse()
+            response_body = response.read(_RESPONSE_BYTES_MAX)
         except (ssl.SSLError, ConnectionError):
-            raise NotReachedError(_CLOSED) from None
+            raise InviterUnreachableError(_CLOSED_MESSAGE) from None
         except (OSError, HTTPException) as error:
-            raise NotReachedError(why_not_reached(error)) from None
+            raise InviterUnreachableError(connect_failure_reason(error)) from None
         with suppress(ValueError):
             if mac_is_valid(
-                invitation.key, answered(proof, text), bytes.fromhex(answer.getheader(PROOF, ""))
+                invitation.key,
+                response_mac_input(proof, response_body),
+                bytes.fromhex(response.getheader(PROOF_HEADER, "")),
             ):
-                said: dict[str, object] = json.loads(text)
-                if said.get("certificate") != self._certificate:
-                    raise InvitationError(TAPPED)
-                if answer.status != 200:
-                    raise InvitationError(str(said.get("refused")))
-                return said
+                document: dict[str, object] = json.loads(response_body)
+                if document.get("certificate") != self._certificate_hash:
+                    raise InvitationError(TLS_INTERCEPTED)
+                if response.status != 200:
+                    raise InvitationError(str(document.get("refused")))
+                return document
         raise InvitationError(
             "the node at that address does not know this invitation: copy the line again, or run `kvgossip"
             " invite` again"
         )
 
 
-def reach(invitation: Invitation, context: ssl.SSLContext, *, is_new: bool = False) -> Invited:
+def connect_to_inviter(
+    invitation: Invitation, context: ssl.SSLContext, *, is_new: bool = False
+) -> InvitationClient:
     """Find the node that invites at one of the addresses of ``invitation``.
 
     Raises ``InvitationError``; if no address leads to any node, a ``NotReachedError``.
     """
-    reasons, is_silent = [], True
+    reasons, all_unreachable = [], True
     for address in invitation.addresses:
         try:
-            return Invited(invitation, address, context, is_new=is_new)
-        except NotReachedError as error:
+            return InvitationClient(invitation, address, context, is_new=is_new)
+        except InviterUnreachableError as error:
             reasons.append((address, str(error)))
         except LocalError as error:
-            is_silent = False
+            all_unreachable = False
             reasons.append((address, str(error)))
-    kind = NotReachedError if is_silent else InvitationError
-    raise kind(by_reason(reasons, between=": "))
+    error_type = InviterUnreachableError if all_unreachable else InvitationError
+    raise error_type(group_by_reason(reasons, separator=": "))

@@ -19,26 +19,33 @@ from aiohttp import web
 from kvgossip.model.cluster_secret import mac, mac_is_valid
 from kvgossip.model.ids import Address
 from kvgossip.model.member import NODE_NAME_CHARS_MAX
-from kvgossip.runtime.addresses.interfaces import normal
-from kvgossip.runtime.invitations.store import InvitationFolder
+from kvgossip.runtime.addresses.interfaces import normalize_ip
+from kvgossip.runtime.invitations.store import InvitationStore
 from kvgossip.runtime.secret_file import SecretFileError, read_secret_file
 from kvgossip.security.auth.authenticator import ReportEvent
-from kvgossip.security.invitation import Issued, Use, answered, asked, is_applicant, is_id
-from kvgossip.security.tls.certificate import channel_binding, hash_seen_by_acceptor
+from kvgossip.security.invitation import (
+    IssuedInvitation,
+    Redemption,
+    is_applicant_id,
+    is_invitation_id,
+    request_mac_input,
+    response_mac_input,
+)
+from kvgossip.security.tls.certificate import accepted_certificate_hash, channel_binding
 
 INVITATIONS_PATH = "/v1/peer/invitations/"
-PROOF = "Kvgossip-Proof"
-QUESTION_BYTES_MAX = 4_096
+PROOF_HEADER = "Kvgossip-Proof"
+REQUEST_BYTES_MAX = 4_096
 """The largest question with an invitation that is read."""
 SEEDS_MAX = 16
 """How many members a newcomer is told of. It learns of the others from them."""
-TAPPED = (
+TLS_INTERCEPTED = (
     "something between the two hosts intercepts TLS, so the secret was not sent: let them connect directly"
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Inviter:
+class InviterInfo:
     """What a node hands out to the machines that it has invited."""
 
     node: str
@@ -48,69 +55,73 @@ class Inviter:
     """Other members, by the addresses that they advertise."""
 
 
-class Inviting:
+class InvitationServer:
     """Answers on the port for nodes. ``report`` logs what became of an invitation, never its key."""
 
-    def __init__(self, data_dir: Path, inviter: Inviter, report: ReportEvent) -> None:
-        self._folder = InvitationFolder(data_dir)
+    def __init__(self, data_dir: Path, inviter: InviterInfo, report: ReportEvent) -> None:
+        self._store = InvitationStore(data_dir)
         self._inviter = inviter
         self._report = report
 
-    async def answer(self, request: web.BaseRequest) -> web.Response | None:
+    async def handle_request(self, request: web.BaseRequest) -> web.Response | None:
         """None if the request does not prove that it has an invitation of this node."""
         id_ = request.path.removeprefix(INVITATIONS_PATH)
-        shown = hash_seen_by_acceptor(request.get_extra_info)
+        certificate_hash = accepted_certificate_hash(request.get_extra_info)
         binding = channel_binding(request.get_extra_info("ssl_object"))
         length = request.content_length
-        if not (shown and is_id(id_) and length is not None and length <= QUESTION_BYTES_MAX):
+        if not (
+            certificate_hash and is_invitation_id(id_) and length is not None and length <= REQUEST_BYTES_MAX
+        ):
             return None
         body = await request.read()
         with suppress(OSError, ValueError):
-            issued = await asyncio.to_thread(self._folder.find, id_)
-            proof = bytes.fromhex(request.headers.get(PROOF, ""))
-            if issued is not None and mac_is_valid(issued.key, asked(id_, body), proof):
-                question, host = _document(body), normal(request.remote or "")
-                if _is_relayed(question, shown=shown, binding=binding):
-                    status, said = self._refuse(issued, host, TAPPED)
+            issued = await asyncio.to_thread(self._store.find, id_)
+            proof = bytes.fromhex(request.headers.get(PROOF_HEADER, ""))
+            if issued is not None and mac_is_valid(issued.key, request_mac_input(id_, body), proof):
+                fields, host = _parse_body(body), normalize_ip(request.remote or "")
+                if _is_relayed(fields, certificate_hash=certificate_hash, binding=binding):
+                    status, document = self._reject(issued, host, TLS_INTERCEPTED)
                 else:
-                    status, said = await self._reply(issued, question, host)
-                text = json.dumps({**said, "certificate": shown.hex()}).encode()
+                    status, document = await self._reply(issued, fields, host)
+                response_body = json.dumps({**document, "certificate": certificate_hash.hex()}).encode()
                 return web.Response(
                     status=status,
-                    body=text,
+                    body=response_body,
                     content_type="application/json",
-                    headers={PROOF: mac(issued.key, answered(proof, text)).hex()},
+                    headers={PROOF_HEADER: mac(issued.key, response_mac_input(proof, response_body)).hex()},
                 )
         return None
 
     async def _reply(
-        self, issued: Issued, question: dict[str, object], host: str
+        self, issued: IssuedInvitation, fields: dict[str, object], host: str
     ) -> tuple[int, dict[str, object]]:
         """The status and the document of the answer to a question that is proven."""
-        if question.get("is_new") is True:  # from `kvgossip invite`
-            self._report("invitation-made", {"id": issued.id, "ends": int(issued.ends_s)})
-        applicant = question.get("applicant")
-        if applicant is None:
+        if fields.get("is_new") is True:  # from `kvgossip invite`
+            self._report("invitation-made", {"id": issued.id, "ends": int(issued.expires_s)})
+        applicant_id = fields.get("applicant")
+        if applicant_id is None:
             return 200, {"node": self._inviter.node, "cluster": self._inviter.cluster}
-        if not is_applicant(applicant):
-            return self._refuse(issued, host, "the applicant ID is malformed")
-        return await self._take_in(issued, str(applicant), _name_in(question), host)
+        if not is_applicant_id(applicant_id):
+            return self._reject(issued, host, "the applicant ID is malformed")
+        return await self._redeem(issued, str(applicant_id), _node_name(fields), host)
 
-    async def _take_in(
-        self, issued: Issued, applicant: str, name: str, host: str
+    async def _redeem(
+        self, issued: IssuedInvitation, applicant_id: str, name: str, host: str
     ) -> tuple[int, dict[str, object]]:
         """Hand out the secret, if this applicant is the first that asks for it."""
         try:
             secret = await asyncio.to_thread(read_secret_file, self._inviter.secret_file)
         except SecretFileError as error:
-            return self._refuse(issued, host, f"the secret of {self._inviter.node} {error}")
-        use = Use(applicant, time(), name, host)
-        found = await asyncio.to_thread(self._folder.use, issued.id, use)
-        if found is None:  # somebody has deleted the file a moment ago
-            found = replace(issued, is_taken_back=True)
-        if not found.is_for(applicant, use.at_s):
-            again = f"run `kvgossip invite` again on {self._inviter.node}"
-            return self._refuse(issued, host, f"the invitation {found.told(use.at_s)}; {again}")
+            return self._reject(issued, host, f"the secret of {self._inviter.node} {error}")
+        redemption = Redemption(applicant_id, time(), name, host)
+        current = await asyncio.to_thread(self._store.redeem, issued.id, redemption)
+        if current is None:  # somebody has deleted the file a moment ago
+            current = replace(issued, is_revoked=True)
+        if not current.is_redeemable_by(applicant_id, redemption.at_s):
+            hint = f"run `kvgossip invite` again on {self._inviter.node}"
+            return self._reject(
+                issued, host, f"the invitation {current.describe_state(redemption.at_s)}; {hint}"
+            )
         self._report("invitation-used", {"id": issued.id, "newcomer": name, "from": host})
         seeds = list(dict.fromkeys(self._inviter.members()))[:SEEDS_MAX]
         return 200, {
@@ -120,30 +131,30 @@ class Inviting:
             "seeds": seeds,
         }
 
-    def _refuse(self, issued: Issued, host: str, reason: str) -> tuple[int, dict[str, object]]:
+    def _reject(self, issued: IssuedInvitation, host: str, reason: str) -> tuple[int, dict[str, object]]:
         self._report("invitation-refused", {"id": issued.id, "from": host, "reason": reason})
         return 403, {"refused": reason}
 
 
-def _document(body: bytes) -> dict[str, object]:
+def _parse_body(body: bytes) -> dict[str, object]:
     """Raises ``ValueError``."""
     with suppress(RecursionError):
-        found = json.loads(body)
-        if isinstance(found, dict):
-            return found
+        document = json.loads(body)
+        if isinstance(document, dict):
+            return document
     raise ValueError("the request body must be a JSON object")
 
 
-def _is_relayed(question: dict[str, object], *, shown: bytes, binding: bytes) -> bool:
+def _is_relayed(fields: dict[str, object], *, certificate_hash: bytes, binding: bytes) -> bool:
     """True if the newcomer sees another certificate or TLS session than this node.
 
     Release 0.3.0 sends no channel binding. A relay cannot remove one, because the question is proven.
     """
-    is_other_session = "binding" in question and question["binding"] != binding.hex()
-    return is_other_session or question.get("certificate") != shown.hex()
+    is_other_session = "binding" in fields and fields["binding"] != binding.hex()
+    return is_other_session or fields.get("certificate") != certificate_hash.hex()
 
 
-def _name_in(question: dict[str, object]) -> str:
+def _node_name(fields: dict[str, object]) -> str:
     """What the newcomer calls itself, so that it can be shown."""
-    name = str(question.get("node", ""))[:NODE_NAME_CHARS_MAX]
+    name = str(fields.get("node", ""))[:NODE_NAME_CHARS_MAX]
     return name if name.isprintable() else ""

@@ -18,89 +18,96 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Lock
 
-from kvgossip.security.files import sync_folder, write_whole
-from kvgossip.security.invitation import InvitationError, Issued, State, Use, is_applicant, is_id
+from kvgossip.security.files import sync_directory, write_atomically
+from kvgossip.security.invitation import (
+    InvitationError,
+    InvitationState,
+    IssuedInvitation,
+    Redemption,
+    is_applicant_id,
+    is_invitation_id,
+)
 from kvgossip.store.rocks.files import INVITATIONS
 
 OPEN_MAX = 256
 """Invitations that are open at a time."""
-_TAKEN_BACK = "taken-back"
-_TRIES = 5
+_REVOKED_SUFFIX = "taken-back"
+_READ_ATTEMPTS = 5
 """How often a file is looked for that changes its name meanwhile. It does so at most twice."""
 
 
-class InvitationFolder:
+class InvitationStore:
     """The invitations of the node with this data directory. Every method raises ``OSError`` if it must."""
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / INVITATIONS
-        self._using = Lock()
+        self._redeem_lock = Lock()
         """Who used an invitation is written after the rename. Whoever loses is to be told that name."""
 
-    def make(self, now_s: float, lasts_s: float) -> Issued:
+    def issue(self, now_s: float, ttl_s: float) -> IssuedInvitation:
         """A new invitation. Also deletes the files of those that nobody needs to know any more.
 
         Raises ``InvitationError`` if there are too many.
         """
-        self._make_folder()
-        self._tidy(now_s)
-        if sum(issued.state(now_s) is State.OPEN for issued in self.all()) >= OPEN_MAX:
+        self._create_directory()
+        self._delete_stale(now_s)
+        if sum(issued.state(now_s) is InvitationState.OPEN for issued in self.all()) >= OPEN_MAX:
             raise InvitationError(
                 f"{OPEN_MAX} invitations are already open: revoke them with `kvgossip invite --take-back all`"
             )
-        while self.find((issued := Issued.draw(now_s, lasts_s)).id) is not None:
+        while self.find((issued := IssuedInvitation.generate(now_s, ttl_s)).id) is not None:
             pass
-        write_whole(self._path / issued.id, issued.encode())
+        write_atomically(self._path / issued.id, issued.encode())
         return issued
 
-    def find(self, id_: str) -> Issued | None:
+    def find(self, id_: str) -> IssuedInvitation | None:
         """None if this node does not know the invitation."""
-        for _ in range(_TRIES):
-            name = next((name for name in self._names() if _id_of(name) == id_), None)
+        for _ in range(_READ_ATTEMPTS):
+            name = next((name for name in self._file_names() if _id_of(name) == id_), None)
             if name is None:
                 return None
             with suppress(FileNotFoundError):  # it has got another name
                 return self._read(name)
         return None
 
-    def use(self, id_: str, use: Use) -> Issued | None:
+    def redeem(self, id_: str, redemption: Redemption) -> IssuedInvitation | None:
         """Use an open invitation, unless somebody else was faster. Returns what then became of it."""
-        with self._using:
-            return self._use(id_, use)
+        with self._redeem_lock:
+            return self._redeem(id_, redemption)
 
-    def take_back(self, id_: str) -> Issued | None:
+    def revoke(self, id_: str) -> IssuedInvitation | None:
         """Let nobody use an invitation any more. Returns what then became of it."""
-        if not is_id(id_):
+        if not is_invitation_id(id_):
             return None
         with suppress(FileNotFoundError):
-            os.rename(self._path / id_, self._path / f"{id_}.{_TAKEN_BACK}")
-            sync_folder(self._path)
+            os.rename(self._path / id_, self._path / f"{id_}.{_REVOKED_SUFFIX}")
+            sync_directory(self._path)
         return self.find(id_)
 
-    def all(self) -> list[Issued]:
+    def all(self) -> list[IssuedInvitation]:
         """Every invitation that is remembered, the newest first."""
-        found = []
-        for name in self._names():
+        invitations = []
+        for name in self._file_names():
             with suppress(FileNotFoundError):
                 issued = self._read(name)
                 if issued is not None:
-                    found.append(issued)
-        return sorted(found, key=lambda issued: (-issued.made_s, issued.id))
+                    invitations.append(issued)
+        return sorted(invitations, key=lambda issued: (-issued.created_s, issued.id))
 
-    def _use(self, id_: str, use: Use) -> Issued | None:
+    def _redeem(self, id_: str, redemption: Redemption) -> IssuedInvitation | None:
         issued = self.find(id_)
-        if issued is None or issued.state(use.at_s) is not State.OPEN:
+        if issued is None or issued.state(redemption.at_s) is not InvitationState.OPEN:
             return issued
-        used = self._path / f"{id_}.{use.applicant}"
+        used_path = self._path / f"{id_}.{redemption.applicant_id}"
         try:
-            os.rename(self._path / id_, used)
+            os.rename(self._path / id_, used_path)
         except FileNotFoundError:
             return self.find(id_)
-        sync_folder(self._path)
-        write_whole(used, issued.used_by(use).encode())
-        return issued.used_by(use)
+        sync_directory(self._path)
+        write_atomically(used_path, issued.with_redemption(redemption).encode())
+        return issued.with_redemption(redemption)
 
-    def _make_folder(self) -> None:
+    def _create_directory(self) -> None:
         """For its owner alone. If root makes it, it belongs to the owner of the data directory."""
         if self._path.exists():
             return
@@ -108,34 +115,36 @@ class InvitationFolder:
         if not os.geteuid():
             owner = self._path.parent.stat()
             os.chown(self._path, owner.st_uid, owner.st_gid)
-        sync_folder(self._path.parent)
+        sync_directory(self._path.parent)
 
-    def _tidy(self, now_s: float) -> None:
-        for name in self._names():
+    def _delete_stale(self, now_s: float) -> None:
+        for name in self._file_names():
             with suppress(FileNotFoundError):
                 issued = self._read(name)
-                if issued is not None and issued.is_forgotten(now_s):
+                if issued is not None and issued.is_past_retention(now_s):
                     (self._path / name).unlink()
 
-    def _names(self) -> Iterator[str]:
+    def _file_names(self) -> Iterator[str]:
         """The files of invitations."""
         try:
             names = os.listdir(self._path)
         except FileNotFoundError:
             return
         for name in sorted(names):
-            rest = name.partition(".")[2]
-            if is_id(_id_of(name)) and (rest in ("", _TAKEN_BACK) or is_applicant(rest)):
+            suffix = name.partition(".")[2]
+            if is_invitation_id(_id_of(name)) and (
+                suffix in ("", _REVOKED_SUFFIX) or is_applicant_id(suffix)
+            ):
                 yield name
 
-    def _read(self, name: str) -> Issued | None:
+    def _read(self, name: str) -> IssuedInvitation | None:
         """None if the file is garbled: then the invitation counts as unknown."""
-        id_, _, rest = name.partition(".")
+        id_, _, suffix = name.partition(".")
         raw = (self._path / name).read_bytes()
         with suppress(InvitationError):
-            if rest in ("", _TAKEN_BACK):
-                return Issued.decode(id_, raw, is_taken_back=bool(rest))
-            return Issued.decode(id_, raw, applicant=rest)
+            if suffix in ("", _REVOKED_SUFFIX):
+                return IssuedInvitation.decode(id_, raw, is_revoked=bool(suffix))
+            return IssuedInvitation.decode(id_, raw, applicant_id=suffix)
         return None
 
 

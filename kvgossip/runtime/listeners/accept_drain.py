@@ -23,30 +23,32 @@ HANDSHAKE_S = 0.002
 """How long a handshake takes that had begun before: a round trip in a data centre. Whoever tries to connect
 meanwhile waits for a second, so this is short."""
 
-_ATTACH_FILTER = 26
-_FLAGS_AT, _SYN = 13, 2
-_STEPS = (
-    (0x30, 0, 0, _FLAGS_AT),  # load a byte
+_SO_ATTACH_FILTER = 26
+_TCP_FLAGS_OFFSET, _SYN = 13, 2
+_BPF_INSTRUCTIONS = (
+    (0x30, 0, 0, _TCP_FLAGS_OFFSET),  # load a byte
     (0x45, 0, 1, _SYN),  # go on if it has this bit, or leave out one step
     (0x06, 0, 0, 0),  # keep nothing of the packet
     (0x06, 0, 0, 0xFFFFFFFF),  # keep all
 )
-_CODE = ctypes.create_string_buffer(b"".join(pack("HBBI", *step) for step in _STEPS))
-_DROP_ATTEMPTS = pack("HP", len(_STEPS), ctypes.addressof(_CODE))
+_BPF_CODE = ctypes.create_string_buffer(
+    b"".join(pack("HBBI", *instruction) for instruction in _BPF_INSTRUCTIONS)
+)
+_DROP_SYN_FILTER = pack("HP", len(_BPF_INSTRUCTIONS), ctypes.addressof(_BPF_CODE))
 
 
-async def accept_last(listening: socket.socket) -> list[socket.socket]:
+async def drain_accept_queue(listen_socket: socket.socket) -> list[socket.socket]:
     """All that is connected and not accepted yet. Close ``listening`` right after this.
 
     Where the kernel takes no filter, a client that connects in between is still reset.
     """
     if sys.platform == "linux":
         with suppress(OSError):
-            listening.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, _DROP_ATTEMPTS)
+            listen_socket.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_SYN_FILTER)
             await asyncio.sleep(HANDSHAKE_S)
-    arrived: list[socket.socket] = []
+    accepted: list[socket.socket] = []
     with suppress(OSError):  # no more, or too many open files
-        listening.setblocking(False)
+        listen_socket.setblocking(False)
         while True:
-            arrived.append(listening.accept()[0])
-    return arrived
+            accepted.append(listen_socket.accept()[0])
+    return accepted

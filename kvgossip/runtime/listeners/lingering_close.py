@@ -21,10 +21,10 @@ from kvgossip.runtime.transport import tcp
 
 UNREAD_TIMEOUT_S = 60.0
 """How long a client may take to read the last bytes of its last answer."""
-_LOOK_S = 0.05
+_POLL_INTERVAL_S = 0.05
 
 
-class Closing:
+class LingeringClose:
     """A connection whose sending side was closed behind its last answer. ``stop`` it when it is lost."""
 
     def __init__(self, transport: asyncio.Transport, *, linger_s: float) -> None:
@@ -34,7 +34,7 @@ class Closing:
         self._progress: tcp.Progress | None = None
         self._linger_until_s = self._loop.time() + linger_s
         if self._is_tls:
-            self._timer = self._loop.call_soon(self._end_tls)
+            self._timer = self._loop.call_soon(self._shut_down_tls)
             return
         self._timer = self._loop.call_later(linger_s, self._close)
         try:
@@ -51,28 +51,34 @@ class Closing:
             return True
         if not self._is_tls:
             return False
-        last, now = self._progress, self._read_progress()
-        self._progress = now
-        return now is not None and (now.is_backlogged or last is None or now.bytes_acked != last.bytes_acked)
+        previous, current = self._progress, self._read_progress()
+        self._progress = current
+        return current is not None and (
+            current.is_backlogged or previous is None or current.bytes_acked != previous.bytes_acked
+        )
 
     def _close(self) -> None:
         if self._transport.get_write_buffer_size():
             self._timer = self._loop.call_later(UNREAD_TIMEOUT_S, self._transport.abort)
         self._transport.close()
 
-    def _end_tls(self) -> None:
+    def _shut_down_tls(self) -> None:
         now_s = self._loop.time()
         if isinstance(self._transport, asyncio.Transport) and now_s < self._linger_until_s:
-            last, self._progress = self._progress, self._read_progress()
-            if last is None or self._progress is None or last.bytes_received != self._progress.bytes_received:
-                self._timer = self._loop.call_later(_LOOK_S, self._end_tls)
+            previous, self._progress = self._progress, self._read_progress()
+            if (
+                previous is None
+                or self._progress is None
+                or previous.bytes_received != self._progress.bytes_received
+            ):
+                self._timer = self._loop.call_later(_POLL_INTERVAL_S, self._shut_down_tls)
                 return
         self._transport.close()
-        self._timer = self._loop.call_at(max(now_s, self._linger_until_s), self._cut)
+        self._timer = self._loop.call_at(max(now_s, self._linger_until_s), self._abort_when_flushed)
 
-    def _cut(self) -> None:
+    def _abort_when_flushed(self) -> None:
         if self.has_unsent() and self._loop.time() < self._linger_until_s + UNREAD_TIMEOUT_S:
-            self._timer = self._loop.call_later(_LOOK_S, self._cut)
+            self._timer = self._loop.call_later(_POLL_INTERVAL_S, self._abort_when_flushed)
         else:
             self._transport.abort()
 
@@ -82,9 +88,9 @@ class Closing:
 
 def has_unread(transport: asyncio.Transport) -> bool:
     """True if something has come from the client that the event loop has not read yet."""
-    raw = transport.get_extra_info("socket")
-    if raw is None or raw.fileno() < 0:
+    sock = transport.get_extra_info("socket")
+    if sock is None or sock.fileno() < 0:
         return False
     with DefaultSelector() as selector:
-        selector.register(raw.fileno(), EVENT_READ)
+        selector.register(sock.fileno(), EVENT_READ)
         return bool(selector.select(0))

@@ -18,7 +18,7 @@ from typing import TextIO
 
 from kvgossip.node.interface.effects import Event
 
-LINES_WAITING_MAX = 1_000
+QUEUED_LINES_MAX = 1_000
 BURST = 200
 CLOSE_TIMEOUT_S = 1.0
 
@@ -29,7 +29,7 @@ class Level(Enum):
     ERROR = "error"
 
 
-_EVENTS = {
+_EVENTS_BY_LEVEL = {
     Level.ERROR: (
         "certificate-ended",
         "cluster-not-joined",
@@ -120,7 +120,7 @@ _EVENTS = {
 }
 """Every event by what its reader must do: an error needs a person now, a warning should be looked at, and the
 rest is the course of things. A test finds events that are missing here."""
-_LEVELS = {name: level for level, names in _EVENTS.items() for name in names}
+_LEVELS = {name: level for level, names in _EVENTS_BY_LEVEL.items() for name in names}
 
 
 def level_of(event_name: str) -> Level:
@@ -128,12 +128,12 @@ def level_of(event_name: str) -> Level:
 
 
 @dataclass(slots=True)
-class _Allowance:
+class _RateLimit:
     """How many lines of one event may still be written, and how many were not."""
 
-    lines: float
-    counted_s: float
-    left_out: int = 0
+    tokens: float
+    refilled_s: float
+    suppressed: int = 0
 
 
 class Log:
@@ -143,35 +143,37 @@ class Log:
         """``cluster`` may be None until ``name_cluster`` is called."""
         self._stream = stream or sys.stderr
         self._is_text = self._stream.isatty()
-        self._who = {"node": node}
+        self._context = {"node": node}
         if cluster is not None:
             self.name_cluster(cluster)
-        self._allowances: dict[str, _Allowance] = {}
-        self._lines: Queue[tuple[Level, str] | None] = Queue(LINES_WAITING_MAX)
+        self._rate_limits: dict[str, _RateLimit] = {}
+        self._lines: Queue[tuple[Level, str] | None] = Queue(QUEUED_LINES_MAX)
         self._thread = Thread(target=self._run, name="log", daemon=True)
         self._thread.start()
 
     def name_cluster(self, cluster: str) -> None:
         """Name the cluster in each line from now on."""
-        self._who = {**self._who, "cluster": cluster}
+        self._context = {**self._context, "cluster": cluster}
 
     def write(self, event: Event, level: Level | None = None) -> None:
         """Queue the line of an event. Never blocks."""
-        left_out = self._admit(event.name)
-        if left_out is None:
+        suppressed = self._admit(event.name)
+        if suppressed is None:
             return
-        fields: dict[str, str | int] = {**event.fields, "left_out": left_out} if left_out else event.fields
+        fields: dict[str, str | int] = (
+            {**event.fields, "left_out": suppressed} if suppressed else event.fields
+        )
         level = level or self._level(event.name, event.fields)
         now = datetime.now(UTC)
         line = (
-            self._text(now, level, event.name, fields)
+            self._format_text(now, level, event.name, fields)
             if self._is_text
-            else self._json(now, level, event, fields)
+            else self._format_json(now, level, event, fields)
         )
         try:
             self._lines.put_nowait((level, line))
         except Full:
-            self._allowances[event.name].left_out += left_out + 1
+            self._rate_limits[event.name].suppressed += suppressed + 1
 
     def close(self) -> None:
         """Write what waits, for ``CLOSE_TIMEOUT_S`` at most."""
@@ -184,29 +186,29 @@ class Log:
     def _admit(self, name: str) -> int | None:
         """How many lines of this event were left out before this one; None to leave it out, too."""
         now_s = monotonic()
-        allowance = self._allowances.setdefault(name, _Allowance(BURST, now_s))
-        allowance.lines = min(BURST, allowance.lines + now_s - allowance.counted_s)
-        allowance.counted_s = now_s
-        if allowance.lines < 1:
-            allowance.left_out += 1
+        limit = self._rate_limits.setdefault(name, _RateLimit(BURST, now_s))
+        limit.tokens = min(BURST, limit.tokens + now_s - limit.refilled_s)
+        limit.refilled_s = now_s
+        if limit.tokens < 1:
+            limit.suppressed += 1
             return None
-        allowance.lines -= 1
-        left_out, allowance.left_out = allowance.left_out, 0
-        return left_out
+        limit.tokens -= 1
+        suppressed, limit.suppressed = limit.suppressed, 0
+        return suppressed
 
-    def _json(self, now: datetime, level: Level, event: Event, fields: dict[str, str | int]) -> str:
+    def _format_json(self, now: datetime, level: Level, event: Event, fields: dict[str, str | int]) -> str:
         ts = now.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        head = {"ts": ts, "level": level.value, "event": event.name, **self._who}
+        head = {"ts": ts, "level": level.value, "event": event.name, **self._context}
         return json.dumps({**head, **{name: fields[name] for name in fields if name not in head}})
 
-    def _text(self, now: datetime, level: Level, name: str, fields: dict[str, str | int]) -> str:
+    def _format_text(self, now: datetime, level: Level, name: str, fields: dict[str, str | int]) -> str:
         ts = now.astimezone().strftime("%H:%M:%S.%f")[:-3]
-        shown = " ".join(
+        formatted = " ".join(
             f"{field}={_printable(value)}"
             for field, value in fields.items()
             if (field, value) != ("account", "")  # a node without accounts
         )
-        return f"{ts} {level.value:7} {name} {shown}".rstrip()
+        return f"{ts} {level.value:7} {name} {formatted}".rstrip()
 
     def _level(self, name: str, fields: dict[str, str | int]) -> Level:
         """The level of an event whose writer has given none."""

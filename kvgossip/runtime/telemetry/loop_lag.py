@@ -6,28 +6,28 @@ that of its peers, for their absence.
 
 from time import process_time
 
-KEPT = 0.9
+DECAY_FACTOR = 0.9
 """The share of an old lateness that is left at the next check."""
 
 
-class Lateness:
+class LoopLag:
     """Recent lateness: it rises at once, and decays by 10 % per check."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
 
-    def note(self, late_s: float) -> None:
+    def record(self, lag_s: float) -> None:
         """Something was done ``late_s`` after it was due."""
-        self.seconds = max(late_s, KEPT * self.seconds)
+        self.seconds = max(lag_s, DECAY_FACTOR * self.seconds)
 
 
-class Starvation(Lateness):
+class CpuStarvation(LoopLag):
     """The part of recent lateness that this process's own work does not explain."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._worked_s = process_time()
+        self._cpu_s = process_time()
 
-    def note(self, late_s: float) -> None:
-        before_s, self._worked_s = self._worked_s, process_time()
-        super().note(late_s - (self._worked_s - before_s))
+    def record(self, lag_s: float) -> None:
+        previous_cpu_s, self._cpu_s = self._cpu_s, process_time()
+        super().record(lag_s - (self._cpu_s - previous_cpu_s))

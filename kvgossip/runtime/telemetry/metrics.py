@@ -26,14 +26,14 @@ class Histogram:
         self._counts[bisect_left(self.bounds, value)] += count
         self.sum += value * count
 
-    def cumulated(self) -> list[tuple[str, float]]:
+    def cumulative_buckets(self) -> list[tuple[str, float]]:
         """(upper bound, how many values were at most that) in order; the last bound is ``+Inf``."""
-        names = [*map(str, map(float, self.bounds)), "+Inf"]
-        return list(zip(names, accumulate(map(float, self._counts)), strict=True))
+        labels = [*map(str, map(float, self.bounds)), "+Inf"]
+        return list(zip(labels, accumulate(map(float, self._counts)), strict=True))
 
 
 @dataclass(frozen=True, slots=True)
-class Measures:
+class RuntimeMetrics:
     """Histograms are in seconds."""
 
     replication_lag: Histogram = field(default_factory=lambda: Histogram(LAG_BOUNDS_S))

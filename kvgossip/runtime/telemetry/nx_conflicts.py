@@ -46,11 +46,11 @@ class NxConflicts:
     def handle_committed(self, changes: Iterable[RowChange]) -> None:
         for row in changes if self._tracked else ():
             if row.key in self._tracked and isinstance(row, StagedRow):
-                self._examine(row.key, row.entry)
+                self._check_for_conflict(row.key, row.entry)
 
-    def _examine(self, key: Key, entry: Entry | None) -> None:
+    def _check_for_conflict(self, key: Key, entry: Entry | None) -> None:
         dot, expires_ms = self._tracked[key]
-        entry = entry.plain if isinstance(entry, CounterEntry) else entry
+        entry = entry.register if isinstance(entry, CounterEntry) else entry
         has_lost = False
         if isinstance(entry, LwwRegister):
             if entry.dot == dot and entry.value is not None:

@@ -14,12 +14,12 @@ from kvgossip.store.rocks.limits import free_bytes
 
 DISK_FULL = "disk-full"
 LOOP_STALLED = "loop-stalled"
-STALL_TOLD_S = 30.0
+STALL_REPORTED_S = 30.0
 """How long a stall of the event loop stays a trouble. A change of troubles is news for all members, and on a
 starved machine stalls come and go all the time."""
 
 
-class VitalsMeter:
+class ResourceMeter:
     """Reads the vitals from time to time. Rates are averages since the last reading."""
 
     def __init__(self, data_dir: Path | None, count_stalls: Callable[[], int]) -> None:
@@ -30,16 +30,16 @@ class VitalsMeter:
         self._stalls_seen = 0
         self._stalled_s = -inf
         self._cpu_s = time.process_time()
-        self._read_s = time.monotonic()
+        self._sampled_s = time.monotonic()
 
     def read(self) -> Vitals:
         """Read them now. A stall stays a trouble for ``STALL_TOLD_S``, although the loop runs again."""
         cpu_s, now_s, stalls = time.process_time(), time.monotonic(), self._count_stalls()
-        share = (cpu_s - self._cpu_s) / max(now_s - self._read_s, 0.001)
-        self._cpu_s, self._read_s = cpu_s, now_s
+        cpu_fraction = (cpu_s - self._cpu_s) / max(now_s - self._sampled_s, 0.001)
+        self._cpu_s, self._sampled_s = cpu_s, now_s
         if stalls > self._stalls_seen:
             self._stalls_seen, self._stalled_s = stalls, now_s
-        has_stalled = now_s - self._stalled_s < STALL_TOLD_S
+        has_stalled = now_s - self._stalled_s < STALL_REPORTED_S
         memory_bytes = disk_free_bytes = 0
         with suppress(OSError):  # only Linux reports it
             memory_bytes = resident_bytes()
@@ -48,12 +48,12 @@ class VitalsMeter:
             with suppress(OSError):
                 disk_free_bytes = free_bytes(self._data_dir)
                 is_full = disk_free_bytes < VALUES_BYTES_MIN
-        found = ((DISK_FULL, is_full), (LOOP_STALLED, has_stalled), (STOPPING, self.is_stopping))
+        conditions = ((DISK_FULL, is_full), (LOOP_STALLED, has_stalled), (STOPPING, self.is_stopping))
         return Vitals(
-            cpu_permille=max(round(share * 1_000), 0),
+            cpu_permille=max(round(cpu_fraction * 1_000), 0),
             memory_bytes=memory_bytes,
             disk_free_bytes=disk_free_bytes,
-            troubles=tuple(trouble for trouble, is_so in found if is_so),
+            health_problems=tuple(problem for problem, applies in conditions if applies),
         )
 
 

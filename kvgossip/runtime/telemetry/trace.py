@@ -15,18 +15,18 @@ from kvgossip.model.causality.dot import Dot
 _FLUSH_S = 1.0
 
 
-class ReadableTrace:
+class VisibilityTrace:
     """Appends to a file, which has the lines once ``keep_flushed`` or ``close`` has written them."""
 
     def __init__(self, path: Path) -> None:
         """Raises ``OSError``."""
         self._file = path.open("a", buffering=1 << 16, encoding="ascii")
 
-    def note_visible(self, dots: Iterable[Dot]) -> None:
-        end = f" {monotonic_ns()}\n"
-        self._file.write("".join([str(dot) + end for dot in dots]))
+    def record_visible(self, dots: Iterable[Dot]) -> None:
+        suffix = f" {monotonic_ns()}\n"
+        self._file.write("".join([str(dot) + suffix for dot in dots]))
 
-    async def keep_flushed(self) -> None:
+    async def flush_periodically(self) -> None:
         """Write what was noted, every second. Never returns."""
         while True:
             await asyncio.sleep(_FLUSH_S)

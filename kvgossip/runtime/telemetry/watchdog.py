@@ -16,12 +16,12 @@ from collections.abc import Callable
 from time import monotonic, process_time
 
 from kvgossip.node.interface.effects import Event
-from kvgossip.runtime.clock import shared_pause_s
+from kvgossip.runtime.clock import aligned_delay_s
 from kvgossip.runtime.telemetry.metrics import Histogram
 
-BEAT_S = 0.25
-IDLE_BEAT_S = 1.0
-IDLE_SHARE = 0.02
+HEARTBEAT_S = 0.25
+IDLE_HEARTBEAT_S = 1.0
+IDLE_CPU_FRACTION = 0.02
 """A node is idle if it has used less than this share of a core since the last beat."""
 CHECK_S = 0.5
 STALL_S = 1.0
@@ -36,24 +36,24 @@ class Watchdog:
         self.stall_count = 0
         self._write_event = write_event
         self._lag = loop_lag
-        self._beat_s = monotonic()
-        self._due_s = self._beat_s
-        self._used_s = 0.0
+        self._last_heartbeat_s = monotonic()
+        self._due_s = self._last_heartbeat_s
+        self._cpu_s = 0.0
         """The processor time of this process at the last beat."""
         self._timer: asyncio.TimerHandle | None = None
-        self._watched = 0
+        self._loop_thread_id = 0
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="watchdog", daemon=True)
 
     @property
     def silent_s(self) -> float:
         """How long ago the last beat was, or would have been on a node that is not idle."""
-        return max(monotonic() - self._due_s + BEAT_S, 0.0)
+        return max(monotonic() - self._due_s + HEARTBEAT_S, 0.0)
 
     def start(self) -> None:
-        self._watched = threading.get_ident()
-        self._beat_s = self._due_s = monotonic()
-        self._beat()
+        self._loop_thread_id = threading.get_ident()
+        self._last_heartbeat_s = self._due_s = monotonic()
+        self._heartbeat()
         self._thread.start()
 
     def stop(self) -> None:
@@ -61,21 +61,23 @@ class Watchdog:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _beat(self) -> None:
-        now_s, used_s = monotonic(), process_time()
-        is_idle = used_s - self._used_s < IDLE_SHARE * (now_s - self._beat_s)
-        pause_s = shared_pause_s(IDLE_BEAT_S) if is_idle else BEAT_S
+    def _heartbeat(self) -> None:
+        now_s, cpu_s = monotonic(), process_time()
+        is_idle = cpu_s - self._cpu_s < IDLE_CPU_FRACTION * (now_s - self._last_heartbeat_s)
+        delay_s = aligned_delay_s(IDLE_HEARTBEAT_S) if is_idle else HEARTBEAT_S
         self._lag.observe(max(now_s - self._due_s, 0.0))
-        self._beat_s, self._due_s, self._used_s = now_s, now_s + pause_s, used_s
-        self._timer = asyncio.get_running_loop().call_later(pause_s, self._beat)
+        self._last_heartbeat_s, self._due_s, self._cpu_s = now_s, now_s + delay_s, cpu_s
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._heartbeat)
 
     def _watch(self) -> None:
         is_logged = False
-        looked_s = monotonic()
-        while not self._stopped.wait(pause_s := max(self._due_s - BEAT_S + STALL_S - looked_s, CHECK_S)):
+        checked_s = monotonic()
+        while not self._stopped.wait(
+            delay_s := max(self._due_s - HEARTBEAT_S + STALL_S - checked_s, CHECK_S)
+        ):
             now_s = monotonic()
-            has_overslept = now_s - looked_s > pause_s + STALL_S / 2
-            looked_s = now_s
+            has_overslept = now_s - checked_s > delay_s + STALL_S / 2
+            checked_s = now_s
             if self.silent_s < STALL_S:
                 if is_logged:
                     self._write_event(Event("loop-resumed", {}))
@@ -87,5 +89,5 @@ class Watchdog:
                 self._write_event(Event("loop-stalled", {"duration_ms": silent_ms, "stack": self._stack()}))
 
     def _stack(self) -> str:
-        frame = sys._current_frames().get(self._watched)
+        frame = sys._current_frames().get(self._loop_thread_id)
         return "".join(traceback.format_stack(frame, STACK_LINES_MAX)) if frame is not None else "unknown"

@@ -31,7 +31,7 @@ class Compression(StrEnum):
     ALWAYS = "always"
     NEVER = "never"
 
-    def agree_with(self, offered: str) -> "Compression":
+    def negotiate(self, offered: str) -> "Compression":
         """The mode of a link to a peer that has ``offered`` its own. Older releases offer nothing."""
         if self is Compression.NEVER or offered not in (Compression.AUTO, Compression.ALWAYS):
             return Compression.NEVER

@@ -18,7 +18,7 @@ class Faults:
 
     _to: frozenset[Address] = field(default=frozenset())
     _from: frozenset[Address] = field(default=frozenset())
-    _until_s: float | None = None
+    _heal_at_s: float | None = None
     """When everything heals by itself, on the monotonic clock."""
     _changed_at_ms: float | None = None
     frames_dropped_to: int = 0
@@ -40,7 +40,7 @@ class Faults:
     def heals_in_s(self) -> float | None:
         """None if the peers stay cut off until somebody heals them."""
         self._heal_if_due()
-        return None if self._until_s is None else self._until_s - monotonic()
+        return None if self._heal_at_s is None else self._heal_at_s - monotonic()
 
     @property
     def changed_at_ms(self) -> float | None:
@@ -48,14 +48,16 @@ class Faults:
         self._heal_if_due()
         return self._changed_at_ms
 
-    def replace(self, *, to: Iterable[Address], from_: Iterable[Address], for_s: float | None = None) -> None:
+    def replace(
+        self, *, to: Iterable[Address], from_: Iterable[Address], duration_s: float | None = None
+    ) -> None:
         """Cut off exactly these peers from now on; two empty lists heal everything. The counters stay.
 
         ``for_s``: heal everything after this many seconds.
         """
         self._heal_if_due()
         self._set_rules(frozenset(to), frozenset(from_), ago_s=0.0)
-        self._until_s = None if for_s is None else monotonic() + for_s
+        self._heal_at_s = None if duration_s is None else monotonic() + duration_s
 
     def drops_to(self, peer: Address) -> bool:
         """True if a frame to ``peer`` must vanish; then it is counted."""
@@ -71,14 +73,14 @@ class Faults:
         self.frames_dropped_from += 1
         return True
 
-    def cuts(self, peer: Address) -> bool:
+    def is_partitioned_from(self, peer: Address) -> bool:
         """True if a handshake with ``peer`` must hang: it needs both directions, and one is cut."""
         return peer in self.dropping_to or peer in self.dropping_from
 
     def _heal_if_due(self) -> None:
-        if self._until_s is not None and monotonic() >= self._until_s:
-            self._set_rules(frozenset(), frozenset(), ago_s=monotonic() - self._until_s)
-            self._until_s = None
+        if self._heal_at_s is not None and monotonic() >= self._heal_at_s:
+            self._set_rules(frozenset(), frozenset(), ago_s=monotonic() - self._heal_at_s)
+            self._heal_at_s = None
 
     def _set_rules(self, to: frozenset[Address], from_: frozenset[Address], *, ago_s: float) -> None:
         if (to, from_) != (self._to, self._from):

@@ -16,18 +16,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic, thread_time
 
-LONG_S = 0.001
+EXPENSIVE_FRAME_S = 0.001
 """A frame that takes this long is followed by a pause, and the next on its link is expected to be long."""
-LONG_BYTES = 8 << 10
+EXPENSIVE_FRAME_BYTES = 8 << 10
 """A frame of this size is expected to be long."""
-PAUSE_TURNS = 4
-USUAL_PAUSE_S = 0.004
+PAUSE_ITERATIONS = 4
+PAUSE_CPU_BUDGET_S = 0.004
 """The CPU time that a pause may take for a commit and a few requests. Frames are compensated for the rest."""
 UNPAUSED_S_MAX = 0.02
 WAIT_S_MAX = 0.1
 
 
-class LongFrames:
+class FrameScheduler:
     """Shared by all links of a node."""
 
     def __init__(self) -> None:
@@ -46,19 +46,19 @@ class LongFrames:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S_MAX):
                     has_lock = await self._lock.acquire()
-            took_s = handle()
-            if took_s >= LONG_S:
-                await self._pause(took_s)
-            return took_s
+            elapsed_s = handle()
+            if elapsed_s >= EXPENSIVE_FRAME_S:
+                await self._pause(elapsed_s)
+            return elapsed_s
         finally:
             if has_lock:
                 self._lock.release()
 
-    async def _pause(self, took_s: float) -> None:
-        until_s, cpu_before_s = monotonic() + took_s, thread_time()
-        for _ in range(PAUSE_TURNS):
+    async def _pause(self, elapsed_s: float) -> None:
+        deadline_s, cpu_before_s = monotonic() + elapsed_s, thread_time()
+        for _ in range(PAUSE_ITERATIONS):
             await asyncio.sleep(0)
-            if monotonic() >= until_s:
+            if monotonic() >= deadline_s:
                 break
-        owed_s = thread_time() - cpu_before_s - USUAL_PAUSE_S
-        self._unpaused_until_s = monotonic() + min(owed_s, UNPAUSED_S_MAX)
+        excess_s = thread_time() - cpu_before_s - PAUSE_CPU_BUDGET_S
+        self._unpaused_until_s = monotonic() + min(excess_s, UNPAUSED_S_MAX)

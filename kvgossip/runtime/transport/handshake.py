@@ -45,31 +45,31 @@ from kvgossip.model.cluster_secret import mac, mac_is_valid
 from kvgossip.model.ids import Address
 from kvgossip.model.member import ADDRESS_CHARS_MAX
 from kvgossip.runtime.transport.rejection_messages import (
+    PEER_REQUIRES_TLS,
     RELEASE_IS_OUTDATED,
     SECRETS_DIFFER,
-    SECRETS_DIFFER_OR_TAPPED,
-    TLS_IS_BROKEN,
-    TLS_IS_WANTED,
+    SECRETS_DIFFER_OR_INTERCEPTED,
+    TLS_DOWNGRADED,
+    address_conflict_reason,
     clusters_differ,
-    is_about_address,
-    same_address,
-    seen_from_here,
+    is_address_conflict,
+    mirror_reason,
     versions_differ,
 )
-from kvgossip.runtime.transport.tls_negotiation import TlsSign
+from kvgossip.runtime.transport.tls_negotiation import TlsMode
 
 NONCE_BYTES = 32
 INSTANCE_BYTES = 16
 HANDSHAKE_BYTES_MAX = 1_024
 """No frame of a handshake is larger: two names of at most 262 characters, two numbers, a proof."""
 REASON_CHARS_MAX = 200
-KNOWS_PLAIN = b"plain\x00\x01\x02"
+DIALER_NONCE_SUFFIX = b"plain\x00\x01\x02"
 """The end of a dialler's nonce. Without it, release 0.3.0 takes the dialler for a node of 0.1.0."""
-BINDS_CHANNEL = b"cb\x00\x01"
+CHANNEL_BINDING_MARKER = b"cb\x00\x01"
 """Follows the TLS sign in a nonce that is sent over TLS. At least 12 random bytes remain.
 
 One in 2**32 nonces of an older release has it by chance. That handshake fails, and the next one succeeds."""
-_BINDS_CHANNEL_AT = 8
+_CHANNEL_BINDING_OFFSET = 8
 
 _MAGIC = b"kvgossip"
 _VERSION = Struct(">H")
@@ -80,19 +80,19 @@ _MAC_BYTES = 16
 class HandshakeError(RemoteError):
     """The peer and this node do not belong together; no link exists. ``reason`` is for people."""
 
-    def __init__(self, reason: str, *, peer: Address | None = None, is_said_by_peer: bool = False) -> None:
+    def __init__(self, reason: str, *, peer: Address | None = None, is_from_peer: bool = False) -> None:
         super().__init__(reason)
         self.reason = reason
         self.peer = peer
         """The address that the peer claimed, if it came that far. Unproven."""
-        self.is_said_by_peer = is_said_by_peer
+        self.is_from_peer = is_from_peer
 
 
-class SelfReachedError(HandshakeError):
+class SelfConnectionError(HandshakeError):
     """The address leads to this very process."""
 
 
-class SameAddressError(HandshakeError):
+class AddressConflictError(HandshakeError):
     """Two nodes advertise one address. Of the acceptor: to a peer that has proven the secret."""
 
 
@@ -100,7 +100,7 @@ class DuplicateLinkError(HandshakeError):
     """The two nodes have a link already: use that one. No failure."""
 
 
-class _Frame(Enum):
+class _FrameType(Enum):
     HELLO = b"\x01"
     ANSWER = b"\x02"
     PROOF = b"\x03"
@@ -110,7 +110,7 @@ class _Frame(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Introduction:
+class PeerHello:
     """How a node introduces itself. The nonce is drawn for each connection."""
 
     cluster: str
@@ -125,25 +125,25 @@ class Introduction:
         return b"".join((_MAGIC, version, self.nonce, self.instance, lengths, cluster, address))
 
     @staticmethod
-    def decode(raw: bytes) -> "Introduction":
+    def decode(raw: bytes) -> "PeerHello":
         """Total: raises ``HandshakeError`` for anything that is not a hello of this wire version."""
         if not raw.startswith(_MAGIC) or len(raw) < len(_MAGIC) + _VERSION.size:
             raise HandshakeError("it did not send a kvgossip hello")
         (version,) = _VERSION.unpack_from(raw, len(_MAGIC))
         if version != WIRE_VERSION:
-            raise HandshakeError(versions_differ(theirs=version, mine=WIRE_VERSION))
-        nonce_at = len(_MAGIC) + _VERSION.size
-        instance_at = nonce_at + NONCE_BYTES
-        lengths_at = instance_at + INSTANCE_BYTES
-        cluster_at = lengths_at + _LENGTHS.size
-        if len(raw) < cluster_at:
+            raise HandshakeError(versions_differ(remote=version, local=WIRE_VERSION))
+        nonce_offset = len(_MAGIC) + _VERSION.size
+        instance_offset = nonce_offset + NONCE_BYTES
+        lengths_offset = instance_offset + INSTANCE_BYTES
+        cluster_offset = lengths_offset + _LENGTHS.size
+        if len(raw) < cluster_offset:
             raise HandshakeError("its hello is truncated")
-        cluster_length, address_length = _LENGTHS.unpack_from(raw, lengths_at)
-        address_at = cluster_at + cluster_length
-        if len(raw) != address_at + address_length:
+        cluster_length, address_length = _LENGTHS.unpack_from(raw, lengths_offset)
+        address_offset = cluster_offset + cluster_length
+        if len(raw) != address_offset + address_length:
             raise HandshakeError("its hello has inconsistent lengths")
         try:
-            cluster, address = raw[cluster_at:address_at].decode(), raw[address_at:].decode()
+            cluster, address = raw[cluster_offset:address_offset].decode(), raw[address_offset:].decode()
         except UnicodeDecodeError:
             raise HandshakeError("its hello is not text") from None
         if (
@@ -152,8 +152,8 @@ class Introduction:
             or not cluster.isprintable()
         ):
             raise HandshakeError("its cluster name or address is empty, too long or not printable")
-        nonce, instance = raw[nonce_at:instance_at], raw[instance_at:lengths_at]
-        return Introduction(cluster=cluster, address=Address(address), instance=instance, nonce=nonce)
+        nonce, instance = raw[nonce_offset:instance_offset], raw[instance_offset:lengths_offset]
+        return PeerHello(cluster=cluster, address=Address(address), instance=instance, nonce=nonce)
 
 
 class Handshake:
@@ -164,11 +164,11 @@ class Handshake:
 
     def __init__(
         self,
-        mine: Introduction,
+        local: PeerHello,
         key: bytes,
         *,
-        is_dialler: bool,
-        accepted: Sequence[bytes] = (),
+        is_dialer: bool,
+        accepted_keys: Sequence[bytes] = (),
         certificate_hash: bytes = b"",
         channel_binding: bytes = b"",
     ) -> None:
@@ -178,28 +178,28 @@ class Handshake:
         accepting side, as this side sees it. ``channel_binding``: that of this side's TLS session. Both are
         empty without TLS.
         """
-        mine = _marked(mine, is_dialler=is_dialler, is_encrypted=bool(certificate_hash))
+        local = _with_feature_markers(local, is_dialer=is_dialer, is_encrypted=bool(certificate_hash))
         self.is_done = False
-        self.peer: Introduction | None = None
+        self.peer: PeerHello | None = None
         """Proven once ``is_done``; a claim before."""
-        self._mine = mine
-        self._mine_raw = mine.encode()
+        self._local = local
+        self._local_raw = local.encode()
         self._peer_raw = b""
         self._key = key
-        self._accepted = accepted
+        self._accepted_keys = accepted_keys
         self._certificate_hash = certificate_hash
         self._channel_binding = channel_binding
-        self._is_dialler = is_dialler
-        self._expected = _Frame.ANSWER if is_dialler else _Frame.HELLO
+        self._is_dialer = is_dialer
+        self._expected = _FrameType.ANSWER if is_dialer else _FrameType.HELLO
 
     @property
     def address(self) -> Address:
         """The address that this node gives to the peer."""
-        return self._mine.address
+        return self._local.address
 
     def start(self) -> bytes | None:
         """The first frame; None for the acceptor, who waits."""
-        return _Frame.HELLO.value + self._mine_raw if self._is_dialler else None
+        return _FrameType.HELLO.value + self._local_raw if self._is_dialer else None
 
     def receive(self, frame: bytes) -> bytes | None:
         """Take the peer's next frame and return the answer to it, if there is one.
@@ -209,131 +209,142 @@ class Handshake:
         if len(frame) > HANDSHAKE_BYTES_MAX:
             raise self._error(f"a handshake frame has at most {HANDSHAKE_BYTES_MAX} bytes, not {len(frame)}")
         kind, body = frame[:1], frame[1:]
-        if kind == _Frame.REFUSE.value:
-            error = self._error(self._seen_from_here(_decode_reason(body)), is_said_by_peer=True)
-            if is_about_address(error.reason):
-                raise SameAddressError(error.reason, peer=error.peer, is_said_by_peer=True)
+        if kind == _FrameType.REFUSE.value:
+            error = self._error(self._refine_reason(_decode_reason(body)), is_from_peer=True)
+            if is_address_conflict(error.reason):
+                raise AddressConflictError(error.reason, peer=error.peer, is_from_peer=True)
             raise error
-        if kind == _Frame.DUPLICATE.value and self._expected in (_Frame.PROOF, _Frame.WELCOME):
+        if kind == _FrameType.DUPLICATE.value and self._expected in (_FrameType.PROOF, _FrameType.WELCOME):
             peer = self.peer.address if self.peer is not None else None
-            raise DuplicateLinkError("a link is open already", peer=peer, is_said_by_peer=True)
+            raise DuplicateLinkError("a link is open already", peer=peer, is_from_peer=True)
         if kind != self._expected.value or self.is_done:
             raise self._error(f"received frame {kind.hex() or 'empty'}, but expected {self._expected.name}")
         match self._expected:
-            case _Frame.HELLO:
+            case _FrameType.HELLO:
                 return self._receive_hello(body)
-            case _Frame.ANSWER:
+            case _FrameType.ANSWER:
                 return self._receive_answer(body)
-            case _Frame.PROOF:
+            case _FrameType.PROOF:
                 self._check_proof(body)
                 self._check_address()
                 self.is_done = True
-                return _Frame.WELCOME.value
+                return _FrameType.WELCOME.value
             case _:
                 self.is_done = True
                 return None
 
     def _receive_hello(self, body: bytes) -> bytes:
-        self._adopt(body)
-        self._expected = _Frame.PROOF
-        return _Frame.ANSWER.value + self._proof(is_dialler=False) + self._mine_raw
+        self._accept_hello(body)
+        self._expected = _FrameType.PROOF
+        return _FrameType.ANSWER.value + self._proof(is_dialer=False) + self._local_raw
 
     def _receive_answer(self, body: bytes) -> bytes:
-        self._adopt(body[_MAC_BYTES:])
+        self._accept_hello(body[_MAC_BYTES:])
         proof = body[:_MAC_BYTES]
-        proven = self._proven(is_dialler=False)
-        self._key = next((key for key in self._accepted if mac_is_valid(key, proven, proof)), self._key)
+        transcript = self._transcript(is_dialer=False)
+        self._key = next(
+            (key for key in self._accepted_keys if mac_is_valid(key, transcript, proof)), self._key
+        )
         self._check_proof(proof)
         assert self.peer is not None
-        if self.peer.instance == self._mine.instance:
-            raise SelfReachedError("the address is this node's own", peer=self.peer.address)
-        self._expected = _Frame.WELCOME
-        return _Frame.PROOF.value + self._proof(is_dialler=True)
+        if self.peer.instance == self._local.instance:
+            raise SelfConnectionError("the address is this node's own", peer=self.peer.address)
+        self._expected = _FrameType.WELCOME
+        return _FrameType.PROOF.value + self._proof(is_dialer=True)
 
-    def _adopt(self, raw: bytes) -> None:
+    def _accept_hello(self, raw: bytes) -> None:
         """Keep the peer's hello. Raises ``HandshakeError`` if the two nodes do not belong together."""
-        self.peer = Introduction.decode(raw)
+        self.peer = PeerHello.decode(raw)
         self._peer_raw = raw
-        if self.peer.cluster != self._mine.cluster:
-            theirs, mine = _printable(self.peer.cluster), self._mine.cluster
-            raise self._error(clusters_differ(theirs=repr(theirs), mine=repr(mine)))
-        sign = TlsSign.read(self.peer.nonce)
-        if sign is None:
+        if self.peer.cluster != self._local.cluster:
+            remote, local = _printable(self.peer.cluster), self._local.cluster
+            raise self._error(clusters_differ(remote=repr(remote), local=repr(local)))
+        tls_mode = TlsMode.from_nonce(self.peer.nonce)
+        if tls_mode is None:
             raise self._error(RELEASE_IS_OUTDATED)
-        if sign is TlsSign.read(self._mine.nonce) is TlsSign.ANY and not self._certificate_hash:
-            raise self._error(TLS_IS_BROKEN)
+        if tls_mode is TlsMode.from_nonce(self._local.nonce) is TlsMode.ANY and not self._certificate_hash:
+            raise self._error(TLS_DOWNGRADED)
 
     def _check_address(self) -> None:
         """Only after the proofs, so that what an acceptor learns from it comes from a member."""
         assert self.peer is not None
-        if self.peer.address == self._mine.address and self.peer.instance != self._mine.instance:
-            raise SameAddressError(same_address(self._mine.address), peer=self.peer.address)
+        if self.peer.address == self._local.address and self.peer.instance != self._local.instance:
+            raise AddressConflictError(address_conflict_reason(self._local.address), peer=self.peer.address)
 
-    def _proof(self, *, is_dialler: bool) -> bytes:
-        return mac(self._key, self._proven(is_dialler=is_dialler))
+    def _proof(self, *, is_dialer: bool) -> bytes:
+        return mac(self._key, self._transcript(is_dialer=is_dialer))
 
     def _check_proof(self, proof: bytes) -> None:
-        if not mac_is_valid(self._key, self._proven(is_dialler=not self._is_dialler), proof):
-            raise self._error(self._secrets_differ)
+        if not mac_is_valid(self._key, self._transcript(is_dialer=not self._is_dialer), proof):
+            raise self._error(self._invalid_proof_reason)
 
     @property
-    def _secrets_differ(self) -> str:
+    def _invalid_proof_reason(self) -> str:
         """Why a proof is not valid."""
-        return SECRETS_DIFFER_OR_TAPPED if self._certificate_hash else SECRETS_DIFFER
+        return SECRETS_DIFFER_OR_INTERCEPTED if self._certificate_hash else SECRETS_DIFFER
 
-    def _seen_from_here(self, reason: str) -> str:
+    def _refine_reason(self, reason: str) -> str:
         """The reason of the peer's refusal, with what this side knows of the connection."""
         if reason == SECRETS_DIFFER:
-            return self._secrets_differ
-        if reason == TLS_IS_WANTED and TlsSign.read(self._mine.nonce) is not TlsSign.PLAIN:
+            return self._invalid_proof_reason
+        if reason == PEER_REQUIRES_TLS and TlsMode.from_nonce(self._local.nonce) is not TlsMode.PLAIN:
             return RELEASE_IS_OUTDATED  # a later release would have read in the sign that this node uses TLS
         return reason
 
-    def _proven(self, *, is_dialler: bool) -> bytes:
+    def _transcript(self, *, is_dialer: bool) -> bytes:
         """The bytes under the proof of the dialler, or else of the acceptor."""
-        mine, peer = self._mine_raw, self._peer_raw
-        dialler, acceptor = (mine, peer) if self._is_dialler else (peer, mine)
-        role = b"dialler" if is_dialler else b"acceptor"
+        local, peer = self._local_raw, self._peer_raw
+        dialer, acceptor = (local, peer) if self._is_dialer else (peer, local)
+        role = b"dialler" if is_dialer else b"acceptor"
         assert self.peer is not None
         binding = (
-            self._channel_binding if self.peer.nonce.startswith(BINDS_CHANNEL, _BINDS_CHANNEL_AT) else b""
+            self._channel_binding
+            if self.peer.nonce.startswith(CHANNEL_BINDING_MARKER, _CHANNEL_BINDING_OFFSET)
+            else b""
         )
-        return b"%b:%d:%b%b%b%b" % (role, len(dialler), dialler, acceptor, self._certificate_hash, binding)
+        return b"%b:%d:%b%b%b%b" % (role, len(dialer), dialer, acceptor, self._certificate_hash, binding)
 
-    def _error(self, reason: str, *, is_said_by_peer: bool = False) -> HandshakeError:
+    def _error(self, reason: str, *, is_from_peer: bool = False) -> HandshakeError:
         peer = self.peer.address if self.peer is not None else None
-        return HandshakeError(reason, peer=peer, is_said_by_peer=is_said_by_peer)
+        return HandshakeError(reason, peer=peer, is_from_peer=is_from_peer)
 
 
-def encode_hello(mine: Introduction, *, is_encrypted: bool) -> bytes:
+def encode_hello(local: PeerHello, *, is_encrypted: bool) -> bytes:
     """The frame with which a dialler's ``Handshake`` starts, for use before the connection exists."""
-    return _Frame.HELLO.value + _marked(mine, is_dialler=True, is_encrypted=is_encrypted).encode()
+    return (
+        _FrameType.HELLO.value
+        + _with_feature_markers(local, is_dialer=True, is_encrypted=is_encrypted).encode()
+    )
 
 
-def decode_hello(frame: bytes) -> Introduction:
+def decode_hello(frame: bytes) -> PeerHello:
     """The introduction in a frame of ``encode_hello``. A ``Handshake`` with it starts with the same frame."""
-    return Introduction.decode(frame.removeprefix(_Frame.HELLO.value))
+    return PeerHello.decode(frame.removeprefix(_FrameType.HELLO.value))
 
 
-def encode_refusal(error: HandshakeError) -> bytes:
+def encode_rejection(error: HandshakeError) -> bytes:
     """The frame that gives the peer the reason."""
     if isinstance(error, DuplicateLinkError):
-        return _Frame.DUPLICATE.value
-    return _Frame.REFUSE.value + error.reason[:REASON_CHARS_MAX].encode()
+        return _FrameType.DUPLICATE.value
+    return _FrameType.REFUSE.value + error.reason[:REASON_CHARS_MAX].encode()
 
 
-def _marked(mine: Introduction, *, is_dialler: bool, is_encrypted: bool) -> Introduction:
+def _with_feature_markers(local: PeerHello, *, is_dialer: bool, is_encrypted: bool) -> PeerHello:
     """``mine`` with the markers in its nonce that say what this release supports."""
-    nonce = mine.nonce
-    if is_dialler:
-        nonce = nonce[: -len(KNOWS_PLAIN)] + KNOWS_PLAIN
+    nonce = local.nonce
+    if is_dialer:
+        nonce = nonce[: -len(DIALER_NONCE_SUFFIX)] + DIALER_NONCE_SUFFIX
     if is_encrypted:
-        nonce = nonce[:_BINDS_CHANNEL_AT] + BINDS_CHANNEL + nonce[_BINDS_CHANNEL_AT + len(BINDS_CHANNEL) :]
-    return replace(mine, nonce=nonce)
+        nonce = (
+            nonce[:_CHANNEL_BINDING_OFFSET]
+            + CHANNEL_BINDING_MARKER
+            + nonce[_CHANNEL_BINDING_OFFSET + len(CHANNEL_BINDING_MARKER) :]
+        )
+    return replace(local, nonce=nonce)
 
 
 def _decode_reason(body: bytes) -> str:
-    return seen_from_here(_printable(body.decode(errors="replace")))[:REASON_CHARS_MAX]
+    return mirror_reason(_printable(body.decode(errors="replace")))[:REASON_CHARS_MAX]
 
 
 def _printable(text: str) -> str:

@@ -4,13 +4,13 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import WebSocketError, WSMsgType
 
-from kvgossip.runtime.transport.handshake import Handshake, HandshakeError, Introduction, encode_refusal
+from kvgossip.runtime.transport.handshake import Handshake, HandshakeError, PeerHello, encode_rejection
 from kvgossip.runtime.transport.websocket import PeerSocket
 
 
-async def converse(
+async def run_handshake(
     sock: PeerSocket, handshake: Handshake, check: Callable[[Handshake], Awaitable[None]]
-) -> Introduction:
+) -> PeerHello:
     """Carry out a handshake. Returns the peer, which has then proven that it holds the secret.
 
     ``check`` is called after each frame of the peer, before the answer to it, and may raise. Raises
@@ -35,8 +35,8 @@ async def converse(
             frame = handshake.receive(await receive_frame(sock))
             await check(handshake)
     except HandshakeError as error:
-        if not error.is_said_by_peer:
-            await sock.send_bytes(encode_refusal(error))
+        if not error.is_from_peer:
+            await sock.send_bytes(encode_rejection(error))
             await sock.close()
         sock.abort()
         raise

@@ -31,35 +31,39 @@ from aiohttp import ClientError, WebSocketError, WSMessage, WSMsgType
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses.interfaces import normal
+from kvgossip.runtime.addresses.interfaces import normalize_ip
 from kvgossip.runtime.transport import tcp
 from kvgossip.runtime.transport.fault_injection import Faults
-from kvgossip.runtime.transport.frame_scheduler import LONG_BYTES, LONG_S, LongFrames
-from kvgossip.runtime.transport.handshake import Introduction
+from kvgossip.runtime.transport.frame_scheduler import (
+    EXPENSIVE_FRAME_BYTES,
+    EXPENSIVE_FRAME_S,
+    FrameScheduler,
+)
+from kvgossip.runtime.transport.handshake import PeerHello
 from kvgossip.runtime.transport.send_queue import SendQueue
-from kvgossip.runtime.transport.wan_tuning import LARGE_FRAME_BYTES, Adaptation
+from kvgossip.runtime.transport.wan_tuning import LARGE_FRAME_BYTES, LinkTuner
 from kvgossip.runtime.transport.websocket import CLOSE_TIMEOUT_S, PeerSocket
 
 PING_AFTER_S = 1.0
 """A link on which nothing came back for this long is pinged."""
-SILENCE_S = 3.0
+SILENCE_TIMEOUT_S = 3.0
 """A link on which nothing came back for this long is aborted."""
-ACKNOWLEDGED_S = 4.0
+ACKED_GRACE_S = 4.0
 """Both take this much longer while the kernel of the peer has acknowledged all that was written."""
-REPLY_S = 0.05
+REPLY_WINDOW_S = 0.05
 REPLY_BYTES_MAX = 64
 """A frame up to this size is a reply if it is written within ``REPLY_S`` after one came."""
 UNSENT_S = 0.1
 """Bulk data is held back while the kernel needs longer than this for what it has not sent yet."""
-IDLE_S = 300.0
+IDLE_TIMEOUT_S = 300.0
 """A link that carried no frame for this long is closed; the next frame opens another."""
 
-_TURN_S = 0.001
+_YIELD_AFTER_S = 0.001
 """After this much work on frames other tasks get a turn: a chunk from the network may hold thousands of small
 ones. Frames that take long also wait for those of other links (``long_frames.py``)."""
-_FRAME_S = 30e-6
+_FRAME_COST_S_MIN = 30e-6
 """The least time that a frame takes, including its way through aiohttp."""
-_ENDED = (WSMsgType.CLOSE, WSMsgType.CLOSING, WSMsgType.CLOSED)
+_CLOSE_TYPES = (WSMsgType.CLOSE, WSMsgType.CLOSING, WSMsgType.CLOSED)
 
 
 @dataclass(slots=True)
@@ -83,24 +87,24 @@ class Link:
     def __init__(
         self,
         sock: PeerSocket,
-        peer: Introduction,
+        peer: PeerHello,
         queue: SendQueue,
         *,
-        adaptation: Adaptation,
+        tuner: LinkTuner,
         receive: Callable[["Link", bytes], None],
         faults: Faults | None,
         counters: LinkCounters,
-        long_frames: LongFrames,
-        known_as: Address,
+        frame_scheduler: FrameScheduler,
+        local_address: Address,
         now_s: float,
     ) -> None:
         """``known_as``: the address that this node has given to the peer."""
         self.peer = peer
-        self.known_as = known_as
-        self.adaptation = adaptation
+        self.local_address = local_address
+        self.tuner = tuner
         self.is_encrypted = bool(sock.certificate_hash)
         self.opened_s = now_s
-        self.replaced = b""
+        self.replaced_instance = b""
         """The instance of another process that had a link under this address until this one opened."""
         self.is_lost = False
         """True if it has ended without a closing handshake: frames may then be lost."""
@@ -109,10 +113,10 @@ class Link:
         self._receive = receive
         self._faults = faults
         self._counters = counters
-        self._long_frames = long_frames
+        self._frame_scheduler = frame_scheduler
         self._loop = asyncio.get_running_loop()
-        self._used_s = now_s
-        self._heard_s = -inf
+        self._last_used_s = now_s
+        self._last_received_s = -inf
         self._silent_since_s: float | None = None
         self._has_only_replied = False
         """True if all that was written since the peer was last heard are replies."""
@@ -126,14 +130,14 @@ class Link:
         self._wakeup: asyncio.Future[None] | None = None
 
     @property
-    def is_unanswered(self) -> bool:
+    def is_awaiting_response(self) -> bool:
         """True if nothing came since something was written."""
         return self._silent_since_s is not None
 
     @property
-    def is_in_doubt(self) -> bool:
+    def has_unacked_data(self) -> bool:
         """True if nothing came since something was written, which was unacknowledged at the last check."""
-        return self.is_unanswered and self._is_acknowledged is False
+        return self.is_awaiting_response and self._is_acknowledged is False
 
     @property
     def round_trip_s(self) -> float | None:
@@ -141,16 +145,16 @@ class Link:
         return tcp.read_round_trip_s(self._sock.get_extra_info("socket"))
 
     @property
-    def ends(self) -> tuple[str, str] | None:
+    def ip_addresses(self) -> tuple[str, str] | None:
         """The numeric hosts of this node and of the peer; None if the connection is gone."""
-        here, there = self._sock.get_extra_info("sockname"), self._sock.get_extra_info("peername")
-        return (normal(here[0]), normal(there[0])) if here and there else None
+        local, remote = self._sock.get_extra_info("sockname"), self._sock.get_extra_info("peername")
+        return (normalize_ip(local[0]), normalize_ip(remote[0])) if local and remote else None
 
     async def run(self) -> None:
         """Carry frames until the link ends. Never raises, but for cancellation."""
-        writer = asyncio.create_task(self._write())
+        writer = asyncio.create_task(self._write_loop())
         try:
-            await self._read()
+            await self._read_loop()
         finally:
             writer.cancel()
             with suppress(asyncio.CancelledError):
@@ -161,7 +165,7 @@ class Link:
         if self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(None)
 
-    def note_written(self, *, is_reply: bool = False) -> None:
+    def record_sent(self, *, is_reply: bool = False) -> None:
         """A frame has gone, or has vanished by injected fault: from now on a sign of life is expected."""
         if self._silent_since_s is None:
             self._silent_since_s = self._loop.time()
@@ -183,8 +187,8 @@ class Link:
         if self._is_acknowledged and self._has_only_replied:
             self._silent_since_s = None
             return True
-        silence_s = now_s - self._silent_since_s - (ACKNOWLEDGED_S if self._is_acknowledged else 0.0)
-        if silence_s >= SILENCE_S:
+        silence_s = now_s - self._silent_since_s - (ACKED_GRACE_S if self._is_acknowledged else 0.0)
+        if silence_s >= SILENCE_TIMEOUT_S:
             self._counters.links_silent += 1
             self.abort()
             return False
@@ -193,13 +197,13 @@ class Link:
             self.wake()
         return True
 
-    def excuse(self, stall_s: float) -> None:
+    def discount_stall(self, stall_s: float) -> None:
         """This node itself was asleep for ``stall_s``: the peer is not to blame for that time."""
         if self._silent_since_s is not None:
             self._silent_since_s += stall_s
 
     def is_idle(self, now_s: float) -> bool:
-        return not self._is_closing and now_s - self._used_s >= IDLE_S
+        return not self._is_closing and now_s - self._last_used_s >= IDLE_TIMEOUT_S
 
     def abort(self) -> None:
         self.is_lost = True
@@ -218,57 +222,57 @@ class Link:
         if progress is None:
             self._is_acknowledged = False
             return False
-        last, self._progress = self._progress, progress
-        self._is_acknowledged = not (progress.is_backlogged or self._is_cut())
-        if last is None or self._is_deaf():
+        previous, self._progress = self._progress, progress
+        self._is_acknowledged = not (progress.is_backlogged or self._is_partitioned())
+        if previous is None or self._drops_inbound():
             return False
-        if progress.bytes_received != last.bytes_received:
+        if progress.bytes_received != previous.bytes_received:
             return True
-        return progress.is_backlogged and progress.bytes_acked != last.bytes_acked
+        return progress.is_backlogged and progress.bytes_acked != previous.bytes_acked
 
-    def _is_cut(self) -> bool:
-        return self._faults is not None and self._faults.cuts(self.peer.address)
+    def _is_partitioned(self) -> bool:
+        return self._faults is not None and self._faults.is_partitioned_from(self.peer.address)
 
-    def _is_deaf(self) -> bool:
+    def _drops_inbound(self) -> bool:
         return self._faults is not None and self.peer.address in self._faults.dropping_from
 
     # -- the reader
 
-    async def _read(self) -> None:
-        worked_s = took_s = 0.0
+    async def _read_loop(self) -> None:
+        busy_s = elapsed_s = 0.0
         while True:
             message = await self._sock.receive()
-            if message.type in _ENDED or message.type is WSMsgType.ERROR:
-                self._note_end(message)
+            if message.type in _CLOSE_TYPES or message.type is WSMsgType.ERROR:
+                self._on_closed(message)
                 return
             # A small frame may ask for many entries, so its size alone does not tell.
-            if took_s >= LONG_S or len(message.data) >= LONG_BYTES:
-                took_s = await self._long_frames.run(partial(self._handle, message))
-                if took_s >= LONG_S:
+            if elapsed_s >= EXPENSIVE_FRAME_S or len(message.data) >= EXPENSIVE_FRAME_BYTES:
+                elapsed_s = await self._frame_scheduler.run(partial(self._handle, message))
+                if elapsed_s >= EXPENSIVE_FRAME_S:
                     continue
             else:
-                took_s = self._handle(message)
-            worked_s += max(took_s, _FRAME_S)
-            if worked_s >= _TURN_S:
-                worked_s = 0.0
+                elapsed_s = self._handle(message)
+            busy_s += max(elapsed_s, _FRAME_COST_S_MIN)
+            if busy_s >= _YIELD_AFTER_S:
+                busy_s = 0.0
                 await asyncio.sleep(0)
 
     def _handle(self, message: WSMessage) -> float:
         """Take a frame, unless an injected fault drops it. Returns the seconds that this took."""
-        taken_s = time.monotonic()
+        started_s = time.monotonic()
         if self._faults is None or not self._faults.drops_from(self.peer.address):
-            self._take(message)
-        return time.monotonic() - taken_s
+            self._dispatch(message)
+        return time.monotonic() - started_s
 
-    def _take(self, message: WSMessage) -> None:
+    def _dispatch(self, message: WSMessage) -> None:
         self._silent_since_s = None
         self._is_pinged = False
         if message.type is WSMsgType.BINARY:
             self._counters.frames_received += 1
             self._counters.frame_bytes_received += len(message.data)
-            self._used_s = self._heard_s = self._loop.time()
+            self._last_used_s = self._last_received_s = self._loop.time()
             try:
-                frame = self.adaptation.decode(message.data)
+                frame = self.tuner.decode(message.data)
             except EncodingError:
                 self._counters.frames_malformed += 1
                 self.abort()
@@ -280,7 +284,7 @@ class Link:
         elif message.type is not WSMsgType.PONG:
             self._counters.frames_malformed += 1
 
-    def _note_end(self, message: WSMessage) -> None:
+    def _on_closed(self, message: WSMessage) -> None:
         if message.type is WSMsgType.ERROR and isinstance(message.data, WebSocketError):
             self._counters.frames_malformed += 1
         if message.type in (WSMsgType.ERROR, WSMsgType.CLOSED) and not self._is_closing:
@@ -288,10 +292,10 @@ class Link:
 
     # -- the writer
 
-    async def _write(self) -> None:
+    async def _write_loop(self) -> None:
         try:
             while True:
-                if self._is_bulk_held_back():
+                if self._should_defer_bulk():
                     self._wakeup = self._loop.create_future()
                     await asyncio.wait([self._wakeup], timeout=UNSENT_S / 2)
                 elif not await self._write_next():
@@ -300,7 +304,7 @@ class Link:
         except (ClientError, OSError, RuntimeError):
             self.abort()  # and the reader ends
 
-    def _is_bulk_held_back(self) -> bool:
+    def _should_defer_bulk(self) -> bool:
         """True if only bulk data waits, and the kernel has enough to keep the link busy."""
         if not self._queue.has_only_bulk or self._is_ping_due or self._is_pong_due:
             return False
@@ -310,31 +314,33 @@ class Link:
         """Send what is most urgent. False if there is nothing."""
         if self._is_pong_due:
             self._is_pong_due = False
-            if not self._vanishes():
+            if not self._drops_outbound():
                 await self._sock.pong()
         elif self._is_ping_due:
             self._is_ping_due = False
-            if not self._vanishes():
+            if not self._drops_outbound():
                 await self._sock.ping()
         else:
             frame = self._queue.pop()
             if frame is None:
                 return False
             now_s = self._loop.time()
-            self.note_written(is_reply=len(frame) <= REPLY_BYTES_MAX and now_s - self._heard_s < REPLY_S)
-            if not self._vanishes():
+            self.record_sent(
+                is_reply=len(frame) <= REPLY_BYTES_MAX and now_s - self._last_received_s < REPLY_WINDOW_S
+            )
+            if not self._drops_outbound():
                 await self._send(frame, now_s)
         return True
 
     async def _send(self, frame: bytes, now_s: float) -> None:
-        data = self.adaptation.encode(frame, now_s)
+        data = self.tuner.encode(frame, now_s)
         self._counters.frames_sent += 1
         self._counters.frame_bytes_sent += len(data)
         self._counters.frame_bytes_saved += len(frame) - len(data)
-        self._used_s = now_s
+        self._last_used_s = now_s
         await self._sock.send_bytes(data)
-        if len(frame) >= LARGE_FRAME_BYTES and self.adaptation.is_compressing:
+        if len(frame) >= LARGE_FRAME_BYTES and self.tuner.is_compressing:
             await asyncio.sleep(0)  # compressing a full queue without a pause would stall the event loop
 
-    def _vanishes(self) -> bool:
+    def _drops_outbound(self) -> bool:
         return self._faults is not None and self._faults.drops_to(self.peer.address)

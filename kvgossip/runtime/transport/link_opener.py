@@ -21,34 +21,34 @@ from os import urandom
 
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses.interfaces import is_on_internet
-from kvgossip.runtime.addresses.resolver import Names
+from kvgossip.runtime.addresses.interfaces import is_public_address
+from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.handshake import (
     NONCE_BYTES,
+    AddressConflictError,
     DuplicateLinkError,
     Handshake,
     HandshakeError,
-    Introduction,
-    SameAddressError,
+    PeerHello,
     decode_hello,
     encode_hello,
 )
-from kvgossip.runtime.transport.handshake_io import converse
+from kvgossip.runtime.transport.handshake_io import run_handshake
 from kvgossip.runtime.transport.link import Link
-from kvgossip.runtime.transport.rejection_messages import MET_OVER_INTERNET, same_address
-from kvgossip.runtime.transport.tls_negotiation import TlsSign, why_refused
-from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S, PeerDialler, PeerSocket
+from kvgossip.runtime.transport.rejection_messages import PUBLIC_PEER_WITHOUT_SECRET, address_conflict_reason
+from kvgossip.runtime.transport.tls_negotiation import TlsMode, plaintext_rejection_reason
+from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S, PeerDialer, PeerSocket
 from kvgossip.security.tls.certificate import channel_binding
 from kvgossip.security.tls.contexts import PortTls
 
-OWN_TRY_WAIT_S = 1.5
+OUTBOUND_WAIT_S = 1.5
 """How long a peer that reached us waits for our own try to reach it: less than its frames wait for a link."""
-_HANG_POLL_S = 0.1
+_PARTITION_POLL_S = 0.1
 
 
-class Openings:
+class LinkOpener:
     """Opens links in both directions.
 
     ``link_to`` finds the open link to an address; ``take`` makes one of a proven connection. It is also given
@@ -57,67 +57,73 @@ class Openings:
 
     def __init__(
         self,
-        hello: Introduction,
+        hello: PeerHello,
         secret: ClusterSecret,
         faults: Faults | None,
-        names: Names,
+        resolver: DnsResolver,
         tls: PortTls | None,
         *,
-        shuns_internet: bool,
+        rejects_public_peers: bool,
         compression: Compression,
         link_to: Callable[[Address], Link | None],
-        take: Callable[[PeerSocket, Introduction, Address], Link],
+        register_link: Callable[[PeerSocket, PeerHello, Address], Link],
     ) -> None:
         self._hello = hello
         self._secret = secret
         self._faults = faults
         self._link_to = link_to
-        self._take = take
+        self._register_link = register_link
         self._loop = asyncio.get_running_loop()
         self._tls = tls
-        self._sign = TlsSign.of(tls)
-        self._shuns_internet = shuns_internet
-        self._dialler = PeerDialler(
-            names, tls, shuns_internet=shuns_internet, compression=compression, make_hello=self._make_hello
+        self._tls_mode = TlsMode.from_config(tls)
+        self._rejects_public_peers = rejects_public_peers
+        self._dialer = PeerDialer(
+            resolver,
+            tls,
+            rejects_public_peers=rejects_public_peers,
+            compression=compression,
+            make_hello=self._make_hello,
         )
-        self._claims: dict[Address, asyncio.Event] = {}
+        self._proofs_sent: dict[Address, asyncio.Event] = {}
         """The peers to which a try of ours has sent its proof. The event is set when that try has ended."""
         self._connecting: dict[Address, list[asyncio.Timeout]] = {}
         """For each of our tries that has no WebSocket yet, what cuts it short."""
-        self._proven: set[Address] = set()
+        self._waiting_inbound: set[Address] = set()
         """Peers that have proven the secret and wait for our own try to end."""
 
-    def move(self, address: Address) -> None:
+    def change_address(self, address: Address) -> None:
         """Say from now on that this node is at ``address``."""
         self._hello = replace(self._hello, address=address)
 
-    def is_underway(self, address: Address) -> bool:
+    def is_opening(self, address: Address) -> bool:
         """True if a link with ``address`` may open at any moment, so that another try is needless."""
-        return address in self._claims or address in self._proven
+        return address in self._proofs_sent or address in self._waiting_inbound
 
-    async def dial(self, name: Address) -> Link:
+    async def dial(self, address: Address) -> Link:
         """Reach the node at ``name`` within ``OPENING_TIMEOUT_S``.
 
         Raises ``HandshakeError`` or one of its kinds, ``EndpointError``, ``ClientError``, ``OSError``,
         ``TimeoutError``.
         """
-        claim = asyncio.Event()
+        dial_done = asyncio.Event()
         try:
             async with asyncio.timeout(OPENING_TIMEOUT_S):
-                return await self._dial(name, claim)
+                return await self._dial(address, dial_done)
         finally:
-            self._claims = {other: held for other, held in self._claims.items() if held is not claim}
-            claim.set()
+            self._proofs_sent = {
+                other: event for other, event in self._proofs_sent.items() if event is not dial_done
+            }
+            dial_done.set()
 
-    def count_connecting(self, name: Address) -> int:
+    def count_connecting(self, address: Address) -> int:
         """How many tries to reach ``name`` still wait for their WebSocket."""
-        return len(self._connecting.get(name, ()))
+        return len(self._connecting.get(address, ()))
 
-    def stop_connecting(self, name: Address) -> None:
+    def stop_connecting(self, address: Address) -> None:
         """A link to ``name`` is open: end the tries that still wait, with ``DuplicateLinkError``."""
-        for limit in self._connecting.get(name, ()):
-            if not limit.expired():
-                limit.reschedule(self._loop.time())
+        for timeout in self._connecting.get(address, ()):
+            if not timeout.expired():
+                timeout.reschedule(self._loop.time())
 
     async def accept(self, sock: PeerSocket) -> Link:
         """Answer the handshake of a connection that came in. Raises as ``dial`` does."""
@@ -126,111 +132,111 @@ class Openings:
         async def check(handshake: Handshake) -> None:
             assert handshake.peer is not None
             if self._tls is not None and self._tls.is_required and not sock.certificate_hash:
-                reason = why_refused(self._sign, TlsSign.read(handshake.peer.nonce))
+                reason = plaintext_rejection_reason(self._tls_mode, TlsMode.from_nonce(handshake.peer.nonce))
                 raise HandshakeError(reason, peer=handshake.peer.address)
             self._check_network(sock, handshake.peer)
-            await self._hang_while_cut(handshake.peer.address)
+            await self._block_while_partitioned(handshake.peer.address)
             if handshake.is_done:
-                await self._give_way(handshake.peer, started_s)
+                await self._break_tie(handshake.peer, started_s)
                 self._check_address(handshake.peer)
 
-        handshake = self._new_handshake(sock, is_dialler=False)
+        handshake = self._new_handshake(sock, is_dialer=False)
         async with asyncio.timeout(OPENING_TIMEOUT_S):
-            return self._take(sock, await converse(sock, handshake, check), handshake.address)
+            return self._register_link(sock, await run_handshake(sock, handshake, check), handshake.address)
 
     async def close(self) -> None:
-        await self._dialler.close()
+        await self._dialer.close()
 
-    async def _dial(self, name: Address, claim: asyncio.Event) -> Link:
+    async def _dial(self, address: Address, dial_done: asyncio.Event) -> Link:
         async def check(handshake: Handshake) -> None:
             assert handshake.peer is not None
             self._check_network(sock, handshake.peer)
-            await self._hang_while_cut(handshake.peer.address)
+            await self._block_while_partitioned(handshake.peer.address)
             if not handshake.is_done:
-                await self._claim(handshake.peer, claim)
+                await self._reserve_peer(handshake.peer, dial_done)
 
-        await self._hang_while_cut(name)
-        sock = await self._connect(name)
-        handshake = self._new_handshake(sock, is_dialler=True)
-        return self._take(sock, await converse(sock, handshake, check), handshake.address)
+        await self._block_while_partitioned(address)
+        sock = await self._connect(address)
+        handshake = self._new_handshake(sock, is_dialer=True)
+        return self._register_link(sock, await run_handshake(sock, handshake, check), handshake.address)
 
-    async def _connect(self, name: Address) -> PeerSocket:
-        limit = asyncio.timeout(None)
-        waiting = self._connecting.setdefault(name, [])
-        waiting.append(limit)
+    async def _connect(self, address: Address) -> PeerSocket:
+        timeout = asyncio.timeout(None)
+        timeouts = self._connecting.setdefault(address, [])
+        timeouts.append(timeout)
         try:
-            async with limit:
-                return await self._dialler.connect(name)
+            async with timeout:
+                return await self._dialer.connect(address)
         except TimeoutError:
-            if limit.expired():
-                raise DuplicateLinkError("a link is open already", peer=name) from None
+            if timeout.expired():
+                raise DuplicateLinkError("a link is open already", peer=address) from None
             raise
         finally:
-            waiting.remove(limit)
-            if not waiting:
-                del self._connecting[name]
+            timeouts.remove(timeout)
+            if not timeouts:
+                del self._connecting[address]
 
-    async def _claim(self, theirs: Introduction, claim: asyncio.Event) -> None:
+    async def _reserve_peer(self, remote: PeerHello, dial_done: asyncio.Event) -> None:
         """We have learned which peer we are dialling. Turn back if a link to that process is open."""
-        while (other := self._claims.get(theirs.address)) is not None:
+        while (other := self._proofs_sent.get(remote.address)) is not None:
             await other.wait()
-        link = self._link_to(theirs.address)
-        if link is not None and link.peer.instance == theirs.instance:
-            raise DuplicateLinkError("a link is open already", peer=theirs.address)
-        self._claims[theirs.address] = claim
+        link = self._link_to(remote.address)
+        if link is not None and link.peer.instance == remote.instance:
+            raise DuplicateLinkError("a link is open already", peer=remote.address)
+        self._proofs_sent[remote.address] = dial_done
 
-    async def _give_way(self, theirs: Introduction, started_s: float) -> None:
+    async def _break_tie(self, remote: PeerHello, started_s: float) -> None:
         """If this node decides: wait for the answer to its own proof, and refuse if a link opened."""
-        if self._hello.address > theirs.address:
+        if self._hello.address > remote.address:
             return
-        self._proven.add(theirs.address)
+        self._waiting_inbound.add(remote.address)
         try:
-            claim = self._claims.get(theirs.address)
-            if claim is not None:
+            dial_done = self._proofs_sent.get(remote.address)
+            if dial_done is not None:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(OWN_TRY_WAIT_S):
-                        await claim.wait()
+                    async with asyncio.timeout(OUTBOUND_WAIT_S):
+                        await dial_done.wait()
         finally:
-            self._proven.discard(theirs.address)
-        link = self._link_to(theirs.address)
-        if link is not None and link.peer.instance == theirs.instance and link.opened_s >= started_s:
-            raise DuplicateLinkError("a link is open already", peer=theirs.address)
+            self._waiting_inbound.discard(remote.address)
+        link = self._link_to(remote.address)
+        if link is not None and link.peer.instance == remote.instance and link.opened_s >= started_s:
+            raise DuplicateLinkError("a link is open already", peer=remote.address)
 
-    def _check_network(self, sock: PeerSocket, theirs: Introduction) -> None:
+    def _check_network(self, sock: PeerSocket, remote: PeerHello) -> None:
         """Refuse a peer on the internet, if this node is to have none."""
-        end = sock.get_extra_info("peername")
-        if self._shuns_internet and (not end or is_on_internet(end[0])):
-            raise HandshakeError(MET_OVER_INTERNET, peer=theirs.address)
+        peername = sock.get_extra_info("peername")
+        if self._rejects_public_peers and (not peername or is_public_address(peername[0])):
+            raise HandshakeError(PUBLIC_PEER_WITHOUT_SECRET, peer=remote.address)
 
-    def _check_address(self, theirs: Introduction) -> None:
+    def _check_address(self, remote: PeerHello) -> None:
         """Refuse a node whose address another one has taken over: each would end the links of the other."""
-        link = self._link_to(theirs.address)
-        if link is not None and link.replaced == theirs.instance:
-            raise SameAddressError(same_address(theirs.address), peer=theirs.address)
+        link = self._link_to(remote.address)
+        if link is not None and link.replaced_instance == remote.instance:
+            raise AddressConflictError(address_conflict_reason(remote.address), peer=remote.address)
 
-    def _introduce(self) -> Introduction:
-        sign = self._sign.value
-        return replace(self._hello, nonce=sign + urandom(NONCE_BYTES - len(sign)))
+    def _fresh_hello(self) -> PeerHello:
+        tls_mode = self._tls_mode.value
+        return replace(self._hello, nonce=tls_mode + urandom(NONCE_BYTES - len(tls_mode)))
 
     def _make_hello(self, is_encrypted: bool) -> bytes:
-        return encode_hello(self._introduce(), is_encrypted=is_encrypted)
+        return encode_hello(self._fresh_hello(), is_encrypted=is_encrypted)
 
-    def _new_handshake(self, sock: PeerSocket, *, is_dialler: bool) -> Handshake:
-        has_said_hello = is_dialler and sock.early_hello
+    def _new_handshake(self, sock: PeerSocket, *, is_dialer: bool) -> Handshake:
+        has_sent_hello = is_dialer and sock.early_hello
         secret = self._secret
         return Handshake(
-            decode_hello(sock.early_hello) if has_said_hello else self._introduce(),
-            secret.plain_key,
-            is_dialler=is_dialler,
-            accepted=[other.plain_key for other in secret.others],
+            decode_hello(sock.early_hello) if has_sent_hello else self._fresh_hello(),
+            secret.handshake_key,
+            is_dialer=is_dialer,
+            accepted_keys=[other.handshake_key for other in secret.others],
             certificate_hash=sock.certificate_hash,
             channel_binding=channel_binding(sock.get_extra_info("ssl_object")),
         )
 
-    async def _hang_while_cut(self, peer: Address) -> None:
+    async def _block_while_partitioned(self, peer: Address) -> None:
         """Injected faults: a handshake gets no answer while its peer is cut off."""
-        if self._faults is None or not self._faults.cuts(peer):
+        if self._faults is None or not self._faults.is_partitioned_from(peer):
             return
         self._faults.handshakes_dropped += 1
-        while self._faults.cuts(peer):
-            await asyncio.sleep(_HANG_POLL_S)
+        while self._faults.is_partitioned_from(peer):
+            await asyncio.sleep(_PARTITION_POLL_S)

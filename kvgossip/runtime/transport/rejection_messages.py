@@ -8,19 +8,19 @@ come from an older release. Reasons that it does not know are quoted.
 import re
 from collections.abc import Iterable
 
-from kvgossip.errors import LEADS_HERE
+from kvgossip.errors import SELF_ADDRESS_PREFIX
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses.endpoint import Endpoint, is_only_here
-from kvgossip.runtime.addresses.interfaces import normal
+from kvgossip.runtime.addresses.endpoint import Endpoint, is_loopback_address
+from kvgossip.runtime.addresses.interfaces import normalize_ip
 
 SECRETS_DIFFER = "the two nodes have different secrets: compare --secret-file on both"
-SECRETS_DIFFER_OR_TAPPED = (
+SECRETS_DIFFER_OR_INTERCEPTED = (
     "the two nodes have different secrets (compare --secret-file on both), or something between them decrypts"
     " the connection: let them connect directly"
 )
 """The proofs over TLS do not match, and both causes look the same."""
-TLS_IS_BROKEN = "both nodes use TLS, and something between them breaks it: let them connect directly"
-MET_OVER_INTERNET = (
+TLS_DOWNGRADED = "both nodes use TLS, and something between them breaks it: let them connect directly"
+PUBLIC_PEER_WITHOUT_SECRET = (
     "the two nodes meet over the internet, and their cluster has no secret: give all nodes one --secret-file,"
     " or use kvgossip invite"
 )
@@ -32,109 +32,111 @@ MAY_BE_ON_LOOPBACK = (
     "it may be listening on loopback only; start it with --seeds, or with --peer-listen 0.0.0.0:7701"
 )
 """What is wrong if a node runs, and another machine finds its port closed: it was started alone."""
-_SAME_ADDRESS = "two nodes advertise "
-_FOR_BOTH = (
-    *(SECRETS_DIFFER, SECRETS_DIFFER_OR_TAPPED, TLS_IS_BROKEN, MET_OVER_INTERNET),
-    _SAME_ADDRESS,
+_ADDRESS_CONFLICT_PREFIX = "two nodes advertise "
+_SYMMETRIC_PREFIXES = (
+    *(SECRETS_DIFFER, SECRETS_DIFFER_OR_INTERCEPTED, TLS_DOWNGRADED, PUBLIC_PEER_WITHOUT_SECRET),
+    _ADDRESS_CONFLICT_PREFIX,
 )
 """How the reasons begin that read the same on both sides."""
-TLS_IS_MISSING = "it does not use TLS, which this node requires: give that node --tls-cert"
-TLS_IS_WANTED = "it requires TLS: give this node --tls-cert"
+PEER_LACKS_TLS = "it does not use TLS, which this node requires: give that node --tls-cert"
+PEER_REQUIRES_TLS = "it requires TLS: give this node --tls-cert"
 """The same, seen from the other side."""
-CERTIFICATE_IS_MISSING = "it has no certificate that this node's --tls-ca has signed: give it one"
-CERTIFICATE_IS_WANTED = "it accepts only certificates that its --tls-ca has signed: give this node one"
-_OTHER_SIDE = {
-    TLS_IS_MISSING: TLS_IS_WANTED,
-    CERTIFICATE_IS_MISSING: CERTIFICATE_IS_WANTED,
-    CERTIFICATE_IS_WANTED: CERTIFICATE_IS_MISSING,
+PEER_LACKS_CERTIFICATE = "it has no certificate that this node's --tls-ca has signed: give it one"
+PEER_REQUIRES_CERTIFICATE = "it accepts only certificates that its --tls-ca has signed: give this node one"
+_MIRRORED = {
+    PEER_LACKS_TLS: PEER_REQUIRES_TLS,
+    PEER_LACKS_CERTIFICATE: PEER_REQUIRES_CERTIFICATE,
+    PEER_REQUIRES_CERTIFICATE: PEER_LACKS_CERTIFICATE,
 }
 _VERSIONS = re.compile(r"it speaks wire version (\d{1,5}) and this node (\d{1,5})\b.*")
 _CLUSTERS = re.compile(r"it belongs to cluster (.+) and this node to (.+?): compare --cluster")
-_NO_ROOM = re.compile(r"there is no room: (.+)")
+_PEER_LIMIT = re.compile(r"there is no room: (.+)")
 
 
-def versions_differ(theirs: int, mine: int) -> str:
-    return f"it speaks wire version {theirs} and this node {mine}: upgrade the older one"
+def versions_differ(remote: int, local: int) -> str:
+    return f"it speaks wire version {remote} and this node {local}: upgrade the older one"
 
 
-def clusters_differ(theirs: str, mine: str) -> str:
+def clusters_differ(remote: str, local: str) -> str:
     """Both names in quotes."""
-    return f"it belongs to cluster {theirs} and this node to {mine}: compare --cluster"
+    return f"it belongs to cluster {remote} and this node to {local}: compare --cluster"
 
 
-def same_address(address: str) -> str:
+def address_conflict_reason(address: str) -> str:
     """Two nodes call themselves so."""
-    remedy = leave_loopback("them") if is_only_here(address) else "give each a unique --advertise-peer"
-    return f"{_SAME_ADDRESS}{address}: {remedy}"
+    remedy = (
+        loopback_remedy("them") if is_loopback_address(address) else "give each a unique --advertise-peer"
+    )
+    return f"{_ADDRESS_CONFLICT_PREFIX}{address}: {remedy}"
 
 
-def is_about_address(reason: str) -> bool:
+def is_address_conflict(reason: str) -> bool:
     """True if two nodes refuse each other because they advertise the same address."""
-    return reason.startswith(_SAME_ADDRESS)
+    return reason.startswith(_ADDRESS_CONFLICT_PREFIX)
 
 
-def leads_here(address: str) -> str:
+def self_address_reason(address: str) -> str:
     """Another node calls itself so, and this node finds itself there."""
-    if is_only_here(address):
-        return f"{LEADS_HERE}; {leave_loopback('it')}"
+    if is_loopback_address(address):
+        return f"{SELF_ADDRESS_PREFIX}; {loopback_remedy('it')}"
     return (
-        f"{LEADS_HERE}; `kvgossip forget` it if this node has replaced it, or give it a unique"
+        f"{SELF_ADDRESS_PREFIX}; `kvgossip forget` it if this node has replaced it, or give it a unique"
         " --advertise-peer if it is still running"
     )
 
 
-def leave_loopback(whom: str) -> str:
+def loopback_remedy(pronoun: str) -> str:
     """What helps nodes that tell other machines to find them on loopback."""
-    return f"start {whom} with --seeds and without --peer-listen, or with --peer-listen 0.0.0.0:7701"
+    return f"start {pronoun} with --seeds and without --peer-listen, or with --peer-listen 0.0.0.0:7701"
 
 
-def place_of(advertised: Address | None, remote: str) -> str:
+def peer_label(advertised: Address | None, remote_ip: str) -> str:
     """Where the log says that a node is which has connected from the numeric host ``remote``.
 
     That is the address that it advertises. But loopback on another machine would read as a node on this one.
     """
-    host = normal(remote)
-    is_misleading = is_only_here(advertised or "") and not Endpoint(host, 0).is_loopback
+    host = normalize_ip(remote_ip)
+    is_misleading = is_loopback_address(advertised or "") and not Endpoint(host, 0).is_loopback
     return host if advertised is None or is_misleading else advertised
 
 
-def is_about_secrets(reason: str) -> bool:
+def is_secret_mismatch(reason: str) -> bool:
     """True if two nodes refuse each other because one could not prove its secret to the other."""
-    return SECRETS_DIFFER in reason or SECRETS_DIFFER_OR_TAPPED in reason
+    return SECRETS_DIFFER in reason or SECRETS_DIFFER_OR_INTERCEPTED in reason
 
 
-def why_outvoted(reasons: Iterable[str], *, has_secret: bool) -> str:
+def wrong_secret_reason(reasons: Iterable[str], *, has_secret: bool) -> str:
     """Why most members refuse this node. ``reasons``: those of some of them, all about secrets."""
-    why = (
+    message = (
         "the other nodes have a different secret; compare --secret-file, or the file `secret` in --data-dir,"
         " with theirs, and restart this node with their file"
     )
     if not has_secret:
-        why = (
+        message = (
             "the other nodes have a secret, but this node has none; join a new node with the command that"
             " `kvgossip invite` prints there, or give it their file, as --secret-file or as `secret` in"
             " --data-dir"
         )
-    if any(SECRETS_DIFFER_OR_TAPPED in reason for reason in reasons):
-        why += (
+    if any(SECRETS_DIFFER_OR_INTERCEPTED in reason for reason in reasons):
+        message += (
             "; if the files are identical, something between the nodes decrypts their connections, so let"
             " them connect directly"
         )
-    return why
+    return message
 
 
-def seen_from_here(reason: str) -> str:
+def mirror_reason(reason: str) -> str:
     """The reason that a peer gave for its refusal, as this node would say it."""
     if not reason:
         return "it gave no reason"
-    if reason.startswith(_FOR_BOTH):
+    if reason.startswith(_SYMMETRIC_PREFIXES):
         return reason
-    if reason in _OTHER_SIDE:
-        return _OTHER_SIDE[reason]
-    if found := _VERSIONS.fullmatch(reason):
-        return versions_differ(theirs=int(found[2]), mine=int(found[1]))
-    if found := _CLUSTERS.fullmatch(reason):
-        return clusters_differ(theirs=found[2], mine=found[1])
-    if found := _NO_ROOM.fullmatch(reason):
-        return f"it has no room for another node: {found[1]}"
+    if reason in _MIRRORED:
+        return _MIRRORED[reason]
+    if match := _VERSIONS.fullmatch(reason):
+        return versions_differ(remote=int(match[2]), local=int(match[1]))
+    if match := _CLUSTERS.fullmatch(reason):
+        return clusters_differ(remote=match[2], local=match[1])
+    if match := _PEER_LIMIT.fullmatch(reason):
+        return f"it has no room for another node: {match[1]}"
     return f"it says: {reason}"

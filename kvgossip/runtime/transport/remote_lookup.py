@@ -14,16 +14,16 @@ from aiohttp import ClientError, ClientSession, ClientTimeout, web
 
 from kvgossip.model.cluster_secret import mac, mac_is_valid
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.interfaces import is_on_internet
-from kvgossip.runtime.addresses.resolver import LOOKUP_TIMEOUT_S, LookupFailedError, Names
+from kvgossip.runtime.addresses.interfaces import is_public_address
+from kvgossip.runtime.addresses.resolver import LOOKUP_TIMEOUT_S, DnsResolver, LookupFailedError
 from kvgossip.security.tls.contexts import PortTls
 
 NAMES_PATH = "/v1/peer/names/"
-_PROOF = "Kvgossip-Proof"
-_ANSWER_BYTES_MAX = 16 << 10
+_PROOF_HEADER = "Kvgossip-Proof"
+_RESPONSE_BYTES_MAX = 16 << 10
 
 
-class NameQuestion:
+class RemoteNameLookup:
     """Both sides of the question. ``keys`` are those that nodes share.
 
     The first makes the proof, and a proof with any of them is accepted.
@@ -32,55 +32,55 @@ class NameQuestion:
     def __init__(
         self,
         keys: Sequence[bytes],
-        names: Names,
+        resolver: DnsResolver,
         tls: PortTls | None = None,
         *,
-        shuns_internet: bool = False,
+        rejects_public_peers: bool = False,
     ) -> None:
         self._tls = tls
-        self._shuns_internet = shuns_internet
+        self._rejects_public_peers = rejects_public_peers
         self._keys = keys
-        self._names = names
+        self._resolver = resolver
 
-    async def answer(self, request: web.BaseRequest) -> web.Response | None:
+    async def handle_request(self, request: web.BaseRequest) -> web.Response | None:
         """None if the request does not prove the secret, or comes from where this node wants no peers."""
-        if self._shuns_internet and (not request.remote or is_on_internet(request.remote)):
+        if self._rejects_public_peers and (not request.remote or is_public_address(request.remote)):
             return None
         host = request.path.removeprefix(NAMES_PATH)
         with suppress(ValueError):
-            proof = bytes.fromhex(request.headers.get(_PROOF, ""))
-            if any(mac_is_valid(key, _proven(host), proof) for key in self._keys):
+            proof = bytes.fromhex(request.headers.get(_PROOF_HEADER, ""))
+            if any(mac_is_valid(key, _mac_input(host), proof) for key in self._keys):
                 try:
-                    return web.json_response(await self._names.look_up(host))
+                    return web.json_response(await self._resolver.resolve(host))
                 except LookupFailedError:
                     return web.json_response([])
         return None
 
-    async def ask(self, peer: Endpoint, host: str) -> list[str] | None:
+    async def query(self, peer: Endpoint, host: str) -> list[str] | None:
         """The addresses that ``peer`` finds for ``host``; None if it cannot say."""
-        ways = (None,) if self._tls is None else self._tls.ways_to_dial
-        for context in ways:
-            found = await self._ask(peer, host, context)
-            if found is not None:
-                return found
+        contexts = (None,) if self._tls is None else self._tls.dial_contexts
+        for context in contexts:
+            addresses = await self._query(peer, host, context)
+            if addresses is not None:
+                return addresses
         return None
 
-    async def _ask(self, peer: Endpoint, host: str, context: SSLContext | None) -> list[str] | None:
+    async def _query(self, peer: Endpoint, host: str, context: SSLContext | None) -> list[str] | None:
         url = f"{'http' if context is None else 'https'}://{peer}{NAMES_PATH}{quote(host, safe='')}"
-        proof = {_PROOF: mac(self._keys[0], _proven(host)).hex()}
+        headers = {_PROOF_HEADER: mac(self._keys[0], _mac_input(host)).hex()}
         timeout = ClientTimeout(total=2 * LOOKUP_TIMEOUT_S)
         try:
             async with (
                 ClientSession(timeout=timeout) as session,
-                session.get(url, headers=proof, allow_redirects=False, ssl=context or True) as answer,
+                session.get(url, headers=headers, allow_redirects=False, ssl=context or True) as response,
             ):
-                if answer.status != 200:
+                if response.status != 200:
                     return None
-                found = json.loads(await answer.content.read(_ANSWER_BYTES_MAX))
+                addresses = json.loads(await response.content.read(_RESPONSE_BYTES_MAX))
         except (ClientError, OSError, ValueError):
             return None
-        return [text for text in found if isinstance(text, str)] if isinstance(found, list) else None
+        return [text for text in addresses if isinstance(text, str)] if isinstance(addresses, list) else None
 
 
-def _proven(host: str) -> bytes:
+def _mac_input(host: str) -> bytes:
     return b"name:" + host.encode()

@@ -7,7 +7,7 @@ from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import MemberEvent
 
 
-class OtherZones:
+class RemoteZonePeers:
     """The present members whose zone differs from ``zone``. It holds no more than the member table does."""
 
     def __init__(self, zone: str, members: Iterable[Member]) -> None:

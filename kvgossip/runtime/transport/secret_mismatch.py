@@ -13,70 +13,70 @@ from collections.abc import Iterator
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.transport.handshake import HandshakeError
-from kvgossip.runtime.transport.rejection_messages import is_about_secrets, why_outvoted
+from kvgossip.runtime.transport.rejection_messages import is_secret_mismatch, wrong_secret_reason
 
-VOTE_S = 2.0
+DECISION_DELAY_S = 2.0
 """How long refusals wait: a healthy node has links to the other members by then."""
 
 
-class SecretVote:
+class SecretMismatchDetector:
     """Collects refusals about secrets, and says what the log should have of them."""
 
     def __init__(self, *, has_secret: bool = True) -> None:
         """``has_secret``: this node has one, right or wrong."""
         self._has_secret = has_secret
-        self.outvoted_because: str | None = None
+        self.minority_reason: str | None = None
         """The reason for people, while most peers that this node dials have another secret."""
-        self._against: dict[Address, Address] = {}
+        self._mismatched: dict[Address, Address] = {}
         """By the address that was dialled: the one that the peer with the other secret advertises."""
-        self._waiting: dict[str, Event] = {}
-        self._ends_s = 0.0
+        self._deferred: dict[str, Event] = {}
+        self._deadline_s = 0.0
 
     @property
-    def is_on(self) -> bool:
+    def is_active(self) -> bool:
         """True while ``take_events`` may have something to say, or to take back."""
-        return bool(self._waiting) or self.outvoted_because is not None
+        return bool(self._deferred) or self.minority_reason is not None
 
-    def note_refused(self, dialled: Address, error: HandshakeError) -> None:
+    def record_rejection(self, dialed: Address, error: HandshakeError) -> None:
         """The handshake with the peer at ``dialled`` has failed."""
-        self.forget(dialled)
-        if is_about_secrets(error.reason):
-            self._against[dialled] = error.peer or dialled
+        self.forget(dialed)
+        if is_secret_mismatch(error.reason):
+            self._mismatched[dialed] = error.peer or dialed
 
-    def note_reached(self, advertised: Address) -> Event | None:
+    def record_connected(self, advertised: Address) -> Event | None:
         """A link to the peer that advertises this address is open. Returns what the log should have before.
 
         That it was refused from one side is worth a line: one of the two has missed a step of a change.
         """
-        for dialled in [dialled for dialled, peer in self._against.items() if advertised in (dialled, peer)]:
-            self.forget(dialled)
-        return self._waiting.pop(advertised, None)
+        for dialed in [dialed for dialed, peer in self._mismatched.items() if advertised in (dialed, peer)]:
+            self.forget(dialed)
+        return self._deferred.pop(advertised, None)
 
-    def forget(self, dialled: Address) -> None:
+    def forget(self, dialed: Address) -> None:
         """The peer at ``dialled`` has no vote any more."""
-        self._against.pop(dialled, None)
+        self._mismatched.pop(dialed, None)
 
-    def holds_back(self, event: Event, now_s: float) -> bool:
+    def defer(self, event: Event, now_s: float) -> bool:
         """True if ``event`` is about secrets, and waits for the end of the vote."""
-        if not is_about_secrets(str(event.fields["reason"])):
+        if not is_secret_mismatch(str(event.fields["reason"])):
             return False
-        if self.outvoted_because is None:
-            if not self._waiting:
-                self._ends_s = now_s + VOTE_S
-            self._waiting[str(event.fields["peer"])] = event
+        if self.minority_reason is None:
+            if not self._deferred:
+                self._deadline_s = now_s + DECISION_DELAY_S
+            self._deferred[str(event.fields["peer"])] = event
         return True
 
     def take_events(self, now_s: float, link_count: int) -> Iterator[Event]:
         """What the log gets now. Call it a few times a second."""
-        against_count = len(set(self._against.values()))
-        if against_count <= link_count:
-            self.outvoted_because = None
-        if not self._waiting or now_s < self._ends_s:
+        mismatch_count = len(set(self._mismatched.values()))
+        if mismatch_count <= link_count:
+            self.minority_reason = None
+        if not self._deferred or now_s < self._deadline_s:
             return
-        waiting, self._waiting = self._waiting, {}
-        if against_count > link_count:
-            reasons = [str(event.fields["reason"]) for event in waiting.values()]
-            self.outvoted_because = why_outvoted(reasons, has_secret=self._has_secret)
-            yield Event("secret-differs", {"peers": against_count, "reason": self.outvoted_because})
+        deferred, self._deferred = self._deferred, {}
+        if mismatch_count > link_count:
+            reasons = [str(event.fields["reason"]) for event in deferred.values()]
+            self.minority_reason = wrong_secret_reason(reasons, has_secret=self._has_secret)
+            yield Event("secret-differs", {"peers": mismatch_count, "reason": self.minority_reason})
         else:
-            yield from waiting.values()
+            yield from deferred.values()

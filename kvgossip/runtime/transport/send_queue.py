@@ -17,11 +17,11 @@ WRITES_BYTES_MAX = 4 << 20
 """New writes that wait for one peer."""
 BULK_BYTES_MAX = 8 << 20
 """Bulk data that waits for one peer: 32 full batches."""
-ALL_BYTES_MAX = 64 << 20
+TOTAL_BYTES_MAX = 64 << 20
 """For all peers together, because the queues of hundreds of slow ones would add up."""
 OVERTAKING_BYTES_MAX = 256 << 10
 """A bulk frame is sent once this many bytes of new writes have overtaken it."""
-MERGED_BYTES_MIN = 16 << 10
+DEDUP_BYTES_MIN = 16 << 10
 """A bulk frame of at least this size is not queued while an identical one waits."""
 _FRAME_OVERHEAD_BYTES = 64
 """What a frame takes besides its bytes, so that even a flood of empty frames is bounded."""
@@ -31,18 +31,18 @@ _FRAME_OVERHEAD_BYTES = 64
 class ByteBudget:
     """Bytes that all queues of a node hold together."""
 
-    bytes_max: int = ALL_BYTES_MAX
-    bytes_held: int = 0
+    bytes_max: int = TOTAL_BYTES_MAX
+    queued_bytes: int = 0
 
 
 class _Fifo:
     """The frames of one lane, up to a number of bytes."""
 
-    __slots__ = ("bytes_held", "bytes_max", "frames")
+    __slots__ = ("bytes_max", "frames", "queued_bytes")
 
     def __init__(self, bytes_max: int) -> None:
         self.frames: deque[bytes] = deque()
-        self.bytes_held = 0
+        self.queued_bytes = 0
         self.bytes_max = bytes_max
 
 
@@ -70,14 +70,17 @@ class SendQueue:
     def push(self, frame: bytes, lane: Lane) -> bool:
         """Queue ``frame``. False if there is no room for it."""
         fifo = self._lanes[lane]
-        if fifo is self._bulk and len(frame) >= MERGED_BYTES_MIN and frame in fifo.frames:
+        if fifo is self._bulk and len(frame) >= DEDUP_BYTES_MIN and frame in fifo.frames:
             return True  # a request timed out and was repeated while its response waited here
         cost = len(frame) + _FRAME_OVERHEAD_BYTES
-        if fifo.bytes_held + cost > fifo.bytes_max or self._budget.bytes_held + cost > self._budget.bytes_max:
+        if (
+            fifo.queued_bytes + cost > fifo.bytes_max
+            or self._budget.queued_bytes + cost > self._budget.bytes_max
+        ):
             return False
         fifo.frames.append(frame)
-        fifo.bytes_held += cost
-        self._budget.bytes_held += cost
+        fifo.queued_bytes += cost
+        self._budget.queued_bytes += cost
         return True
 
     def pop(self) -> bytes | None:
@@ -97,21 +100,21 @@ class SendQueue:
         dropped = 0
         for fifo in self._lanes.values():
             dropped += len(fifo.frames)
-            self._budget.bytes_held -= fifo.bytes_held
-            fifo.bytes_held = 0
+            self._budget.queued_bytes -= fifo.queued_bytes
+            fifo.queued_bytes = 0
             fifo.frames.clear()
         self._overtaking_bytes = 0
         return dropped
 
-    def take_over(self, other: "SendQueue") -> int:
+    def move_from(self, other: "SendQueue") -> int:
         """Move the frames of ``other`` behind those here. Returns how many were dropped for want of room."""
-        moving = [(frame, lane) for lane, fifo in other._lanes.items() for frame in fifo.frames]
+        frames = [(frame, lane) for lane, fifo in other._lanes.items() for frame in fifo.frames]
         other.clear()
-        return sum(not self.push(frame, lane) for frame, lane in moving)
+        return sum(not self.push(frame, lane) for frame, lane in frames)
 
     def _take(self, fifo: _Fifo) -> bytes:
         frame = fifo.frames.popleft()
         cost = len(frame) + _FRAME_OVERHEAD_BYTES
-        fifo.bytes_held -= cost
-        self._budget.bytes_held -= cost
+        fifo.queued_bytes -= cost
+        self._budget.queued_bytes -= cost
         return frame

@@ -19,16 +19,16 @@ NOTSENT_BYTES_MAX = 128 << 10
 """Unsent bytes that the kernel takes before it says *not writable*. Nothing can overtake what it holds."""
 
 _INFO_BYTES = 184
-_UNACKED = Struct("I")
-_UNACKED_AT = 24
-_ROUND_TRIP_AT = 68
-_COUNTERS = Struct("QQ")
-_PACING_RATES_AT = 104
-_COUNTERS_AT = 120
-_NOTSENT_AT = 144
-_MIN_ROUND_TRIP_AT = 148
+_U32 = Struct("I")
+_UNACKED_OFFSET = 24
+_RTT_OFFSET = 68
+_U64_PAIR = Struct("QQ")
+_PACING_RATES_OFFSET = 104
+_BYTE_COUNTERS_OFFSET = 120
+_NOTSENT_OFFSET = 144
+_MIN_RTT_OFFSET = 148
 _NO_ROUND_TRIP = 0xFFFF_FFFF
-_BUSY_TIMES_AT = 168
+_BUSY_TIMES_OFFSET = 168
 _ALGORITHM_BYTES_MAX = 16
 _REMEDIES = {
     errno.ENOENT: "the kernel does not have it; run `modprobe tcp_{name}` on the host",
@@ -85,9 +85,9 @@ def read_progress(sock: Socket | None) -> Progress | None:
     info = _read_info(sock)
     if info is None:
         return None
-    (unacked,) = _UNACKED.unpack_from(info, _UNACKED_AT)
-    (notsent,) = _UNACKED.unpack_from(info, _NOTSENT_AT)
-    acked, received = _COUNTERS.unpack_from(info, _COUNTERS_AT)
+    (unacked,) = _U32.unpack_from(info, _UNACKED_OFFSET)
+    (notsent,) = _U32.unpack_from(info, _NOTSENT_OFFSET)
+    acked, received = _U64_PAIR.unpack_from(info, _BYTE_COUNTERS_OFFSET)
     return Progress(bytes_received=received, bytes_acked=acked, is_backlogged=bool(unacked or notsent))
 
 
@@ -96,8 +96,8 @@ def read_unsent_s(sock: Socket | None) -> float:
     info = _read_info(sock)
     if info is None:
         return 0.0
-    (notsent,) = _UNACKED.unpack_from(info, _NOTSENT_AT)
-    bytes_per_s, _ = _COUNTERS.unpack_from(info, _PACING_RATES_AT)
+    (notsent,) = _U32.unpack_from(info, _NOTSENT_OFFSET)
+    bytes_per_s, _ = _U64_PAIR.unpack_from(info, _PACING_RATES_OFFSET)
     return float(notsent / bytes_per_s) if bytes_per_s else 0.0
 
 
@@ -106,20 +106,20 @@ def read_round_trip_s(sock: Socket | None) -> float | None:
     info = _read_info(sock)
     if info is None:
         return None
-    (round_trip_us,) = _UNACKED.unpack_from(info, _ROUND_TRIP_AT)
+    (round_trip_us,) = _U32.unpack_from(info, _RTT_OFFSET)
     return float(round_trip_us) / 1_000_000
 
 
 def read_path(sock: Socket | None) -> PathSample | None:
     """None if the connection is gone, or the platform is not Linux 4.10 or later."""
     info = _read_info(sock)
-    if info is None or len(info) < _BUSY_TIMES_AT + _COUNTERS.size:
+    if info is None or len(info) < _BUSY_TIMES_OFFSET + _U64_PAIR.size:
         return None
-    (round_trip_us,) = _UNACKED.unpack_from(info, _ROUND_TRIP_AT)
-    (min_round_trip_us,) = _UNACKED.unpack_from(info, _MIN_ROUND_TRIP_AT)
-    (notsent,) = _UNACKED.unpack_from(info, _NOTSENT_AT)
-    acked, _ = _COUNTERS.unpack_from(info, _COUNTERS_AT)
-    busy_us, window_limited_us = _COUNTERS.unpack_from(info, _BUSY_TIMES_AT)
+    (round_trip_us,) = _U32.unpack_from(info, _RTT_OFFSET)
+    (min_round_trip_us,) = _U32.unpack_from(info, _MIN_RTT_OFFSET)
+    (notsent,) = _U32.unpack_from(info, _NOTSENT_OFFSET)
+    acked, _ = _U64_PAIR.unpack_from(info, _BYTE_COUNTERS_OFFSET)
+    busy_us, window_limited_us = _U64_PAIR.unpack_from(info, _BUSY_TIMES_OFFSET)
     return PathSample(
         round_trip_s=round_trip_us / 1_000_000,
         min_round_trip_s=0.0 if min_round_trip_us == _NO_ROUND_TRIP else min_round_trip_us / 1_000_000,
@@ -160,4 +160,4 @@ def _read_info(sock: Socket | None) -> bytes | None:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO_BYTES)
     except (OSError, ValueError):  # ``ValueError``: uvloop's, for a closed socket
         return None
-    return info if len(info) >= _NOTSENT_AT + _UNACKED.size else None
+    return info if len(info) >= _NOTSENT_OFFSET + _U32.size else None

@@ -11,14 +11,14 @@ refuse each other.
 from enum import Enum
 
 from kvgossip.runtime.transport.rejection_messages import (
-    CERTIFICATE_IS_MISSING,
-    CERTIFICATE_IS_WANTED,
-    TLS_IS_MISSING,
+    PEER_LACKS_CERTIFICATE,
+    PEER_LACKS_TLS,
+    PEER_REQUIRES_CERTIFICATE,
 )
 from kvgossip.security.tls.contexts import PortTls
 
 
-class TlsSign(Enum):
+class TlsMode(Enum):
     """The values begin a nonce, and have eight bytes."""
 
     ANY = b"tls-any\x01"
@@ -29,29 +29,29 @@ class TlsSign(Enum):
     """No TLS, because the node has neither a secret nor a certificate."""
 
     @staticmethod
-    def of(tls: PortTls | None) -> "TlsSign":
+    def from_config(tls: PortTls | None) -> "TlsMode":
         """That of a node with ``tls`` on its port for other nodes."""
         if tls is None:
-            return TlsSign.PLAIN
-        return TlsSign.ANY if tls.takes_any_certificate else TlsSign.AUTHORITY
+            return TlsMode.PLAIN
+        return TlsMode.ANY if tls.accepts_any_certificate else TlsMode.AUTHORITY
 
     @staticmethod
-    def read(nonce: bytes) -> "TlsSign | None":
+    def from_nonce(nonce: bytes) -> "TlsMode | None":
         """That of the node that made ``nonce``; None for a release before 0.3.0."""
-        return next((sign for sign in TlsSign if nonce.startswith(sign.value)), None)
+        return next((mode for mode in TlsMode if nonce.startswith(mode.value)), None)
 
 
-def why_refused(mine: TlsSign, theirs: TlsSign | None) -> str:
+def plaintext_rejection_reason(local: TlsMode, remote: TlsMode | None) -> str:
     """Why a node that requires TLS has no link with one that came without."""
-    if mine is TlsSign.AUTHORITY and theirs in (TlsSign.ANY, TlsSign.AUTHORITY):
-        return CERTIFICATE_IS_MISSING
-    return CERTIFICATE_IS_WANTED if theirs is TlsSign.AUTHORITY else TLS_IS_MISSING
+    if local is TlsMode.AUTHORITY and remote in (TlsMode.ANY, TlsMode.AUTHORITY):
+        return PEER_LACKS_CERTIFICATE
+    return PEER_REQUIRES_CERTIFICATE if remote is TlsMode.AUTHORITY else PEER_LACKS_TLS
 
 
-def how_to_encrypt(mine: TlsSign, theirs: TlsSign | None) -> str:
+def encryption_remedy(local: TlsMode, remote: TlsMode | None) -> str:
     """What to do if a node that uses TLS has a link without it."""
-    if theirs is TlsSign.AUTHORITY:
-        return CERTIFICATE_IS_WANTED if mine is TlsSign.ANY else "compare --tls-ca on both"
-    if mine is TlsSign.AUTHORITY:
-        return CERTIFICATE_IS_MISSING
+    if remote is TlsMode.AUTHORITY:
+        return PEER_REQUIRES_CERTIFICATE if local is TlsMode.ANY else "compare --tls-ca on both"
+    if local is TlsMode.AUTHORITY:
+        return PEER_LACKS_CERTIFICATE
     return "it has no secret; give it --secret-file"

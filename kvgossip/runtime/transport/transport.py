@@ -18,83 +18,83 @@ from random import Random
 
 from aiohttp import ClientError
 
-from kvgossip.errors import REFUSED_BY, why_not_reached
+from kvgossip.errors import REJECTED_BY_PREFIX, connect_failure_reason
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event, Lane
-from kvgossip.runtime.addresses.endpoint import EndpointError, is_only_here
-from kvgossip.runtime.addresses.resolver import Names
-from kvgossip.runtime.addresses.seed_status import Answers, SeedAnswer, SeedState
-from kvgossip.runtime.clock import shared_pause_s
-from kvgossip.runtime.invitations.server import Inviting
-from kvgossip.runtime.telemetry.loop_lag import Lateness, Starvation
+from kvgossip.runtime.addresses.endpoint import EndpointError, is_loopback_address
+from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.addresses.seed_status import DialResult, DialResults, SeedState
+from kvgossip.runtime.clock import aligned_delay_s
+from kvgossip.runtime.invitations.server import InvitationServer
+from kvgossip.runtime.telemetry.loop_lag import CpuStarvation, LoopLag
 from kvgossip.runtime.transport.fault_injection import Faults
-from kvgossip.runtime.transport.frame_scheduler import LongFrames
+from kvgossip.runtime.transport.frame_scheduler import FrameScheduler
 from kvgossip.runtime.transport.handshake import (
+    AddressConflictError,
     DuplicateLinkError,
     HandshakeError,
-    Introduction,
-    SameAddressError,
-    SelfReachedError,
+    PeerHello,
+    SelfConnectionError,
 )
 from kvgossip.runtime.transport.link import Link, LinkCounters
-from kvgossip.runtime.transport.link_opener import Openings
+from kvgossip.runtime.transport.link_opener import LinkOpener
 from kvgossip.runtime.transport.peer_state import (
+    CONCURRENT_DIALS_MAX,
     CONNECT_ROUND_TRIPS,
     CONNECT_S,
-    OVERLAP_PAUSE_S,
-    OVERLAP_S,
-    REFUSED_RETRY_S,
+    OVERLAP_INTERVAL_S,
+    OVERLAP_SPACING_S,
+    REDIAL_WINDOW_S,
+    REJECTED_RETRY_S,
     RETRY_S,
     STARVED_S,
-    TRIES_AT_ONCE_MAX,
-    WANTED_S,
     DialBudget,
-    Peer,
+    PeerState,
 )
 from kvgossip.runtime.transport.rejection_messages import (
     MAY_BE_ON_LOOPBACK,
     RELEASE_IS_OUTDATED,
-    leads_here,
-    place_of,
-    same_address,
+    address_conflict_reason,
+    peer_label,
+    self_address_reason,
 )
-from kvgossip.runtime.transport.remote_lookup import NameQuestion
-from kvgossip.runtime.transport.secret_mismatch import SecretVote
+from kvgossip.runtime.transport.remote_lookup import RemoteNameLookup
+from kvgossip.runtime.transport.secret_mismatch import SecretMismatchDetector
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
-from kvgossip.runtime.transport.tls_negotiation import TlsSign, how_to_encrypt
-from kvgossip.runtime.transport.wan_tuning import Adaptation, LinkPolicy
+from kvgossip.runtime.transport.tls_negotiation import TlsMode, encryption_remedy
+from kvgossip.runtime.transport.wan_tuning import LinkPolicy, LinkTuner
 from kvgossip.runtime.transport.websocket import AcceptedSocket, PeerListener, PeerSocket
 from kvgossip.security.tls.contexts import PortTls
 
 PEERS_MAX = 4_096
 """Peers that a node remembers. A further one is refused."""
-REFUSALS_REMEMBERED_MAX = 256
+LOGGED_REJECTIONS_MAX = 256
 FLUSH_TIMEOUT_S = 1.0
-MOVE_PAUSE_S = 0.5
+RECONNECT_DELAY_S = 0.5
 """How long links stay open after this node has announced another address."""
 _TICK_S = 0.1
-CALM_TICK_S = 1.0
+IDLE_TICK_S = 1.0
 """The tick while all links are answered or acknowledged, and no peer lacks one: an idle node seldom wakes."""
-IDLE_LOOKS = 30
+FULL_CHECK_TICKS = 30
 """Links that wait for nothing are looked at in one of this many ticks."""
 
 
 @dataclass(frozen=True, slots=True)
-class Handlers:
+class TransportHandlers:
     """What the transport calls when something happens. None of them may raise."""
 
     receive: Callable[[Address, bytes], None]
     handle_connected: Callable[[Address], None]
     handle_send_failed: Callable[[Address], None]
     handle_event: Callable[[Event], None]
-    handle_refused: Callable[[Address], None] = lambda to: None
+    handle_rejected: Callable[[Address], None] = lambda to: None
     """The node at an address that was dialled refuses this one, or this one refuses it."""
-    handle_found: Callable[[str], None] = lambda dialled: None
+    handle_reached_at: Callable[[str], None] = lambda dialed: None
     """A member has reached this node. It says which address it has dialled."""
-    handle_same_address: Callable[[], None] = lambda: None
+    handle_address_conflict: Callable[[], None] = lambda: None
     """Another node advertises the address of this one."""
-    handle_advertised: Callable[[Address, Address], None] = lambda dialled, advertised: None
+    handle_advertised: Callable[[Address, Address], None] = lambda dialed, advertised: None
     """The node that was reached at the first address calls itself the second."""
 
 
@@ -104,25 +104,25 @@ class LinkState:
 
     is_open: bool = False
     is_encrypted: bool = False
-    trouble: str = ""
+    last_error: str = ""
     is_compressed: bool = False
     """Whether this node currently compresses what it sends on the link."""
     congestion_control: str | None = None
-    bbr_refused: str = ""
+    bbr_error: str = ""
     """Why the kernel refused BBR although the link is slow."""
 
     @staticmethod
-    def of(peer: Peer) -> "LinkState":
+    def from_peer(peer: PeerState) -> "LinkState":
         if peer.link is None:
-            return LinkState(trouble=peer.reason)
-        adaptation = peer.link.adaptation
+            return LinkState(last_error=peer.last_error)
+        tuner = peer.link.tuner
         return LinkState(
             is_open=True,
             is_encrypted=peer.link.is_encrypted,
-            trouble=peer.reason,
-            is_compressed=adaptation.is_compressing,
-            congestion_control=adaptation.congestion_control,
-            bbr_refused=adaptation.bbr_refused,
+            last_error=peer.last_error,
+            is_compressed=tuner.is_compressing,
+            congestion_control=tuner.congestion_control,
+            bbr_error=tuner.bbr_error,
         )
 
 
@@ -134,16 +134,16 @@ class Transport:
 
     def __init__(
         self,
-        hello: Introduction,
+        hello: PeerHello,
         secret: ClusterSecret,
-        handlers: Handlers,
+        handlers: TransportHandlers,
         *,
         rng: Random,
-        names: Names,
+        resolver: DnsResolver,
         faults: Faults | None = None,
         tls: PortTls | None = None,
-        shuns_internet: bool = False,
-        inviting: Inviting | None = None,
+        rejects_public_peers: bool = False,
+        invitation_server: InvitationServer | None = None,
         policy: LinkPolicy | None = None,
     ) -> None:
         """``shuns_internet``: refuse peers on the internet, and tell them nothing."""
@@ -153,42 +153,44 @@ class Transport:
         self._rng = rng
         self._faults = faults
         self._loop = asyncio.get_running_loop()
-        self._peers: dict[Address, Peer] = {}
+        self._peers: dict[Address, PeerState] = {}
         self._aliases: dict[Address, Address] = {}
         self._address = hello.address
-        self._own: set[Address] = {hello.address}
+        self._local_addresses: set[Address] = {hello.address}
         """The address that this node advertises, and others that were found to lead to it."""
-        self._refusals: dict[str, str] = {}
-        self._unencrypted: dict[Address, str] = {}
-        self._answers = Answers()
-        has_secret = secret.plain_key != ClusterSecret.derive(secret.cluster).plain_key
-        self._secret_vote = SecretVote(has_secret=has_secret)
-        self._failed: dict[Address, None] = {}
+        self._logged_rejections: dict[str, str] = {}
+        self._logged_unencrypted: dict[Address, str] = {}
+        self._dial_results = DialResults()
+        has_secret = secret.handshake_key != ClusterSecret.derive(secret.cluster).handshake_key
+        self._secret_mismatch = SecretMismatchDetector(has_secret=has_secret)
+        self._failed_sends: dict[Address, None] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._bytes = ByteBudget()
-        self._lateness = Lateness()
-        self._starvation = Starvation()
-        self._budget = DialBudget(self._loop.time(), self._lateness)
-        self._openings = Openings(
-            *(hello, secret, faults, names, tls),
-            shuns_internet=shuns_internet,
+        self._byte_budget = ByteBudget()
+        self._loop_lag = LoopLag()
+        self._starvation = CpuStarvation()
+        self._budget = DialBudget(self._loop.time(), self._loop_lag)
+        self._opener = LinkOpener(
+            *(hello, secret, faults, resolver, tls),
+            rejects_public_peers=rejects_public_peers,
             compression=self._policy.compression,
             link_to=self._link_to,
-            take=self._take,
+            register_link=self._register_link,
         )
-        self.name_question = NameQuestion(secret.plain_keys, names, tls, shuns_internet=shuns_internet)
+        self.remote_lookup = RemoteNameLookup(
+            secret.handshake_keys, resolver, tls, rejects_public_peers=rejects_public_peers
+        )
         self._listener = PeerListener(
-            self._accept, self.name_question, tls, inviting, compression=self._policy.compression
+            self._accept, self.remote_lookup, tls, invitation_server, compression=self._policy.compression
         )
         self._tick_due_s = self._loop.time()
         self._tick_count = 0
-        self._hurried_s = -RETRY_S
+        self._last_redial_all_s = -RETRY_S
         """When all unreachable peers were last tried at once."""
-        self._overlapped_s = -OVERLAP_PAUSE_S
+        self._last_overlap_s = -OVERLAP_SPACING_S
         """When the last overlapping try began."""
         self._tick_handle: asyncio.TimerHandle | None = None
         self._link_counters = LinkCounters()
-        self._long_frames = LongFrames()
+        self._frame_scheduler = FrameScheduler()
         self._frames_dropped = 0
         self._dials = 0
         self._is_stopping = False
@@ -212,20 +214,20 @@ class Transport:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self._openings.close()
+        await self._opener.close()
         await self._listener.stop()
 
     def send(self, to: Address, data: bytes, lane: Lane) -> None:
         """Queue a frame for ``to``, at most once, in order within its lane. Never blocks."""
-        peer = self._find_peer(to)
+        peer = self._get_or_create_peer(to)
         now_s = self._loop.time()  # a new peer can be tried since a moment ago
         if peer is None:
             self._drop(to)
             return
-        peer.wanted_until_s = now_s + WANTED_S
+        peer.needed_until_s = now_s + REDIAL_WINDOW_S
         if self._faults is not None and self._faults.drops_to(peer.address):
             if peer.link is not None:
-                peer.link.note_written()
+                peer.link.record_sent()
         elif (peer.link is None and peer.has_failed) or not peer.queue.push(data, lane):
             self._drop(to)
         elif peer.link is not None:
@@ -235,58 +237,61 @@ class Transport:
                 peer.waiting_since_s = now_s
             self._dial_if_due(peer, now_s)
 
-    def move(self, address: Address) -> None:
+    def change_address(self, address: Address) -> None:
         """Advertise another address. Links are opened anew, once peers had time to hear of it."""
         self._address = address
-        self._own.add(address)
-        self._openings.move(address)
-        self._loop.call_later(MOVE_PAUSE_S, self._renew_links)
+        self._local_addresses.add(address)
+        self._opener.change_address(address)
+        self._loop.call_later(RECONNECT_DELAY_S, self._close_outdated_links)
 
-    def _renew_links(self) -> None:
+    def _close_outdated_links(self) -> None:
         """Close the links of peers that know this node by an older address: one of another node, perhaps."""
         for peer in self._peers.values():
-            if peer.link is not None and peer.link.known_as != self._address and not self._is_stopping:
+            if peer.link is not None and peer.link.local_address != self._address and not self._is_stopping:
                 self._spawn(peer.link.close())
 
-    def ends_of(self, address: Address) -> tuple[str, str] | None:
+    def link_ip_addresses(self, address: Address) -> tuple[str, str] | None:
         """The numeric hosts of this node and of a peer, on the link between them; None if there is none."""
         link = self._link_to(self._aliases.get(address, address))
-        return None if link is None else link.ends
+        return None if link is None else link.ip_addresses
 
     def links(self) -> dict[Address, LinkState]:
         """How it stands with each peer that was wanted in the last minute, and what leads to this node."""
-        here = {address: LinkState(trouble=leads_here(address)) for address in self._own - {self._address}}
-        return here | {peer.address: LinkState.of(peer) for peer in self._peers.values()}
+        local = {
+            address: LinkState(last_error=self_address_reason(address))
+            for address in self._local_addresses - {self._address}
+        }
+        return local | {peer.address: LinkState.from_peer(peer) for peer in self._peers.values()}
 
-    def is_own(self, address: Address) -> bool:
+    def is_self(self, address: Address) -> bool:
         """True if ``address`` is known to lead to this very process."""
-        return address in self._own
+        return address in self._local_addresses
 
-    def may_answer(self, address: Address) -> bool:
+    def may_connect(self, address: Address) -> bool:
         """True if a link to ``address`` is open or may still open: attempts have at most timed out."""
         peer = self._peers.get(self._aliases.get(address, address))
         if peer is None:
-            return not self.is_own(address)
-        is_in_handshake = peer.try_count > self._openings.count_connecting(peer.address)
+            return not self.is_self(address)
+        is_in_handshake = peer.dials_in_flight > self._opener.count_connecting(peer.address)
         return peer.link is not None or is_in_handshake or not peer.is_rejected
 
-    def last_answer(self, address: Address) -> SeedAnswer:
+    def last_dial_result(self, address: Address) -> DialResult:
         """How the last try to reach ``address`` ended."""
-        return SeedAnswer(SeedState.ITSELF) if self.is_own(address) else self._answers.of(address)
+        return DialResult(SeedState.ITSELF) if self.is_self(address) else self._dial_results.get(address)
 
     @property
-    def refused_because(self) -> str | None:
+    def rejection_reason(self) -> str | None:
         """Why the members refuse this node, if one reason holds for most of them."""
-        return self._secret_vote.outvoted_because
+        return self._secret_mismatch.minority_reason
 
-    def linked(self) -> list[Address]:
+    def connected_peers(self) -> list[Address]:
         """The peers with an open link, by the address that they advertise."""
         return [peer.address for peer in self._peers.values() if peer.link is not None]
 
     @property
     def has_queued(self) -> bool:
         """True if a frame waits for a link that is open or being opened."""
-        return any(peer.queue and (peer.link or peer.is_dialling) for peer in self._peers.values())
+        return any(peer.queue and (peer.link or peer.is_dialing) for peer in self._peers.values())
 
     def round_trips_s(self) -> dict[Address, float]:
         """The round trip of each open link, where the platform reports it."""
@@ -300,22 +305,22 @@ class Transport:
             **asdict(self._link_counters),
             "frames_dropped": self._frames_dropped,
             "dials": self._dials,
-            "openings_failed": self._listener.openings_failed,
+            "openings_failed": self._listener.failed_count,
         }
 
     # -- peers
 
-    def _find_peer(self, name: Address) -> Peer | None:
+    def _get_or_create_peer(self, name: Address) -> PeerState | None:
         """The peer of an address, made if need be. None if it is this node, or there are too many peers."""
         address = self._aliases.get(name, name)
         peer = self._peers.get(address)
-        if peer is None and address not in self._own and len(self._peers) < PEERS_MAX:
-            peer = Peer(address, SendQueue(self._bytes), next_try_s=self._loop.time())
+        if peer is None and address not in self._local_addresses and len(self._peers) < PEERS_MAX:
+            peer = PeerState(address, SendQueue(self._byte_budget), next_dial_s=self._loop.time())
             self._peers[address] = peer
-            self._hurry_tick()
+            self._tick_soon()
         return peer
 
-    def _names(self, peer: Peer) -> list[Address]:
+    def _addresses_of(self, peer: PeerState) -> list[Address]:
         """Every address that stands for ``peer``."""
         return [peer.address, *(name for name, address in self._aliases.items() if address == peer.address)]
 
@@ -325,12 +330,12 @@ class Transport:
 
     def _report_failure(self, to: Address) -> None:
         # Not at once: the caller may be in the middle of its effects, and one report in a turn is enough.
-        if not self._failed:
+        if not self._failed_sends:
             self._loop.call_soon(self._report_failures)
-        self._failed[to] = None
+        self._failed_sends[to] = None
 
     def _report_failures(self) -> None:
-        failed, self._failed = self._failed, {}
+        failed, self._failed_sends = self._failed_sends, {}
         for to in failed:
             self._handlers.handle_send_failed(to)
 
@@ -338,44 +343,44 @@ class Transport:
         """Check all links, dial peers that are due, and forget peers that are not wanted."""
         now_s = self._loop.time()
         stall_s = now_s - self._tick_due_s
-        self._lateness.note(stall_s)
-        self._starvation.note(stall_s)
+        self._loop_lag.record(stall_s)
+        self._starvation.record(stall_s)
         self._tick_count += 1
         peers = list(self._peers.values())
-        if self._tick_count % IDLE_LOOKS:
-            peers = [peer for peer in peers if peer.link is None or peer.link.is_unanswered]
-        for peer in sorted(peers, key=lambda peer: peer.next_try_s):
+        if self._tick_count % FULL_CHECK_TICKS:
+            peers = [peer for peer in peers if peer.link is None or peer.link.is_awaiting_response]
+        for peer in sorted(peers, key=lambda peer: peer.next_dial_s):
             if peer.link is not None:
-                peer.link.excuse(max(stall_s, 0))
+                peer.link.discount_stall(max(stall_s, 0))
                 if peer.link.check_alive(now_s) and peer.link.is_idle(now_s):
                     self._spawn(peer.link.close())
-            elif peer.has_waited_enough(now_s, self._lateness.seconds):
-                self._fail(
+            elif peer.has_queue_timed_out(now_s, self._loop_lag.seconds):
+                self._mark_failed(
                     peer, "peer-unreachable", "it could not be reached in time; this node keeps trying"
                 )
-            elif peer.is_wanted(now_s):
+            elif peer.is_needed(now_s):
                 self._dial_if_due(peer, now_s)
                 self._overlap_if_due(peer, now_s)
-            elif not peer.is_dialling:
+            elif not peer.is_dialing:
                 del self._peers[peer.address]
-                self._secret_vote.forget(peer.address)
-        if self._secret_vote.is_on:
-            for event in self._secret_vote.take_events(now_s, len(self.linked())):
+                self._secret_mismatch.forget(peer.address)
+        if self._secret_mismatch.is_active:
+            for event in self._secret_mismatch.take_events(now_s, len(self.connected_peers())):
                 self._handlers.handle_event(event)
-        is_calm = all(peer.link is not None and not peer.link.is_in_doubt for peer in peers)
-        self._plan_tick(now_s + (shared_pause_s(CALM_TICK_S) if is_calm else _TICK_S))
+        is_idle = all(peer.link is not None and not peer.link.has_unacked_data for peer in peers)
+        self._schedule_tick(now_s + (aligned_delay_s(IDLE_TICK_S) if is_idle else _TICK_S))
 
-    def _plan_tick(self, due_s: float) -> None:
+    def _schedule_tick(self, due_s: float) -> None:
         if self._tick_handle is not None:
             self._tick_handle.cancel()
         self._tick_due_s = due_s
         self._tick_handle = self._loop.call_at(due_s, self._tick)
 
-    def _hurry_tick(self) -> None:
+    def _tick_soon(self) -> None:
         """Tick soon, because something has changed."""
         soon_s = self._loop.time() + _TICK_S
         if not self._is_stopping and self._tick_handle is not None and soon_s < self._tick_due_s:
-            self._plan_tick(soon_s)
+            self._schedule_tick(soon_s)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
@@ -384,150 +389,154 @@ class Transport:
 
     # -- dialling
 
-    def _dial_if_due(self, peer: Peer, now_s: float) -> None:
+    def _dial_if_due(self, peer: PeerState, now_s: float) -> None:
         if peer.is_due(now_s):
-            self._start_try(peer, now_s)
+            self._start_dial(peer, now_s)
 
-    def _overlap_if_due(self, peer: Peer, now_s: float) -> None:
+    def _overlap_if_due(self, peer: PeerState, now_s: float) -> None:
         """Start another try beside those that hang, unless this node is starved."""
-        is_due = now_s >= max(peer.tried_s + OVERLAP_S, self._overlapped_s + OVERLAP_PAUSE_S)
-        if is_due and self._hangs(peer) and self._starvation.seconds <= STARVED_S:
-            self._overlapped_s = now_s
-            self._start_try(peer, now_s)
+        is_due = now_s >= max(peer.last_dial_s + OVERLAP_INTERVAL_S, self._last_overlap_s + OVERLAP_SPACING_S)
+        if is_due and self._are_dials_hung(peer) and self._starvation.seconds <= STARVED_S:
+            self._last_overlap_s = now_s
+            self._start_dial(peer, now_s)
 
-    def _try_unreachable(self, round_trip_s: float) -> None:
+    def _redial_unreachable(self, round_trip_s: float) -> None:
         """A peer is back, so a cut may have healed: try the others now, unless this node is starved."""
         now_s = self._loop.time()
-        if now_s < self._hurried_s + RETRY_S or self._starvation.seconds > STARVED_S:
+        if now_s < self._last_redial_all_s + RETRY_S or self._starvation.seconds > STARVED_S:
             return
-        self._hurried_s = now_s
-        hanging_s = now_s - CONNECT_S - CONNECT_ROUND_TRIPS * round_trip_s
+        self._last_redial_all_s = now_s
+        hung_cutoff_s = now_s - CONNECT_S - CONNECT_ROUND_TRIPS * round_trip_s
         for peer in self._peers.values():
-            if not self._is_unreachable(peer) or not peer.is_wanted(now_s):
+            if not self._is_unreachable(peer) or not peer.is_needed(now_s):
                 continue
-            if not peer.is_dialling:
-                peer.next_try_s = now_s
-                self._start_try(peer, now_s)
-            elif peer.tried_s < hanging_s and self._hangs(peer):
-                self._start_try(peer, now_s)
+            if not peer.is_dialing:
+                peer.next_dial_s = now_s
+                self._start_dial(peer, now_s)
+            elif peer.last_dial_s < hung_cutoff_s and self._are_dials_hung(peer):
+                self._start_dial(peer, now_s)
 
-    def _is_unreachable(self, peer: Peer) -> bool:
+    def _is_unreachable(self, peer: PeerState) -> bool:
         """True if its link fell silent or a try has failed, and not because either node refuses."""
         is_failed = peer.link is None and peer.has_failed
-        return is_failed and self._answers.of(peer.address).state is not SeedState.REFUSED
+        return is_failed and self._dial_results.get(peer.address).state is not SeedState.REFUSED
 
-    def _hangs(self, peer: Peer) -> bool:
+    def _are_dials_hung(self, peer: PeerState) -> bool:
         """True if ``peer`` is unreachable, and none of the tries under way has a WebSocket yet."""
-        return 0 < peer.try_count == self._openings.count_connecting(peer.address) and self._is_unreachable(
-            peer
-        )
+        return 0 < peer.dials_in_flight == self._opener.count_connecting(
+            peer.address
+        ) and self._is_unreachable(peer)
 
-    def _start_try(self, peer: Peer, now_s: float) -> None:
-        if self._is_stopping or self._openings.is_underway(peer.address):
+    def _start_dial(self, peer: PeerState, now_s: float) -> None:
+        if self._is_stopping or self._opener.is_opening(peer.address):
             return
-        if peer.try_count < TRIES_AT_ONCE_MAX and self._budget.take(now_s):
+        if peer.dials_in_flight < CONCURRENT_DIALS_MAX and self._budget.take(now_s):
             self._dials += 1
-            peer.try_count += 1
-            peer.tried_s = now_s
+            peer.dials_in_flight += 1
+            peer.last_dial_s = now_s
             self._spawn(self._dial(peer))
 
-    async def _dial(self, peer: Peer) -> None:
+    async def _dial(self, peer: PeerState) -> None:
         """Try once to open a link, and run it."""
         started_s = self._loop.time()
         link = None
         try:
-            link = await self._openings.dial(peer.address)
+            link = await self._opener.dial(peer.address)
             if link.peer.address != peer.address:
                 self._add_alias(peer.address, self._peers[link.peer.address])
         except DuplicateLinkError as error:
-            self._settle_duplicate(peer, error.peer, started_s)
-        except SelfReachedError:
-            self._disown(peer)
+            self._handle_duplicate(peer, error.peer, started_s)
+        except SelfConnectionError:
+            self._handle_self_connection(peer)
         except HandshakeError as error:
-            self._secret_vote.note_refused(peer.address, error)
-            peer.is_rejected = not isinstance(error, SameAddressError)
-            pause_s = REFUSED_RETRY_S
-            if isinstance(error, SameAddressError):
-                pause_s = RETRY_S  # either node may find another address by itself
-                self._handlers.handle_same_address()
-            self._give_up_try(peer, started_s, pause_s, "peer-refused", _explain(error))
-            self._handlers.handle_refused(peer.address)
+            self._secret_mismatch.record_rejection(peer.address, error)
+            peer.is_rejected = not isinstance(error, AddressConflictError)
+            delay_s = REJECTED_RETRY_S
+            if isinstance(error, AddressConflictError):
+                delay_s = RETRY_S  # either node may find another address by itself
+                self._handlers.handle_address_conflict()
+            self._handle_dial_failed(peer, started_s, delay_s, "peer-refused", _describe_rejection(error))
+            self._handlers.handle_rejected(peer.address)
         except (ClientError, OSError, TimeoutError, EndpointError, ValueError) as error:
             peer.is_rejected = not isinstance(error, TimeoutError)
-            is_open = is_only_here(peer.address) or self._answers.of(peer.address).was_reached
-            reason = why_not_reached(error, if_it_runs="" if is_open else MAY_BE_ON_LOOPBACK)
-            self._give_up_try(peer, started_s, RETRY_S, "peer-unreachable", reason)
+            is_exposed = is_loopback_address(peer.address) or self._dial_results.get(peer.address).was_reached
+            reason = connect_failure_reason(error, hint_if_running="" if is_exposed else MAY_BE_ON_LOOPBACK)
+            self._handle_dial_failed(peer, started_s, RETRY_S, "peer-unreachable", reason)
         finally:
-            peer.try_count -= 1
+            peer.dials_in_flight -= 1
         if link is not None:
             await self._run(link)
 
-    def _settle_duplicate(self, peer: Peer, advertised: Address | None, started_s: float) -> None:
+    def _handle_duplicate(self, peer: PeerState, advertised: Address | None, started_s: float) -> None:
         """The try was needless: another link carries what waits."""
         reached = self._peers.get(advertised) if advertised is not None else None
         if reached is None or reached.link is None:  # it is gone already
-            peer.plan_try(self._rng, since_s=started_s, pause_s=RETRY_S)
+            peer.schedule_dial(self._rng, since_s=started_s, delay_s=RETRY_S)
         elif reached is not peer and self._peers.get(peer.address) is peer:
             self._add_alias(peer.address, reached)
 
-    def _disown(self, peer: Peer) -> None:
+    def _handle_self_connection(self, peer: PeerState) -> None:
         """The address leads to this node itself: never dial it again."""
-        self._own.add(peer.address)
+        self._local_addresses.add(peer.address)
         self._drop_queue(peer)
         self._peers.pop(peer.address, None)
         self._log_event("peer-is-self", peer.address, "the address leads to this node itself")
 
-    def _give_up_try(self, peer: Peer, started_s: float, pause_s: float, name: str, reason: str) -> None:
+    def _handle_dial_failed(
+        self, peer: PeerState, started_s: float, delay_s: float, event_name: str, reason: str
+    ) -> None:
         if peer.link is not None or self._peers.get(peer.address) is not peer:
             return  # meanwhile the peer reached us, or another try found out whose address this is
-        peer.plan_try(self._rng, since_s=started_s, pause_s=pause_s)
-        self._fail(peer, name, reason)
+        peer.schedule_dial(self._rng, since_s=started_s, delay_s=delay_s)
+        self._mark_failed(peer, event_name, reason)
 
-    def _fail(self, peer: Peer, name: str, reason: str) -> None:
+    def _mark_failed(self, peer: PeerState, event_name: str, reason: str) -> None:
         """From now on frames for ``peer`` are dropped, until it is reached."""
         peer.has_failed = True
-        state = SeedState.REFUSED if name == "peer-refused" else SeedState.UNREACHABLE
-        self._answers.note(peer.address, state, reason)
+        state = SeedState.REFUSED if event_name == "peer-refused" else SeedState.UNREACHABLE
+        self._dial_results.record(peer.address, state, reason)
         self._drop_queue(peer)
-        if peer.note_failed(reason, is_certain=name == "peer-refused"):
-            self._log_event(name, peer.address, reason)
+        if peer.record_failure(reason, is_definitive=event_name == "peer-refused"):
+            self._log_event(event_name, peer.address, reason)
 
-    def _drop_queue(self, peer: Peer) -> None:
+    def _drop_queue(self, peer: PeerState) -> None:
         peer.waiting_since_s = None
         dropped = peer.queue.clear()
         if dropped:
             self._frames_dropped += dropped
-            for name in self._names(peer):
+            for name in self._addresses_of(peer):
                 self._report_failure(name)
 
     # -- accepting
 
-    async def _accept(self, sock: AcceptedSocket, remote: str, mark_open: Callable[[], None]) -> None:
+    async def _accept(self, sock: AcceptedSocket, remote_ip: str, mark_open: Callable[[], None]) -> None:
         """Open and run the link of a connection that came in; ``remote`` is where it came from."""
         try:
-            link = await self._openings.accept(sock)
+            link = await self._opener.accept(sock)
         except HandshakeError as error:
-            is_same = isinstance(error, SameAddressError)
-            if is_same or not (isinstance(error, DuplicateLinkError) or error.peer in self._own):
-                self._note_refusal(place_of(error.peer, remote), error)
-            if is_same and error.peer == self._address and not error.is_said_by_peer:
-                self._handlers.handle_same_address()
-                self._handlers.handle_found(sock.dialled)
+            is_conflict = isinstance(error, AddressConflictError)
+            if is_conflict or not (
+                isinstance(error, DuplicateLinkError) or error.peer in self._local_addresses
+            ):
+                self._log_rejection(peer_label(error.peer, remote_ip), error)
+            if is_conflict and error.peer == self._address and not error.is_from_peer:
+                self._handlers.handle_address_conflict()
+                self._handlers.handle_reached_at(sock.dialed_address)
         except (ClientError, OSError, TimeoutError):
             pass  # the listener counts it
         else:
             mark_open()
-            self._handlers.handle_found(sock.dialled)
-            self._refusals.pop(remote, None)
+            self._handlers.handle_reached_at(sock.dialed_address)
+            self._logged_rejections.pop(remote_ip, None)
             await self._run(link)
 
-    def _note_refusal(self, who: str, error: HandshakeError) -> None:
+    def _log_rejection(self, label: str, error: HandshakeError) -> None:
         """Log a refusal, unless it was logged already."""
-        if self._refusals.pop(who, None) != error.reason:
-            self._log_event("peer-refused", who, _explain(error))
-        self._refusals[who] = error.reason
-        if len(self._refusals) > REFUSALS_REMEMBERED_MAX:
-            del self._refusals[next(iter(self._refusals))]
+        if self._logged_rejections.pop(label, None) != error.reason:
+            self._log_event("peer-refused", label, _describe_rejection(error))
+        self._logged_rejections[label] = error.reason
+        if len(self._logged_rejections) > LOGGED_REJECTIONS_MAX:
+            del self._logged_rejections[next(iter(self._logged_rejections))]
 
     # -- links
 
@@ -535,86 +544,90 @@ class Transport:
         peer = self._peers.get(address)
         return peer.link if peer is not None else None
 
-    def _take(self, sock: PeerSocket, theirs: Introduction, known_as: Address) -> Link:
+    def _register_link(self, sock: PeerSocket, remote: PeerHello, local_address: Address) -> Link:
         """Make a link of a proven connection. It replaces an older one of that address."""
-        if theirs.address == self._address:  # this node has moved there during the handshake
+        if remote.address == self._address:  # this node has moved there during the handshake
             sock.abort()
-            raise HandshakeError(same_address(theirs.address), peer=theirs.address)
-        self._own.discard(theirs.address)  # it may lead here from this machine, and elsewhere from others
+            raise HandshakeError(address_conflict_reason(remote.address), peer=remote.address)
+        self._local_addresses.discard(
+            remote.address
+        )  # it may lead here from this machine, and elsewhere from others
         # It may have moved there, to what was another name of its old address until now.
-        self._aliases.pop(theirs.address, None)
-        peer = self._find_peer(theirs.address)
+        self._aliases.pop(remote.address, None)
+        peer = self._get_or_create_peer(remote.address)
         if peer is None:
             sock.abort()
             reason = f"there is no room: at most {PEERS_MAX:,} peers, so stop nodes that nobody needs"
-            raise HandshakeError(reason, peer=theirs.address)
-        self._openings.stop_connecting(theirs.address)
-        older = peer.link
-        if older is not None:
-            older.abort()
+            raise HandshakeError(reason, peer=remote.address)
+        self._opener.stop_connecting(remote.address)
+        previous = peer.link
+        if previous is not None:
+            previous.abort()
         peer.link = Link(
             sock,
-            theirs,
+            remote,
             peer.queue,
-            adaptation=Adaptation(sock, theirs.address, self._policy),
+            tuner=LinkTuner(sock, remote.address, self._policy),
             receive=self._receive,
             faults=self._faults,
             counters=self._link_counters,
-            long_frames=self._long_frames,
-            known_as=known_as,
+            frame_scheduler=self._frame_scheduler,
+            local_address=local_address,
             now_s=self._loop.time(),
         )
-        if known_as != self._address:  # this node has moved during the handshake
-            self._loop.call_later(MOVE_PAUSE_S, self._renew_links)
-        if older is not None:
-            is_same = older.peer.instance == theirs.instance
-            peer.link.replaced = older.replaced if is_same else older.peer.instance
-            for name in () if is_same else self._names(peer)[1:]:
+        if local_address != self._address:  # this node has moved during the handshake
+            self._loop.call_later(RECONNECT_DELAY_S, self._close_outdated_links)
+        if previous is not None:
+            is_same_process = previous.peer.instance == remote.instance
+            peer.link.replaced_instance = (
+                previous.replaced_instance if is_same_process else previous.peer.instance
+            )
+            for name in () if is_same_process else self._addresses_of(peer)[1:]:
                 del self._aliases[name]  # it leads to the other process
-        self._note_encryption(peer.link)
+        self._warn_if_unencrypted(peer.link)
         if peer.has_failed:
-            self._loop.call_soon(self._try_unreachable, peer.link.round_trip_s or 0.0)
+            self._loop.call_soon(self._redial_unreachable, peer.link.round_trip_s or 0.0)
         peer.has_failed = False
-        peer.reason = ""
+        peer.last_error = ""
         peer.waiting_since_s = None
-        self._answers.note(peer.address, SeedState.REACHED)
-        refused = self._secret_vote.note_reached(peer.address)
-        if refused is not None:
-            self._handlers.handle_event(refused)
-        self._refusals.pop(theirs.address, None)
-        if peer.trouble:
-            peer.trouble = ""
+        self._dial_results.record(peer.address, SeedState.REACHED)
+        rejection = self._secret_mismatch.record_connected(peer.address)
+        if rejection is not None:
+            self._handlers.handle_event(rejection)
+        self._logged_rejections.pop(remote.address, None)
+        if peer.logged_error:
+            peer.logged_error = ""
             self._log_event("peer-reached", peer.address, "the link is now open")
         self._handlers.handle_connected(peer.address)
         return peer.link
 
-    def _note_encryption(self, link: Link) -> None:
+    def _warn_if_unencrypted(self, link: Link) -> None:
         """Log once that a link opens without TLS although this node uses it, and what changes that."""
         address = link.peer.address
         if self._tls is None or link.is_encrypted:
-            self._unencrypted.pop(address, None)
+            self._logged_unencrypted.pop(address, None)
             return
-        remedy = how_to_encrypt(TlsSign.of(self._tls), TlsSign.read(link.peer.nonce))
-        if self._unencrypted.get(address) != remedy:
+        remedy = encryption_remedy(TlsMode.from_config(self._tls), TlsMode.from_nonce(link.peer.nonce))
+        if self._logged_unencrypted.get(address) != remedy:
             reason = f"traffic to and from this peer is not encrypted: {remedy}"
             self._log_event("peer-without-tls", address, reason)
-            self._unencrypted[address] = remedy
-            if len(self._unencrypted) > PEERS_MAX:
-                del self._unencrypted[next(iter(self._unencrypted))]
+            self._logged_unencrypted[address] = remedy
+            if len(self._logged_unencrypted) > PEERS_MAX:
+                del self._logged_unencrypted[next(iter(self._logged_unencrypted))]
 
-    def _add_alias(self, name: Address, peer: Peer) -> None:
+    def _add_alias(self, alias: Address, peer: PeerState) -> None:
         """Let ``name``, by which we dialled, stand for ``peer`` while its link is open."""
-        self._openings.stop_connecting(name)
-        dialled = self._peers.pop(name, None)
-        if dialled is not None:
-            self._frames_dropped += peer.queue.take_over(dialled.queue)
-            peer.wanted_until_s = max(peer.wanted_until_s, dialled.wanted_until_s)
-            if dialled.trouble:
-                self._log_event("peer-reached", name, f"a link to it is open, as {peer.address}")
-        self._aliases[name] = peer.address
-        self._answers.note(name, SeedState.REACHED)
-        self._handlers.handle_advertised(name, peer.address)
-        self._handlers.handle_connected(name)
+        self._opener.stop_connecting(alias)
+        dialed = self._peers.pop(alias, None)
+        if dialed is not None:
+            self._frames_dropped += peer.queue.move_from(dialed.queue)
+            peer.needed_until_s = max(peer.needed_until_s, dialed.needed_until_s)
+            if dialed.logged_error:
+                self._log_event("peer-reached", alias, f"a link to it is open, as {peer.address}")
+        self._aliases[alias] = peer.address
+        self._dial_results.record(alias, SeedState.REACHED)
+        self._handlers.handle_advertised(alias, peer.address)
+        self._handlers.handle_connected(alias)
         if peer.link is not None:
             peer.link.wake()
 
@@ -625,35 +638,35 @@ class Transport:
         try:
             await link.run()
         finally:
-            self._note_closed(link)
+            self._on_link_closed(link)
 
-    def _note_closed(self, link: Link) -> None:
+    def _on_link_closed(self, link: Link) -> None:
         peer = self._peers.get(link.peer.address)
         if peer is None or peer.link is not link:
             return  # another one took its place
-        names = self._names(peer)
+        addresses = self._addresses_of(peer)
         peer.link = None
-        for name in names[1:]:
+        for name in addresses[1:]:
             del self._aliases[name]
-        self._hurry_tick()
+        self._tick_soon()
         # Dial again at once, but not in an endless loop with a peer that hangs up.
-        peer.next_try_s = max(self._loop.time(), link.opened_s + RETRY_S)
-        if link.is_lost and (link.is_unanswered or peer.queue):
-            peer.has_failed = link.is_unanswered
+        peer.next_dial_s = max(self._loop.time(), link.opened_s + RETRY_S)
+        if link.is_lost and (link.is_awaiting_response or peer.queue):
+            peer.has_failed = link.is_awaiting_response
             self._frames_dropped += peer.queue.clear()
-            for name in names:
+            for name in addresses:
                 self._report_failure(name)
         elif peer.queue:
             peer.waiting_since_s = self._loop.time()
 
     def _log_event(self, name: str, peer: str, reason: str) -> None:
         event = Event(name, {"peer": peer, "reason": reason})
-        if not self._secret_vote.holds_back(event, self._loop.time()):
+        if not self._secret_mismatch.defer(event, self._loop.time()):
             self._handlers.handle_event(event)
         if RELEASE_IS_OUTDATED in reason:  # alerts for a forgotten node match either name
             self._handlers.handle_event(Event("release-refused", event.fields))
 
 
-def _explain(error: HandshakeError) -> str:
-    whose = "the peer" if error.is_said_by_peer else "this node"
-    return f"{REFUSED_BY}{whose}: {error.reason}"
+def _describe_rejection(error: HandshakeError) -> str:
+    rejecter = "the peer" if error.is_from_peer else "this node"
+    return f"{REJECTED_BY_PREFIX}{rejecter}: {error.reason}"

@@ -13,9 +13,9 @@ LONG_ROUND_TRIP_S = 0.010
 LONG_SMOOTHED_ROUND_TRIP_S = 0.060
 """The limit for the smoothed round trip, which shows a change at once. It is higher, because it includes
 delayed acknowledgments of 40 ms even on a LAN."""
-NARROW_BYTES_PER_S = 12_500_000
+LOW_BANDWIDTH_BYTES_PER_S = 12_500_000
 """100 Mbit/s. Above that, compression takes about as long as the transmission that it saves."""
-NARROW_INTERVALS = 3
+LOW_BANDWIDTH_INTERVALS = 3
 """This many intervals between samples must look narrow in a row, so that a burst on a LAN does not count."""
 SLOW_HOLD_S = 60.0
 """How long a path stays slow after the last evidence. It shows its bandwidth only under load."""
@@ -27,22 +27,22 @@ class SlowPathDetector:
 
     def __init__(self) -> None:
         self._last: tuple[PathSample, float] | None = None
-        self._narrow_count = 0
+        self._limited_count = 0
         self._slow_until_s = -inf
 
     def observe(self, sample: PathSample, now_s: float) -> bool:
         """Take a sample into account. True if the path counts as slow."""
-        self._narrow_count = self._narrow_count + 1 if self._was_narrow(sample, now_s) else 0
+        self._limited_count = self._limited_count + 1 if self._was_bandwidth_limited(sample, now_s) else 0
         self._last = sample, now_s
         if (
             sample.min_round_trip_s >= LONG_ROUND_TRIP_S
             or sample.round_trip_s >= LONG_SMOOTHED_ROUND_TRIP_S
-            or self._narrow_count >= NARROW_INTERVALS
+            or self._limited_count >= LOW_BANDWIDTH_INTERVALS
         ):
             self._slow_until_s = now_s + SLOW_HOLD_S
         return now_s < self._slow_until_s
 
-    def _was_narrow(self, sample: PathSample, now_s: float) -> bool:
+    def _was_bandwidth_limited(self, sample: PathSample, now_s: float) -> bool:
         """True if the network held up a backlog for the whole time since the last sample."""
         if self._last is None:
             return False
@@ -52,5 +52,5 @@ class SlowPathDetector:
             last.has_unsent
             and sample.has_unsent
             and sample.sending_s - last.sending_s >= _BUSY_SHARE_MIN * interval_s
-            and sample.bytes_acked - last.bytes_acked < NARROW_BYTES_PER_S * interval_s
+            and sample.bytes_acked - last.bytes_acked < LOW_BANDWIDTH_BYTES_PER_S * interval_s
         )

@@ -42,16 +42,16 @@ class LinkPolicy:
     is_in_other_zone: Callable[[Address], bool] = lambda peer: False
 
 
-class Adaptation:
+class LinkTuner:
     """The compression and congestion control of the open link to ``peer``."""
 
     def __init__(self, sock: PeerSocket, peer: Address, policy: LinkPolicy) -> None:
-        self.bbr_refused = ""
+        self.bbr_error = ""
         """Why the kernel refused BBR for this link, with the remedy. Empty if it has not."""
         self._sock = sock
         self._peer = peer
         self._policy = policy
-        self._compression = policy.compression.agree_with(sock.offered_compression)
+        self._compression = policy.compression.negotiate(sock.offered_compression)
         self._system_algorithm = self.congestion_control
         self._loop = asyncio.get_running_loop()
         self._detector = SlowPathDetector()
@@ -111,6 +111,6 @@ class Adaptation:
     def _switch_algorithm(self) -> None:
         if self._system_algorithm is None or self._system_algorithm.startswith(BBR):
             return
-        wanted = BBR if self._is_slow else self._system_algorithm
-        refusal = tcp.set_congestion_control(self._sock.get_extra_info("socket"), wanted)
-        self.bbr_refused = refusal if self._is_slow else ""
+        algorithm = BBR if self._is_slow else self._system_algorithm
+        error = tcp.set_congestion_control(self._sock.get_extra_info("socket"), algorithm)
+        self.bbr_error = error if self._is_slow else ""

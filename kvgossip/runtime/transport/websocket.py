@@ -46,17 +46,17 @@ from aiohttp import (
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 from kvgossip.config import FRAME_BYTES_MAX
-from kvgossip.errors import ONLY_NODES
+from kvgossip.errors import PEER_PORT_BANNER
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.interfaces import address_meant_by, is_on_internet
-from kvgossip.runtime.addresses.resolver import Names
-from kvgossip.runtime.invitations.server import INVITATIONS_PATH, Inviting
+from kvgossip.runtime.addresses.interfaces import is_public_address, resolve_interface_or_subnet
+from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.invitations.server import INVITATIONS_PATH, InvitationServer
 from kvgossip.runtime.transport import tcp
 from kvgossip.runtime.transport.compression import Compression
-from kvgossip.runtime.transport.remote_lookup import NAMES_PATH, NameQuestion
-from kvgossip.security.tls.acceptor import TlsAcceptor, limit_backlog
-from kvgossip.security.tls.certificate import hash_seen_by_acceptor, hash_seen_by_dialler
+from kvgossip.runtime.transport.remote_lookup import NAMES_PATH, RemoteNameLookup
+from kvgossip.security.tls.acceptor import TlsAcceptor, limit_write_buffer
+from kvgossip.security.tls.certificate import accepted_certificate_hash, dialed_certificate_hash
 from kvgossip.security.tls.contexts import PortTls
 
 CONNECT_TIMEOUT_S = 3.0
@@ -66,13 +66,13 @@ OPENING_TIMEOUT_S = 10.0
 """From the first byte of a connection to its link, on either side. On a starved machine each of the six steps
 takes half a second, and a try that is given up before its end must begin again."""
 CLOSE_TIMEOUT_S = 1.0
-OPENINGS_MAX = 128
+PENDING_CONNECTIONS_MAX = 128
 """Connections of strangers that are held at a time. Each may make us hold one frame."""
 PEER_PATH = "/v1/peer"
 COMPRESSION_HEADER = "Kvgossip-Compression"
 HELLO_HEADER = "Kvgossip-Hello"
 _HELLO_ACCEPTED = "accepted"
-_CUT_UNDER_TLS = (
+_TLS_CLOSED_MESSAGE = (
     "the TLS connection was closed; check that this node's certificate is valid and signed by the peer's"
     " --tls-ca, and that nothing between the nodes breaks TLS"
 )
@@ -83,12 +83,12 @@ _REMEDIES = {
 }
 """By the reason for which OpenSSL refuses a certificate: it is not valid yet, or no longer, or signed by
 itself."""
-_FOR_CLIENTS = f"{ONLY_NODES} Clients use the address of --listen, by default port 7700.\n"
+_NOT_FOUND_BODY = f"{PEER_PORT_BANNER} Clients use the address of --listen, by default port 7700.\n"
 BACKLOG = 1_024
 _MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 1  # aiohttp refuses what is not below its limit
 
-_silent = logging.getLogger("kvgossip.peer_listener")
-_silent.disabled = True  # strangers' malformed requests are counted, not written to the log
+_disabled_logger = logging.getLogger("kvgossip.peer_listener")
+_disabled_logger.disabled = True  # strangers' malformed requests are counted, not written to the log
 
 
 def bind(endpoint: Endpoint) -> socket.socket:
@@ -97,17 +97,17 @@ def bind(endpoint: Endpoint) -> socket.socket:
     An empty host and ``::`` stand for all addresses of both families. A name may stand for several machines,
     as the name of a service does. Then the first of its addresses that belongs to this machine is bound.
     """
-    host = address_meant_by(endpoint.host) or endpoint.host
+    host = resolve_interface_or_subnet(endpoint.host) or endpoint.host
     if host in ("", "::"):
         if socket.has_dualstack_ipv6():
             return socket.create_server(
                 ("", endpoint.port), family=socket.AF_INET6, dualstack_ipv6=True, backlog=BACKLOG
             )
         host = "0.0.0.0"
-    places = socket.getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
-    for family, *_, place in places:
+    infos = socket.getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
+    for family, *_, sockaddr in infos:
         try:
-            return socket.create_server((str(place[0]), endpoint.port), family=family, backlog=BACKLOG)
+            return socket.create_server((str(sockaddr[0]), endpoint.port), family=family, backlog=BACKLOG)
         except OSError as error:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
@@ -148,30 +148,30 @@ class PeerSocket(Protocol):
         ...
 
 
-class DialledSocket(ClientWebSocketResponse):
-    def __init__(self, *given: Any, **named: Any) -> None:
+class DialedSocket(ClientWebSocketResponse):
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
         """``given`` by aiohttp: among others, the answer that opened the WebSocket."""
-        super().__init__(*given, **named)
-        self._answer = next(one for one in given if isinstance(one, ClientResponse))
-        self.offered_compression = self._answer.headers.get(COMPRESSION_HEADER, "")
-        is_accepted = self._answer.headers.get(HELLO_HEADER) == _HELLO_ACCEPTED
-        self.early_hello = _read_hello(self._answer.request_info.headers) if is_accepted else b""
-        connection = self._answer.connection
+        super().__init__(*args, **kwargs)
+        self._upgrade_response = next(arg for arg in args if isinstance(arg, ClientResponse))
+        self.offered_compression = self._upgrade_response.headers.get(COMPRESSION_HEADER, "")
+        is_accepted = self._upgrade_response.headers.get(HELLO_HEADER) == _HELLO_ACCEPTED
+        self.early_hello = _read_hello(self._upgrade_response.request_info.headers) if is_accepted else b""
+        connection = self._upgrade_response.connection
         self.transport = None if connection is None else connection.transport
         """None if the connection was lost at once."""
 
     def abort(self) -> None:
-        _abort(self.transport)
-        self._answer.close()  # else aiohttp keeps the connection, and complains when it finds that out
+        abort_transport(self.transport)
+        self._upgrade_response.close()  # else aiohttp keeps the connection, and complains when it finds that out
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        with _unless_closed():
+        with _ignore_closed_transport():
             return super().get_extra_info(name, default)
         return default
 
     @property
     def certificate_hash(self) -> bytes:
-        return hash_seen_by_dialler(self.get_extra_info)
+        return dialed_certificate_hash(self.get_extra_info)
 
 
 class AcceptedSocket(web.WebSocketResponse):
@@ -187,66 +187,66 @@ class AcceptedSocket(web.WebSocketResponse):
             self.headers[HELLO_HEADER] = _HELLO_ACCEPTED
 
     def abort(self) -> None:
-        _abort(self.request.transport)
+        abort_transport(self.request.transport)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        with _unless_closed():
+        with _ignore_closed_transport():
             return super().get_extra_info(name, default)
         return default
 
     @property
     def certificate_hash(self) -> bytes:
-        return hash_seen_by_acceptor(self.get_extra_info)
+        return accepted_certificate_hash(self.get_extra_info)
 
     @property
-    def dialled(self) -> str:
+    def dialed_address(self) -> str:
         """The address that the peer says it has dialled, which may be that of a router in between."""
         return self.request.headers.get("Host", "")
 
 
-class _Resolver(AbstractResolver):
+class _ResolverAdapter(AbstractResolver):
     """Gives aiohttp the addresses that ``Names`` finds.
 
     One that ``shuns_internet`` leaves out those on the internet, if there are others.
     """
 
-    def __init__(self, names: Names, *, shuns_internet: bool) -> None:
-        self._names = names
-        self._shuns_internet = shuns_internet
+    def __init__(self, resolver: DnsResolver, *, rejects_public_peers: bool) -> None:
+        self._resolver = resolver
+        self._rejects_public_peers = rejects_public_peers
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
-        addresses = await self._names.find(host)
-        near = [address for address in addresses if not is_on_internet(address)]
+        addresses = await self._resolver.resolve_or_cached(host)
+        private = [address for address in addresses if not is_public_address(address)]
         return [
             ResolveResult(
                 hostname=host,
-                host=found,
+                host=ip,
                 port=port,
-                family=socket.AF_INET6 if ":" in found else socket.AF_INET,
+                family=socket.AF_INET6 if ":" in ip else socket.AF_INET,
                 proto=socket.IPPROTO_TCP,
                 flags=socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
             )
-            for found in (near if near and self._shuns_internet else addresses)
+            for ip in (private if private and self._rejects_public_peers else addresses)
         ]
 
     async def close(self) -> None:
         """Nothing is held."""
 
 
-async def _refuse_redirect(
+async def _reject_redirect(
     session: ClientSession, context: object, redirect: TraceRequestRedirectParams
 ) -> None:
     """A peer is where its address says. What is no peer must not choose where this node sends requests."""
-    answer = redirect.response
-    answer.close()
+    response = redirect.response
+    response.close()
     raise WSServerHandshakeError(
-        answer.request_info,
-        answer.history,
+        response.request_info,
+        response.history,
         message="Invalid response status",
-        status=answer.status,
-        headers=answer.headers,
+        status=response.status,
+        headers=response.headers,
     )
 
 
@@ -254,23 +254,23 @@ class WrongPortError(ClientError):
     """Something answers at the address, and it is not the port of a node for other nodes."""
 
 
-class NoTlsError(ClientError):
+class TlsConnectError(ClientError):
     """A connection with TLS did not open. The message says what to look at."""
 
 
-class CutUnderTlsError(NoTlsError):
+class TlsClosedError(TlsConnectError):
     """A connection with TLS was closed before it was open. That node may just be stopping."""
 
 
-class PeerDialler:
+class PeerDialer:
     """Opens WebSockets to peer listeners, with ``tls`` if there is any. Names are resolved anew each time."""
 
     def __init__(
         self,
-        names: Names,
+        resolver: DnsResolver,
         tls: PortTls | None = None,
         *,
-        shuns_internet: bool = False,
+        rejects_public_peers: bool = False,
         compression: Compression = Compression.NEVER,
         make_hello: Callable[[bool], bytes] | None = None,
     ) -> None:
@@ -279,13 +279,15 @@ class PeerDialler:
         self._tls = tls
         self._compression = compression
         redirects = TraceConfig()
-        redirects.on_request_redirect.append(_refuse_redirect)
+        redirects.on_request_redirect.append(_reject_redirect)
         self._session = ClientSession(
             connector=TCPConnector(
-                limit=0, use_dns_cache=False, resolver=_Resolver(names, shuns_internet=shuns_internet)
+                limit=0,
+                use_dns_cache=False,
+                resolver=_ResolverAdapter(resolver, rejects_public_peers=rejects_public_peers),
             ),
             timeout=ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S),
-            ws_response_class=DialledSocket,
+            ws_response_class=DialedSocket,
             trace_configs=[redirects],
         )
 
@@ -297,9 +299,9 @@ class PeerDialler:
         try:
             try:
                 return await self._connect(endpoint, self._tls.client_context)
-            except CutUnderTlsError:
+            except TlsClosedError:
                 return await self._connect(endpoint, self._tls.client_context)
-        except NoTlsError:
+        except TlsConnectError:
             if self._tls.is_required:
                 raise
             return await self._connect(endpoint, None)
@@ -321,22 +323,22 @@ class PeerDialler:
         except ClientConnectorDNSError as error:
             raise error.os_error from None  # it says which name, and why
         except ClientSSLError as error:
-            raise NoTlsError(_why_no_tls(error)) from None
+            raise TlsConnectError(_describe_tls_error(error)) from None
         except WSServerHandshakeError as error:
-            raise WrongPortError(_what_answers(error)) from None
+            raise WrongPortError(_describe_wrong_port(error)) from None
         except ClientConnectorError as error:
             if isinstance(error.os_error, ConnectionResetError):  # not refused: TLS had begun
-                raise CutUnderTlsError(_CUT_UNDER_TLS) from None
+                raise TlsClosedError(_TLS_CLOSED_MESSAGE) from None
             raise
         except ServerDisconnectedError as error:
             if context is not None:
-                raise CutUnderTlsError(_CUT_UNDER_TLS) from None
+                raise TlsClosedError(_TLS_CLOSED_MESSAGE) from None
             raise ConnectionResetError(str(error)) from None
-        assert isinstance(sock, DialledSocket)
+        assert isinstance(sock, DialedSocket)
         tcp.tune(sock.get_extra_info("socket"))
         transport = sock.transport
         if context is not None and transport is not None:
-            limit_backlog(transport)
+            limit_write_buffer(transport)
         return sock
 
     async def close(self) -> None:
@@ -354,53 +356,53 @@ class PeerListener:
     def __init__(
         self,
         accept: Callable[[AcceptedSocket, str, Callable[[], None]], Awaitable[None]],
-        question: NameQuestion,
+        remote_lookup: RemoteNameLookup,
         tls: PortTls | None = None,
-        inviting: Inviting | None = None,
+        invitation_server: InvitationServer | None = None,
         *,
         compression: Compression,
     ) -> None:
         self._compression = compression
         self._tls = tls
-        self._inviting = inviting
+        self._invitation_server = invitation_server
         self._accept = accept
-        self._question = question
-        self._server = web.Server(self._handle, access_log=None, logger=_silent, tcp_keepalive=False)
-        self._listening: asyncio.Server | TlsAcceptor | None = None
-        self._opening: dict[web.RequestHandler, asyncio.TimerHandle] = {}
-        self._openings_failed = 0
+        self._remote_lookup = remote_lookup
+        self._server = web.Server(self._handle, access_log=None, logger=_disabled_logger, tcp_keepalive=False)
+        self._acceptor: asyncio.Server | TlsAcceptor | None = None
+        self._pending: dict[web.RequestHandler, asyncio.TimerHandle] = {}
+        self._failed_count = 0
 
     @property
-    def openings_failed(self) -> int:
+    def failed_count(self) -> int:
         """Connections that never became a link: too slow, not a WebSocket, or refused."""
-        at_the_door = self._listening.failed_count if isinstance(self._listening, TlsAcceptor) else 0
-        return self._openings_failed + at_the_door
+        tls_failures = self._acceptor.failed_count if isinstance(self._acceptor, TlsAcceptor) else 0
+        return self._failed_count + tls_failures
 
     async def start(self, sock: socket.socket) -> None:
         """Take connections from ``sock``, which is bound and listening."""
         tls = self._tls
         if tls is None:
             loop = asyncio.get_running_loop()
-            self._listening = await loop.create_server(self._new_connection, sock=sock, backlog=BACKLOG)
+            self._acceptor = await loop.create_server(self._new_connection, sock=sock, backlog=BACKLOG)
             return
-        self._listening = TlsAcceptor(
+        self._acceptor = TlsAcceptor(
             sock,
             self._new_connection,
             context=lambda: tls.server_context,
-            openings_max=OPENINGS_MAX,
-            opening_timeout_s=OPENING_TIMEOUT_S,
-            closing_timeout_s=CLOSE_TIMEOUT_S,
+            pending_max=PENDING_CONNECTIONS_MAX,
+            handshake_timeout_s=OPENING_TIMEOUT_S,
+            shutdown_timeout_s=CLOSE_TIMEOUT_S,
         )
 
     async def stop(self) -> None:
         """Take no more connections, and end those that are left, within ``CLOSE_TIMEOUT_S``."""
-        if self._listening is not None:
-            self._listening.close()
-        if isinstance(self._listening, TlsAcceptor):
-            await self._listening.settle(0)
-        for connection, timer in self._opening.items():
+        if self._acceptor is not None:
+            self._acceptor.close()
+        if isinstance(self._acceptor, TlsAcceptor):
+            await self._acceptor.drain(0)
+        for connection, timer in self._pending.items():
             timer.cancel()
-            _abort(connection.transport)
+            abort_transport(connection.transport)
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._server.shutdown(timeout=CLOSE_TIMEOUT_S)
@@ -408,41 +410,45 @@ class PeerListener:
     def _new_connection(self) -> web.RequestHandler:
         connection = self._server()
         loop = asyncio.get_running_loop()
-        self._opening[connection] = loop.call_later(OPENING_TIMEOUT_S, self._give_up, connection)
-        if len(self._opening) > OPENINGS_MAX:
-            self._give_up(next(iter(self._opening)))
+        self._pending[connection] = loop.call_later(OPENING_TIMEOUT_S, self._abort_pending, connection)
+        if len(self._pending) > PENDING_CONNECTIONS_MAX:
+            self._abort_pending(next(iter(self._pending)))
         return connection
 
-    def _give_up(self, connection: web.RequestHandler) -> None:
-        if connection in self._opening:
-            self._forget(connection)
-            self._openings_failed += 1
+    def _abort_pending(self, connection: web.RequestHandler) -> None:
+        if connection in self._pending:
+            self._cancel_timeout(connection)
+            self._failed_count += 1
             # Not at once: of connections that are accepted in one turn, the first have no transport yet.
-            asyncio.get_running_loop().call_soon(lambda: _abort(connection.transport))
+            asyncio.get_running_loop().call_soon(lambda: abort_transport(connection.transport))
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         sock = AcceptedSocket(request)
         is_browser = "Origin" in request.headers  # a page may open a WebSocket anywhere; no node sends this
         lacks_tls = self._tls is not None and self._tls.is_required and not request.secure
-        answer = None
+        response = None
         if request.path.startswith(NAMES_PATH) and not is_browser and not lacks_tls:
-            answer = await self._question.answer(request)
-        elif request.path.startswith(INVITATIONS_PATH) and not is_browser and self._inviting is not None:
-            answer = await self._inviting.answer(request)
-        if answer is not None:
-            self._forget(request.protocol)
-            return answer
+            response = await self._remote_lookup.handle_request(request)
+        elif (
+            request.path.startswith(INVITATIONS_PATH)
+            and not is_browser
+            and self._invitation_server is not None
+        ):
+            response = await self._invitation_server.handle_request(request)
+        if response is not None:
+            self._cancel_timeout(request.protocol)
+            return response
         if is_browser or request.path != PEER_PATH or not sock.can_prepare(request):
-            return web.Response(status=404, text=_FOR_CLIENTS)
+            return web.Response(status=404, text=_NOT_FOUND_BODY)
         sock.headers[COMPRESSION_HEADER] = self._compression.value
         await sock.prepare(request)
         tcp.tune(sock.get_extra_info("socket"))
-        await self._accept(sock, request.remote or "unknown", lambda: self._forget(request.protocol))
+        await self._accept(sock, request.remote or "unknown", lambda: self._cancel_timeout(request.protocol))
         return sock
 
-    def _forget(self, connection: web.RequestHandler) -> None:
+    def _cancel_timeout(self, connection: web.RequestHandler) -> None:
         """``connection`` is no longer opening: stop its timer."""
-        timer = self._opening.pop(connection, None)
+        timer = self._pending.pop(connection, None)
         if timer is not None:
             timer.cancel()
 
@@ -455,19 +461,19 @@ def _read_hello(headers: Mapping[str, str]) -> bytes:
         return b""
 
 
-def _why_no_tls(error: ClientSSLError) -> str:
+def _describe_tls_error(error: ClientSSLError) -> str:
     if isinstance(error, ClientConnectorCertificateError):
         cause = error.certificate_error
-        said = getattr(cause, "verify_message", None) or str(cause)
+        detail = getattr(cause, "verify_message", None) or str(cause)
         remedy = _REMEDIES.get(getattr(cause, "verify_code", 0), "compare --tls-ca on both")
-        return f"this node does not accept its certificate ({said}); {remedy}"
+        return f"this node does not accept its certificate ({detail}); {remedy}"
     return (
         "it does not use TLS; give it --tls-cert, and run this node with --tls allow until all nodes have a"
         " certificate"
     )
 
 
-def _what_answers(error: WSServerHandshakeError) -> str:
+def _describe_wrong_port(error: WSServerHandshakeError) -> str:
     """What is at an address that refused to open a WebSocket."""
     content_type = error.headers.get("Content-Type", "") if error.headers is not None else ""
     if content_type.startswith("application/problem+json"):
@@ -475,13 +481,13 @@ def _what_answers(error: WSServerHandshakeError) -> str:
     return f"the server there is not a kvgossip node (HTTP status {error.status}); correct the address"
 
 
-def _abort(transport: asyncio.Transport | None) -> None:
+def abort_transport(transport: asyncio.Transport | None) -> None:
     if transport is not None:
-        with _unless_closed():
+        with _ignore_closed_transport():
             transport.abort()
 
 
-def _unless_closed() -> suppress:
+def _ignore_closed_transport() -> suppress:
     """Ignore the error of a TLS transport that was closed by both sides.
 
     asyncio detaches such a transport from its connection, after which its methods raise ``AttributeError``.

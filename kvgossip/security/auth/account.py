@@ -10,6 +10,6 @@ class Account:
     """An account as a request has proven it."""
 
     name: str
-    proof: str
+    credential_hash: str
     """The hash of the password or the token that was shown. The account may have others."""
-    rights: Permissions
+    permissions: Permissions

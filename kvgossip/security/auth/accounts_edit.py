@@ -2,58 +2,64 @@
 
 from collections.abc import Callable, Sequence
 
-from kvgossip.security.auth.accounts_file import ACCOUNT, Listed
+from kvgossip.security.auth.accounts_file import ACCOUNT, AccountDefinition
 
 INDENT = "  "
-NEW_FILE = (
+NEW_FILE_HEADER = (
     "# Accounts and permissions, for `kvgossip serve --accounts`. Edit this file with `kvgossip account`.\n"
 )
 
 
 def with_account(text: str, name: str, lines: Sequence[str]) -> str:
     """``text`` with an account at its end."""
-    end = _line_end(text)
-    own = (f"{ACCOUNT} {name}", *(INDENT + line for line in lines))
-    return _ended(text) + "".join(line + end for line in own)
+    newline = _newline_of(text)
+    block = (f"{ACCOUNT} {name}", *(INDENT + line for line in lines))
+    return _with_final_newline(text) + "".join(line + newline for line in block)
 
 
-def without_account(text: str, account: Listed) -> str:
+def without_account(text: str, account: AccountDefinition) -> str:
     """``text`` without an account. Comments above it and below it stay."""
     lines = text.split("\n")
-    del lines[account.first : account.last + 1]
+    del lines[account.first_line : account.last_line + 1]
     return "\n".join(lines)
 
 
 def with_lines(
-    text: str, account: Listed, new: Sequence[str], *, in_place_of: Callable[[str], bool] = lambda line: False
+    text: str,
+    account: AccountDefinition,
+    new_lines: Sequence[str],
+    *,
+    replaces: Callable[[str], bool] = lambda line: False,
 ) -> str:
     """``text`` with other lines in an account.
 
     ``in_place_of`` is asked about each of its lines, without the space around it. New lines stand where the
     first of those was, or below the last one of their kind, or at the end of the account.
     """
-    lines = _ended(text).split("\n")
-    own = [index for index in range(account.first + 1, account.last + 1) if _says_something(lines[index])]
-    old = [index for index in own if in_place_of(lines[index].strip())]
-    kinds = {line.split()[0] for line in new}
-    kin = [index for index in own if lines[index].split()[0] in kinds]
-    at = old[0] if old else kin[-1] + 1 if kin else account.last + 1
-    sample = lines[own[0]] if own else INDENT
+    lines = _with_final_newline(text).split("\n")
+    body = [
+        index for index in range(account.first_line + 1, account.last_line + 1) if _is_directive(lines[index])
+    ]
+    replaced = [index for index in body if replaces(lines[index].strip())]
+    kinds = {line.split()[0] for line in new_lines}
+    same_kind = [index for index in body if lines[index].split()[0] in kinds]
+    insert_at = replaced[0] if replaced else same_kind[-1] + 1 if same_kind else account.last_line + 1
+    sample = lines[body[0]] if body else INDENT
     indent = sample[: len(sample) - len(sample.lstrip())]
-    end = _line_end(text).removesuffix("\n")
-    kept = [line for index, line in enumerate(lines) if index not in old]
-    kept[at:at] = [indent + line + end for line in new]
+    newline = _newline_of(text).removesuffix("\n")
+    kept = [line for index, line in enumerate(lines) if index not in replaced]
+    kept[insert_at:insert_at] = [indent + line + newline for line in new_lines]
     return "\n".join(kept)
 
 
-def _line_end(text: str) -> str:
+def _newline_of(text: str) -> str:
     return "\r\n" if "\r\n" in text else "\n"
 
 
-def _ended(text: str) -> str:
+def _with_final_newline(text: str) -> str:
     """``text`` with an end to its last line."""
-    return text if not text or text.endswith("\n") else text + _line_end(text)
+    return text if not text or text.endswith("\n") else text + _newline_of(text)
 
 
-def _says_something(line: str) -> bool:
+def _is_directive(line: str) -> bool:
     return bool(line.strip()) and not line.strip().startswith("#")

@@ -28,8 +28,13 @@ from pathlib import Path
 from shlex import quote
 
 from kvgossip.errors import LocalError
-from kvgossip.model.permissions import Act, Permission, Permissions, RightError
-from kvgossip.security.auth.password_hash import PasswordHash, ProofError, check_token_hash, composed
+from kvgossip.model.permissions import Action, InvalidPermissionError, Permission, Permissions
+from kvgossip.security.auth.password_hash import (
+    CredentialFormatError,
+    PasswordHash,
+    check_token_hash,
+    normalize_nfc,
+)
 from kvgossip.security.files import replace_lone_cr
 
 FILE_BYTES_MAX = 16 << 20
@@ -40,7 +45,7 @@ TOKENS_MAX = 100
 NAME_CHARS_MAX = 64
 
 ACCOUNT, PASSWORD, TOKEN = "account", "password", "token"
-_WORDS = (PASSWORD, TOKEN, *Act)
+_KEYWORDS = (PASSWORD, TOKEN, *Action)
 _COMMENT = " #"
 _QUOTE = '"'
 
@@ -49,41 +54,43 @@ class AccountsError(LocalError):
     """The file of accounts is missing or broken. The message is one line: the cause and the remedy."""
 
 
-class UnreadableError(AccountsError):
+class AccountsUnreadableError(AccountsError):
     """The system does not let the file be read now. That may pass without a change of the file."""
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class AccountDefinition:
     """One account, as the file has it."""
 
     name: str
     passwords: tuple[str, ...]
     """Hashes, as the file has them, and so are those of ``tokens``."""
     tokens: tuple[str, ...]
-    rights: Permissions
-    first: int
+    permissions: Permissions
+    first_line: int
     """The index of its first line."""
-    last: int
+    last_line: int
     """The index of its last line that is no comment and not empty."""
 
     @property
-    def proofs(self) -> tuple[str, ...]:
+    def credential_hashes(self) -> tuple[str, ...]:
         return self.passwords + self.tokens
 
 
-def read_accounts(path: Path, before: Mapping[str, Listed] | None = None) -> dict[str, Listed]:
+def read_accounts(
+    path: Path, previous: Mapping[str, AccountDefinition] | None = None
+) -> dict[str, AccountDefinition]:
     """The accounts by their names. ``before``: those that are in force, if any.
 
     Raises ``AccountsError``, also if there is none, or the file seems to be cut off.
     """
     text = read_text(path)
-    found = parse_accounts(text, path)
-    if not found:
+    accounts = parse_accounts(text, path)
+    if not accounts:
         raise AccountsError(f"accounts {path} has no account: {_how_to_add(path)}")
-    if before is not None:
-        _check_end(text, list(found.values())[-1], before, path)
-    return found
+    if previous is not None:
+        _check_not_truncated(text, list(accounts.values())[-1], previous, path)
+    return accounts
 
 
 def read_text(path: Path) -> str:
@@ -96,7 +103,7 @@ def read_text(path: Path) -> str:
             FileNotFoundError: f": {_how_to_add(path)}",
             PermissionError: "; the user that reads it must own it (chown)",
         }.get(type(error), "")
-        raise UnreadableError(f"accounts {path} cannot be read: {error.strerror}{remedy}") from None
+        raise AccountsUnreadableError(f"accounts {path} cannot be read: {error.strerror}{remedy}") from None
     if len(content) > FILE_BYTES_MAX:
         raise AccountsError(f"accounts {path} has more than {FILE_BYTES_MAX:,} bytes, the limit")
     if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) or 0 in content[:4]:
@@ -105,36 +112,38 @@ def read_text(path: Path) -> str:
     try:
         return content.removeprefix(BOM_UTF8).decode()
     except UnicodeDecodeError as error:
-        number = content.count(b"\n", 0, error.start) + 1
-        raise AccountsError(f"accounts {path}, line {number} is not UTF-8: save the file as UTF-8") from None
+        line_number = content.count(b"\n", 0, error.start) + 1
+        raise AccountsError(
+            f"accounts {path}, line {line_number} is not UTF-8: save the file as UTF-8"
+        ) from None
 
 
-def parse_accounts(text: str, path: Path) -> dict[str, Listed]:
+def parse_accounts(text: str, path: Path) -> dict[str, AccountDefinition]:
     """The accounts by their names, in the order of the file. ``path`` is for the messages.
 
     Raises ``AccountsError``.
     """
-    reader = _Reader()
+    parser = _AccountsParser()
     for index, line in enumerate(text.split("\n")):
         content = line.strip()
         if not content or content.startswith("#"):
             continue
         try:
-            reader.read(index, content)
-        except ProofError as error:
-            word = content.split()[0]
-            command = f"kvgossip account {word} {quote(reader.name)} --file {quote(str(path))}"
+            parser.parse_line(index, content)
+        except CredentialFormatError as error:
+            keyword = content.split()[0]
+            command = f"kvgossip account {keyword} {quote(parser.name)} --file {quote(str(path))}"
             remedy = f"remove the line, and run `{command}` to write a valid one"
             raise AccountsError(f"accounts {path}, line {index + 1}: {error}; {remedy}") from None
-        except (_LineError, RightError) as error:
+        except (_LineError, InvalidPermissionError) as error:
             raise AccountsError(f"accounts {path}, line {index + 1}: {error}") from None
-    reader.end_account()
-    return reader.found
+    parser.end_account()
+    return parser.accounts
 
 
 def check_name(name: str) -> str:
     """``name`` in the form in which names are compared. Raises ``AccountsError`` if it is none."""
-    name = composed(name)
+    name = normalize_nfc(name)
     if not 0 < len(name) <= NAME_CHARS_MAX or not name.isprintable() or name != name.strip() or ":" in name:
         raise AccountsError(
             f"an account name must have 1 to {NAME_CHARS_MAX} printable characters, with no colon, and no"
@@ -145,65 +154,67 @@ def check_name(name: str) -> str:
     return name
 
 
-def parse_right(line: str) -> Permission:
+def parse_permission(line: str) -> Permission:
     """Raises ``RightError``."""
-    right = Permission.parse(" ".join(line.split(None, 1)))
+    permission = Permission.parse(" ".join(line.split(None, 1)))
     try:
-        right.prefix.encode()
+        permission.prefix.encode()
     except UnicodeEncodeError:
-        raise RightError("the prefix contains an unpaired surrogate, which no key can contain") from None
-    return right
+        raise InvalidPermissionError(
+            "the prefix contains an unpaired surrogate, which no key can contain"
+        ) from None
+    return permission
 
 
-def line_of(right: Permission) -> str:
+def format_permission(permission: Permission) -> str:
     """A right as the file has it."""
-    line = str(right)
-    is_plain = _COMMENT not in line or line.startswith(f"{right.act} {_QUOTE}")
-    return line if is_plain else f"{right.act} {json.dumps(right.prefix)}"
+    line = str(permission)
+    is_unambiguous = _COMMENT not in line or line.startswith(f"{permission.action} {_QUOTE}")
+    return line if is_unambiguous else f"{permission.action} {json.dumps(permission.prefix)}"
 
 
 class _LineError(Exception):
     """What is wrong with a line, and how to mend it."""
 
 
-class _Reader:
+class _AccountsParser:
     """Takes line after line, and makes accounts of them."""
 
     def __init__(self) -> None:
-        self.found: dict[str, Listed] = {}
+        self.accounts: dict[str, AccountDefinition] = {}
         self.name = ""
         """That of the account to which the next line belongs; empty before the first."""
-        self._begin("", 0)
-        self._lines_of_tokens: dict[str, int] = {}
+        self._begin_account("", 0)
+        self._token_lines: dict[str, int] = {}
 
-    def read(self, index: int, content: str) -> None:
+    def parse_line(self, index: int, content: str) -> None:
         """Raises ``_LineError``, ``RightError`` or ``ProofError``."""
-        word, *others = content.split(None, 1)
+        keyword, *others = content.split(None, 1)
         rest = others[0] if others else ""
         if _COMMENT in content and not rest.startswith(_QUOTE):
             raise _LineError(
                 "a comment must be on its own line; put a prefix that contains # in quotation marks"
             )
-        if word == ACCOUNT:
+        if keyword == ACCOUNT:
             self.end_account()
-            self._begin(self._new_name(rest), index)
+            self._begin_account(self._check_new_name(rest), index)
             return
-        if word not in _WORDS:
-            raise _LineError(f"the line must begin with one of {', '.join((ACCOUNT, *_WORDS))}")
+        if keyword not in _KEYWORDS:
+            raise _LineError(f"the line must begin with one of {', '.join((ACCOUNT, *_KEYWORDS))}")
         if not self.name:
             raise _LineError("the line does not belong to any account; write account NAME above it")
-        self._last = index
-        if word == PASSWORD:
+        self._last_line = index
+        if keyword == PASSWORD:
             PasswordHash.parse(rest)
             self._passwords.append(rest)
-        elif word == TOKEN:
+        elif keyword == TOKEN:
             check_token_hash(rest)
-            if rest in self._lines_of_tokens:
-                raise _LineError(f"line {self._lines_of_tokens[rest]} has the same token; remove one of them")
-            self._lines_of_tokens[rest] = index + 1
+            if rest in self._token_lines:
+                raise _LineError(f"line {self._token_lines[rest]} has the same token; remove one of them")
+            self._token_lines[rest] = index + 1
             self._tokens.append(rest)
         else:
-            self._rights.append(parse_right(content))
+            self._permissions.append(parse_permission(content))
         if len(self._passwords) > PASSWORDS_MAX:
             raise _LineError(f"an account can have at most {PASSWORDS_MAX} passwords; remove the old ones")
         if len(self._tokens) > TOKENS_MAX:
@@ -211,51 +222,53 @@ class _Reader:
 
     def end_account(self) -> None:
         if self.name:
-            self.found[self.name] = Listed(
+            self.accounts[self.name] = AccountDefinition(
                 self.name,
                 tuple(self._passwords),
                 tuple(self._tokens),
-                Permissions(self._rights),
-                self._first,
-                self._last,
+                Permissions(self._permissions),
+                self._first_line,
+                self._last_line,
             )
 
-    def _begin(self, name: str, index: int) -> None:
+    def _begin_account(self, name: str, index: int) -> None:
         self.name = name
-        self._first = self._last = index
+        self._first_line = self._last_line = index
         self._passwords: list[str] = []
         self._tokens: list[str] = []
-        self._rights: list[Permission] = []
+        self._permissions: list[Permission] = []
 
-    def _new_name(self, text: str) -> str:
+    def _check_new_name(self, text: str) -> str:
         try:
             name = check_name(text)
         except AccountsError as error:
             raise _LineError(str(error)) from None
-        if name in self.found:
-            number = self.found[name].first + 1
-            raise _LineError(f"line {number} already defines an account with this name; merge the two")
-        if len(self.found) == ACCOUNTS_MAX:
+        if name in self.accounts:
+            line_number = self.accounts[name].first_line + 1
+            raise _LineError(f"line {line_number} already defines an account with this name; merge the two")
+        if len(self.accounts) == ACCOUNTS_MAX:
             raise _LineError(f"there are more than {ACCOUNTS_MAX:,} accounts, the limit")
         return name
 
 
-def _check_end(text: str, last: Listed, before: Mapping[str, Listed], path: Path) -> None:
+def _check_not_truncated(
+    text: str, last_account: AccountDefinition, previous: Mapping[str, AccountDefinition], path: Path
+) -> None:
     """Raise ``AccountsError`` if the last line is the beginning of one that was there before.
 
     A full disk or a copy that stops cuts a file off. Half of ``write app/`` would give more than all of it.
     Many editors leave out the end of the last line, so that alone means nothing.
     """
     line = text.rpartition("\n")[2].strip()
-    if last.name not in before or not line.startswith((Act.READ, Act.WRITE)):
+    if last_account.name not in previous or not line.startswith((Action.READ, Action.WRITE)):
         return
-    right, rights = parse_right(line), set(before[last.name].rights)
-    if right not in rights and any(
-        old.act is right.act and old.prefix.startswith(right.prefix) for old in rights
+    permission, permissions = parse_permission(line), set(previous[last_account.name].permissions)
+    if permission not in permissions and any(
+        old.action is permission.action and old.prefix.startswith(permission.prefix) for old in permissions
     ):
-        number = text.count("\n") + 1
+        line_number = text.count("\n") + 1
         raise AccountsError(
-            f"accounts {path}, line {number}: the file may be truncated, because this line has no line break"
+            f"accounts {path}, line {line_number}: the file may be truncated, because this line has no line break"
             " and would grant more permissions than before; if it is complete, add a line break"
         )
 

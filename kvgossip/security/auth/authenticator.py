@@ -15,19 +15,19 @@ from time import monotonic
 
 from kvgossip.model.permissions import Permission
 from kvgossip.security.auth.account import Account
-from kvgossip.security.auth.accounts_file import AccountsError, UnreadableError, read_accounts
+from kvgossip.security.auth.accounts_file import AccountsError, AccountsUnreadableError, read_accounts
 from kvgossip.security.auth.active_accounts import ActiveAccounts
-from kvgossip.security.auth.credential_cache import KnownClients
+from kvgossip.security.auth.credential_cache import CredentialCache
 from kvgossip.security.auth.credentials import Credentials, CredentialsError
-from kvgossip.security.auth.errors import Refusal, UnknownClientError
+from kvgossip.security.auth.errors import AuthenticationError, AuthFailure
 from kvgossip.security.auth.password_verifier import PasswordVerifier, ReportEvent
 from kvgossip.security.files import WatchedFiles
 
-__all__ = ["Authenticator", "Refusal", "ReportEvent", "UnknownClientError"]
+__all__ = ["AuthFailure", "AuthenticationError", "Authenticator", "ReportEvent"]
 
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 """How often the file is looked at."""
-SETTLE_S = 0.1
+DEBOUNCE_S = 0.1
 """A file that has just changed is read once it has stayed the same for this long: it may not be whole yet."""
 
 _log = logging.getLogger("kvgossip.security")
@@ -42,116 +42,118 @@ class Authenticator:
         report: ReportEvent,
         *,
         clock: Callable[[], float] = monotonic,
-        pause: Callable[[float], Awaitable[None]] = asyncio.sleep,
+        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         """Raises ``AccountsError`` if the file is missing or broken."""
-        self.refused: dict[Refusal, int] = dict.fromkeys(Refusal, 0)
+        self.failure_counts: dict[AuthFailure, int] = dict.fromkeys(AuthFailure, 0)
         """How many requests were refused since the start, by the reason."""
         self._path = path
         self._report = report
-        self._pause = pause
+        self._sleep = sleep
         self._watched = WatchedFiles([path])
-        self._known = KnownClients(ActiveAccounts(read_accounts(path)))
-        self._guesses = PasswordVerifier(self._known, report, clock=clock, pause=pause)
-        self._trouble: AccountsError | None = None
+        self._cache = CredentialCache(ActiveAccounts(read_accounts(path)))
+        self._verifier = PasswordVerifier(self._cache, report, clock=clock, sleep=sleep)
+        self._reload_error: AccountsError | None = None
         """Why the file was not taken over the last time."""
         self._hooks: list[Callable[[], None]] = []
 
     @property
     def account_count(self) -> int:
         """How many accounts are in force."""
-        return len(self._known.in_force.listed)
+        return len(self._cache.accounts.definitions)
 
     @property
-    def has_refused(self) -> bool:
+    def has_reload_failed(self) -> bool:
         """True while the file as it is now cannot be used."""
-        return self._trouble is not None
+        return self._reload_error is not None
 
-    def recognise(self, authorization: str, client: str) -> Account | None:
+    def authenticate_cached(self, authorization: str, client_ip: str) -> Account | None:
         """The account of a header that was proven before. None if that takes longer, or it is not valid.
 
         ``client`` is the address that it came from. While guesses from there must wait, a password counts
         only if it was right there before. Otherwise the answer would tell at once which guess is right.
         """
-        found = self._known.of_header(authorization, client)
-        if found is not None:
-            return found
+        account = self._cache.find_by_header(authorization, client_ip)
+        if account is not None:
+            return account
         try:
-            shown = Credentials.parse(authorization)
+            credentials = Credentials.parse(authorization)
         except CredentialsError:
             return None
-        if self._guesses.must_wait(client):
-            found = self._known.in_force.of_token(shown.secret, shown.name)  # nobody can guess a token
+        if self._verifier.is_throttled(client_ip):
+            account = self._cache.accounts.find_by_token(
+                credentials.secret, credentials.name
+            )  # nobody can guess a token
         else:
-            found = self._known.find(shown)
-        if found is not None:
-            self._known.remember_header(authorization, client, found)
-        return found
+            account = self._cache.find(credentials)
+        if account is not None:
+            self._cache.add_header(authorization, client_ip, account)
+        return account
 
-    async def identify(self, authorization: str | None, client: str) -> Account:
+    async def authenticate(self, authorization: str | None, client_ip: str) -> Account:
         """The account of any header. ``client`` is the address that it came from.
 
         Raises ``UnknownClientError``.
         """
         try:
             if authorization is None:
-                raise UnknownClientError(
+                raise AuthenticationError(
                     "This node requires authentication: send a name and a password, or a token",
-                    why=Refusal.MISSING,
+                    failure=AuthFailure.MISSING,
                 )
-            found = self.recognise(authorization, client)
-            if found is None:
-                found = await self._guesses.examine(Credentials.parse(authorization), client)
-                self._known.remember_header(authorization, client, found)
-            return found
+            account = self.authenticate_cached(authorization, client_ip)
+            if account is None:
+                account = await self._verifier.verify(Credentials.parse(authorization), client_ip)
+                self._cache.add_header(authorization, client_ip, account)
+            return account
         except CredentialsError as error:
-            self.refused[Refusal.MALFORMED] += 1
-            raise UnknownClientError(str(error), why=Refusal.MALFORMED) from None
-        except UnknownClientError as error:
-            self.refused[error.why] += 1
+            self.failure_counts[AuthFailure.MALFORMED] += 1
+            raise AuthenticationError(str(error), failure=AuthFailure.MALFORMED) from None
+        except AuthenticationError as error:
+            self.failure_counts[error.failure] += 1
             raise
 
-    def may(self, account: Account, needed: Permission) -> bool:
+    def is_allowed(self, account: Account, permission: Permission) -> bool:
         """True if ``account``, found earlier, still exists, proves itself as before, and has the right."""
-        rights = self._known.in_force.rights_of(account.name, account.proof)
-        return rights is not None and rights.allows(needed)
+        permissions = self._cache.accounts.permissions_of(account.name, account.credential_hash)
+        return permissions is not None and permissions.allows(permission)
 
     def on_change(self, hook: Callable[[], None]) -> None:
         """Call ``hook`` whenever other accounts have come into force."""
         self._hooks.append(hook)
 
-    async def keep_current(self) -> None:
+    async def reload_on_change(self) -> None:
         """Take over a file that has changed. Never returns."""
-        is_settling = False
+        is_debouncing = False
         while True:
-            await self._pause(SETTLE_S if is_settling else LOOK_S)
+            await self._sleep(DEBOUNCE_S if is_debouncing else POLL_INTERVAL_S)
             if self._watched.have_changed():
-                is_settling = True
-            elif is_settling or isinstance(self._trouble, UnreadableError):
-                is_settling = False
+                is_debouncing = True
+            elif is_debouncing or isinstance(self._reload_error, AccountsUnreadableError):
+                is_debouncing = False
                 try:
-                    await self._take_over()
+                    await self._reload()
                 except Exception:  # a bug must not end the watch: then nobody could take a right away
                     _log.exception("the accounts could not be reloaded")
 
-    async def _take_over(self) -> None:
+    async def _reload(self) -> None:
         """Put the accounts of the file in force, if it can be used."""
         try:
-            before = self._known.in_force.listed
-            read = await asyncio.to_thread(lambda: ActiveAccounts(read_accounts(self._path, before)))
+            previous = self._cache.accounts.definitions
+            loaded = await asyncio.to_thread(lambda: ActiveAccounts(read_accounts(self._path, previous)))
         except AccountsError as error:
-            if str(error) != str(self._trouble):
+            if str(error) != str(self._reload_error):
                 self._report("accounts-refused", {"reason": f"{error}; the previous accounts stay in force"})
-            self._trouble = error
+            self._reload_error = error
             return
-        fields = self._known.in_force.changes_to(read).fields()
-        if self._trouble is not None:
+        fields = self._cache.accounts.changes_to(loaded).fields()
+        if self._reload_error is not None:
             fields["reason"] = "the file is valid again"
-            self._trouble = None
+            self._reload_error = None
         if not fields:
             return
-        self._known.take_over(read)
-        self._guesses.forget_wrong()
+        self._cache.replace_accounts(loaded)
+        self._verifier.clear_failures()
         self._report("accounts-changed", fields)
         for hook in self._hooks:
             try:

@@ -18,48 +18,53 @@ from kvgossip.security.auth.credentials import Credentials
 HEADERS_MAX = 10_000
 
 
-class KnownClients:
-    def __init__(self, in_force: ActiveAccounts) -> None:
-        self.in_force = in_force
+class CredentialCache:
+    def __init__(self, accounts: ActiveAccounts) -> None:
+        self.accounts = accounts
         self._key = urandom(32)
         self._headers: dict[bytes, Account] = {}
-        self._proven: dict[bytes, Account] = {}
+        self._verified: dict[bytes, Account] = {}
 
-    def hash_of(self, *parts: str | None) -> bytes:
+    def keyed_hash(self, *parts: str | None) -> bytes:
         """The keyed hash of some texts."""
         return blake2b(repr(parts).encode(), key=self._key, digest_size=32).digest()
 
-    def of_header(self, authorization: str, client: str) -> Account | None:
+    def find_by_header(self, authorization: str, client_ip: str) -> Account | None:
         """The account of a header, if it was valid when ``client`` sent it before."""
-        return self._headers.get(self.hash_of(authorization, client))
+        return self._headers.get(self.keyed_hash(authorization, client_ip))
 
-    def remember_header(self, authorization: str, client: str, account: Account) -> None:
+    def add_header(self, authorization: str, client_ip: str, account: Account) -> None:
         if len(self._headers) >= HEADERS_MAX:
             self._headers.clear()  # they are found again by their contents
-        self._headers[self.hash_of(authorization, client)] = account
+        self._headers[self.keyed_hash(authorization, client_ip)] = account
 
-    def find(self, shown: Credentials) -> Account | None:
+    def find(self, credentials: Credentials) -> Account | None:
         """The account of a token, or of a password that was checked before."""
-        return self.in_force.of_token(shown.secret, shown.name) or self._proven.get(self.hash_of(*shown))
+        return self.accounts.find_by_token(credentials.secret, credentials.name) or self._verified.get(
+            self.keyed_hash(*credentials)
+        )
 
-    def remember(self, shown: Credentials, name: str, proof: str) -> Account | None:
+    def add_verified(self, credentials: Credentials, name: str, credential_hash: str) -> Account | None:
         """The account whose password fits a hash. None if the file has taken that hash away meanwhile."""
-        rights = self.in_force.rights_of(name, proof)
-        if rights is None:
+        permissions = self.accounts.permissions_of(name, credential_hash)
+        if permissions is None:
             return None
-        account = self._proven[self.hash_of(*shown)] = Account(name, proof, rights)
+        account = self._verified[self.keyed_hash(*credentials)] = Account(name, credential_hash, permissions)
         return account
 
-    def take_over(self, read: ActiveAccounts) -> None:
+    def replace_accounts(self, accounts: ActiveAccounts) -> None:
         """Put other accounts in force. Those whose password is the same need not prove it again."""
-        self.in_force = read
-        self._headers, self._proven = _still_valid(self._headers, read), _still_valid(self._proven, read)
+        self.accounts = accounts
+        self._headers, self._verified = (
+            _still_valid(self._headers, accounts),
+            _still_valid(self._verified, accounts),
+        )
 
 
-def _still_valid(known: dict[bytes, Account], read: ActiveAccounts) -> dict[bytes, Account]:
+def _still_valid(cached: dict[bytes, Account], accounts: ActiveAccounts) -> dict[bytes, Account]:
     """Those accounts that prove themselves as before, with their present rights."""
     return {
-        shown: Account(account.name, account.proof, rights)
-        for shown, account in known.items()
-        if (rights := read.rights_of(account.name, account.proof)) is not None
+        digest: Account(account.name, account.credential_hash, permissions)
+        for digest, account in cached.items()
+        if (permissions := accounts.permissions_of(account.name, account.credential_hash)) is not None
     }

@@ -4,7 +4,7 @@ from base64 import b64decode
 from typing import NamedTuple
 
 from kvgossip.errors import LocalError
-from kvgossip.security.auth.password_hash import composed
+from kvgossip.security.auth.password_hash import normalize_nfc
 
 _URL_SAFE = str.maketrans("-_", "+/")
 
@@ -33,16 +33,16 @@ class Credentials(NamedTuple):
                     )
                 return Credentials(None, rest)
             case "basic":
-                name, colon, password = _text(_decode(rest)).partition(":")
+                name, colon, password = _decode_text(_decode_base64(rest)).partition(":")
                 if not colon:
                     raise CredentialsError(
                         "The Authorization header has no colon between the name and the password"
                     )
-                return Credentials(composed(name), composed(password))
+                return Credentials(normalize_nfc(name), normalize_nfc(password))
         raise CredentialsError("The Authorization header must use the Basic or Bearer scheme")
 
 
-def _decode(text: str) -> bytes:
+def _decode_base64(text: str) -> bytes:
     try:
         return b64decode(
             text.rstrip("=").translate(_URL_SAFE) + "=" * (-len(text.rstrip("=")) % 4), validate=True
@@ -51,7 +51,7 @@ def _decode(text: str) -> bytes:
         raise CredentialsError("The Basic credentials in the Authorization header are not base64") from None
 
 
-def _text(data: bytes) -> str:
+def _decode_text(data: bytes) -> str:
     """Programs send UTF-8, and old ones Latin-1, without saying which."""
     try:
         return data.decode()

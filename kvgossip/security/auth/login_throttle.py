@@ -12,19 +12,19 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
 
-FREE_COUNT = 5
+FREE_ATTEMPTS = 5
 """As many wrong guesses cost no time."""
-FIRST_PAUSE_S = 0.5
-PAUSE_S_MAX = 60.0
-FORGET_S = 600.0
-PLACES_MAX = 10_000
+INITIAL_DELAY_S = 0.5
+DELAY_S_MAX = 60.0
+RESET_AFTER_S = 600.0
+SOURCES_MAX = 10_000
 _TEXT_CHARS_MAX = 64
 
 
 @dataclass(slots=True)
-class _Place:
-    wrong_count: int
-    free_at_s: float
+class _SourceState:
+    failure_count: int
+    next_attempt_s: float
     """When the next guess may be looked at."""
 
 
@@ -32,35 +32,35 @@ class LoginThrottle:
     """Counts the wrong guesses of each place. ``now_s`` comes from a clock that never goes back."""
 
     def __init__(self) -> None:
-        self._places: OrderedDict[str, _Place] = OrderedDict()
+        self._sources: OrderedDict[str, _SourceState] = OrderedDict()
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._sources)
 
-    def wait_s(self, place: str, now_s: float) -> float:
+    def wait_s(self, source: str, now_s: float) -> float:
         """How long the next guess from ``place`` must wait; 0 if it may be looked at now."""
-        found = self._places.get(place)
-        return 0.0 if found is None else max(0.0, found.free_at_s - now_s)
+        state = self._sources.get(source)
+        return 0.0 if state is None else max(0.0, state.next_attempt_s - now_s)
 
-    def note_wrong(self, place: str, now_s: float) -> float:
+    def record_failure(self, source: str, now_s: float) -> float:
         """Count a wrong guess. How long the next one must wait."""
-        found = self._places.pop(place, None)
-        if found is None or now_s - found.free_at_s > FORGET_S:
-            found = _Place(0, now_s)
-        found.wrong_count += 1
-        found.free_at_s = now_s + _pause_s(found.wrong_count)
-        self._places[place] = found  # the latest one is the last to be forgotten
-        if len(self._places) > PLACES_MAX:
-            self._places.popitem(last=False)
-        return found.free_at_s - now_s
+        state = self._sources.pop(source, None)
+        if state is None or now_s - state.next_attempt_s > RESET_AFTER_S:
+            state = _SourceState(0, now_s)
+        state.failure_count += 1
+        state.next_attempt_s = now_s + _delay_s(state.failure_count)
+        self._sources[source] = state  # the latest one is the last to be forgotten
+        if len(self._sources) > SOURCES_MAX:
+            self._sources.popitem(last=False)
+        return state.next_attempt_s - now_s
 
 
-def place_of(client: str) -> str:
+def source_of(client_ip: str) -> str:
     """The place to which the address of a client belongs."""
     try:
-        address = ip_address(client.partition("%")[0])
+        address = ip_address(client_ip.partition("%")[0])
     except ValueError:
-        return client[:_TEXT_CHARS_MAX]
+        return client_ip[:_TEXT_CHARS_MAX]
     if not isinstance(address, IPv6Address):
         return str(address)
     if address.ipv4_mapped is not None:
@@ -68,8 +68,8 @@ def place_of(client: str) -> str:
     return f"{IPv6Address(int(address) >> 64 << 64)}/64"
 
 
-def _pause_s(wrong_count: int) -> float:
-    over = wrong_count - FREE_COUNT
-    if over < 0:
+def _delay_s(failure_count: int) -> float:
+    excess = failure_count - FREE_ATTEMPTS
+    if excess < 0:
         return 0.0
-    return float(min(FIRST_PAUSE_S * 2 ** min(over, 16), PAUSE_S_MAX))
+    return float(min(INITIAL_DELAY_S * 2 ** min(excess, 16), DELAY_S_MAX))

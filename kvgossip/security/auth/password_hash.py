@@ -32,11 +32,11 @@ _SALT_BYTES = 16
 _KEY_BYTES = 32
 _SCRYPT = "scrypt:"
 _SHA256 = "sha256:"
-_TOKEN_START = "kvg_"
+_TOKEN_PREFIX = "kvg_"
 """So people and scanners know a token when they see one, and none begins with a dash."""
 
 
-class ProofError(LocalError):
+class CredentialFormatError(LocalError):
     """A text is no hash of a password or a token, or no password. The message does not contain the text."""
 
 
@@ -51,7 +51,7 @@ class PasswordHash:
     key: bytes
 
     @staticmethod
-    def of(password: str, *, log_n: int = 14, r: int = 8, p: int = 5) -> "PasswordHash":
+    def from_password(password: str, *, log_n: int = 14, r: int = 8, p: int = 5) -> "PasswordHash":
         """Takes about 0.2 seconds and 16 MiB, as OWASP advises where memory is scarce."""
         salt = urandom(_SALT_BYTES)
         return PasswordHash(log_n, r, p, salt, _derive(password, salt, log_n=log_n, r=r, p=p))
@@ -60,30 +60,32 @@ class PasswordHash:
     def parse(text: str) -> "PasswordHash":
         """Raises ``ProofError``, also if a check would take more time or memory than a node can spare."""
         if not text.startswith(_SCRYPT):
-            raise ProofError("this line must contain the hash of a password, never the password itself")
+            raise CredentialFormatError(
+                "this line must contain the hash of a password, never the password itself"
+            )
         try:
             log_n, r, p, salt, key = text.removeprefix(_SCRYPT).split(":")
-            found = PasswordHash(int(log_n), int(r), int(p), _decode(salt), _decode(key))
+            parsed = PasswordHash(int(log_n), int(r), int(p), _decode(salt), _decode(key))
         except ValueError:
-            raise ProofError("the hash of the password is damaged") from None
+            raise CredentialFormatError("the hash of the password is damaged") from None
         if (
-            min(found.log_n, found.r, found.p) < 1
-            or found.log_n >= 16 * found.r  # RFC 7914, section 2
-            or len(found.key) != _KEY_BYTES
+            min(parsed.log_n, parsed.r, parsed.p) < 1
+            or parsed.log_n >= 16 * parsed.r  # RFC 7914, section 2
+            or len(parsed.key) != _KEY_BYTES
         ):
-            raise ProofError("the hash of the password is damaged")
+            raise CredentialFormatError("the hash of the password is damaged")
         if (
-            found.log_n > 30
-            or 128 * found.r * ((1 << found.log_n) + found.p + 2) > SCRYPT_BYTES_MAX
-            or found.r * found.p * ((1 << found.log_n) + 16) > SCRYPT_WORK_MAX
+            parsed.log_n > 30
+            or 128 * parsed.r * ((1 << parsed.log_n) + parsed.p + 2) > SCRYPT_BYTES_MAX
+            or parsed.r * parsed.p * ((1 << parsed.log_n) + 16) > SCRYPT_WORK_MAX
         ):
-            raise ProofError("checking this password would take too much time or memory")
-        return found
+            raise CredentialFormatError("checking this password would take too much time or memory")
+        return parsed
 
     def __str__(self) -> str:
         return f"{_SCRYPT}{self.log_n}:{self.r}:{self.p}:{_encode(self.salt)}:{_encode(self.key)}"
 
-    def is_of(self, password: str) -> bool:
+    def verify(self, password: str) -> bool:
         """Takes as long as the parameters say, whatever the answer is."""
         key = _derive(password, self.salt, log_n=self.log_n, r=self.r, p=self.p)
         return compare_digest(key, self.key)
@@ -92,18 +94,20 @@ class PasswordHash:
 def check_password(password: str) -> None:
     """Raises ``ProofError`` if nobody should use it."""
     if len(password) < PASSWORD_CHARS_MIN:
-        raise ProofError(
+        raise CredentialFormatError(
             f"the password has {len(password)} characters: at least {PASSWORD_CHARS_MIN} are needed"
         )
     if len(password) > PASSWORD_CHARS_MAX:
-        raise ProofError(f"the password has more than {PASSWORD_CHARS_MAX:,} characters")
+        raise CredentialFormatError(f"the password has more than {PASSWORD_CHARS_MAX:,} characters")
     if not password.isprintable():
-        raise ProofError("the password contains an unprintable character, such as a tab or a line break")
+        raise CredentialFormatError(
+            "the password contains an unprintable character, such as a tab or a line break"
+        )
 
 
 def make_token() -> str:
     """A token that was never there before."""
-    return _TOKEN_START + token_urlsafe(32)
+    return _TOKEN_PREFIX + token_urlsafe(32)
 
 
 def token_hash(token: str) -> str:
@@ -115,19 +119,21 @@ def check_token_hash(text: str) -> None:
     """Raises ``ProofError``."""
     digits = text.removeprefix(_SHA256)
     if digits == text:
-        raise ProofError("this line must contain the hash of a token, never the token itself")
+        raise CredentialFormatError("this line must contain the hash of a token, never the token itself")
     if len(digits) != 64 or not set(digits) <= set("0123456789abcdef"):
-        raise ProofError("the hash of the token is damaged (expected sha256: and 64 hexadecimal digits)")
+        raise CredentialFormatError(
+            "the hash of the token is damaged (expected sha256: and 64 hexadecimal digits)"
+        )
 
 
-def composed(text: str) -> str:
+def normalize_nfc(text: str) -> str:
     """``text`` in the form in which names and passwords are compared."""
     return text if text.isascii() else normalize("NFC", text)
 
 
 def _derive(password: str, salt: bytes, *, log_n: int, r: int, p: int) -> bytes:
     return scrypt(
-        composed(password).encode("utf-8", "surrogateescape"),
+        normalize_nfc(password).encode("utf-8", "surrogateescape"),
         salt=salt,
         n=1 << log_n,
         r=r,

@@ -19,19 +19,19 @@ from contextlib import contextmanager
 from math import ceil
 
 from kvgossip.security.auth.account import Account
-from kvgossip.security.auth.credential_cache import KnownClients
+from kvgossip.security.auth.credential_cache import CredentialCache
 from kvgossip.security.auth.credentials import Credentials
-from kvgossip.security.auth.errors import Refusal, UnknownClientError
-from kvgossip.security.auth.login_throttle import LoginThrottle, place_of
+from kvgossip.security.auth.errors import AuthenticationError, AuthFailure
+from kvgossip.security.auth.login_throttle import LoginThrottle, source_of
 from kvgossip.security.auth.password_hash import PasswordHash
 
-HELD_S_MAX = 2.0
+THROTTLE_WAIT_S_MAX = 2.0
 """A guess that must wait longer than this is refused instead."""
-WAITING_MAX = 64
+QUEUED_MAX = 64
 """As many different guesses may wait for their turn: about 15 seconds of work."""
-BUSY_S = 5
+BUSY_RETRY_AFTER_S = 5
 """When those are told to try again that find no place among them."""
-WRONG_MAX = 4_096
+CACHED_FAILURES_MAX = 4_096
 """As many wrong guesses are remembered."""
 
 ReportEvent = Callable[[str, dict[str, str | int]], None]
@@ -43,122 +43,126 @@ class PasswordVerifier:
 
     def __init__(
         self,
-        known: KnownClients,
+        cache: CredentialCache,
         report: ReportEvent,
         *,
         clock: Callable[[], float],
-        pause: Callable[[float], Awaitable[None]],
+        sleep: Callable[[float], Awaitable[None]],
     ) -> None:
-        self._known = known
+        self._cache = cache
         self._report = report
         self._clock = clock
-        self._pause = pause
-        self._brake = LoginThrottle()
-        self._wrong: OrderedDict[bytes, None] = OrderedDict()
+        self._sleep = sleep
+        self._throttle = LoginThrottle()
+        self._failed_attempts: OrderedDict[bytes, None] = OrderedDict()
         """The latest wrong ones, by the hash of the place and of what was shown."""
         self._waiting: Counter[bytes] = Counter()
         """How many requests wait for their turn with each name and secret, by their hash."""
-        self._wrong_now: set[bytes] = set()
+        self._queued_failures: set[bytes] = set()
         """Those of them that were found to be wrong, from whichever place."""
-        self._held: dict[str, bytes] = {}
+        self._delayed: dict[str, bytes] = {}
         """The guess that the brake lets wait, of each place that has one."""
-        self._turn = asyncio.Lock()
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="password")
+        self._lock = asyncio.Lock()
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix="password")
 
-    async def examine(self, shown: Credentials, client: str) -> Account:
+    async def verify(self, credentials: Credentials, client_ip: str) -> Account:
         """The account that ``shown`` proves. Raises ``UnknownClientError``."""
-        place = place_of(client)
-        guess = self._known.hash_of(*shown, place)
+        source = source_of(client_ip)
+        attempt = self._cache.keyed_hash(*credentials, source)
         while True:
-            if guess in self._wrong:
-                raise _wrong(shown)
-            if wait_s := self._brake.wait_s(place, self._clock()):
-                await self._hold(place, guess, wait_s)
+            if attempt in self._failed_attempts:
+                raise _invalid_credentials(credentials)
+            if wait_s := self._throttle.wait_s(source, self._clock()):
+                await self._delay(source, attempt, wait_s)
                 continue
-            with self._queued(self._known.hash_of(*shown)):
-                async with self._turn:
-                    found = self._known.find(shown)  # another request may have proven it meanwhile
-                    if found is not None:
-                        return found
-                    if guess not in self._wrong and not self._brake.wait_s(place, self._clock()):
-                        return await self._check(shown, place, guess)
+            with self._queued(self._cache.keyed_hash(*credentials)):
+                async with self._lock:
+                    account = self._cache.find(credentials)  # another request may have proven it meanwhile
+                    if account is not None:
+                        return account
+                    if attempt not in self._failed_attempts and not self._throttle.wait_s(
+                        source, self._clock()
+                    ):
+                        return await self._check(credentials, source, attempt)
 
-    def must_wait(self, client: str) -> bool:
+    def is_throttled(self, client_ip: str) -> bool:
         """True if the next guess from the address ``client`` is not looked at yet."""
-        return self._brake.wait_s(place_of(client), self._clock()) > 0
+        return self._throttle.wait_s(source_of(client_ip), self._clock()) > 0
 
-    def forget_wrong(self) -> None:
+    def clear_failures(self) -> None:
         """Other accounts are in force: what was wrong may be right."""
-        self._wrong.clear()
-        self._wrong_now.clear()
+        self._failed_attempts.clear()
+        self._queued_failures.clear()
 
-    async def _check(self, shown: Credentials, place: str, guess: bytes) -> Account:
-        in_force, pair = self._known.in_force, self._known.hash_of(*shown)
-        proof = None
+    async def _check(self, credentials: Credentials, source: str, attempt: bytes) -> Account:
+        accounts, digest = self._cache.accounts, self._cache.keyed_hash(*credentials)
+        matched_hash = None
         try:
-            if shown.name is not None and pair not in self._wrong_now:
-                proof = await self._compare(shown.name, shown.secret)
+            if credentials.name is not None and digest not in self._queued_failures:
+                matched_hash = await self._compare(credentials.name, credentials.secret)
         except asyncio.CancelledError:  # the client has gone: that saves it nothing
-            self._brake.note_wrong(place, self._clock())
+            self._throttle.record_failure(source, self._clock())
             raise
-        if shown.name is not None and proof is not None:
-            account = self._known.remember(shown, shown.name, proof)
+        if credentials.name is not None and matched_hash is not None:
+            account = self._cache.add_verified(credentials, credentials.name, matched_hash)
             if account is not None:
                 return account
-        if in_force is self._known.in_force:
-            self._wrong_now.add(pair)
-            self._wrong[guess] = None
-            if len(self._wrong) > WRONG_MAX:
-                self._wrong.popitem(last=False)
-        pause_s = self._brake.note_wrong(place, self._clock())
-        if pause_s / 2 <= HELD_S_MAX < pause_s:  # as pauses double, this is so once
-            self._report("guesses-slowed", {"reason": "too many wrong passwords or tokens", "client": place})
-        raise _wrong(shown)
+        if accounts is self._cache.accounts:
+            self._queued_failures.add(digest)
+            self._failed_attempts[attempt] = None
+            if len(self._failed_attempts) > CACHED_FAILURES_MAX:
+                self._failed_attempts.popitem(last=False)
+        delay_s = self._throttle.record_failure(source, self._clock())
+        if delay_s / 2 <= THROTTLE_WAIT_S_MAX < delay_s:  # as pauses double, this is so once
+            self._report("guesses-slowed", {"reason": "too many wrong passwords or tokens", "client": source})
+        raise _invalid_credentials(credentials)
 
     async def _compare(self, name: str, password: str) -> str | None:
         """The hash of the account's password, if it is that of ``password``."""
-        lot = int.from_bytes(self._known.hash_of(name), "big")
-        hashes, are_own = self._known.in_force.passwords_to_try(name, lot)
+        decoy_seed = int.from_bytes(self._cache.keyed_hash(name), "big")
+        hashes, are_genuine = self._cache.accounts.passwords_to_try(name, decoy_seed)
 
         def compare() -> str | None:
-            fitting = [text for text in hashes if PasswordHash.parse(text).is_of(password)]
-            return fitting[0] if fitting and are_own else None
+            matches = [text for text in hashes if PasswordHash.parse(text).verify(password)]
+            return matches[0] if matches and are_genuine else None
 
         if not hashes:
             return None
-        return await asyncio.get_running_loop().run_in_executor(self._thread, compare)
+        return await asyncio.get_running_loop().run_in_executor(self._executor, compare)
 
-    async def _hold(self, place: str, guess: bytes, wait_s: float) -> None:
+    async def _delay(self, source: str, attempt: bytes, wait_s: float) -> None:
         """Let one guess of a place wait, if it is not for long. Raises ``UnknownClientError``."""
-        if wait_s > HELD_S_MAX or self._held.get(place, guess) != guess:
-            raise UnknownClientError(
+        if wait_s > THROTTLE_WAIT_S_MAX or self._delayed.get(source, attempt) != attempt:
+            raise AuthenticationError(
                 "Too many wrong passwords or tokens came from your address",
-                why=Refusal.HELD,
-                wait_s=ceil(wait_s),
+                failure=AuthFailure.THROTTLED,
+                retry_after_s=ceil(wait_s),
             )
-        self._held[place] = guess
+        self._delayed[source] = attempt
         try:
-            await self._pause(wait_s)
+            await self._sleep(wait_s)
         finally:
-            self._held.pop(place, None)
+            self._delayed.pop(source, None)
 
     @contextmanager
-    def _queued(self, pair: bytes) -> Iterator[None]:
+    def _queued(self, digest: bytes) -> Iterator[None]:
         """Count a request among those that wait for their turn. Raises ``UnknownClientError``."""
-        if len(self._waiting) >= WAITING_MAX and pair not in self._waiting:
-            raise UnknownClientError(
-                "Too many clients are waiting for a password check", why=Refusal.BUSY, wait_s=BUSY_S
+        if len(self._waiting) >= QUEUED_MAX and digest not in self._waiting:
+            raise AuthenticationError(
+                "Too many clients are waiting for a password check",
+                failure=AuthFailure.BUSY,
+                retry_after_s=BUSY_RETRY_AFTER_S,
             )
-        self._waiting[pair] += 1
+        self._waiting[digest] += 1
         try:
             yield
         finally:
-            self._waiting[pair] -= 1
-            if not self._waiting[pair]:
-                del self._waiting[pair]
-                self._wrong_now.discard(pair)
+            self._waiting[digest] -= 1
+            if not self._waiting[digest]:
+                del self._waiting[digest]
+                self._queued_failures.discard(digest)
 
 
-def _wrong(shown: Credentials) -> UnknownClientError:
-    what = "this token" if shown.name is None else "this name and password"
-    return UnknownClientError(f"No account has {what}")
+def _invalid_credentials(credentials: Credentials) -> AuthenticationError:
+    what = "this token" if credentials.name is None else "this name and password"
+    return AuthenticationError(f"No account has {what}")

@@ -22,14 +22,14 @@ from contextlib import suppress
 from typing import cast
 
 TLS_FIRST_BYTE = b"\x16"
-REFUSAL_LINGER_S = 1.0
+REJECTION_LINGER_S = 1.0
 """How long what a client still sends is read and dropped behind the answer that refuses it."""
-PAUSE_S = 1.0
+ACCEPT_BACKOFF_S = 1.0
 """How long nothing is accepted once this process has too many open files."""
-_ACCEPTED_AT_ONCE_MAX = 128
+_ACCEPT_BATCH_MAX = 128
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
-MakeProtocol = Callable[[], asyncio.Protocol]
+ProtocolFactory = Callable[[], asyncio.Protocol]
 
 
 class TlsAcceptor:
@@ -37,114 +37,114 @@ class TlsAcceptor:
 
     def __init__(
         self,
-        listening: socket.socket,
-        make_protocol: MakeProtocol,
+        listen_socket: socket.socket,
+        make_protocol: ProtocolFactory,
         *,
         context: Callable[[], ssl.SSLContext],
-        refusal: bytes | None = None,
-        openings_max: int,
-        opening_timeout_s: float,
-        closing_timeout_s: float,
+        plaintext_rejection: bytes | None = None,
+        pending_max: int,
+        handshake_timeout_s: float,
+        shutdown_timeout_s: float,
     ) -> None:
         """``refusal`` answers whoever does not use TLS. Without it they are served.
 
         An opening takes at most ``opening_timeout_s`` until its first byte, and as long again for the
         handshake. The orderly end of a connection with TLS takes at most ``closing_timeout_s``.
         """
-        self._listening = listening
+        self._listen_socket = listen_socket
         self._make_protocol = make_protocol
         self._context = context
-        self._refusal = refusal
-        self._openings_max = openings_max
-        self._opening_timeout_s = opening_timeout_s
-        self._closing_timeout_s = closing_timeout_s
+        self._plaintext_rejection = plaintext_rejection
+        self._pending_max = pending_max
+        self._handshake_timeout_s = handshake_timeout_s
+        self._shutdown_timeout_s = shutdown_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._openings: dict[asyncio.Task[None], socket.socket | None] = {}
+        self._pending: dict[asyncio.Task[None], socket.socket | None] = {}
         """Each with its socket, until a transport has that."""
-        self._turn = asyncio.Lock()
+        self._handshake_lock = asyncio.Lock()
         """Held for one turn of the event loop by the handshake that begins in it."""
-        self._pause: asyncio.TimerHandle | None = None
+        self._backoff_timer: asyncio.TimerHandle | None = None
         self.failed_count = 0
         """Openings that never became a connection."""
-        listening.setblocking(False)
-        self._loop.add_reader(listening, self._accept)
+        listen_socket.setblocking(False)
+        self._loop.add_reader(listen_socket, self._accept)
 
     def close(self) -> None:
         """Accept no more. What is being opened may go on."""
-        if self._pause is not None:
-            self._pause.cancel()
-        if self._listening.fileno() >= 0:
-            self._loop.remove_reader(self._listening)
-            self._listening.close()
+        if self._backoff_timer is not None:
+            self._backoff_timer.cancel()
+        if self._listen_socket.fileno() >= 0:
+            self._loop.remove_reader(self._listen_socket)
+            self._listen_socket.close()
 
-    async def settle(self, timeout_s: float) -> None:
+    async def drain(self, timeout_s: float) -> None:
         """Wait until what is being opened is open, and give it up after ``timeout_s``."""
-        if self._openings:
-            await asyncio.wait(list(self._openings), timeout=timeout_s)
-        left = list(self._openings)
-        for opening in left:
-            opening.cancel()
-        await asyncio.gather(*left, return_exceptions=True)
+        if self._pending:
+            await asyncio.wait(list(self._pending), timeout=timeout_s)
+        remaining = list(self._pending)
+        for task in remaining:
+            task.cancel()
+        await asyncio.gather(*remaining, return_exceptions=True)
 
     def admit(self, sock: socket.socket) -> None:
         """Open a connection that was accepted."""
         sock.setblocking(False)
-        opening = self._loop.create_task(self._open(sock))
-        self._openings[opening] = sock
-        opening.add_done_callback(self._note_end)
-        if len(self._openings) > self._openings_max:
-            next(one for one in self._openings if not one.cancelling()).cancel()
+        task = self._loop.create_task(self._set_up(sock))
+        self._pending[task] = sock
+        task.add_done_callback(self._on_setup_done)
+        if len(self._pending) > self._pending_max:
+            next(oldest for oldest in self._pending if not oldest.cancelling()).cancel()
 
     def _accept(self) -> None:
-        for _ in range(_ACCEPTED_AT_ONCE_MAX):
+        for _ in range(_ACCEPT_BATCH_MAX):
             try:
-                sock, _ = self._listening.accept()
+                sock, _ = self._listen_socket.accept()
             except OSError as error:
                 if error.errno in _EXHAUSTED:
-                    self._loop.remove_reader(self._listening)
-                    self._pause = self._loop.call_later(PAUSE_S, self._go_on)
+                    self._loop.remove_reader(self._listen_socket)
+                    self._backoff_timer = self._loop.call_later(ACCEPT_BACKOFF_S, self._resume_accepting)
                 return
             self.admit(sock)
 
-    def _go_on(self) -> None:
-        self._pause = None
-        self._loop.add_reader(self._listening, self._accept)
+    def _resume_accepting(self) -> None:
+        self._backoff_timer = None
+        self._loop.add_reader(self._listen_socket, self._accept)
 
-    def _note_end(self, opening: asyncio.Task[None]) -> None:
-        sock = self._openings.pop(opening)
+    def _on_setup_done(self, task: asyncio.Task[None]) -> None:
+        sock = self._pending.pop(task)
         if sock is not None:
             sock.close()
-        if opening.cancelled() or opening.exception() is not None:
+        if task.cancelled() or task.exception() is not None:
             self.failed_count += 1
 
-    async def _open(self, sock: socket.socket) -> None:
+    async def _set_up(self, sock: socket.socket) -> None:
         """Raises ``OSError`` or ``TimeoutError`` if no connection comes of it."""
-        async with asyncio.timeout(self._opening_timeout_s):
-            first = await self._look(sock)
-        if not first:
+        async with asyncio.timeout(self._handshake_timeout_s):
+            first_byte = await self._peek(sock)
+        if not first_byte:
             raise ConnectionResetError(errno.ECONNRESET, "it closed the connection and sent nothing")
-        if first == TLS_FIRST_BYTE:
-            async with self._turn:
+        if first_byte == TLS_FIRST_BYTE:
+            async with self._handshake_lock:
                 await asyncio.sleep(0)
-        opening = asyncio.current_task()
-        assert opening is not None
-        self._openings[opening] = None
-        if first == TLS_FIRST_BYTE:
+        task = asyncio.current_task()
+        assert task is not None
+        self._pending[task] = None
+        if first_byte == TLS_FIRST_BYTE:
             await self._loop.connect_accepted_socket(
-                lambda: _Unopened(self._make_protocol),
+                lambda: _DeferredProtocol(self._make_protocol),
                 sock,
                 ssl=self._context(),
-                ssl_handshake_timeout=self._opening_timeout_s,
-                ssl_shutdown_timeout=self._closing_timeout_s,
+                ssl_handshake_timeout=self._handshake_timeout_s,
+                ssl_shutdown_timeout=self._shutdown_timeout_s,
             )
-        elif self._refusal is None:
+        elif self._plaintext_rejection is None:
             await self._loop.connect_accepted_socket(self._make_protocol, sock)
         else:
-            refused = _Refused(self._refusal)
-            await self._loop.connect_accepted_socket(lambda: refused, sock)
-            await refused.is_lost.wait()
+            rejecting = _RejectingProtocol(self._plaintext_rejection)
+            await self._loop.connect_accepted_socket(lambda: rejecting, sock)
+            await rejecting.closed.wait()
 
-    async def _look(self, sock: socket.socket) -> bytes:
+    async def _peek(self, sock: socket.socket) -> bytes:
         """The first byte, which stays where it is. Nothing if the other side has closed the connection."""
         while True:
             with suppress(BlockingIOError, InterruptedError):
@@ -157,44 +157,44 @@ class TlsAcceptor:
                 self._loop.remove_reader(sock)
 
 
-class _Unopened(asyncio.Protocol):
+class _DeferredProtocol(asyncio.Protocol):
     """Holds the place of a protocol until the handshake is over, so that none is made for one that fails."""
 
-    def __init__(self, make_protocol: MakeProtocol) -> None:
+    def __init__(self, make_protocol: ProtocolFactory) -> None:
         self._make_protocol = make_protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         protocol = self._make_protocol()
-        opened = cast(asyncio.Transport, transport)  # those of uvloop are no subclasses
-        opened.set_protocol(protocol)
-        limit_backlog(opened)
+        stream = cast(asyncio.Transport, transport)  # those of uvloop are no subclasses
+        stream.set_protocol(protocol)
+        limit_write_buffer(stream)
         # Data may have come with the end of the handshake. Without TLS it never comes in the same turn.
-        opened.pause_reading()
+        stream.pause_reading()
         protocol.connection_made(transport)
-        asyncio.get_running_loop().call_soon(opened.resume_reading)
+        asyncio.get_running_loop().call_soon(stream.resume_reading)
 
 
-class _Refused(asyncio.Protocol):
+class _RejectingProtocol(asyncio.Protocol):
     """Answers, and closes in steps, so that a request on its way does not reset the connection."""
 
-    def __init__(self, answer: bytes) -> None:
-        self._answer = answer
+    def __init__(self, response: bytes) -> None:
+        self._response = response
         self._timer: asyncio.TimerHandle | None = None
-        self.is_lost = asyncio.Event()
+        self.closed = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        opened = cast(asyncio.Transport, transport)
-        opened.write(self._answer)
-        opened.write_eof()
-        self._timer = asyncio.get_running_loop().call_later(REFUSAL_LINGER_S, opened.abort)
+        stream = cast(asyncio.Transport, transport)
+        stream.write(self._response)
+        stream.write_eof()
+        self._timer = asyncio.get_running_loop().call_later(REJECTION_LINGER_S, stream.abort)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self.is_lost.set()
+        self.closed.set()
 
 
-def limit_backlog(transport: asyncio.WriteTransport) -> None:
+def limit_write_buffer(transport: asyncio.WriteTransport) -> None:
     """Let a transport with TLS say *full* as soon as the one below it does.
 
     By itself it takes half a megabyte more, which nothing can overtake.

@@ -20,15 +20,15 @@ from typing import Any
 
 from kvgossip.errors import LocalError
 from kvgossip.security.files import replace_lone_cr
-from kvgossip.security.tls.pipes import readable_once
+from kvgossip.security.tls.pipes import pipe_path
 
 FILE_BYTES_MAX = 1 << 20
-_MARKS = {
+_BOM_ERRORS = {
     b"\xff\xfe": "is saved as UTF-16",
     b"\xfe\xff": "is saved as UTF-16",
     b"\xef\xbb\xbf": "begins with a byte-order mark",
 }
-_OTHER_KEY = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
+_KEY_MISMATCH_REASONS = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
 _NO_PASSWORD = b""
 _HANDSHAKE_STEPS_MAX = 10
 
@@ -85,9 +85,9 @@ class Certificate:
 
     server: ServerContext
     client: ssl.SSLContext
-    begins_s: float
+    not_before_s: float
     """From when on it is valid, in seconds since 1970."""
-    ends_s: float
+    not_after_s: float
     """When it is no longer valid, in seconds since 1970."""
     names: tuple[str, ...] = ()
     """The names and addresses that it is for."""
@@ -95,41 +95,41 @@ class Certificate:
     @staticmethod
     def load(files: CertificateFiles) -> "Certificate":
         """Blocks for some milliseconds. Raises ``CertificateError``."""
-        _check_texts(files)
+        _check_pem_format(files)
         server, client = ServerContext(), new_client_context()
         for context in (server, client):  # a dialler shows it to nodes that ask for it
             _load_pair(context, files)
-        shown = _shown_by(server, client, files)
-        begins, ends, names = _term_and_names_of(shown)
-        if ends <= datetime.now(UTC):
+        der = _test_handshake(server, client, files)
+        not_before, not_after, names = _validity_and_names(der)
+        if not_after <= datetime.now(UTC):
             raise CertificateError(
-                f"{files.cert_setting} {files.cert} expired on {ends:%Y-%m-%d}: replace it with a renewed"
+                f"{files.cert_setting} {files.cert} expired on {not_after:%Y-%m-%d}: replace it with a renewed"
                 " certificate"
             )
         if files.ca is not None:
             for context in (server, client):
-                _load_authority(context, files.ca)
+                _load_ca(context, files.ca)
                 context.verify_mode = ssl.CERT_REQUIRED
-            _shown_by(server, client, files)
-        server.certificate_hash = sha256(shown).digest()
-        return Certificate(server, client, begins.timestamp(), ends.timestamp(), names)
+            _test_handshake(server, client, files)
+        server.certificate_hash = sha256(der).digest()
+        return Certificate(server, client, not_before.timestamp(), not_after.timestamp(), names)
 
 
-def hash_seen_by_acceptor(get_extra_info: Callable[[str], Any]) -> bytes:
+def accepted_certificate_hash(get_extra_info: Callable[[str], Any]) -> bytes:
     """SHA-256 of the certificate that an accepted connection was shown; nothing without TLS."""
     context = get_extra_info("sslcontext")
     return context.certificate_hash if isinstance(context, ServerContext) else b""
 
 
-def hash_seen_by_dialler(get_extra_info: Callable[[str], Any]) -> bytes:
+def dialed_certificate_hash(get_extra_info: Callable[[str], Any]) -> bytes:
     """SHA-256 of the certificate that a dialled connection has shown; nothing without TLS."""
-    return hash_shown_on(get_extra_info("ssl_object"))
+    return peer_certificate_hash(get_extra_info("ssl_object"))
 
 
-def hash_shown_on(dialled: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
+def peer_certificate_hash(connection: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
     """The same for a connection without asyncio, such as the ``sock`` of an ``HTTPSConnection``."""
-    shown = None if dialled is None else dialled.getpeercert(binary_form=True)
-    return b"" if shown is None else sha256(shown).digest()
+    der = None if connection is None else connection.getpeercert(binary_form=True)
+    return b"" if der is None else sha256(der).digest()
 
 
 def channel_binding(connection: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
@@ -144,7 +144,7 @@ def channel_binding(connection: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
     return b"" if connection is None else connection.get_channel_binding("tls-unique") or b""
 
 
-def _check_texts(files: CertificateFiles) -> None:
+def _check_pem_format(files: CertificateFiles) -> None:
     """OpenSSL says of most files only that they are wrong."""
     cert, key = files.cert, files.key
     text = _read(files.cert_setting, cert)
@@ -185,49 +185,49 @@ def _read(setting: str, path: Path) -> bytes:
         raise CertificateError(
             f"{setting} {path} has more than {FILE_BYTES_MAX:,} bytes: is it a certificate?"
         )
-    for mark, fault in _MARKS.items():
-        if text.startswith(mark):
-            raise CertificateError(f"{setting} {path} {fault}: save it as UTF-8 without a byte-order mark")
+    for bom, problem in _BOM_ERRORS.items():
+        if text.startswith(bom):
+            raise CertificateError(f"{setting} {path} {problem}: save it as UTF-8 without a byte-order mark")
     return text
 
 
 def _load_pair(context: ssl.SSLContext, files: CertificateFiles) -> None:
-    was_asked = False
+    needs_password = False
 
     def password() -> bytes:  # without it OpenSSL would ask on the terminal
-        nonlocal was_asked
-        was_asked = True
+        nonlocal needs_password
+        needs_password = True
         return _NO_PASSWORD
 
-    holder = files.key or files.cert
+    key_path = files.key or files.cert
     setting = files.cert_setting if files.key is None else files.key_setting
     try:
-        with _for_openssl(files.cert_setting, files.cert) as cert, _for_openssl(setting, holder) as key:
+        with _openssl_path(files.cert_setting, files.cert) as cert, _openssl_path(setting, key_path) as key:
             context.load_cert_chain(cert, key, password)
     except (OSError, ValueError) as error:
-        if was_asked:
+        if needs_password:
             raise CertificateError(
-                f"{setting} {holder} is protected by a password, which a node cannot prompt for: remove it"
-                f" with `openssl pkey -in {quote(str(holder))} -out NEW.pem`"
+                f"{setting} {key_path} is protected by a password, which a node cannot prompt for: remove it"
+                f" with `openssl pkey -in {quote(str(key_path))} -out NEW.pem`"
             ) from None
-        if getattr(error, "reason", None) in _OTHER_KEY:
+        if getattr(error, "reason", None) in _KEY_MISMATCH_REASONS:
             raise CertificateError(
-                f"{setting} {holder} is not the private key of {files.cert_setting} {files.cert}: use a"
+                f"{setting} {key_path} is not the private key of {files.cert_setting} {files.cert}: use a"
                 " matching certificate and key"
             ) from None
         raise CertificateError(
-            f"{files.cert_setting} {files.cert} cannot be used with its key: {_said(error)}"
+            f"{files.cert_setting} {files.cert} cannot be used with its key: {_describe_ssl_error(error)}"
         ) from None
 
 
-def _for_openssl(setting: str, path: Path) -> AbstractContextManager[Path | str]:
+def _openssl_path(setting: str, path: Path) -> AbstractContextManager[Path | str]:
     """The name under which OpenSSL can read a PEM file. It does not take a lone CR for a line end."""
     text = _read(setting, path)
     converted = replace_lone_cr(text)
-    return nullcontext(path) if converted == text else readable_once(converted)
+    return nullcontext(path) if converted == text else pipe_path(converted)
 
 
-def _load_authority(context: ssl.SSLContext, path: Path) -> None:
+def _load_ca(context: ssl.SSLContext, path: Path) -> None:
     text = replace_lone_cr(_read("tls-ca", path))
     try:
         context.load_verify_locations(cadata=text.decode("ascii", "replace"))
@@ -237,15 +237,15 @@ def _load_authority(context: ssl.SSLContext, path: Path) -> None:
         ) from None
 
 
-def _shown_by(server: ssl.SSLContext, client: ssl.SSLContext, files: CertificateFiles) -> bytes:
+def _test_handshake(server: ssl.SSLContext, client: ssl.SSLContext, files: CertificateFiles) -> bytes:
     """The certificate (DER) that ``server`` shows, after a whole handshake with ``client`` in memory."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    accepted = server.wrap_bio(to_server, to_client, server_side=True)
-    dialled = client.wrap_bio(to_client, to_server)
-    is_done = {accepted: False, dialled: False}
+    server_side = server.wrap_bio(to_server, to_client, server_side=True)
+    client_side = client.wrap_bio(to_client, to_server)
+    is_done = {server_side: False, client_side: False}
     try:
         for _ in range(_HANDSHAKE_STEPS_MAX):
-            for side in (dialled, accepted):
+            for side in (client_side, server_side):
                 try:
                     side.do_handshake()
                     is_done[side] = True
@@ -259,23 +259,25 @@ def _shown_by(server: ssl.SSLContext, client: ssl.SSLContext, files: Certificate
             f" {error.verify_message}"
         ) from None
     except ssl.SSLError as error:
-        raise CertificateError(f"{files.cert_setting} {files.cert} cannot be used: {_said(error)}") from None
-    shown = dialled.getpeercert(binary_form=True)
-    assert shown is not None, "a server always shows a certificate"
-    return shown
+        raise CertificateError(
+            f"{files.cert_setting} {files.cert} cannot be used: {_describe_ssl_error(error)}"
+        ) from None
+    der = client_side.getpeercert(binary_form=True)
+    assert der is not None, "a server always shows a certificate"
+    return der
 
 
-def _term_and_names_of(certificate: bytes) -> tuple[datetime, datetime, tuple[str, ...]]:
+def _validity_and_names(certificate: bytes) -> tuple[datetime, datetime, tuple[str, ...]]:
     """From when until when it is valid, and for which names."""
     from cryptography.x509 import load_der_x509_certificate  # only nodes with TLS need the time it takes
 
-    from kvgossip.security.tls.certificate_authority import names_in
+    from kvgossip.security.tls.certificate_authority import subject_alt_names
 
-    found = load_der_x509_certificate(certificate)
-    return found.not_valid_before_utc, found.not_valid_after_utc, names_in(found)
+    parsed = load_der_x509_certificate(certificate)
+    return parsed.not_valid_before_utc, parsed.not_valid_after_utc, subject_alt_names(parsed)
 
 
-def _said(error: Exception) -> str:
+def _describe_ssl_error(error: Exception) -> str:
     """The words of OpenSSL, without the line of its source."""
     text = str(error).partition(" (_ssl.c")[0]
     if "PEM lib" in text:

@@ -30,14 +30,14 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvgossip.errors import LocalError
 
-Key = CertificateIssuerPrivateKeyTypes
+PrivateKey = CertificateIssuerPrivateKeyTypes
 Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
-THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
+LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 """Names that every certificate has, for commands on the machine of the node itself."""
-NODE_LIFE = timedelta(days=730)
-AUTHORITY_LIFE = timedelta(days=3_650)
-_CLOCKS_DIFFER = timedelta(hours=1)
+NODE_VALIDITY = timedelta(days=730)
+CA_VALIDITY = timedelta(days=3_650)
+_BACKDATE = timedelta(hours=1)
 """How long ago a certificate begins, because the clocks of others may be behind."""
 _COMMON_NAME_MAX = 64
 _LABEL = "[a-z0-9_][a-z0-9_-]{0,62}"
@@ -45,105 +45,105 @@ _LABEL = "[a-z0-9_][a-z0-9_-]{0,62}"
 _HOST = re.compile(rf"(?=.{{1,253}}$)(?!.*\.\d+$)(\*\.{_LABEL}\.)?{_LABEL}(\.{_LABEL})*", re.IGNORECASE)
 
 
-class NotMadeError(LocalError):
+class IssuanceError(LocalError):
     """A name, a certificate or a key cannot be used. Nothing was made."""
 
 
 @dataclass(frozen=True, slots=True)
-class Authority:
+class CertificateAuthority:
     certificate: x509.Certificate
-    key: Key
+    key: PrivateKey
 
     @staticmethod
-    def make(key: Key, now: datetime) -> "Authority":
+    def create(key: PrivateKey, now: datetime) -> "CertificateAuthority":
         """A new one. Its name is unlike that of any other, so that two in one browser are told apart."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"kvgossip authority {token_hex(4)}")])
-        return Authority(_self_signed(name, key, now), key)
+        return CertificateAuthority(_self_signed(name, key, now), key)
 
     @staticmethod
-    def load(certificate: bytes, key: bytes) -> "Authority":
+    def load(certificate: bytes, key: bytes) -> "CertificateAuthority":
         """From its two files. Raises ``NotMadeError``."""
-        found = Authority(load_certificate(certificate), load_key(key))
-        if found.certificate.public_key() != found.key.public_key():
-            raise NotMadeError("the key does not match the certificate")
-        constraints = _extension(found.certificate, x509.BasicConstraints)
+        authority = CertificateAuthority(load_certificate(certificate), load_key(key))
+        if authority.certificate.public_key() != authority.key.public_key():
+            raise IssuanceError("the key does not match the certificate")
+        constraints = _extension(authority.certificate, x509.BasicConstraints)
         if constraints is None or not constraints.ca:
-            raise NotMadeError("the certificate is not a CA certificate")
-        return found
+            raise IssuanceError("the certificate is not a CA certificate")
+        return authority
 
-    def renewed(self, now: datetime) -> "Authority":
+    def renewed(self, now: datetime) -> "CertificateAuthority":
         """The same authority with a later end. Whoever trusts either trusts what it has signed."""
-        return Authority(_self_signed(self.certificate.subject, self.key, now), self.key)
+        return CertificateAuthority(_self_signed(self.certificate.subject, self.key, now), self.key)
 
-    def sign(self, key: Key, names: Iterable[str], now: datetime) -> x509.Certificate:
+    def sign(self, key: PrivateKey, names: Iterable[str], now: datetime) -> x509.Certificate:
         """A certificate for a node with these names, the first of which is for people to see.
 
         It does not outlast the authority. Raises ``NotMadeError`` if a name is none, or if the authority
         has ended.
         """
         names = tuple(names)
-        end = min(now + NODE_LIFE, self.certificate.not_valid_after_utc)
-        if end <= now:
-            raise NotMadeError(f"the CA expired on {end:%Y-%m-%d}")
-        common = x509.NameAttribute(NameOID.COMMON_NAME, names[0][:_COMMON_NAME_MAX])
+        not_after = min(now + NODE_VALIDITY, self.certificate.not_valid_after_utc)
+        if not_after <= now:
+            raise IssuanceError(f"the CA expired on {not_after:%Y-%m-%d}")
+        common_name = x509.NameAttribute(NameOID.COMMON_NAME, names[0][:_COMMON_NAME_MAX])
         builder = (
-            _begun(x509.Name([common]), key, now, end)
+            _base_builder(x509.Name([common_name]), key, now, not_after)
             .issuer_name(self.certificate.subject)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(is_authority=False), critical=True)
+            .add_extension(_key_usage(is_ca=False), critical=True)
             .add_extension(
                 x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
                 critical=False,
             )
             .add_extension(x509.SubjectAlternativeName(map(_general_name, names)), critical=False)
-            .add_extension(self._identifier(), critical=False)
+            .add_extension(self._key_identifier(), critical=False)
         )
         return builder.sign(self.key, _hash_for(self.key))
 
-    def _identifier(self) -> x509.AuthorityKeyIdentifier:
-        own = _extension(self.certificate, x509.SubjectKeyIdentifier)
-        if own is None:
+    def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
+        subject_key_id = _extension(self.certificate, x509.SubjectKeyIdentifier)
+        if subject_key_id is None:
             return x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
-        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(subject_key_id)
 
 
-def make_key() -> Key:
+def make_key() -> PrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def key_file(key: Key) -> bytes:
+def key_to_pem(key: PrivateKey) -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
-def certificate_file(certificate: x509.Certificate) -> bytes:
+def certificate_to_pem(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(Encoding.PEM)
 
 
-def load_certificate(file: bytes) -> x509.Certificate:
+def load_certificate(pem: bytes) -> x509.Certificate:
     """The first one of a PEM file. Raises ``NotMadeError``."""
     try:
-        return x509.load_pem_x509_certificate(file)
+        return x509.load_pem_x509_certificate(pem)
     except ValueError:
-        raise NotMadeError("this is not a certificate in PEM") from None
+        raise IssuanceError("this is not a certificate in PEM") from None
 
 
-def load_key(file: bytes) -> Key:
+def load_key(pem: bytes) -> PrivateKey:
     """Raises ``NotMadeError``."""
     try:
-        return cast(Key, load_pem_private_key(file, password=None))
+        return cast(PrivateKey, load_pem_private_key(pem, password=None))
     except TypeError:
-        raise NotMadeError("the key is protected by a password; save it without one") from None
+        raise IssuanceError("the key is protected by a password; save it without one") from None
     except ValueError:
-        raise NotMadeError("this is not a private key in PEM") from None
+        raise IssuanceError("this is not a private key in PEM") from None
 
 
-def names_in(certificate: x509.Certificate) -> tuple[str, ...]:
+def subject_alt_names(certificate: x509.Certificate) -> tuple[str, ...]:
     """The names that clients may call a node by."""
     names = _extension(certificate, x509.SubjectAlternativeName)
     return () if names is None else tuple(str(name.value) for name in names)
 
 
-def written_name(name: str) -> str:
+def canonical_name(name: str) -> str:
     """``name`` as a certificate has it.
 
     Raises ``NotMadeError`` if it is neither the name of a machine nor an IP address.
@@ -157,36 +157,38 @@ def _general_name(name: str) -> x509.GeneralName:
     except ValueError:
         if _HOST.fullmatch(name):
             return x509.DNSName(name)
-    raise NotMadeError(f"{name!r} is neither a host name nor an IP address")
+    raise IssuanceError(f"{name!r} is neither a host name nor an IP address")
 
 
-def _self_signed(name: x509.Name, key: Key, now: datetime) -> x509.Certificate:
+def _self_signed(name: x509.Name, key: PrivateKey, now: datetime) -> x509.Certificate:
     builder = (
-        _begun(name, key, now, now + AUTHORITY_LIFE)
+        _base_builder(name, key, now, now + CA_VALIDITY)
         .issuer_name(name)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(is_authority=True), critical=True)
+        .add_extension(_key_usage(is_ca=True), critical=True)
     )
     return builder.sign(key, _hash_for(key))
 
 
-def _begun(name: x509.Name, key: Key, now: datetime, end: datetime) -> x509.CertificateBuilder:
+def _base_builder(
+    name: x509.Name, key: PrivateKey, now: datetime, not_after: datetime
+) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _CLOCKS_DIFFER)
-        .not_valid_after(end)
+        .not_valid_before(now - _BACKDATE)
+        .not_valid_after(not_after)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
 
 
-def _usage(*, is_authority: bool) -> x509.KeyUsage:
+def _key_usage(*, is_ca: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
-        digital_signature=not is_authority,
-        key_cert_sign=is_authority,
-        crl_sign=is_authority,
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,
@@ -196,7 +198,7 @@ def _usage(*, is_authority: bool) -> x509.KeyUsage:
     )
 
 
-def _hash_for(key: Key) -> SHA256 | None:
+def _hash_for(key: PrivateKey) -> SHA256 | None:
     """None for keys whose signatures have a hash of their own."""
     return None if isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey) else SHA256()
 

@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from errno import EFBIG
 
-PIPES = "/dev/fd"
+FD_DIRECTORY = "/dev/fd"
 """The folder in which the system shows what this process has open."""
 
 
 @contextmanager
-def readable_once(data: bytes) -> Iterator[str]:
+def pipe_path(data: bytes) -> Iterator[str]:
     """The name of a pipe that holds ``data``. Raises ``OSError`` if it does not fit: 64 KiB do on Linux."""
     reader, writer = os.pipe()
     try:
@@ -20,6 +20,6 @@ def readable_once(data: bytes) -> Iterator[str]:
                 raise OSError(EFBIG, "it is too large to convert: save it with LF line ends")
         finally:
             os.close(writer)
-        yield f"{PIPES}/{reader}"
+        yield f"{FD_DIRECTORY}/{reader}"
     finally:
         os.close(reader)

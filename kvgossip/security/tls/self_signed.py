@@ -14,13 +14,13 @@ from datetime import UTC, datetime
 from hashlib import sha256
 
 from kvgossip.security.tls.certificate import Certificate, CertificateError, ServerContext, new_client_context
-from kvgossip.security.tls.pipes import PIPES, readable_once
+from kvgossip.security.tls.pipes import FD_DIRECTORY, pipe_path
 
-_BEGINS = datetime(1970, 1, 1, tzinfo=UTC)
-_ENDS = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+_NOT_BEFORE = datetime(1970, 1, 1, tzinfo=UTC)
+_NOT_AFTER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
 
-def make_certificate() -> Certificate:
+def make_self_signed() -> Certificate:
     """Takes some 50 ms, most of them to load the library. Raises ``CertificateError``."""
     from cryptography import x509  # only nodes that need it pay for it
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -29,24 +29,24 @@ def make_certificate() -> Certificate:
 
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "kvgossip")])
-    made = (
+    certificate = (
         x509.CertificateBuilder(issuer_name=name, subject_name=name, public_key=key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_BEGINS)
-        .not_valid_after(_ENDS)
+        .not_valid_before(_NOT_BEFORE)
+        .not_valid_after(_NOT_AFTER)
         .sign(key, SHA256())
     )
     server = ServerContext()
     with (
-        readable_once(made.public_bytes(Encoding.PEM)) as certificate_name,
-        readable_once(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())) as key_name,
+        pipe_path(certificate.public_bytes(Encoding.PEM)) as certificate_path,
+        pipe_path(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())) as key_path,
     ):
         try:
-            server.load_cert_chain(certificate_name, key_name)
+            server.load_cert_chain(certificate_path, key_path)
         except OSError as error:
             raise CertificateError(
-                f"this node cannot create a certificate for its peer connections, because {PIPES} cannot be"
+                f"this node cannot create a certificate for its peer connections, because {FD_DIRECTORY} cannot be"
                 f" read ({error.strerror}): mount it, or give the node a --peer-tls-cert"
             ) from None
-    server.certificate_hash = sha256(made.public_bytes(Encoding.DER)).digest()
-    return Certificate(server, new_client_context(), _BEGINS.timestamp(), _ENDS.timestamp())
+    server.certificate_hash = sha256(certificate.public_bytes(Encoding.DER)).digest()
+    return Certificate(server, new_client_context(), _NOT_BEFORE.timestamp(), _NOT_AFTER.timestamp())

@@ -9,7 +9,7 @@ from kvgossip.service.duration import parse_duration_ms
 _RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d(:\d\d(\.\d{1,9})?)?([Zz]|[+ -]\d\d:\d\d)", re.ASCII)
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _MS = timedelta(milliseconds=1)
-FORMS = "a duration such as 10m or 2d, or an RFC 3339 time such as 2026-12-26T10:04:11Z"
+TIME_FORMATS = "a duration such as 10m or 2d, or an RFC 3339 time such as 2026-12-26T10:04:11Z"
 
 
 def parse_time_ms(text: str, wall_ms: int) -> int | None:
@@ -33,17 +33,17 @@ def format_time(wall_ms: int) -> str:
 # MERGED: A version as people write it: its dot, in which the writer ID and the counter may both be shortened.
 
 _ELLIPSIS = r"(?:…|\.\.\.)"
-_NAME = re.compile(rf"([0-9a-f]{{4,16}}){_ELLIPSIS}?-(?:([1-9][0-9]{{0,19}})|{_ELLIPSIS}([0-9]{{4,19}}))")
-EXAMPLE = "31c9-88"
+_VERSION = re.compile(rf"([0-9a-f]{{4,16}}){_ELLIPSIS}?-(?:([1-9][0-9]{{0,19}})|{_ELLIPSIS}([0-9]{{4,19}}))")
+VERSION_EXAMPLE = "31c9-88"
 
 
 def is_version(text: str) -> bool:
-    return _NAME.fullmatch(text) is not None
+    return _VERSION.fullmatch(text) is not None
 
 
-def names_dot(text: str, dot: str) -> bool:
+def matches_dot(text: str, dot: str) -> bool:
     """True if ``text`` matches the dot. A counter that follows an ellipsis is the end of a longer one."""
-    named, (writer, _, counter) = _NAME.fullmatch(text), dot.partition("-")
-    if named is None or not writer.startswith(named[1]):
+    match, (writer, _, counter) = _VERSION.fullmatch(text), dot.partition("-")
+    if match is None or not writer.startswith(match[1]):
         return False
-    return counter == named[2] if named[2] else counter[1:].endswith(named[3])
+    return counter == match[2] if match[2] else counter[1:].endswith(match[3])

@@ -2,7 +2,7 @@
 
 from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_DEFAULT, VERSIONS_MAX, Policy
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.model.permissions import Act
+from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
 from kvgossip.node.write_path.operations import Purge, SetPolicy
 from kvgossip.service import operations
@@ -26,7 +26,11 @@ def list_policies(caller: Caller) -> list[Policy]:
     check_complete(caller)
     permit = caller.permit
     policies = caller.node.replica.history_policies.by_prefix.values()
-    return [one for one in policies if permit.rights.may_observe or permit.readable(one.prefix[1:])]
+    return [
+        policy
+        for policy in policies
+        if permit.permissions.may_observe or permit.readable_prefixes(policy.prefix[1:])
+    ]
 
 
 def find_policy(caller: Caller, key: Key) -> Policy | None:
@@ -36,7 +40,7 @@ def find_policy(caller: Caller, key: Key) -> Policy | None:
 
 async def set_policy(caller: Caller, prefix: Key, keep: str, versions: str | None) -> None:
     """Without ``versions``, a policy that is changed keeps its limit. Raises ``KvGossipError``."""
-    caller.permit.demand((Act.OPERATE,))
+    caller.permit.require((Action.OPERATE,))
     check_complete(caller)
     policies = caller.node.replica.history_policies.by_prefix
     keep_ms, old = _parse_keep_ms(keep), policies.get(prefix)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.history.point_in_time import Doubt, versions_at
+from kvgossip.model.history.point_in_time import UnknownReason, versions_at
 from kvgossip.model.ids import Key, Kind
 from kvgossip.node.history.reader import Version, read_value
 from kvgossip.node.read_path.view import View
@@ -20,7 +20,7 @@ from kvgossip.service.history.versions import KeyHistory, value_of
 from kvgossip.service.validation import expiry_after
 
 
-class Action(Enum):
+class RevertAction(Enum):
     """What a revert does with a key. From ``EXPIRED`` on, the key differs and is left as it is."""
 
     UNCHANGED = "unchanged"
@@ -35,28 +35,28 @@ class Action(Enum):
     """Somebody wrote the key while it was being reverted."""
 
 
-class Step(NamedTuple):
+class RevertStep(NamedTuple):
     key: Key
-    action: Action
+    action: RevertAction
     versions: Sequence[Dot] = ()
     """Those that are restored, or would have been."""
     writes: Sequence[Write] = ()
     is_unrecorded: bool = False
 
 
-def last_change(view: View) -> Stamp:
+def last_change_stamp(view: View) -> Stamp:
     """The timestamp of the last PUT, DELETE or increment of a key. A touch does not count."""
     if view.entry is None:
         return STAMP_ZERO
     return view.entry.stamp if view.key[0] == Kind.MV else view.stamp
 
 
-def end_of(at_ms: int) -> Stamp:
+def last_stamp_of_ms(at_ms: int) -> Stamp:
     """The greatest timestamp of a millisecond."""
     return Stamp(stamp_at(at_ms + 1) - 1)
 
 
-def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str | None) -> Step:
+def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str | None) -> RevertStep:
     """Bring back one version, in place of whatever the key holds. Raises ``OperationError``."""
     view, record, wall_ms = history.reader.view, version.record, caller.wall_ms()
     values = [] if record.value is None else [value_of(caller, view.key, version)]
@@ -68,47 +68,52 @@ def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str
             f"version {record.id.dot} expired at {format_time(values[0].expires_ms)}; to restore it anyway,"
             " give it a new TTL",
         )
-    return _replace(view, values, [record.id.dot], NO_CONDITION)
+    return _plan_replacement(view, values, [record.id.dot], NO_CONDITION)
 
 
-def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> Step:
+def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
     """Bring a key back to what it held at ``at_ms``. Raises ``CorruptRowError``."""
-    view, wall_ms, until = history.reader.view, caller.wall_ms(), end_of(at_ms)
-    key, by_id = view.key, {one.record.id: one for one in history.versions}
-    written = (version.stamp for version, one in by_id.items() if view.entry is None or one.record.node)
-    if max([last_change(view), *written]) <= until:
-        return Step(key, Action.UNCHANGED)
+    view, wall_ms, cutoff = history.reader.view, caller.wall_ms(), last_stamp_of_ms(at_ms)
+    key, by_id = view.key, {item.record.id: item for item in history.versions}
+    write_stamps = (
+        version.stamp for version, item in by_id.items() if view.entry is None or item.record.node
+    )
+    if max([last_change_stamp(view), *write_stamps]) <= cutoff:
+        return RevertStep(key, RevertAction.UNCHANGED)
     policy = find_policy(caller, key)
     if policy is None or at_ms < policy.since_ms:
-        return Step(key, Action.NOT_REACHED)
+        return RevertStep(key, RevertAction.NOT_REACHED)
     records = versions_at(
-        {version: one.record for version, one in by_id.items()},
-        until,
+        {version: item.record for version, item in by_id.items()},
+        cutoff,
         is_multi_value=key[0] == Kind.MV,
         is_complete=policy.is_complete(at_ms, wall_ms),
         is_trimmed=history.reader.is_full,
     )
-    if isinstance(records, Doubt):
-        return Step(key, Action(records.value))
-    held = [one for one in records if one.value is not None and not one.value.is_expired(at_ms)]
-    live = [one for one in held if one.value is not None and not one.value.is_expired(wall_ms)]
-    dots = [one.id.dot for one in live or held]
-    if held and not live:
-        return Step(key, Action.EXPIRED, dots)
+    if isinstance(records, UnknownReason):
+        return RevertStep(key, RevertAction(records.value))
+    live_then = [item for item in records if item.value is not None and not item.value.is_expired(at_ms)]
+    live_now = [item for item in live_then if item.value is not None and not item.value.is_expired(wall_ms)]
+    dots = [item.id.dot for item in live_now or live_then]
+    if live_then and not live_now:
+        return RevertStep(key, RevertAction.EXPIRED, dots)
     values = [
-        read_value(caller.node.replica, key, by_id[one.id]._replace(record=one), wall_ms) for one in live
+        read_value(caller.node.replica, key, by_id[item.id]._replace(record=item), wall_ms)
+        for item in live_now
     ]
     if None in values:
-        return Step(key, Action.PURGED, dots)
+        return RevertStep(key, RevertAction.PURGED, dots)
     if key[0] == Kind.MV:
         condition = NO_CONDITION  # the causal context keeps what is written meanwhile
     else:
         condition = Condition(if_none_match=("*",)) if view.value is None else Condition((view.version,))
-    return _replace(view, [value for value in values if value is not None], dots, condition)
+    return _plan_replacement(view, [value for value in values if value is not None], dots, condition)
 
 
-def _replace(view: View, values: Sequence[Value], dots: Sequence[Dot], condition: Condition) -> Step:
+def _plan_replacement(
+    view: View, values: Sequence[Value], dots: Sequence[Dot], condition: Condition
+) -> RevertStep:
     if set(values) == set(view.values):
-        return Step(view.key, Action.UNCHANGED, dots)
+        return RevertStep(view.key, RevertAction.UNCHANGED, dots)
     writes = [Write(view.key, value, view.context, condition) for value in values or (None,)]
-    return Step(view.key, Action.RESTORE if values else Action.DELETE, dots, writes)
+    return RevertStep(view.key, RevertAction.RESTORE if values else RevertAction.DELETE, dots, writes)

@@ -5,7 +5,7 @@ from time import monotonic
 
 from kvgossip.service.caller import Caller
 
-SYNC_S = 8.0
+SYNC_TIMEOUT_S = 8.0
 POLL_S = 0.05
 
 
@@ -14,20 +14,22 @@ async def synchronize(caller: Caller) -> list[str]:
 
     A member is done once it holds the same writes, or once an anti-entropy round with it has completed.
     """
-    node, until_s = caller.node, monotonic() + SYNC_S
-    began_ms = node.now().monotonic_ms
+    node, deadline_s = caller.node, monotonic() + SYNC_TIMEOUT_S
+    started_ms = node.now().monotonic_ms
     members = (await node.check()).members
-    missing = {one.replica: one for one in members[1:]}
-    silent = {one.replica for one in members if one.root is None}
+    pending = {member.replica: member for member in members[1:]}
+    unreachable = {member.replica for member in members if member.root is None}
     while members:
-        done = node.replica.synchronized_since(began_ms)
-        done |= {one.replica for one in members if one.clock_hash == members[0].clock_hash}
-        missing = {replica: one for replica, one in missing.items() if replica not in done}
-        if missing.keys() <= silent or monotonic() >= until_s:
+        synced = node.replica.synchronized_since(started_ms)
+        synced |= {member.replica for member in members if member.clock_hash == members[0].clock_hash}
+        pending = {replica: member for replica, member in pending.items() if replica not in synced}
+        if pending.keys() <= unreachable or monotonic() >= deadline_s:
             break
         node.refresh()
         await asyncio.sleep(POLL_S)
         caller.check()
-        if not silent or node.now().monotonic_ms - began_ms > SYNC_S * 500:  # a silent one delays each check
+        if (
+            not unreachable or node.now().monotonic_ms - started_ms > SYNC_TIMEOUT_S * 500
+        ):  # a silent one delays each check
             members = (await node.check()).members
-    return sorted(one.name for one in missing.values())
+    return sorted(member.name for member in pending.values())

@@ -7,19 +7,25 @@ from typing import NamedTuple
 
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.history.record import key_of, records_of, records_under
+from kvgossip.model.history.record import key_of, record_bounds, record_bounds_for_prefix
 from kvgossip.model.ids import Key
-from kvgossip.model.permissions import Act
-from kvgossip.node.history.reader import HistoryReader, State, Version, read_value
+from kvgossip.model.permissions import Action
+from kvgossip.node.history.reader import HistoryReader, Version, VersionState, read_value
 from kvgossip.node.read_path.scan import STEP_BYTES
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.history.parsing import EXAMPLE, FORMS, is_version, names_dot, parse_time_ms
+from kvgossip.service.history.parsing import (
+    TIME_FORMATS,
+    VERSION_EXAMPLE,
+    is_version,
+    matches_dot,
+    parse_time_ms,
+)
 from kvgossip.service.history.policies import find_policy
 from kvgossip.service.ranges import decode_cursor, encode_cursor
 
-PAGE_S = 0.5
+PAGE_TIME_LIMIT_S = 0.5
 """A page ends with the key that it is reading after this time."""
 
 
@@ -29,7 +35,7 @@ class KeyHistory(NamedTuple):
     """Newest first."""
 
 
-class Selection(NamedTuple):
+class VersionFilter(NamedTuple):
     """Which versions a listing returns."""
 
     since_ms: int = 0
@@ -37,10 +43,10 @@ class Selection(NamedTuple):
 
     def apply(self, versions: Sequence[Version]) -> list[Version]:
         return [
-            one
-            for one in versions
-            if stamp_ms(one.record.id.stamp) >= self.since_ms
-            if one.state is State.LOST or not self.only_conflicts
+            version
+            for version in versions
+            if stamp_ms(version.record.id.stamp) >= self.since_ms
+            if version.state is VersionState.LOST or not self.only_conflicts
         ]
 
 
@@ -48,15 +54,18 @@ class RecordedKeys:
     """The keys with a prefix that have records and that the caller may read, from a ``position`` on."""
 
     def __init__(self, caller: Caller, prefix: Key, position: Key | None) -> None:
-        low, high = records_under(prefix)
+        low, high = record_bounds_for_prefix(prefix)
         if position is not None and not low <= position <= high:
             detail = "the cursor belongs to another listing; send it with the same prefix as before"
             raise OperationError(Reason.BAD_CURSOR, detail)
         self.position = position or low
         self._caller = caller
-        self._ranges = [records_under(Key(prefix[:1] + one)) for one in caller.permit.readable(prefix[1:])]
+        self._ranges = [
+            record_bounds_for_prefix(Key(prefix[:1] + readable))
+            for readable in caller.permit.readable_prefixes(prefix[1:])
+        ]
 
-    def take(self) -> Key | None:
+    def next_key(self) -> Key | None:
         """The next key; None after the last one. Raises ``CorruptRowError``."""
         check_complete(self._caller)
         scan = self._caller.node.replica.scan_bytes
@@ -65,69 +74,69 @@ class RecordedKeys:
             rows = scan(start, high, rows_max=1, bytes_max=STEP_BYTES) if start < high else ()
             if rows:
                 key = key_of(rows[0][0])
-                self.position = records_of(key)[1]
+                self.position = record_bounds(key)[1]
                 return key
         return None
 
 
-def select(caller: Caller, since: str | None, *, only_conflicts: bool) -> Selection:
+def parse_filter(caller: Caller, since: str | None, *, only_conflicts: bool) -> VersionFilter:
     """Raises ``OperationError``."""
     since_ms = 0 if since is None else parse_time_ms(since, caller.wall_ms())
     if since_ms is None:
-        raise OperationError(Reason.BAD_PARAMETER, f"since must be {FORMS}")
-    return Selection(since_ms, only_conflicts)
+        raise OperationError(Reason.BAD_PARAMETER, f"since must be {TIME_FORMATS}")
+    return VersionFilter(since_ms, only_conflicts)
 
 
 async def read_history(caller: Caller, key: Key) -> KeyHistory:
     """Raises ``KvGossipError``."""
-    caller.permit.demand_key(Act.READ, key)
+    caller.permit.require_key(Action.READ, key)
     reader = HistoryReader(caller.node.replica, key, find_policy(caller, key), caller.wall_ms())
     while not reader.is_done:
         caller.check()
         check_complete(caller)
         reader.step()
         await asyncio.sleep(0)
-    caller.note(reader.view.dots())
+    caller.record_dots(reader.view.dots())
     return KeyHistory(reader, reader.finish())
 
 
 async def read_page(
-    caller: Caller, prefix: Key, selection: Selection, cursor: str | None, limit: int
+    caller: Caller, prefix: Key, selection: VersionFilter, cursor: str | None, limit: int
 ) -> tuple[list[tuple[Key, Version]], str | None]:
     """Return the versions of whole keys, until there are ``limit``, and a cursor if more may follow."""
     keys = RecordedKeys(caller, prefix, decode_cursor(cursor, reverse=False) if cursor else None)
-    found, until_s = list[tuple[Key, Version]](), monotonic() + PAGE_S
-    while (key := keys.take()) is not None:
+    items, deadline_s = list[tuple[Key, Version]](), monotonic() + PAGE_TIME_LIMIT_S
+    while (key := keys.next_key()) is not None:
         reader, versions = await read_history(caller, key)
-        found += [(key, one) for one in selection.apply(versions) if reader.has_records]
-        if len(found) >= limit or monotonic() >= until_s:
-            return found, encode_cursor(keys.position, reverse=False)
-    return found, None
+        items += [(key, version) for version in selection.apply(versions) if reader.has_records]
+        if len(items) >= limit or monotonic() >= deadline_s:
+            return items, encode_cursor(keys.position, reverse=False)
+    return items, None
 
 
 def find_version(versions: Sequence[Version], text: str) -> Version:
     """Raises ``OperationError`` unless ``text`` names exactly one of them."""
     if not is_version(text):
         raise OperationError(
-            Reason.BAD_PARAMETER, f"a version has the form 31c9f0a2b7d84e15-88, or {EXAMPLE}"
+            Reason.BAD_PARAMETER, f"a version has the form 31c9f0a2b7d84e15-88, or {VERSION_EXAMPLE}"
         )
-    found = [one for one in versions if names_dot(text, str(one.record.id.dot))]
-    if len(found) > 1:
-        candidates = " or ".join(str(one.record.id.dot) for one in found[:4])
+    matches = [version for version in versions if matches_dot(text, str(version.record.id.dot))]
+    if len(matches) > 1:
+        candidates = " or ".join(str(version.record.id.dot) for version in matches[:4])
         raise OperationError(Reason.BAD_PARAMETER, f"{text} is ambiguous; write {candidates}")
-    if not found:
+    if not matches:
         raise OperationError(
             Reason.UNKNOWN_VERSION,
             f"the history of this key has no version {text} on this node; it may belong to another key, or"
             " its record has expired or not arrived yet",
         )
-    return found[0]
+    return matches[0]
 
 
 def value_of(caller: Caller, key: Key, version: Version) -> Value:
     """The whole value of a version. Raises ``OperationError`` if it has none."""
     value = read_value(caller.node.replica, key, version, caller.wall_ms())
     if value is None:
-        why = "is a delete, so it has no value" if version.record.value is None else "has been purged"
-        raise OperationError(Reason.NO_VERSION_VALUE, f"version {version.record.id.dot} {why}")
+        reason = "is a delete, so it has no value" if version.record.value is None else "has been purged"
+        raise OperationError(Reason.NO_VERSION_VALUE, f"version {version.record.id.dot} {reason}")
     return value

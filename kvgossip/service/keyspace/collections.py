@@ -4,102 +4,102 @@ from collections.abc import Sequence
 from math import inf
 
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, element_name, elements_of, make_collection_key, make_element
-from kvgossip.model.permissions import Act
+from kvgossip.model.ids import Key, Kind, element_bounds, element_name, make_collection_key, make_element_key
+from kvgossip.model.permissions import Action
 from kvgossip.node.read_path.range_delete import RangeDelete
 from kvgossip.node.read_path.scan import COUNTED_ROWS, Scan
 from kvgossip.node.write_path.operations import Write
-from kvgossip.service import validation as changes
+from kvgossip.service import validation
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.binary_names import escape_name, unescape_name
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps, WrongTypeError
 
-WRITTEN_TOGETHER = 64
+WRITES_PER_STEP = 64
 
 
-def open_collection(keyspace: Keyspace, kind: Kind, name: bytes, act: Act = Act.READ) -> Steps[Key]:
+def open_collection(keyspace: Keyspace, kind: Kind, name: bytes, action: Action = Action.READ) -> Steps[Key]:
     """Return the key of a hash or set, which may be empty. Raises ``WrongTypeError``."""
-    if keyspace.read(keyspace.key_of(name, act)).value is not None:
+    if keyspace.read(keyspace.key_of(name, action)).value is not None:
         raise WrongTypeError
-    whole = make_collection_key(kind, name)
+    collection = make_collection_key(kind, name)
     if (yield from keyspace.has_elements(Kind.MAP if kind is Kind.SET else Kind.SET, name)):
-        hides_it = kind is Kind.MAP and (yield from keyspace.has_elements(kind, name))
-        if not hides_it:
+        shadows_set = kind is Kind.MAP and (yield from keyspace.has_elements(kind, name))
+        if not shadows_set:
             raise WrongTypeError
-    return whole
+    return collection
 
 
-def element_key(whole: Key, element: bytes) -> Key:
-    return make_element(whole, escape_name(element))
+def element_key(collection: Key, element: bytes) -> Key:
+    return make_element_key(collection, escape_name(element))
 
 
 def name_of_element(key: Key) -> bytes:
     return unescape_name(element_name(key))
 
 
-def get(keyspace: Keyspace, whole: Key, element: bytes) -> Value | None:
-    return keyspace.get(element_key(whole, element))
+def get(keyspace: Keyspace, collection: Key, element: bytes) -> Value | None:
+    return keyspace.get(element_key(collection, element))
 
 
-def get_many(keyspace: Keyspace, whole: Key, elements: Sequence[bytes]) -> Steps[list[bytes | None]]:
+def get_many(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> Steps[list[bytes | None]]:
     bodies: list[bytes | None] = []
     for element in elements:
-        value = get(keyspace, whole, element)
-        keyspace.collect(0 if value is None else len(value.body))
+        value = get(keyspace, collection, element)
+        keyspace.charge_result(0 if value is None else len(value.body))
         bodies.append(None if value is None else value.body)
         yield
     return bodies
 
 
-def get_all(keyspace: Keyspace, whole: Key, *, has_values: bool = True) -> Steps[dict[bytes, bytes]]:
+def get_all(keyspace: Keyspace, collection: Key, *, has_values: bool = True) -> Steps[dict[bytes, bytes]]:
     """Return all elements with their values, which are empty without ``has_values``."""
-    scan, found = Scan(elements_of(whole)[0]), dict[bytes, bytes]()
+    scan, elements = Scan(element_bounds(collection)[0]), dict[bytes, bytes]()
     while not scan.is_done:
         for view in keyspace.step(scan):
             body = view.value.body if has_values and view.value is not None else b""
-            keyspace.collect(len(view.key) - len(whole) + len(body))
-            found[name_of_element(view.key)] = body
+            keyspace.charge_result(len(view.key) - len(collection) + len(body))
+            elements[name_of_element(view.key)] = body
         yield
-    return found
+    return elements
 
 
-def count(keyspace: Keyspace, whole: Key, enough: float = inf) -> Steps[int]:
-    scan, total = Scan(elements_of(whole)[0]), 0
-    while total < enough and not scan.is_done:
+def count(keyspace: Keyspace, collection: Key, stop_at: float = inf) -> Steps[int]:
+    scan, total = Scan(element_bounds(collection)[0]), 0
+    while total < stop_at and not scan.is_done:
         check_complete(keyspace.caller)
-        found, dots = scan.count_step(keyspace.rows, keyspace.wall_ms)
-        total += found
+        live_count, dots = scan.count_step(keyspace.rows, keyspace.wall_ms)
+        total += live_count
         keyspace.cost += 2 + min(len(dots), COUNTED_ROWS) // 2
         yield
     return total
 
 
-def put(keyspace: Keyspace, whole: Key, items: dict[bytes, bytes]) -> Steps[int]:
+def put(keyspace: Keyspace, collection: Key, items: dict[bytes, bytes]) -> Steps[int]:
     """Write elements, and return how many of them are new. One that is there is written again."""
-    writes = [changes.put(element_key(whole, element), body) for element, body in items.items()]
+    writes = [validation.put(element_key(collection, element), body) for element, body in items.items()]
     created = 0
-    for start in range(0, len(writes), WRITTEN_TOGETHER):
-        results = keyspace.write(writes[start : start + WRITTEN_TOGETHER])
+    for start in range(0, len(writes), WRITES_PER_STEP):
+        results = keyspace.write(writes[start : start + WRITES_PER_STEP])
         created += sum(written is not None and written.created for written in results)
         yield
     return created
 
 
-def create(keyspace: Keyspace, whole: Key, element: bytes, body: bytes) -> bool:
+def create(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) -> bool:
     """Write a field unless this node has it."""
-    key = element_key(whole, element)
+    key = element_key(collection, element)
     if keyspace.get(key) is not None:
         return False
-    (written,) = keyspace.write([changes.put(key, body)])
+    (written,) = keyspace.write([validation.put(key, body)])
     assert written is not None
-    keyspace.note_created(key, written)
+    keyspace.record_nx_write(key, written)
     return True
 
 
-def remove(keyspace: Keyspace, whole: Key, elements: Sequence[bytes]) -> Steps[int]:
+def remove(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> Steps[int]:
     """Remove elements, and return how many of them were there."""
-    removed, keys = 0, [element_key(whole, element) for element in elements]
-    yield from keyspace.demand_known(keys)
+    removed, keys = 0, [element_key(collection, element) for element in elements]
+    yield from keyspace.require_known(keys)
     for key in keys:
         removed += keyspace.write([Write(key, None)])[0] is not None
         yield
@@ -112,7 +112,7 @@ def delete_collections(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     for kind in TYPES[1:]:
         if (yield from keyspace.has_elements(kind, name)):
             has_deleted = True
-            yield from delete_range(keyspace, Scan(elements_of(make_collection_key(kind, name))[0]))
+            yield from delete_range(keyspace, Scan(element_bounds(make_collection_key(kind, name))[0]))
     return has_deleted
 
 
@@ -121,7 +121,7 @@ def delete_range(keyspace: Keyspace, scan: Scan) -> Steps[int]:
     deletion = RangeDelete(scan, keyspace.clock)
     while not deletion.is_done:
         planned = deletion.plan(keyspace.rows, keyspace.wall_ms)
-        keyspace.cost += 2 + len(deletion.seen)
+        keyspace.cost += 2 + len(deletion.seen_dots)
         if planned:
             are_written = [written is not None for written in keyspace.write(planned, skips_changed=True)]
             deletion.record(planned, are_written, keyspace.rows, keyspace.wall_ms)

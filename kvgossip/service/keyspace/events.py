@@ -5,15 +5,15 @@ every write of a string is ``set``, whatever command made it.
 """
 
 from kvgossip.model.crdt.expiry import CollectionExpiry
-from kvgossip.model.ids import Kind, collection_of, is_element, is_whole
+from kvgossip.model.ids import Kind, collection_of, is_collection_key, is_element
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace
-from kvgossip.service.watch import HEARTBEAT_S, Event, Watcher, keys_target
+from kvgossip.service.watch import HEARTBEAT_S, Watcher, WatchEvent, keys_target
 
-LOOKED_COST_MAX = 1_000
+EMPTY_CHECK_COST_MAX = 1_000
 """A hash or set with more tombstones than this is not reported as deleted when it loses its last element."""
-_OF_ELEMENTS = {Kind.MAP: ("hset", "hdel"), Kind.SET: ("sadd", "srem")}
+_ELEMENT_EVENTS = {Kind.MAP: ("hset", "hdel"), Kind.SET: ("sadd", "srem")}
 
 
 class KeyEvents:
@@ -21,7 +21,7 @@ class KeyEvents:
 
     def __init__(self, caller: Caller) -> None:
         self._keyspace = Keyspace(caller)
-        target = keys_target(caller, sorted(TYPES), b"")._replace(shows_renewals=True)
+        target = keys_target(caller, sorted(TYPES), b"")._replace(includes_renewals=True)
         self._watcher = Watcher(caller, target, only_new=True)
         self.close = self._watcher.close
 
@@ -33,30 +33,32 @@ class KeyEvents:
     async def next(self) -> list[tuple[bytes, str]]:
         """Wait for changes, and return their names and events. Raises ``OperationError`` if some are lost."""
         events, keyspace = await self._watcher.next_events(HEARTBEAT_S), self._keyspace
-        if self._watcher.ended is not None:
+        if self._watcher.end_reason is not None:
             keyspace.caller.permit.check()
             check_ready(keyspace.caller.node)
             raise OperationError(Reason.NOT_READY, "the node has ended the subscription; subscribe again")
         keyspace.begin()
-        found: dict[tuple[bytes, str], None] = {}
-        emptied: dict[bytes, None] = {}
+        notifications: dict[tuple[bytes, str], None] = {}
+        possibly_empty: dict[bytes, None] = {}
         for event in events or ():
             if event.name == "reset":
                 raise OperationError(Reason.BEHIND, f"notifications were lost, because {event.reason}")
             if event.view is not None:
                 key = collection_of(event.view.key) if is_element(event.view.key) else event.view.key
-                names = _names_of(event)
-                found |= dict.fromkeys((key[1:], name) for name in names)
+                names = _redis_event_names(event)
+                notifications |= dict.fromkeys((key[1:], name) for name in names)
                 if names in (["hdel"], ["srem"]):
-                    emptied[key] = None
-        for whole in emptied:
-            if self._is_empty(Kind(whole[0]), whole[1:]):
-                found.pop((whole[1:], "persist"), None)  # the TTL is removed with the last element
-                found[whole[1:], "del"] = None
-        return list(found)
+                    possibly_empty[key] = None
+        for collection in possibly_empty:
+            if self._is_empty(Kind(collection[0]), collection[1:]):
+                notifications.pop(
+                    (collection[1:], "persist"), None
+                )  # the TTL is removed with the last element
+                notifications[collection[1:], "del"] = None
+        return list(notifications)
 
     def _is_empty(self, kind: Kind, name: bytes) -> bool:
-        steps, cost_max = self._keyspace.has_elements(kind, name), self._keyspace.cost + LOOKED_COST_MAX
+        steps, cost_max = self._keyspace.has_elements(kind, name), self._keyspace.cost + EMPTY_CHECK_COST_MAX
         try:
             while self._keyspace.cost < cost_max:
                 next(steps)
@@ -65,20 +67,20 @@ class KeyEvents:
         return False
 
 
-def _names_of(event: Event) -> list[str]:
+def _redis_event_names(event: WatchEvent) -> list[str]:
     view = event.view
     assert view is not None
     expires_ms = (
-        view.entry.end.at_ms
+        view.entry.expiry.at_ms
         if isinstance(view.entry, CollectionExpiry)
         else view.value and view.value.expires_ms
     )
     if is_element(view.key):
-        return [_OF_ELEMENTS[Kind(view.key[0])][view.value is None]]
+        return [_ELEMENT_EVENTS[Kind(view.key[0])][view.value is None]]
     match event.name:
         case "put":
             return ["set", "expire"] if expires_ms else ["set"]
-        case "renew" if view.value is not None or is_whole(view.key):
+        case "renew" if view.value is not None or is_collection_key(view.key):
             return ["expire" if expires_ms else "persist"]
         case "delete":
             return ["del"]

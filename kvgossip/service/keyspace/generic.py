@@ -7,10 +7,10 @@ from xxhash import xxh3_128
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.ids import Key, Kind, elements_of, make_collection_key
-from kvgossip.model.permissions import Act
+from kvgossip.model.ids import Key, Kind, element_bounds, make_collection_key
+from kvgossip.model.permissions import Action
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan
-from kvgossip.node.read_path.view import View, expiry_ms, find_end, view_of
+from kvgossip.node.read_path.view import View, expiry_ms, read_collection_expiry, view_of
 from kvgossip.node.write_path.operations import Touch, Write
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service.completeness import check_complete
@@ -18,42 +18,44 @@ from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace import collections, strings
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, TYPES, Keyspace, Steps
 
-COPIED_MAX = 10_000
+COPY_ELEMENTS_MAX = 10_000
 """A hash or set is copied element by element, and no reader should find half of it for long."""
 
 
-class Found(NamedTuple):
+class ResolvedKey(NamedTuple):
     key: Key
     """Of the string, or of the hash or set as a whole."""
     expires_ms: int
 
 
-class State(NamedTuple):
+class KeyFingerprint(NamedTuple):
     """What a name holds on this node, as far as it takes to notice a change."""
 
     digest: bytes
     """Of the writes that are live."""
-    deleted: Stamp
+    last_deleted: Stamp
     """The latest write that is not. This goes back when tombstones are garbage-collected."""
     size: int
 
-    def differs_from(self, earlier: "State") -> bool:
-        return self.digest != earlier.digest or self.deleted > earlier.deleted
+    def differs_from(self, earlier: "KeyFingerprint") -> bool:
+        return self.digest != earlier.digest or self.last_deleted > earlier.last_deleted
 
 
-def find(keyspace: Keyspace, name: bytes) -> Steps[Found | None]:
+def find(keyspace: Keyspace, name: bytes) -> Steps[ResolvedKey | None]:
     kind, value = yield from keyspace.look_up(name)
     if value is not None:
-        return Found(keyspace.key_of(name), value.expires_ms)
+        return ResolvedKey(keyspace.key_of(name), value.expires_ms)
     if kind is None:
         return None
-    whole = make_collection_key(kind, name)
-    return Found(whole, expiry_ms(find_end(keyspace.rows, whole), keyspace.wall_ms))
+    collection = make_collection_key(kind, name)
+    return ResolvedKey(
+        collection, expiry_ms(read_collection_expiry(keyspace.rows, collection), keyspace.wall_ms)
+    )
 
 
 def delete(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     """Delete the name in each type that has it. Nothing is written if this node does not have it."""
-    view = keyspace.read(keyspace.key_of(name, Act.WRITE))
+    view = keyspace.read(keyspace.key_of(name, Action.WRITE))
     if view.value is not None:
         keyspace.write([Write(view.key, None)])
     else:
@@ -73,9 +75,9 @@ def persist(keyspace: Keyspace, key: Key) -> None:
     keyspace.write([Touch(key, 0)])
 
 
-def copy(keyspace: Keyspace, source: Found, name: bytes) -> Steps[None]:
+def copy(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
     """Replace ``name`` by a copy of ``source`` with the same expiry. A counter is copied as its value."""
-    keyspace.check_room()
+    keyspace.check_accepts_values()
     if source.key[0] == Kind.KV:
         value = keyspace.read(source.key).value
         if value is not None:
@@ -83,19 +85,21 @@ def copy(keyspace: Keyspace, source: Found, name: bytes) -> Steps[None]:
             write = strings.prepare(keyspace, name, value.body, value.expires_ms, content_type)
             yield from strings.put(keyspace, [write])
         return
-    if (yield from collections.count(keyspace, source.key, COPIED_MAX + 1)) > COPIED_MAX:
-        detail = f"at most {COPIED_MAX} elements can be copied or renamed; copy them with HSCAN or SSCAN"
+    if (yield from collections.count(keyspace, source.key, COPY_ELEMENTS_MAX + 1)) > COPY_ELEMENTS_MAX:
+        detail = (
+            f"at most {COPY_ELEMENTS_MAX} elements can be copied or renamed; copy them with HSCAN or SSCAN"
+        )
         raise OperationError(Reason.TOO_MANY_CHANGES, detail)
-    whole, items = (
+    collection, items = (
         make_collection_key(Kind(source.key[0]), name),
         (yield from collections.get_all(keyspace, source.key)),
     )
     for element in items:  # the new name may be too long for one of them
-        collections.element_key(whole, element)
+        collections.element_key(collection, element)
     yield from delete(keyspace, name)
-    yield from collections.put(keyspace, whole, items)
+    yield from collections.put(keyspace, collection, items)
     if source.expires_ms:
-        yield from expire(keyspace, whole, source.expires_ms)
+        yield from expire(keyspace, collection, source.expires_ms)
 
 
 def count_elements(keyspace: Keyspace, name: bytes, count_max: int) -> Steps[int]:
@@ -107,46 +111,46 @@ def count_elements(keyspace: Keyspace, name: bytes, count_max: int) -> Steps[int
     return total
 
 
-def read_state(keyspace: Keyspace, name: bytes) -> Steps[State]:
+def read_fingerprint(keyspace: Keyspace, name: bytes) -> Steps[KeyFingerprint]:
     """This reads every row of the name."""
-    digest, deleted, size = xxh3_128(), STAMP_ZERO, 0
+    digest, last_deleted, size = xxh3_128(), STAMP_ZERO, 0
 
     def add(view: View) -> None:
-        nonlocal deleted, size
+        nonlocal last_deleted, size
         if view.value is not None:
             digest.update(b"%b%r" % (view.key, view.dots()))
             size += len(view.key) + len(view.value.body)
         elif view.entry is not None:
-            deleted = max(deleted, view.entry.stamp)
+            last_deleted = max(last_deleted, view.entry.stamp)
 
     add(keyspace.read(keyspace.key_of(name)))
     if not size:
         check_complete(keyspace.caller)
     for kind in TYPES[1:] if keyspace.may_be_collection(name) else ():
-        scan = Scan(elements_of(make_collection_key(kind, name))[0])
+        scan = Scan(element_bounds(make_collection_key(kind, name))[0])
         while not scan.is_done:
-            end = find_end(keyspace.rows, scan.prefix)
+            expiry = read_collection_expiry(keyspace.rows, scan.prefix)
             for key, data in scan.raw_step(keyspace.rows, STEP_ROWS):
-                add(view_of(key, decode_entry(key, data), "", keyspace.wall_ms, end))
+                add(view_of(key, decode_entry(key, data), "", keyspace.wall_ms, expiry))
                 keyspace.cost += 2 + len(data) // BYTES_PER_COST
             yield
-    return State(digest.digest(), deleted, size)
+    return KeyFingerprint(digest.digest(), last_deleted, size)
 
 
 def flush(keyspace: Keyspace) -> Steps[None]:
     """Delete every string, hash and set that the client may write, and log that."""
     permit, deleted, is_complete = keyspace.caller.permit, 0, False
-    if not permit.rights.writable:
-        permit.demand_key(Act.WRITE, Key(bytes([Kind.KV])))
+    if not permit.permissions.writable:
+        permit.require_key(Action.WRITE, Key(bytes([Kind.KV])))
     check_complete(keyspace.caller)
     try:
         for kind in TYPES:
-            head = bytes([kind])
-            allowed = [head + prefix for prefix in permit.rights.writable]
+            kind_prefix = bytes([kind])
+            allowed = [kind_prefix + prefix for prefix in permit.permissions.writable]
             if kind is Kind.KV:
-                deleted += yield from collections.delete_range(keyspace, Scan(Key(head), allowed))
+                deleted += yield from collections.delete_range(keyspace, Scan(Key(kind_prefix), allowed))
                 continue
-            scan = Scan(Key(head), allowed, separator=b"\0")
+            scan = Scan(Key(kind_prefix), allowed, separator=b"\0")
             while not scan.is_done:
                 for view in keyspace.step(scan):
                     yield from collections.delete_range(keyspace, Scan(Key(scan.group_of(view.key))))

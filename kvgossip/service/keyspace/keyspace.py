@@ -14,17 +14,17 @@ from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, ReplicaId, elements_of, make_key
-from kvgossip.model.permissions import Act
-from kvgossip.node.interface.results import Refusal, Refused, Written
+from kvgossip.model.ids import Key, Kind, ReplicaId, element_bounds, make_key
+from kvgossip.model.permissions import Action
+from kvgossip.node.interface.results import Rejected, RejectReason, Written
 from kvgossip.node.read_path.scan import STEP_BYTES, Scan
-from kvgossip.node.read_path.view import RowSource, View, find_end, peek_element, read_view
+from kvgossip.node.read_path.view import RowSource, View, peek_element, read_collection_expiry, read_view
 from kvgossip.node.write_path.operations import Change
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.operations import error_of
+from kvgossip.service.operations import rejection_error
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -53,31 +53,31 @@ class Keyspace:
         """The work that was done since ``begin``."""
         self.result_bytes = 0
         """What the current operation has collected. Whoever drives it resets this."""
-        self.written: dict[ReplicaId, tuple[int, int]] = {}
+        self.written_ranges: dict[ReplicaId, tuple[int, int]] = {}
         """For each writer ID, the counters of the first and the last durable write of this client."""
         self.staged: list[Written] = []
         """The writes since ``begin``."""
-        self._turn = 0
+        self._begin_count = 0
         self._transaction: Transaction | None = None
-        self._created: list[tuple[Key, Dot, int]] = []
+        self._nx_writes: list[tuple[Key, Dot, int]] = []
 
     def begin(self, transaction: Transaction | None = None) -> None:
         """Work in a transaction, or without one read the committed rows."""
         self._transaction, self.cost, self.staged = transaction, 0, []
-        self._turn += 1
-        self._created.clear()
+        self._begin_count += 1
+        self._nx_writes.clear()
         if transaction is None:
             self.rows, self.wall_ms = self.caller.node.replica, self.caller.wall_ms()
         else:
             self.rows, self.wall_ms = transaction.rows, transaction.wall_ms
 
-    def confirm(self) -> None:
+    def on_committed(self) -> None:
         """The last transaction is durable."""
-        for one in self.staged:
-            writer, counter = one.dot
-            self.written[writer] = self.written.get(writer, (counter,))[0], counter
-        for created in self._created:
-            self.caller.node.nx_conflicts.track(*created)
+        for written in self.staged:
+            writer, counter = written.dot
+            self.written_ranges[writer] = self.written_ranges.get(writer, (counter,))[0], counter
+        for nx_write in self._nx_writes:
+            self.caller.node.nx_conflicts.track(*nx_write)
         self._transaction = None
 
     @property
@@ -87,28 +87,28 @@ class Keyspace:
 
     # -- names
 
-    def key_of(self, name: bytes, act: Act = Act.READ) -> Key:
+    def key_of(self, name: bytes, action: Action = Action.READ) -> Key:
         """Return the key of the string ``name``, if the name is valid and the client has the permission."""
         key = make_key(Kind.KV, name)
-        if self.caller.permit.is_limited:
-            self.caller.permit.demand_key(act, key)
+        if self.caller.permit.is_restricted:
+            self.caller.permit.require_key(action, key)
         return key
 
-    def demand_write(self, names: Iterable[bytes]) -> None:
+    def require_write(self, names: Iterable[bytes]) -> None:
         """Check all names of an operation before it writes the first."""
         for name in names:
-            self.key_of(name, Act.WRITE)
+            self.key_of(name, Action.WRITE)
 
     def look_up(self, name: bytes, *, is_type_check: bool = False) -> Steps[tuple[Kind | None, Value | None]]:
         """Return the type of a name, and its value if it is a string.
 
         On an incomplete node a missing name is an error, except in the type check of an unconditional write.
         """
-        key, turn = self.key_of(name), self._turn
+        key, begin_count = self.key_of(name), self._begin_count
         value = self.read(key).value
         for kind in TYPES[1:] if value is None and self.may_be_collection(name) else ():
             has_elements = yield from self.has_elements(kind, name)
-            if turn != self._turn:  # another client may have set the string meanwhile
+            if begin_count != self._begin_count:  # another client may have set the string meanwhile
                 value = self.read(key).value
             if has_elements and value is None:
                 return kind, None
@@ -123,10 +123,10 @@ class Keyspace:
         """This takes longer the more tombstones precede the first element."""
         if not self.may_be_collection(name):
             return False
-        (start, end), rows_max = elements_of(Key(bytes([kind]) + name)), _FIRST_ROWS
+        (start, end), rows_max = element_bounds(Key(bytes([kind]) + name)), _FIRST_ROWS
         self.cost += 2
         while rows := self.rows.scan_bytes(start, end, rows_max=rows_max, bytes_max=STEP_BYTES):
-            expiry = find_end(self.rows, rows[0][0])
+            expiry = read_collection_expiry(self.rows, rows[0][0])
             if any(peek_element(key, data, expiry, self.wall_ms)[0] for key, data in rows):
                 return True
             self.cost += len(rows)
@@ -149,7 +149,7 @@ class Keyspace:
             check_complete(self.caller)
         return value
 
-    def demand_known(self, keys: Iterable[Key]) -> Steps[None]:
+    def require_known(self, keys: Iterable[Key]) -> Steps[None]:
         """On an incomplete node, require a value for all keys of an operation before it writes the first."""
         for key in () if can_report_absence(self.caller) else keys:
             self.get(key)
@@ -162,7 +162,7 @@ class Keyspace:
         self.cost += 2 + scan.rows_read - rows_before + (scan.bytes_read - bytes_before) // BYTES_PER_COST
         return views
 
-    def collect(self, size: int, count: int = 1) -> None:
+    def charge_result(self, size: int, count: int = 1) -> None:
         """Count items that are kept for the result. Raises ``OperationError`` if that grows too large."""
         self.result_bytes += size + count * ITEM_BYTES
         if self.result_bytes > RESULT_BYTES_MAX:
@@ -193,24 +193,24 @@ class Keyspace:
                 results.append(outcome)
                 continue
             results.append(None)
-            if isinstance(outcome, Refused):
-                if not (skips_changed and outcome.reason is Refusal.PRECONDITION_FAILED):
-                    error = error or error_of(caller, change.key, outcome)
+            if isinstance(outcome, Rejected):
+                if not (skips_changed and outcome.reason is RejectReason.PRECONDITION_FAILED):
+                    error = error or rejection_error(caller, change.key, outcome)
             elif isinstance(outcome, Exception):
                 error = error or outcome
         if error is not None:
             raise error
         return results
 
-    def check_room(self) -> None:
+    def check_accepts_values(self) -> None:
         """Raise ``OperationError`` if values are refused, before an operation deletes what they replace."""
-        refused = self.caller.node.replica.refusal_of_values()
-        if refused is not None:
-            raise error_of(self.caller, Key(b""), refused)
+        rejection = self.caller.node.replica.refusal_of_values()
+        if rejection is not None:
+            raise rejection_error(self.caller, Key(b""), rejection)
 
-    def note_created(self, key: Key, written: Written, expires_ms: int = 0) -> None:
+    def record_nx_write(self, key: Key, written: Written, expires_ms: int = 0) -> None:
         """A write was made only because the key or field was absent here."""
-        self._created.append((key, written.dot, expires_ms))
+        self._nx_writes.append((key, written.dot, expires_ms))
 
     def _wall_ms(self) -> int:
         return self.wall_ms

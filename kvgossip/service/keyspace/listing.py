@@ -9,14 +9,14 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from random import choice, getrandbits
 
-from kvgossip.model.ids import ID_MAX, Key, Kind, collection_of, elements_of, is_element
+from kvgossip.model.ids import ID_MAX, Key, Kind, collection_of, element_bounds, is_element
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import View
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps
 from kvgossip.service.ranges import scan_keys, scan_names
 
-DROPPED_BITS = 11
+CURSOR_SHIFT_BITS = 11
 """A cursor has 53 bits, because JavaScript clients keep it in a double."""
 ROWS_PER_NAME = 10
 """A page ends early once it has read this many rows for each name that was asked for."""
@@ -31,8 +31,8 @@ def list_names(
     keyspace: Keyspace, visit: Visit, *, prefix: bytes = b"", cursor: int = 0, count: int | None = None
 ) -> Steps[int]:
     """Visit the next ``count`` names that start with ``prefix``, or all. Returns the next cursor, or 0."""
-    prefix = _valid_part(prefix)
-    start, left = _find_position(keyspace, cursor, b""), count
+    prefix = _valid_utf8_prefix(prefix)
+    start, remaining = _find_position(keyspace, cursor, b""), count
     if start and is_element(start):  # the elements from there on may have been removed
         start = collection_of(start)
     for kind in sorted(TYPES):
@@ -42,16 +42,16 @@ def list_names(
         scan.seek(max(scan.position, start))
         while not scan.is_done:
             for view in keyspace.step(scan):
-                if left == 0:
+                if remaining == 0:
                     return _cursor_at(keyspace, view.key)
                 name = (view.key if kind is Kind.KV else collection_of(view.key))[1:]
-                if kind is Kind.KV or not (yield from _is_hidden(keyspace, kind, name)):
+                if kind is Kind.KV or not (yield from _is_shadowed(keyspace, kind, name)):
                     visit(kind, name)
-                left = None if left is None else left - 1
+                remaining = None if remaining is None else remaining - 1
             if (
                 kind is Kind.KV
                 and count is not None
-                and (next_cursor := _end_long_page(keyspace, scan, count))
+                and (next_cursor := _cursor_if_over_budget(keyspace, scan, count))
             ):
                 return next_cursor
             yield
@@ -73,35 +73,35 @@ def estimate_names(keyspace: Keyspace, rows_max: int) -> Steps[int]:
     cost_max = keyspace.cost + rows_max
     for _ in list_names(keyspace, lambda kind, _: counts.update((kind,))):
         if keyspace.cost > cost_max:
-            sees_all = keyspace.caller.permit.rights.may_read(b"")
-            census = keyspace.caller.node.replica.status().census
-            return max(counts.total(), census.key_count if census is not None and sees_all else 0)
+            can_read_all = keyspace.caller.permit.permissions.may_read(b"")
+            census = keyspace.caller.node.replica.status().entry_counts
+            return max(counts.total(), census.key_count if census is not None and can_read_all else 0)
     yield
     return counts.total()
 
 
 def list_elements(
-    keyspace: Keyspace, whole: Key, visit: Callable[[View], None], *, cursor: int, count: int
+    keyspace: Keyspace, collection: Key, visit: Callable[[View], None], *, cursor: int, count: int
 ) -> Steps[int]:
     """The same for the elements of a hash or a set."""
-    scan, left = Scan(elements_of(whole)[0]), count
+    scan, remaining = Scan(element_bounds(collection)[0]), count
     scan.seek(max(scan.position, _find_position(keyspace, cursor, scan.prefix)))
     while not scan.is_done:
         for view in keyspace.step(scan):
-            if left == 0:
+            if remaining == 0:
                 return _cursor_at(keyspace, view.key)
             visit(view)
-            left -= 1
-        if next_cursor := _end_long_page(keyspace, scan, count):
+            remaining -= 1
+        if next_cursor := _cursor_if_over_budget(keyspace, scan, count):
             return next_cursor
         yield
     return 0
 
 
-def pick_name(keyspace: Keyspace) -> Steps[bytes | None]:
+def random_name(keyspace: Keyspace) -> Steps[bytes | None]:
     """Return a random name, or None if there is none. Large hashes and sets are more likely than others."""
     check_complete(keyspace.caller)
-    replica, rights = keyspace.caller.node.replica, keyspace.caller.permit.rights
+    replica, permissions = keyspace.caller.node.replica, keyspace.caller.permit.permissions
     keys = replica.find_keys(getrandbits(64), ID_MAX, rows_max=SAMPLED_ROWS)
     if len(keys) < SAMPLED_ROWS:
         keys += replica.find_keys(0, ID_MAX, rows_max=SAMPLED_ROWS - len(keys))
@@ -109,7 +109,7 @@ def pick_name(keyspace: Keyspace) -> Steps[bytes | None]:
         name
         for key in keys
         if key[0] in TYPES
-        and rights.may_read(name := (collection_of(key) if is_element(key) else key)[1:])
+        and permissions.may_read(name := (collection_of(key) if is_element(key) else key)[1:])
         and keyspace.read(key).value is not None
     ]
     cursor = 0
@@ -123,13 +123,13 @@ def pick_name(keyspace: Keyspace) -> Steps[bytes | None]:
     return choice(names) if names else None
 
 
-def _is_hidden(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
+def _is_shadowed(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
     if keyspace.read(keyspace.key_of(name)).value is not None:
         return True
     return kind is Kind.SET and (yield from keyspace.has_elements(Kind.MAP, name))
 
 
-def _end_long_page(keyspace: Keyspace, scan: Scan, count: int) -> int:
+def _cursor_if_over_budget(keyspace: Keyspace, scan: Scan, count: int) -> int:
     """Return a cursor if the page has read enough and there is more, and otherwise 0."""
     if scan.rows_read < max(ROWS_PER_NAME * count, PAGE_ROWS_MIN) and scan.bytes_read < PAGE_BYTES:
         return 0
@@ -140,20 +140,20 @@ def _end_long_page(keyspace: Keyspace, scan: Scan, count: int) -> int:
 
 
 def _cursor_at(keyspace: Keyspace, key: Key) -> int:
-    return keyspace.caller.node.replica.hash_of(key) >> DROPPED_BITS or 1
+    return keyspace.caller.node.replica.hash_of(key) >> CURSOR_SHIFT_BITS or 1
 
 
 def _find_position(keyspace: Keyspace, cursor: int, prefix: bytes) -> Key:
-    first = cursor << DROPPED_BITS
+    first = cursor << CURSOR_SHIFT_BITS
     if not 0 < first <= ID_MAX:
         return Key(b"")
     keys = keyspace.caller.node.replica.find_keys(
-        first, first + (1 << DROPPED_BITS) - 1, rows_max=SAMPLED_ROWS
+        first, first + (1 << CURSOR_SHIFT_BITS) - 1, rows_max=SAMPLED_ROWS
     )
     return min((key for key in keys if key[0] in TYPES and key.startswith(prefix)), default=Key(b""))
 
 
-def _valid_part(prefix: bytes) -> bytes:
+def _valid_utf8_prefix(prefix: bytes) -> bytes:
     """The start of a prefix that is UTF-8, as every name is."""
     try:
         prefix.decode()

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from kvgossip.model.crdt.counter import NUMBER_MAX
+from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.permissions import Act
-from kvgossip.node.write_path.operations import Add, Write
+from kvgossip.model.permissions import Action
+from kvgossip.node.write_path.operations import Increment, Write
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
-from kvgossip.service import validation as changes
+from kvgossip.service import validation
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace.collections import delete_collections
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps, WrongTypeError
@@ -26,7 +26,7 @@ def prepare(
     keyspace: Keyspace, name: bytes, body: bytes, expires_ms: int = 0, content_type: str = ""
 ) -> Write:
     """Check a write, for ``put``."""
-    return changes.put(keyspace.key_of(name, Act.WRITE), body, content_type, expires_ms)
+    return validation.put(keyspace.key_of(name, Action.WRITE), body, content_type, expires_ms)
 
 
 def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
@@ -36,7 +36,7 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
     assert value is not None
     keyspace.cost += len(value.body) // BYTES_PER_COST
     if value.content_type == NX_CONTENT_TYPE:
-        keyspace.note_created(write.key, written, value.expires_ms)
+        keyspace.record_nx_write(write.key, written, value.expires_ms)
     if written.created and keyspace.may_be_collection(write.key):
         return delete_collections(keyspace, write.key[1:])
     return None
@@ -57,9 +57,9 @@ def replace(keyspace: Keyspace, name: bytes, old: Value | None, body: bytes) -> 
 
 def increment(keyspace: Keyspace, key: Key, amount: int) -> int:
     """Add to the counter in a string or a field, and return its value on this node."""
-    if abs(amount) > NUMBER_MAX:
-        raise OperationError(Reason.OUT_OF_RANGE, f"the absolute value can be at most {NUMBER_MAX}")
-    (written,) = keyspace.write([Add(key, amount)])
+    if abs(amount) > COUNTER_VALUE_MAX:
+        raise OperationError(Reason.OUT_OF_RANGE, f"the absolute value can be at most {COUNTER_VALUE_MAX}")
+    (written,) = keyspace.write([Increment(key, amount)])
     assert written is not None
-    assert written.number is not None
-    return written.number
+    assert written.counter_value is not None
+    return written.counter_value

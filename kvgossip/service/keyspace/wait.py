@@ -5,7 +5,7 @@ from math import inf
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.service.caller import check_ready
 from kvgossip.service.keyspace.keyspace import Keyspace
 
@@ -15,7 +15,7 @@ ROUND_S = 1.0
 
 
 async def wait_for_replicas(
-    keyspace: Keyspace, wanted: int, timeout_s: float | None, *, on_disk: bool
+    keyspace: Keyspace, replica_count: int, timeout_s: float | None, *, on_disk: bool
 ) -> int:
     """Return how many other nodes have confirmed all writes of the client, once ``wanted`` have.
 
@@ -23,24 +23,24 @@ async def wait_for_replicas(
     a data directory do not count.
     """
     node, loop = keyspace.caller.node, asyncio.get_running_loop()
-    until_s, round_s = inf if timeout_s is None else loop.time() + timeout_s, FIRST_ROUND_S
+    deadline_s, round_s = inf if timeout_s is None else loop.time() + timeout_s, FIRST_ROUND_S
     confirmed: set[ReplicaId] = set()
     while True:
         check_ready(node)
         _, *others = node.replica.members(node.now())
-        staying = [status for status in others if status.state != "left"]
-        counted = {one.member.replica for one in staying if one.member.load.disk_free_bytes or not on_disk}
-        if not keyspace.written:
-            return sum(status.state == "alive" and status.member.replica in counted for status in staying)
-        needed = min(max(wanted, 1), len(counted))
-        have_all = counted
-        for writer, (first, last) in keyspace.written.items() if counted else ():
-            goal = Goal(1 + needed + len(staying) - len(counted), first=first)
-            wait_ms = max(1, round(1_000 * min(round_s, until_s - loop.time())))
-            copies = await node.find_copies(Dot(writer, last), goal=goal, wait_ms=wait_ms)
-            have_all = have_all & {copy.replica for copy in copies.members if copy.has_it}
-        confirmed |= have_all
-        if len(confirmed) >= min(wanted, needed) or loop.time() >= until_s:
+        peers = [status for status in others if status.state != "left"]
+        eligible = {peer.member.replica for peer in peers if peer.member.load.disk_free_bytes or not on_disk}
+        if not keyspace.written_ranges:
+            return sum(status.state == "alive" and status.member.replica in eligible for status in peers)
+        needed = min(max(replica_count, 1), len(eligible))
+        up_to_date = eligible
+        for writer, (first, last) in keyspace.written_ranges.items() if eligible else ():
+            goal = AckGoal(1 + needed + len(peers) - len(eligible), first_counter=first)
+            wait_ms = max(1, round(1_000 * min(round_s, deadline_s - loop.time())))
+            acks = await node.find_copies(Dot(writer, last), goal=goal, wait_ms=wait_ms)
+            up_to_date = up_to_date & {ack.replica for ack in acks.members if ack.has_write}
+        confirmed |= up_to_date
+        if len(confirmed) >= min(replica_count, needed) or loop.time() >= deadline_s:
             return len(confirmed)
         keyspace.caller.check()
         node.refresh()

@@ -8,32 +8,32 @@ fault of its node: writes that no other disk held at that moment are *erased*, a
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.lww_order import holds_or_supersedes
+from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.lww_order import contains_or_supersedes
 from kvgossip.sim.world.registers import Register
 
 
 class AckedWritesSurvive(Checker):
     def on_restarted(self, node: str, rows: dict[Key, Register], clock: NodeClock) -> None:
-        for number in sorted(self._ledger.disks[node].acked):
+        for number in sorted(self._oracle.disks[node].acked):
             operation = self._history.operations[number]
-            complaint = self._complaint(operation, rows)
-            if complaint is None and not clock.covers(operation.dot):
-                complaint = f"has a clock that does not cover {operation}"
-            if complaint is not None:
-                raise self.fail(f"{node} restarted and {complaint}")
+            problem = self._describe_loss(operation, rows)
+            if problem is None and not clock.covers(operation.dot):
+                problem = f"has a clock that does not cover {operation}"
+            if problem is not None:
+                raise self.fail(f"{node} restarted and {problem}")
 
     def on_settled(self, states: list[NodeState]) -> None:
         for state in states:
             for operation in self._history.acked():
-                complaint = self._complaint(operation, state.rows)
-                if complaint is not None:
-                    raise self.fail(f"at the end {state.node} {complaint}")
+                problem = self._describe_loss(operation, state.rows)
+                if problem is not None:
+                    raise self.fail(f"at the end {state.node} {problem}")
 
-    def _complaint(self, operation: Operation, rows: dict[Key, Register]) -> str | None:
+    def _describe_loss(self, operation: ClientWrite, rows: dict[Key, Register]) -> str | None:
         """What is wrong with ``rows`` if they do not show ``operation`` or what replaced it."""
-        row = self._ledger.with_forgotten(operation.key, rows.get(operation.key))
-        if not holds_or_supersedes(row, operation.dot, operation.stamp, operation.value):
+        row = self._oracle.with_collected(operation.key, rows.get(operation.key))
+        if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
             return f"holds {row} instead of {operation}"
         if row is not None and self._causality.is_lost(operation.key, operation.dot, operation.value, row):
             return f"holds {row}: neither {operation} nor what replaced it"

@@ -7,35 +7,35 @@ Reads are plain calls: they cannot wait.
 
 from kvgossip.config import SIBLINGS_MAX
 from kvgossip.model.crdt.mv_register import MvRegister
-from kvgossip.node.interface.results import Refusal
+from kvgossip.node.interface.results import RejectReason
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.history import Operation, Outcome
+from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 from kvgossip.sim.world.scheduler import MS
 
-ANSWER_MS_MAX = 50
+RESPONSE_MS_MAX = 50
 """Far more than two commits of a healthy simulated disk take."""
 
 
 class AvailableAlone(Checker):
-    def on_acked(self, operation: Operation) -> None:
-        assert operation.answered_us is not None
-        waited_ms = (operation.answered_us - operation.invoked_us) // MS
-        if waited_ms > ANSWER_MS_MAX and not operation.is_excused:
+    def on_acked(self, operation: ClientWrite) -> None:
+        assert operation.completed_us is not None
+        waited_ms = (operation.completed_us - operation.invoked_us) // MS
+        if waited_ms > RESPONSE_MS_MAX and not operation.is_excused:
             raise self.fail(f"{operation} waited {waited_ms} ms for its answer, with a good disk")
 
-    def on_refused(self, operation: Operation) -> None:
+    def on_rejected(self, operation: ClientWrite) -> None:
         if operation.is_excused:
             return
-        if operation.refusal is Refusal.PRECONDITION_FAILED and operation.condition is not None:
+        if operation.rejection is RejectReason.PRECONDITION_FAILED and operation.condition is not None:
             return  # PreconditionsHold checks whether it had failed
         siblings = operation.before.siblings if isinstance(operation.before, MvRegister) else ()
-        if operation.refusal is Refusal.TOO_MANY_SIBLINGS and len(siblings) >= SIBLINGS_MAX // 2:
+        if operation.rejection is RejectReason.TOO_MANY_SIBLINGS and len(siblings) >= SIBLINGS_MAX // 2:
             return  # the other siblings may have been staged
         raise self.fail(
-            f"{operation} was refused ({operation.refusal}), although nothing was wrong with its node"
+            f"{operation} was refused ({operation.rejection}), although nothing was wrong with its node"
         )
 
     def on_settled(self, states: list[NodeState]) -> None:
         for operation in self._history.operations:
-            if operation.outcome is Outcome.PENDING:
+            if operation.outcome is WriteOutcome.PENDING:
                 raise self.fail(f"{operation} was never answered")

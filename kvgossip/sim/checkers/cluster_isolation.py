@@ -6,20 +6,20 @@ node may have seeds in both.
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Durable
+from kvgossip.sim.world.disk_oracle import DurableBatch
 from kvgossip.sim.world.registers import Register
 
 
 class ClustersStayApart(Checker):
-    def on_durable(self, durable: Durable) -> None:
-        if durable.node in self._ledger.undecided:
+    def on_durable(self, durable: DurableBatch) -> None:
+        if durable.node in self._oracle.undecided:
             return
-        is_strange = durable.node in self._ledger.strangers
+        is_foreign = durable.node in self._oracle.foreign_nodes
         for change in durable.changes:
             for writer in _writers(change.written):
-                if writer in self._ledger.undecided_writers:
+                if writer in self._oracle.undecided_writers:
                     continue
-                if (writer in self._ledger.strange_writers) != is_strange:
+                if (writer in self._oracle.foreign_writers) != is_foreign:
                     raise self.fail(
                         f"{durable.node} holds {change.written} of {change.key!r} from another cluster"
                     )

@@ -9,14 +9,14 @@ write that no client made or that was refused.
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import Durable
+from kvgossip.sim.world.disk_oracle import DurableBatch
 from kvgossip.sim.world.disk_view import DiskWrite, writes_in
-from kvgossip.sim.world.history import Operation, Outcome
+from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 from kvgossip.sim.world.lww_order import entry_rank, kv_rank
 
 
 class Convergence(Checker):
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
             for write in writes_in(change.key, change.written):
                 self._check_origin(durable.node, write)
@@ -25,11 +25,11 @@ class Convergence(Checker):
         first = states[0]
         for state in states[1:]:
             self._check_same(first, state)
-        missing = self._ledger.missing(first.clock)
+        missing = self._oracle.missing(first.clock)
         if missing:
             raise self.fail(f"the clocks are equal and miss {' '.join(map(str, missing))}: {first.clock}")
         for operation in self._history.acked():
-            entry = self._ledger.with_forgotten(operation.key, first.rows.get(operation.key))
+            entry = self._oracle.with_collected(operation.key, first.rows.get(operation.key))
             if entry is None:
                 raise self.fail(f"no node holds {operation.key!r} after {operation}")
             rank = kv_rank(operation.dot, operation.stamp, operation.value)
@@ -39,45 +39,53 @@ class Convergence(Checker):
             for write in writes_in(key, entry):
                 self._check_origin(first.node, write)
 
-    def _check_same(self, one: NodeState, other: NodeState) -> None:
-        for key in sorted({*one.rows, *other.rows}):
-            mine, theirs = one.rows.get(key), other.rows.get(key)
-            if mine != theirs:
-                raise self.fail(f"{one.node} and {other.node} differ in {key!r}: {mine} and {theirs}")
-        if one.root != other.root:
+    def _check_same(self, first: NodeState, second: NodeState) -> None:
+        for key in sorted({*first.rows, *second.rows}):
+            first_entry, second_entry = first.rows.get(key), second.rows.get(key)
+            if first_entry != second_entry:
+                raise self.fail(
+                    f"{first.node} and {second.node} differ in {key!r}: {first_entry} and {second_entry}"
+                )
+        if first.root != second.root:
             raise self.fail(
-                f"{one.node} and {other.node} hold the same and differ in root: {one.root} {other.root}"
+                f"{first.node} and {second.node} hold the same and differ in root: {first.root} {second.root}"
             )
-        if one.clock != other.clock:
-            raise self.fail(f"{one.node} and {other.node} differ in clock: {one.clock} and {other.clock}")
+        if first.clock != second.clock:
+            raise self.fail(
+                f"{first.node} and {second.node} differ in clock: {first.clock} and {second.clock}"
+            )
 
     def _check_origin(self, node: str, write: DiskWrite) -> None:
         """Check that a client asked for this write and was not refused."""
-        if self._ledger.expired_value(write) is not None:
+        if self._oracle.expired_value(write) is not None:
             return  # ``LiveValuesStay`` checks whether that was right
-        if self._ledger.is_grave(write):
+        if self._oracle.is_recreated_tombstone(write):
             return
         if write.value is None:
-            asked = [op for op in self._history.of_key(write.key) if op.is_delete or self._came_expired(op)]
-            asked = [operation for operation in asked if self._may_be(operation, write)]
+            candidates = [
+                op
+                for op in self._history.of_key(write.key)
+                if op.is_delete or self._may_have_expired_early(op)
+            ]
+            candidates = [operation for operation in candidates if self._may_have_caused(operation, write)]
         else:
-            asked = [
+            candidates = [
                 operation
                 for operation in self._history.of_body(write.value.body)
                 if (operation.key, operation.value) == (write.key, write.value)
             ]
-        if not asked:
+        if not candidates:
             raise self.fail(f"{node} holds {write}, which no client asked for")
-        if all(operation.outcome is Outcome.REFUSED for operation in asked):
-            raise self.fail(f"{node} holds {write} of {asked[0]}, which was refused")
+        if all(operation.outcome is WriteOutcome.REJECTED for operation in candidates):
+            raise self.fail(f"{node} holds {write} of {candidates[0]}, which was refused")
 
-    def _came_expired(self, operation: Operation) -> bool:
+    def _may_have_expired_early(self, operation: ClientWrite) -> bool:
         """True for a PUT whose value may have expired before its first commit: its node was frozen."""
         value = operation.value
         return operation.is_excused and value is not None and value.is_expired(self._history.wall_ms())
 
-    def _may_be(self, delete: Operation, write: DiskWrite) -> bool:
+    def _may_have_caused(self, delete: ClientWrite, write: DiskWrite) -> bool:
         """True if ``write`` may be the effect of this delete."""
-        if delete.was_answered:
+        if delete.was_acked:
             return delete.dot == write.dot
-        return self._ledger.is_issuer(delete.node, write.dot.writer)
+        return self._oracle.is_issuer(delete.node, write.dot.writer)

@@ -2,29 +2,33 @@
 
 from collections import defaultdict
 
-from kvgossip.protocol.gossip.log_replay import MISSED_SEQUENCES
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCES
+from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
+from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import History
-from kvgossip.wire.messages import LogNote
+from kvgossip.wire.messages import DeliveryConfirmation
 
 
 class AllHaveIt(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
-        self._answered: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
+        self._acked_positions: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
         """The positions in the log of one node for which another one has answered."""
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
-        answer = contents.answer
-        if answer is not None and LOG_SEQUENCES <= answer.sequence < MISSED_SEQUENCES:
-            self._answered[to, node].update(range(answer.sequence - len(answer.was_news), answer.sequence))
+        response = contents.rumor_response
+        if response is not None and LOG_SEQUENCE_BASE <= response.sequence < REPLAY_SEQUENCE_BASE:
+            self._acked_positions[to, node].update(
+                range(response.sequence - len(response.was_new), response.sequence)
+            )
 
-    def on_spared(self, node: str, origin: str, note: LogNote, live: set[str]) -> None:
+    def on_forwarding_suppressed(
+        self, node: str, origin: str, note: DeliveryConfirmation, live: set[str]
+    ) -> None:
         for other in sorted(live - {origin}):
-            if not self._answered[origin, other].issuperset(range(note.had_from, note.had_to)):
+            if not self._acked_positions[origin, other].issuperset(range(note.acked_from, note.acked_to)):
                 raise self.fail(
                     f"{node} believes {origin} that all have its writes, but {other} may lack some"
                 )

@@ -11,31 +11,31 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Durable, dots_covered
+from kvgossip.sim.world.disk_oracle import DurableBatch, newly_covered_dots
 from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.frames import FrameContents
-from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.lww_order import holds_or_supersedes
+from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.lww_order import contains_or_supersedes
 from kvgossip.sim.world.registers import Register
 
 
 class DurableBeforeSeen(Checker):
-    def on_acked(self, operation: Operation) -> None:
-        disk = self._ledger.disks[operation.node]
-        row = self._ledger.row(operation.node, operation.key)
+    def on_acked(self, operation: ClientWrite) -> None:
+        disk = self._oracle.disks[operation.node]
+        row = self._oracle.row(operation.node, operation.key)
         if not disk.clock.covers(operation.dot):
             raise self.fail(f"{operation} was acknowledged, but the clock on the disk does not cover it")
-        if not holds_or_supersedes(row, operation.dot, operation.stamp, operation.value):
+        if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
             raise self.fail(f"{operation} was acknowledged, but the disk holds {row}")
 
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
         if entry is not None:
-            self._check_shown(node, key, entry, "a read")
+            self._check_revealed(node, key, entry, "a read")
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
-        disk = self._ledger.disks[node]
+        disk = self._oracle.disks[node]
         for key, entry in contents.entries:
-            self._check_shown(node, key, entry, contents.name)
+            self._check_revealed(node, key, entry, contents.name)
         for key, digest in contents.digests:
             if (key, digest) not in disk.digests:
                 raise self.fail(
@@ -43,7 +43,7 @@ class DurableBeforeSeen(Checker):
                 )
         for clock in contents.clocks:
             if not disk.clock.includes(clock):
-                dots = dots_covered(disk.clock, clock)
+                dots = newly_covered_dots(disk.clock, clock)
                 raise self.fail(
                     f"{contents.name} of {node} shows a clock that covers {dots[0]}; its disk's does not"
                 )
@@ -51,38 +51,40 @@ class DurableBeforeSeen(Checker):
             if root not in disk.roots:
                 raise self.fail(f"{contents.name} of {node} shows root {root:032x}, which its disk never had")
         for dot in contents.dots:
-            if not disk.clock.covers(dot) and not disk.makes_clock_anew:
+            if not disk.clock.covers(dot) and not disk.is_rebuilding_clock:
                 raise self.fail(f"{contents.name} of {node} names {dot}, which its disk does not cover")
-        for dot in contents.heard_of:
-            if not self._ledger.holds_dot(dot):
+        for dot in contents.referenced_dots:
+            if not self._oracle.was_durable(dot):
                 raise self.fail(f"{contents.name} of {node} names {dot}, which is not durable at its issuer")
 
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
             for write in writes_in(change.key, change.written):
-                issued = self._ledger.writes.get(write.dot)
+                issued = self._oracle.writes.get(write.dot)
                 if issued is None:
                     raise self.fail(
                         f"{durable.node} holds {write.dot} of {change.key!r} before its issuer does"
                     )
-                is_same = write.same_as(issued) or self._ledger.is_grave(write)
-                if not is_same and self._ledger.expired_value(write) is None:
+                is_same = write.same_as(issued) or self._oracle.is_recreated_tombstone(write)
+                if not is_same and self._oracle.expired_value(write) is None:
                     raise self.fail(f"{write.dot} names {issued}, and at {durable.node} {write}")
             if isinstance(change.written, MvRegister):
-                self._check_issued(durable.node, change.written.cover.last_dots())
-        self._check_issued(durable.node, dots_covered(durable.old_clock, durable.new_clock))
+                self._check_issued(durable.node, change.written.version_vector.last_dots())
+        self._check_issued(durable.node, newly_covered_dots(durable.old_clock, durable.new_clock))
 
-    def _check_shown(self, node: str, key: Key, entry: Register, where: str) -> None:
-        row = self._ledger.row(node, key)
+    def _check_revealed(self, node: str, key: Key, entry: Register, where: str) -> None:
+        row = self._oracle.row(node, key)
         for write in writes_in(key, entry):
-            if not holds_or_supersedes(row, write.dot, write.stamp, write.value):
+            if not contains_or_supersedes(row, write.dot, write.stamp, write.value):
                 raise self.fail(f"{where} of {node} shows {write.dot} of {key!r}, but its disk holds {row}")
         if not isinstance(entry, MvRegister) or not isinstance(row, MvRegister):
             return
-        if not row.cover.includes(entry.cover):
-            raise self.fail(f"{where} of {node} has seen {entry.cover}, but its disk {row.cover}")
+        if not row.version_vector.includes(entry.version_vector):
+            raise self.fail(
+                f"{where} of {node} has seen {entry.version_vector}, but its disk {row.version_vector}"
+            )
 
     def _check_issued(self, node: str, dots: Iterable[Dot]) -> None:
         for dot in dots:
-            if not self._ledger.holds_dot(dot):
+            if not self._oracle.was_durable(dot):
                 raise self.fail(f"{node} covers {dot} before it is durable at its issuer")

@@ -12,59 +12,59 @@ from dataclasses import dataclass
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Durable, Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import History
 
 
 @dataclass(slots=True)
 class _Leave:
-    owed: NodeClock
-    handed: NodeClock
-    companions: set[str]
+    required: NodeClock
+    handed_off: NodeClock
+    also_leaving: set[str]
     """The nodes that were leaving, or had left, at some time during this leave."""
 
 
 class LeavingHandsOver(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
-        self._had: dict[str, NodeClock] = {}
+        self._stored_dots: dict[str, NodeClock] = {}
         """By node: all that its disk has held while it was staying."""
-        self._gone: set[str] = set()
+        self._leaving: set[str] = set()
         """The nodes that have begun to leave, and have not started since."""
         self._leaves: dict[str, _Leave] = {}
 
     def on_started(self, node: str) -> None:
-        self._gone.discard(node)
+        self._leaving.discard(node)
         self._leaves.pop(node, None)
-        self._note_held(node, self._ledger.disks[node].clock)
+        self._record_stored(node, self._oracle.disks[node].clock)
 
-    def on_durable(self, durable: Durable) -> None:
-        if durable.node not in self._gone and durable.new_clock is not durable.old_clock:
-            self._note_held(durable.node, durable.new_clock)
+    def on_durable(self, durable: DurableBatch) -> None:
+        if durable.node not in self._leaving and durable.new_clock is not durable.old_clock:
+            self._record_stored(durable.node, durable.new_clock)
 
     def on_leaving(self, node: str) -> None:
-        self._gone.add(node)
+        self._leaving.add(node)
         for leave in self._leaves.values():
-            leave.companions.add(node)
-        handed = NodeClock()
-        for other, clock in self._had.items():
-            if other not in self._gone:
-                handed = handed.join(clock)
-        self._leaves[node] = _Leave(self._ledger.disks[node].clock, handed, set(self._gone))
+            leave.also_leaving.add(node)
+        handed_off = NodeClock()
+        for other, clock in self._stored_dots.items():
+            if other not in self._leaving:
+                handed_off = handed_off.join(clock)
+        self._leaves[node] = _Leave(self._oracle.disks[node].clock, handed_off, set(self._leaving))
 
-    def on_left(self, node: str, unshared_count: int, members: set[str]) -> None:
+    def on_left(self, node: str, unreplicated_count: int, members: set[str]) -> None:
         leave = self._leaves.pop(node, None)
-        if leave is None or unshared_count or node in self._ledger.strangers:
+        if leave is None or unreplicated_count or node in self._oracle.foreign_nodes:
             return
-        staying = sorted(members - leave.companions)
-        lost_count = leave.owed.count_beyond(leave.handed)
+        staying = sorted(members - leave.also_leaving)
+        lost_count = leave.required.count_beyond(leave.handed_off)
         if staying and lost_count:
             raise self.fail(
                 f"{node} has left and reports nothing unreplicated, but {lost_count} of its writes are on no"
                 f" node that stays, such as {staying[0]}"
             )
 
-    def _note_held(self, node: str, clock: NodeClock) -> None:
-        self._had[node] = self._had.get(node, NodeClock()).join(clock)
+    def _record_stored(self, node: str, clock: NodeClock) -> None:
+        self._stored_dots[node] = self._stored_dots.get(node, NodeClock()).join(clock)
         for leave in self._leaves.values():
-            leave.handed = leave.handed.join(self._had[node])
+            leave.handed_off = leave.handed_off.join(self._stored_dots[node])

@@ -5,38 +5,38 @@ It remembers which values each client has seen gone. None of them may come back,
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Key
-from kvgossip.sim.checkers.stale_reads import GoingBack
-from kvgossip.sim.world.checker import Checker, Visit, lasting_values
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.checkers.stale_reads import StaleReadDetector
+from kvgossip.sim.world.checker import Checker, SessionRead, dots_without_ttl
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
 
 
 class MonotonicReads(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
-        self._going_back = GoingBack(history)
-        self._shown: dict[tuple[str, Key], set[Dot]] = {}
+        self._stale_reads = StaleReadDetector(history)
+        self._last_read: dict[tuple[str, Key], set[Dot]] = {}
         """The values that a client was shown last."""
-        self._gone: dict[tuple[str, Key], set[Dot]] = {}
+        self._seen_removed: dict[tuple[str, Key], set[Dot]] = {}
         """Those that it has seen gone."""
 
-    def on_visited(self, visit: Visit) -> None:
-        self._check_returned(visit)
-        before, entry = visit.before, visit.entry
+    def on_session_read(self, read: SessionRead) -> None:
+        self._check_not_resurrected(read)
+        before, entry = read.before, read.entry
         is_older = before is not None
         if entry is not None:
-            is_older = self._going_back.is_older(visit.client, visit.key, before, entry)
+            is_older = self._stale_reads.is_older(read.client, read.key, before, entry)
         # After a delete was forgotten, an older write may come that nobody had seen: of a member that was
         # forgotten, too.
-        if is_older and before is not None and not visit.may_forget(before.dots()):
-            raise self.fail(f"{visit.client} had read {before} of {visit.key!r}, and then {entry}")
+        if is_older and before is not None and not read.may_be_collected(before.dots()):
+            raise self.fail(f"{read.client} had read {before} of {read.key!r}, and then {entry}")
 
-    def _check_returned(self, visit: Visit) -> None:
-        place, values = (visit.client, visit.key), lasting_values(visit.entry)
-        gone = self._gone.setdefault(place, set())
-        gone |= self._shown.get(place, set()) - values
-        self._shown[place] = values
-        if gone & values:
+    def _check_not_resurrected(self, read: SessionRead) -> None:
+        client_key, values = (read.client, read.key), dots_without_ttl(read.entry)
+        removed = self._seen_removed.setdefault(client_key, set())
+        removed |= self._last_read.get(client_key, set()) - values
+        self._last_read[client_key] = values
+        if removed & values:
             raise self.fail(
-                f"{visit.client} had seen {gone & values} of {visit.key!r} gone, and reads {visit.entry}"
+                f"{read.client} had seen {removed & values} of {read.key!r} gone, and reads {read.entry}"
             )

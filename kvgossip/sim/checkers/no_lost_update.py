@@ -9,30 +9,30 @@ up in the order; ``WritesSupersede`` checks that for local writes.
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import Durable
-from kvgossip.sim.world.history import Outcome
-from kvgossip.sim.world.lww_order import went_down
+from kvgossip.sim.world.disk_oracle import DurableBatch
+from kvgossip.sim.world.history import WriteOutcome
+from kvgossip.sim.world.lww_order import has_regressed
 
 
 class NoUnseenLoss(Checker):
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         for key, old, new, _, _ in durable.changes:
             if isinstance(new, MvRegister):
                 if isinstance(old, MvRegister):
                     self._check_change(durable.node, key, old, new)
                 self._check_known(durable.node, key, new)
-            elif went_down(old, new) and not self._ledger.is_local(durable, new.dot):
+            elif has_regressed(old, new) and not self._oracle.is_local(durable, new.dot):
                 raise self.fail(f"{durable.node} merged {old} of {key!r} to a lesser {new}")
 
     def on_settled(self, states: list[NodeState]) -> None:
         for state in states:
             for key, entry in state.rows.items():
-                whole = self._ledger.with_forgotten(key, entry)
-                if isinstance(whole, MvRegister):
-                    self._check_known(state.node, key, whole)
+                merged = self._oracle.with_collected(key, entry)
+                if isinstance(merged, MvRegister):
+                    self._check_known(state.node, key, merged)
 
     def _check_change(self, node: str, key: Key, old: MvRegister, new: MvRegister) -> None:
-        if not new.cover.includes(old.cover):
+        if not new.version_vector.includes(old.version_vector):
             raise self.fail(f"what {node} has seen of {key!r} went back: {old} and then {new}")
         for dot, value in ((s.dot, s.value) for s in old.siblings):
             if self._causality.is_lost(key, dot, value, new):
@@ -41,8 +41,8 @@ class NoUnseenLoss(Checker):
     def _check_known(self, node: str, key: Key, entry: MvRegister) -> None:
         """Check that every acknowledged write that the entry has seen is there, or was replaced."""
         for operation in self._history.of_key(key):
-            if operation.outcome is not Outcome.ACKED or not entry.cover.covers(operation.dot):
+            if operation.outcome is not WriteOutcome.ACKED or not entry.version_vector.covers(operation.dot):
                 continue
             if self._causality.is_lost(key, operation.dot, operation.value, entry):
-                what = f"{node} has seen {operation} and does not show it"
-                raise self.fail(f"{what}, and nobody who saw it replaced it: {entry}")
+                problem = f"{node} has seen {operation} and does not show it"
+                raise self.fail(f"{problem}, and nobody who saw it replaced it: {entry}")

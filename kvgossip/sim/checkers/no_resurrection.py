@@ -15,44 +15,44 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import Durable, Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.disk_view import DiskWrite
-from kvgossip.sim.world.history import History, Operation, Outcome
+from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome
 from kvgossip.sim.world.lww_order import entry_rank, kv_rank
 from kvgossip.sim.world.registers import Register
 
-WatchToken = defaultdict[tuple[str, Key], dict[int, Operation]]
+SeenDeletes = defaultdict[tuple[str, Key], dict[int, ClientWrite]]
 """By node and key: the acknowledged deletes that the node has once held, by their number."""
 
 
 class NoResurrection(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
-        self._on_disk: WatchToken = defaultdict(dict)
-        self._read: WatchToken = defaultdict(dict)
+        self._on_disk: SeenDeletes = defaultdict(dict)
+        self._read: SeenDeletes = defaultdict(dict)
         """The deletes that reads have shown. Reads may lag behind the disk, but must never go back."""
 
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
-            self._learn(self._on_disk, durable.node, change.key, change.written)
+            self._record_deletes(self._on_disk, durable.node, change.key, change.written)
             self._check(self._on_disk, durable.node, change.key, change.written)
 
-    def on_acked(self, operation: Operation) -> None:
+    def on_acked(self, operation: ClientWrite) -> None:
         if operation.is_delete:  # its row was durable before this answer: look again
-            for node, disk in self._ledger.disks.items():
+            for node, disk in self._oracle.disks.items():
                 row = disk.rows.get(operation.key)
                 if row is not None:
-                    self._learn(self._on_disk, node, operation.key, row)
+                    self._record_deletes(self._on_disk, node, operation.key, row)
 
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
         if entry is not None:
-            self._learn(self._read, node, key, entry)
+            self._record_deletes(self._read, node, key, entry)
             self._check(self._read, node, key, entry)
 
-    def on_replaced(self, node: str) -> None:
-        for memory in (self._on_disk, self._read):
-            for place in [place for place in memory if place[0] == node]:
-                del memory[place]
+    def on_disk_replaced(self, node: str) -> None:
+        for deletes in (self._on_disk, self._read):
+            for node_key in [node_key for node_key in deletes if node_key[0] == node]:
+                del deletes[node_key]
 
     def on_settled(self, states: list[NodeState]) -> None:
         for operation in self._history.acked():
@@ -60,22 +60,22 @@ class NoResurrection(Checker):
                 continue
             for state in states:
                 entry = state.rows.get(operation.key)
-                if entry is not None and self._shows_covered(operation, entry):
+                if entry is not None and self._has_deleted_value(operation, entry):
                     raise self.fail(f"at the end {state.node} shows {entry}, which {operation} had covered")
 
-    def _learn(self, memory: WatchToken, node: str, key: Key, entry: Register) -> None:
-        seen = memory[node, key]
+    def _record_deletes(self, deletes: SeenDeletes, node: str, key: Key, entry: Register) -> None:
+        seen = deletes[node, key]
         for operation in self._history.of_key(key):
-            is_acked_delete = operation.is_delete and operation.outcome is Outcome.ACKED
-            if is_acked_delete and operation.number not in seen and self._holds(operation, entry):
+            is_acked_delete = operation.is_delete and operation.outcome is WriteOutcome.ACKED
+            if is_acked_delete and operation.number not in seen and self._reflects(operation, entry):
                 seen[operation.number] = operation
 
-    def _check(self, memory: WatchToken, node: str, key: Key, entry: Register) -> None:
-        for operation in memory[node, key].values():
-            if operation.outcome is Outcome.ACKED and self._shows_covered(operation, entry):
+    def _check(self, deletes: SeenDeletes, node: str, key: Key, entry: Register) -> None:
+        for operation in deletes[node, key].values():
+            if operation.outcome is WriteOutcome.ACKED and self._has_deleted_value(operation, entry):
                 raise self.fail(f"{node} held {operation} and shows {entry} again")
 
-    def _holds(self, delete: Operation, entry: Register) -> bool:
+    def _reflects(self, delete: ClientWrite, entry: Register) -> bool:
         """True if ``entry`` is this delete, or came after it.
 
         A client that was shown an ``mv`` delete at another node may have covered its dot here before the
@@ -83,11 +83,13 @@ class NoResurrection(Checker):
         """
         if isinstance(entry, LwwRegister):
             return entry_rank(entry) >= kv_rank(delete.dot, delete.stamp, None)
-        if not entry.cover.covers(delete.dot) or not entry.cover.includes(_covered_by(delete)):
+        if not entry.version_vector.covers(delete.dot) or not entry.version_vector.includes(
+            _covered_by(delete)
+        ):
             return False
-        return not self._shows_covered(delete, entry)
+        return not self._has_deleted_value(delete, entry)
 
-    def _shows_covered(self, delete: Operation, entry: Register) -> bool:
+    def _has_deleted_value(self, delete: ClientWrite, entry: Register) -> bool:
         """True if a reader sees a value that this delete covered."""
         if isinstance(entry, LwwRegister):
             is_less = entry_rank(entry) < kv_rank(delete.dot, delete.stamp, None)
@@ -96,11 +98,11 @@ class NoResurrection(Checker):
         dots = [s.dot for s in entry.siblings if s.value and covered.covers(s.dot)]
         return any(not self._was_unseen(delete, dot) for dot in dots)
 
-    def _was_unseen(self, delete: Operation, dot: Dot) -> bool:
-        return self._ledger.was_unseen(dot, DiskWrite(delete.dot, delete.key, delete.stamp, None, None))
+    def _was_unseen(self, delete: ClientWrite, dot: Dot) -> bool:
+        return self._oracle.was_unseen_at_gc(dot, DiskWrite(delete.dot, delete.key, delete.stamp, None, None))
 
 
-def _covered_by(delete: Operation) -> VersionVector:
+def _covered_by(delete: ClientWrite) -> VersionVector:
     """What an acknowledged ``mv`` delete covers."""
     assert delete.written is not None
     assert delete.written.context is not None

@@ -11,47 +11,47 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import Durable, dots_covered
+from kvgossip.sim.world.disk_oracle import DurableBatch, newly_covered_dots
 from kvgossip.sim.world.disk_view import writes_in
-from kvgossip.sim.world.lww_order import holds_or_supersedes
+from kvgossip.sim.world.lww_order import contains_or_supersedes
 
 
 class NodeClockIsHonest(Checker):
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         if not durable.new_clock.includes(durable.old_clock):
-            lost = dots_covered(durable.new_clock, durable.old_clock)[0]
+            lost = newly_covered_dots(durable.new_clock, durable.old_clock)[0]
             raise self.fail(f"the clock of {durable.node} covered {lost} and no longer does")
-        is_whole = not self._ledger.disks[durable.node].makes_clock_anew
-        for change in durable.changes if is_whole else ():
+        is_complete = not self._oracle.disks[durable.node].is_rebuilding_clock
+        for change in durable.changes if is_complete else ():
             for write in writes_in(change.key, change.written):
                 if not durable.new_clock.covers(write.dot):
                     raise self.fail(
                         f"{durable.node} holds {write.dot} of {change.key!r}, but its clock does not"
                     )
-        self._check_held(durable.node, dots_covered(durable.old_clock, durable.new_clock))
+        self._check_stored(durable.node, newly_covered_dots(durable.old_clock, durable.new_clock))
 
     def on_settled(self, states: list[NodeState]) -> None:
         for state in states:
-            self._check_held(state.node, dots_covered(NodeClock(), state.clock))
+            self._check_stored(state.node, newly_covered_dots(NodeClock(), state.clock))
 
-    def _check_held(self, node: str, dots: list[Dot]) -> None:
+    def _check_stored(self, node: str, dots: list[Dot]) -> None:
         for dot in dots:
-            named = self._named(dot)
-            if named is None:
+            write = self._find_write(dot)
+            if write is None:
                 continue  # superseded in the batch that would have shown it, and never acknowledged
-            key, stamp, value = named
-            row = self._ledger.row(node, key)
-            if not holds_or_supersedes(row, dot, stamp, value):
+            key, stamp, value = write
+            row = self._oracle.row(node, key)
+            if not contains_or_supersedes(row, dot, stamp, value):
                 raise self.fail(
                     f"the clock of {node} covers {dot}, a write of {key!r}, but {node} holds {row}"
                 )
             if row is not None and self._causality.is_lost(key, dot, value, row):
                 raise self.fail(f"the clock of {node} covers {dot} of {key!r}, but {node} lost it: {row}")
 
-    def _named(self, dot: Dot) -> tuple[Key, Stamp, Value | None] | None:
+    def _find_write(self, dot: Dot) -> tuple[Key, Stamp, Value | None] | None:
         """The write that ``dot`` names, from its answer or from a disk."""
-        answered = self._history.of_dot(dot)
-        if answered:
-            return answered[0].key, answered[0].stamp, answered[0].value
-        write = self._ledger.writes.get(dot)
+        acked = self._history.of_dot(dot)
+        if acked:
+            return acked[0].key, acked[0].stamp, acked[0].value
+        write = self._oracle.writes.get(dot)
         return None if write is None else (write.key, write.stamp, write.value)

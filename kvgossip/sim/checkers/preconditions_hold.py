@@ -6,23 +6,23 @@ must have created one. And a refusal must be justified: the demanded version was
 time from the call to the answer. A merge may have brought it in between.
 """
 
-from kvgossip.node.interface.results import Refusal
+from kvgossip.node.interface.results import RejectReason
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.disk_view import writes_in
-from kvgossip.sim.world.history import History, Operation
+from kvgossip.sim.world.history import ClientWrite, History
 
 
 class PreconditionsHold(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
-        self._replaced: dict[tuple[str, bytes, str], Operation] = {}
+        self._replaced: dict[tuple[str, bytes, str], ClientWrite] = {}
 
-    def on_replaced(self, node: str) -> None:
-        for place in [place for place in self._replaced if place[0] == node]:
-            del self._replaced[place]
+    def on_disk_replaced(self, node: str) -> None:
+        for version in [version for version in self._replaced if version[0] == node]:
+            del self._replaced[version]
 
-    def on_acked(self, operation: Operation) -> None:
+    def on_acked(self, operation: ClientWrite) -> None:
         condition = operation.condition
         if condition is None:
             return
@@ -30,22 +30,22 @@ class PreconditionsHold(Checker):
         if condition.if_none_match == ("*",) and not operation.written.created:
             raise self.fail(f"{operation} demanded that there be no value, and replaced one")
         for etag in condition.if_match or ():
-            place = (operation.node, operation.key, etag)
-            first = self._replaced.setdefault(place, operation)
+            version = (operation.node, operation.key, etag)
+            first = self._replaced.setdefault(version, operation)
             if first is not operation:
                 raise self.fail(f"{operation} and {first} both replaced the same version {etag}")
 
-    def on_refused(self, operation: Operation) -> None:
-        if operation.refusal is not Refusal.PRECONDITION_FAILED:
+    def on_rejected(self, operation: ClientWrite) -> None:
+        if operation.rejection is not RejectReason.PRECONDITION_FAILED:
             return
         condition = operation.condition
         if condition is None:
             raise self.fail(f"{operation} had no precondition, and was refused for one")
-        disk = self._ledger.disks[operation.node]
+        disk = self._oracle.disks[operation.node]
         row = disk.rows.get(operation.key)
         values = [] if row is None else [w.value for w in writes_in(operation.key, row) if w.value]
         if not values or any(value.expires_ms for value in values):
             return  # no live value, maybe: then no version is matched
-        held = f"{disk.row_digests[operation.key]:032x}"
-        if held == operation.version_before and held in (condition.if_match or ()):
-            raise self.fail(f"{operation} was refused, although {held} is what its node holds")
+        stored_etag = f"{disk.row_digests[operation.key]:032x}"
+        if stored_etag == operation.version_before and stored_etag in (condition.if_match or ()):
+            raise self.fail(f"{operation} was refused, although {stored_etag} is what its node holds")

@@ -1,21 +1,21 @@
 """A client with a session finds the effect of its own writes, on any node."""
 
 from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.sim.world.checker import Checker, Visit
-from kvgossip.sim.world.history import Operation
+from kvgossip.sim.world.checker import Checker, SessionRead
+from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.registers import Register
 
 
 class ReadYourWrites(Checker):
-    def on_visited(self, visit: Visit) -> None:
-        wrote = visit.wrote
-        if wrote is None or visit.may_forget([wrote.dot]) or self._has_effect(visit.entry, wrote):
+    def on_session_read(self, read: SessionRead) -> None:
+        write = read.last_write
+        if write is None or read.may_be_collected([write.dot]) or self._has_effect(read.entry, write):
             return
-        raise self.fail(f"{visit.client} reads {visit.entry} after its own {wrote}")
+        raise self.fail(f"{read.client} reads {read.entry} after its own {write}")
 
-    def _has_effect(self, entry: Register | None, wrote: Operation) -> bool:
+    def _has_effect(self, entry: Register | None, write: ClientWrite) -> bool:
         if entry is None:
             return False
         if isinstance(entry, LwwRegister):
-            return entry.stamp >= wrote.stamp
-        return entry.cover.covers(wrote.dot)
+            return entry.stamp >= write.stamp
+        return entry.version_vector.covers(write.dot)

@@ -7,7 +7,7 @@ from kvgossip.sim.world.history import History
 from kvgossip.sim.world.registers import Register, merge_registers
 
 
-class GoingBack:
+class StaleReadDetector:
     """Judges what clients are shown, one after the other, of each key."""
 
     def __init__(self, history: History) -> None:
@@ -26,7 +26,7 @@ class GoingBack:
         if before.is_tombstone:  # if it was forgotten, later writes owe it nothing
             return any(dot in deleted for dot in _dots_of_values(entry))
         if isinstance(before, MvRegister):
-            return any(before.cover.covers(dot) and dot not in before.dots() for dot in entry.dots())
+            return any(before.version_vector.covers(dot) and dot not in before.dots() for dot in entry.dots())
         after = entry.after_expiry(self._history.wall_ms())
         return merge_registers(before, after) != after
 

@@ -8,10 +8,10 @@ from kvgossip.sim.world.checker import Checker, NodeState
 
 class OneIdentityEach(Checker):
     def on_settled(self, states: list[NodeState]) -> None:
-        for what in ("replica", "writer"):
+        for attribute in ("replica", "writer"):
             owners: dict[int, str] = {}
             for state in states:
-                found = getattr(state, what)
-                other = owners.setdefault(found, state.node)
+                identity = getattr(state, attribute)
+                other = owners.setdefault(identity, state.node)
                 if other != state.node:
-                    raise self.fail(f"{state.node} and {other} have one {what} id, {found:016x}")
+                    raise self.fail(f"{state.node} and {other} have one {attribute} id, {identity:016x}")

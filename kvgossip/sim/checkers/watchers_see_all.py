@@ -5,10 +5,10 @@ wherever it goes on, and whatever happened to nodes and links meanwhile.
 """
 
 from kvgossip.model.ids import Key
-from kvgossip.node.watches.cursor import Target
-from kvgossip.sim.checkers.stale_reads import GoingBack
-from kvgossip.sim.world.checker import Checker, Held, NodeState, lasting_values
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.node.watches.cursor import WatchTarget
+from kvgossip.sim.checkers.stale_reads import StaleReadDetector
+from kvgossip.sim.world.checker import Checker, NodeState, WatchedEntry, dots_without_ttl
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.registers import Register
@@ -21,32 +21,41 @@ But if most clocks were set back since, it may have seen a value expire that the
 
 
 class WatchersSeeAll(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
-        self._going_back = GoingBack(history)
+        self._stale_reads = StaleReadDetector(history)
 
-    def on_shown(self, watcher: str, key: Key, before: Register | None, entry: Register) -> None:
-        is_older = self._going_back.is_older(watcher, key, before, entry)
+    def on_watch_event(self, watcher: str, key: Key, before: Register | None, entry: Register) -> None:
+        is_older = self._stale_reads.is_older(watcher, key, before, entry)
         earlier = [] if before is None else writes_in(key, before)
         if is_older and not all(
-            self._ledger.was_unseen(dot, write) for dot in entry.dots() for write in earlier
+            self._oracle.was_unseen_at_gc(dot, write) for dot in entry.dots() for write in earlier
         ):
             raise self.fail(f"{watcher} held {before} of {key!r}, and was shown {entry}")
 
-    def on_present(self, watcher: str, held: dict[Key, Register], rows: dict[Key, Register]) -> None:
-        for key in sorted(held.keys() | rows.keys()):
-            if lasting_values(held.get(key)) != lasting_values(rows.get(key)):
-                raise self.fail(f"{watcher} holds {held.get(key)} of {key!r}, and its node {rows.get(key)}")
+    def on_watch_caught_up(
+        self, watcher: str, received: dict[Key, Register], rows: dict[Key, Register]
+    ) -> None:
+        for key in sorted(received.keys() | rows.keys()):
+            if dots_without_ttl(received.get(key)) != dots_without_ttl(rows.get(key)):
+                raise self.fail(
+                    f"{watcher} holds {received.get(key)} of {key!r}, and its node {rows.get(key)}"
+                )
 
-    def on_watched(
-        self, watcher: str, target: Target, held: dict[Key, Held], states: list[NodeState], wall_ms: int
+    def on_watch_finished(
+        self,
+        watcher: str,
+        target: WatchTarget,
+        received: dict[Key, WatchedEntry],
+        states: list[NodeState],
+        wall_ms: int,
     ) -> None:
         for state in states:
-            rows = {key: entry for key, entry in state.rows.items() if target.has(key)}
-            for key in sorted(rows.keys() | held.keys()):
-                shown = held[key].live if key in held else None
+            rows = {key: entry for key, entry in state.rows.items() if target.matches(key)}
+            for key in sorted(rows.keys() | received.keys()):
+                delivered = received[key].live if key in received else None
                 entry = rows.get(key)
-                looks_ms = (wall_ms, wall_ms - LAG_MS, wall_ms + LAG_MS, self._history.wall_ms())
-                live = [None if entry is None else entry.live(look_ms) for look_ms in looks_ms]
-                if shown not in live and (shown or any(live)):
-                    raise self.fail(f"{watcher} holds {shown} of {key!r}, and {state.node} {entry}")
+                times_ms = (wall_ms, wall_ms - LAG_MS, wall_ms + LAG_MS, self._history.wall_ms())
+                live = [None if entry is None else entry.live(time_ms) for time_ms in times_ms]
+                if delivered not in live and (delivered or any(live)):
+                    raise self.fail(f"{watcher} holds {delivered} of {key!r}, and {state.node} {entry}")

@@ -1,22 +1,22 @@
 """Whoever is said to have a write has its effect on the disk."""
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.interface.status import Copies
+from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
 
 
 class CopiesAreReal(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
         self._replaced: set[str] = set()
 
-    def on_replaced(self, node: str) -> None:
+    def on_disk_replaced(self, node: str) -> None:
         self._replaced.add(node)
 
-    def on_copies(self, copies: Copies, holders: dict[ReplicaId, list[str]]) -> None:
+    def on_copies(self, copies: WriteAckReport, holders: dict[ReplicaId, list[str]]) -> None:
         for replica, nodes in holders.items():
-            clocks = [self._ledger.disks[node].clock for node in nodes]
+            clocks = [self._oracle.disks[node].clock for node in nodes]
             if clocks and self._replaced.isdisjoint(nodes) and not any(c.covers(copies.dot) for c in clocks):
                 raise self.fail(f"{replica:x} at {nodes} is said to have {copies.dot}, and does not")

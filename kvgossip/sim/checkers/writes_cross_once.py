@@ -16,7 +16,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import History
 from kvgossip.wire.messages import RumorPush
@@ -35,7 +35,7 @@ class _SteadyWrite:
 
 
 class WritesCrossOnce(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
         self._may_push: set[tuple[str, Key]] = set()
         self._may_relay: set[tuple[str, Key, str]] = set()
@@ -44,14 +44,18 @@ class WritesCrossOnce(Checker):
     @property
     def crossings(self) -> float | None:
         """The mean number of copies of a write per other zone in steady state; None without such writes."""
-        due_count = len(self._steady) * (len(set(self._ledger.zones.values())) - 1)
-        return sum(write.copies.total() for write in self._steady.values()) / due_count if due_count else None
+        minimum_count = len(self._steady) * (len(set(self._oracle.zones.values())) - 1)
+        return (
+            sum(write.copies.total() for write in self._steady.values()) / minimum_count
+            if minimum_count
+            else None
+        )
 
     def on_steady_write(self, node: str, value: Value) -> None:
-        self._steady[value] = _SteadyWrite(self._ledger.zones[node])
+        self._steady[value] = _SteadyWrite(self._oracle.zones[node])
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
-        zones = self._ledger.zones
+        zones = self._oracle.zones
         if not zones:
             return
         is_push, is_crossing = contents.name == RumorPush.__name__, zones[node] != zones[to]
@@ -69,7 +73,7 @@ class WritesCrossOnce(Checker):
                     self._count_copy(write, zones[node], zones[to], f"{node} sends {value.body!r} to {to}")
 
     def _check_sender(self, node: str, key: Key, to: str) -> None:
-        if (node, key) in self._may_push or (node, key, self._ledger.zones[to]) in self._may_relay:
+        if (node, key) in self._may_push or (node, key, self._oracle.zones[to]) in self._may_relay:
             return
         if not any(operation.node == node for operation in self._history.of_key(key)):
             raise self.fail(
@@ -77,11 +81,11 @@ class WritesCrossOnce(Checker):
             )
         self._may_push.add((node, key))
 
-    def _count_copy(self, write: _SteadyWrite, source: str, target: str, what: str) -> None:
+    def _count_copy(self, write: _SteadyWrite, source: str, target: str, description: str) -> None:
         write.copies[source, target] += 1
         limit = RACED_COPIES_MAX if write.is_raced else int(source == write.zone)
         if write.copies[source, target] > limit:
             raise self.fail(
-                f"{what} in steady state: that is copy {write.copies[source, target]} from zone {source} to"
+                f"{description} in steady state: that is copy {write.copies[source, target]} from zone {source} to"
                 f" zone {target} of a write in zone {write.zone}, and {limit} are allowed"
             )

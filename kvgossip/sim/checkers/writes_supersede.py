@@ -10,17 +10,17 @@ from collections.abc import Callable
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvRegister
+from kvgossip.model.crdt.mv_register import CONTEXT_CLOUD_MAX, MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import Durable
-from kvgossip.sim.world.history import Operation, Outcome
-from kvgossip.sim.world.lww_order import entry_rank, kv_rank, went_down
+from kvgossip.sim.world.disk_oracle import DurableBatch
+from kvgossip.sim.world.history import ClientWrite, WriteOutcome
+from kvgossip.sim.world.lww_order import entry_rank, has_regressed, kv_rank
 from kvgossip.sim.world.registers import Register
 
 
 class WritesSupersede(Checker):
-    def on_acked(self, operation: Operation) -> None:
+    def on_acked(self, operation: ClientWrite) -> None:
         assert operation.written is not None
         before = operation.before
         if isinstance(before, LwwRegister):
@@ -28,32 +28,34 @@ class WritesSupersede(Checker):
             if rank <= entry_rank(before):
                 raise self.fail(f"{operation} does not supersede what its node showed before: {before}")
         elif operation.written.context is not None:
-            self._check_answer(operation, before, operation.written.context)
+            self._check_returned_context(operation, before, operation.written.context)
 
-    def _check_answer(self, operation: Operation, before: Register | None, answered: VersionVector) -> None:
-        if not answered.covers(operation.dot):
-            raise self.fail(f"the answer to {operation} does not cover it: {answered}")
+    def _check_returned_context(
+        self, operation: ClientWrite, before: Register | None, returned: VersionVector
+    ) -> None:
+        if not returned.covers(operation.dot):
+            raise self.fail(f"the answer to {operation} does not cover it: {returned}")
         sent = operation.context or VersionVector()
-        if not answered.includes(sent) and len(answered.cloud) < CONTEXT_RUNS_MAX:
-            raise self.fail(f"the answer to {operation} lacks some of the context sent: {answered}")
+        if not returned.includes(sent) and len(returned.cloud) < CONTEXT_CLOUD_MAX:
+            raise self.fail(f"the answer to {operation} lacks some of the context sent: {returned}")
         if operation.is_blind_delete and isinstance(before, MvRegister):
-            if before.is_tombstone and self._ledger.is_forgotten(operation.key, before):
+            if before.is_tombstone and self._oracle.is_collected(operation.key, before):
                 return  # it was shown for the last time while it was removed from the disk
-            if not answered.includes(before.cover):
+            if not returned.includes(before.version_vector):
                 raise self.fail(f"{operation} does not cover what its node showed before: {before}")
             return
-        row = self._ledger.disks[operation.node].rows.get(operation.key)
-        beside = row.siblings if isinstance(row, MvRegister) else ()
-        for dot, value in ((s.dot, s.value) for s in beside):
-            if value is not None and value != operation.value and answered.covers(dot):
-                raise self.fail(f"the answer to {operation} covers {dot}, which stands beside it: {answered}")
+        row = self._oracle.disks[operation.node].rows.get(operation.key)
+        siblings = row.siblings if isinstance(row, MvRegister) else ()
+        for dot, value in ((s.dot, s.value) for s in siblings):
+            if value is not None and value != operation.value and returned.covers(dot):
+                raise self.fail(f"the answer to {operation} covers {dot}, which stands beside it: {returned}")
 
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
             if isinstance(change.written, MvRegister):
-                beside = {sibling.dot for sibling in change.written.siblings}
-                self._check_superseded(durable.node, change.key, change.written, beside.__contains__)
-            elif went_down(change.replaced, change.written) and self._ledger.is_local(
+                sibling_dots = {sibling.dot for sibling in change.written.siblings}
+                self._check_superseded(durable.node, change.key, change.written, sibling_dots.__contains__)
+            elif has_regressed(change.replaced, change.written) and self._oracle.is_local(
                 durable, change.written.dot
             ):
                 raise self.fail(
@@ -64,7 +66,7 @@ class WritesSupersede(Checker):
         for state in states:
             for key, entry in state.rows.items():
                 if isinstance(entry, MvRegister):
-                    self._check_superseded(state.node, key, entry, entry.cover.covers)
+                    self._check_superseded(state.node, key, entry, entry.version_vector.covers)
 
     def _check_superseded(
         self, node: str, key: Key, entry: MvRegister, has_seen: Callable[[Dot], bool]
@@ -75,7 +77,7 @@ class WritesSupersede(Checker):
         write that the node does not hold, because a client was shown it at another node.
         """
         for operation in self._history.of_key(key):
-            if operation.context is None or operation.outcome is not Outcome.ACKED:
+            if operation.context is None or operation.outcome is not WriteOutcome.ACKED:
                 continue
             if not has_seen(operation.dot) or self._is_repeat(operation):
                 continue
@@ -85,6 +87,6 @@ class WritesSupersede(Checker):
                         f"{node} holds {sibling} of {key!r} beside {operation}, whose context had seen it"
                     )
 
-    def _is_repeat(self, operation: Operation) -> bool:
+    def _is_repeat(self, operation: ClientWrite) -> bool:
         """True if the node answered with an earlier write of the same value, which may have seen less."""
         return self._history.of_dot(operation.dot)[0] is not operation

@@ -13,12 +13,12 @@ from kvgossip.config import Tuning
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Event
-from kvgossip.sim.world.checker import Checker, NodeLook, NodeState, Violation
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.checker import Checker, ClockSample, NodeState, Violation
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.registers import Register
 
-VOICES_MIN = 3
+VOTES_MIN = 3
 SLACK_MS = 3_000
 """For clock ticks of a second on both sides, drift since the last message, and the delay of messages."""
 DRIFT_MS_MAX = Tuning().clock_drift_ms_max
@@ -27,75 +27,75 @@ JUMP_MS_MAX = 2 * DRIFT_MS_MAX + SLACK_MS
 
 
 class WrongClocksAreCorrected(Checker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
-        self._last: list[NodeLook] = []
+        self._last_samples: list[ClockSample] = []
         self._corrected: set[str] = set()
         """Nodes that a vote found wrong since they started."""
-        self._doubtful: dict[str, Event] = {}
+        self._without_quorum: dict[str, Event] = {}
         """Nodes that have just been corrected with fewer than three votes, and what they logged."""
-        self._held: dict[str, NodeLook] = {}
+        self._corrected_samples: dict[str, ClockSample] = {}
         """The last look at each corrected node, if no vote has said otherwise since."""
 
     def on_restarted(self, node: str, rows: dict[Key, Register], clock: NodeClock) -> None:
         self._corrected.discard(node)
-        self._held.pop(node, None)
-        self._last = [look for look in self._last if look.node != node]
+        self._corrected_samples.pop(node, None)
+        self._last_samples = [sample for sample in self._last_samples if sample.node != node]
 
     def on_event(self, node: str, event: Event) -> None:
         if event.name not in ("clock-wrong", "clock-right"):
             return
         is_wrong = event.name == "clock-wrong"
-        if int(event.fields["heard"]) + 1 >= VOICES_MIN:
-            self._held.pop(node, None)
+        if int(event.fields["heard"]) + 1 >= VOTES_MIN:
+            self._corrected_samples.pop(node, None)
             self._corrected.discard(node)
-        elif is_wrong and node not in self._corrected and not self._ledger.disks[node].has_clock_hint:
-            if not any(look.node == node for look in self._last):
-                raise self._adopts_one(node, event)
-            self._doubtful[node] = event
+        elif is_wrong and node not in self._corrected and not self._oracle.disks[node].has_clock_hint:
+            if not any(sample.node == node for sample in self._last_samples):
+                raise self._no_quorum_violation(node, event)
+            self._without_quorum[node] = event
         if is_wrong:
             self._corrected.add(node)
 
-    def on_looked(self, looks: list[NodeLook]) -> None:
-        last, self._last = {look.node: look for look in self._last}, looks
-        doubtful, self._doubtful = self._doubtful, {}
-        for look in looks:
-            if look.node in doubtful and look.node in last:
-                moved_ms = abs(look.goes_by_ms - last[look.node].goes_by_ms)
+    def on_clocks_sampled(self, samples: list[ClockSample]) -> None:
+        last, self._last_samples = {sample.node: sample for sample in self._last_samples}, samples
+        without_quorum, self._without_quorum = self._without_quorum, {}
+        for sample in samples:
+            if sample.node in without_quorum and sample.node in last:
+                moved_ms = abs(sample.corrected_offset_ms - last[sample.node].corrected_offset_ms)
                 if moved_ms > JUMP_MS_MAX:
-                    raise self._adopts_one(look.node, doubtful[look.node])
-            before = self._held.pop(look.node, None)
-            if before is not None and look.live_count + 1 < VOICES_MIN:
-                self._check_held(before, look, looks)
-            if look.correction_ms:
-                self._held[look.node] = look
+                    raise self._no_quorum_violation(sample.node, without_quorum[sample.node])
+            before = self._corrected_samples.pop(sample.node, None)
+            if before is not None and sample.live_count + 1 < VOTES_MIN:
+                self._check_no_jump(before, sample, samples)
+            if sample.correction_ms:
+                self._corrected_samples[sample.node] = sample
 
     def on_settled(self, states: list[NodeState]) -> None:
-        offsets = sorted(look.offset_ms for look in self._last)
-        if len(offsets) < VOICES_MIN:
+        offsets = sorted(sample.offset_ms for sample in self._last_samples)
+        if len(offsets) < VOTES_MIN:
             return
         low, high = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]
         limit_ms = DRIFT_MS_MAX + SLACK_MS
-        for look in self._last:
-            if not low - limit_ms <= look.goes_by_ms <= high + limit_ms:
+        for sample in self._last_samples:
+            if not low - limit_ms <= sample.corrected_offset_ms <= high + limit_ms:
                 raise self.fail(
-                    f"at the end {look.node} goes by a time that is {look.goes_by_ms} ms ahead, corrected by"
-                    f" {look.correction_ms}; the clocks of all are {offsets} ms ahead"
+                    f"at the end {sample.node} goes by a time that is {sample.corrected_offset_ms} ms ahead, corrected by"
+                    f" {sample.correction_ms}; the clocks of all are {offsets} ms ahead"
                 )
 
-    def _adopts_one(self, node: str, event: Event) -> Violation:
+    def _no_quorum_violation(self, node: str, event: Event) -> Violation:
         return self.fail(f"{node} adopts the clock of the only node that it hears: {event.fields}")
 
-    def _check_held(self, before: NodeLook, look: NodeLook, looks: list[NodeLook]) -> None:
+    def _check_no_jump(self, before: ClockSample, sample: ClockSample, samples: list[ClockSample]) -> None:
         """Check that the time of a corrected node has not jumped while fewer than three nodes could vote."""
         is_shared = any(
-            other.node != look.node and abs(other.offset_ms - look.offset_ms) <= JUMP_MS_MAX
-            for other in looks
+            other.node != sample.node and abs(other.offset_ms - sample.offset_ms) <= JUMP_MS_MAX
+            for other in samples
         )
-        if not look.correction_ms and is_shared:
+        if not sample.correction_ms and is_shared:
             return
-        if abs(look.goes_by_ms - before.goes_by_ms) > JUMP_MS_MAX:
+        if abs(sample.corrected_offset_ms - before.corrected_offset_ms) > JUMP_MS_MAX:
             raise self.fail(
-                f"{look.node} was corrected and went by a time {before.goes_by_ms} ms ahead; now it hears"
-                f" {look.live_count} other nodes and goes by one {look.goes_by_ms} ms ahead"
+                f"{sample.node} was corrected and went by a time {before.corrected_offset_ms} ms ahead; now it hears"
+                f" {sample.live_count} other nodes and goes by one {sample.corrected_offset_ms} ms ahead"
             )

@@ -9,29 +9,29 @@ from functools import partial
 from random import Random
 
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, make_collection_key, make_element
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import Refused, Unneeded, Written
+from kvgossip.node.interface.results import NoChange, Rejected, Written
 from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.operations import Add, Change, Drop, Touch, Write
+from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.counter_operations import NUMBERS, Op, TallyChange
+from kvgossip.sim.world.counter_operations import COUNTER_PREFIX, CounterOperation, Op
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS
 
-SHARE = 0.4
+ENABLED_PROBABILITY = 0.4
 """The share of runs that have accountants."""
-COUNT = 4
+CLIENT_COUNT = 4
 PAUSE_MS = 900
 TTL_MS = (500, 3_000, 20_000)
-ENDING = 0.3
+EXPIRING_PROBABILITY = 0.3
 
-NUMBER_KEYS = tuple(Key(NUMBERS + b"%d" % i) for i in range(3))
+COUNTER_KEYS = tuple(Key(COUNTER_PREFIX + b"%d" % i) for i in range(3))
 SET, MAP = make_collection_key(Kind.SET, b"set"), make_collection_key(Kind.MAP, b"map")
-MEMBERS = tuple(make_element(SET, b"%d" % i) for i in range(3))
-FIELDS = tuple(make_element(MAP, b"%d" % i) for i in range(2))
-BRIEF_NUMBERS = tuple(Key(NUMBERS + b"brief %d" % i) for i in range(2))
-BRIEF = tuple(make_collection_key(kind, b"brief") for kind in (Kind.SET, Kind.MAP))
+MEMBERS = tuple(make_element_key(SET, b"%d" % i) for i in range(3))
+FIELDS = tuple(make_element_key(MAP, b"%d" % i) for i in range(2))
+EXPIRING_COUNTERS = tuple(Key(COUNTER_PREFIX + b"brief %d" % i) for i in range(2))
+EXPIRING_COLLECTIONS = tuple(make_collection_key(kind, b"brief") for kind in (Kind.SET, Kind.MAP))
 
 
 class CounterClients:
@@ -39,17 +39,17 @@ class CounterClients:
 
     def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random]) -> None:
         self._cluster = cluster
-        self._rngs = [make_rng(f"accountant {i}") for i in range(COUNT)]
-        self._has_stopped = make_rng("accountants").random() >= SHARE
+        self._rngs = [make_rng(f"accountant {i}") for i in range(CLIENT_COUNT)]
+        self._has_stopped = make_rng("accountants").random() >= ENABLED_PROBABILITY
 
     def start(self) -> None:
         for rng in self._rngs:
-            self._pause(rng)
+            self._schedule_next(rng)
 
     def stop(self) -> None:
         self._has_stopped = True
 
-    def _pause(self, rng: Random) -> None:
+    def _schedule_next(self, rng: Random) -> None:
         if not self._has_stopped:
             self._cluster.scheduler.after(int(rng.expovariate(1 / PAUSE_MS) * MS), partial(self._act, rng))
 
@@ -57,56 +57,56 @@ class CounterClients:
         nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
         if nodes and not self._has_stopped:
             node = rng.choice(nodes)
-            if rng.random() < ENDING:
-                change = self._brief_change(rng, self._cluster.requests.wall_ms(node))
+            if rng.random() < EXPIRING_PROBABILITY:
+                change = self._draw_expiring_change(rng, self._cluster.requests.wall_ms(node))
                 self._cluster.requests.change(node, change, lambda outcome: None)
             else:
-                self._cluster.feed(node, partial(self._begin, node, rng))
-        self._pause(rng)
+                self._cluster.feed(node, partial(self._submit_checked, node, rng))
+        self._schedule_next(rng)
 
-    def _begin(self, node: SimNode, rng: Random, replica: Replica, now: Now) -> None:
+    def _submit_checked(self, node: SimNode, rng: Random, replica: Replica, now: Now) -> None:
         """Change a key that is judged."""
-        key = rng.choice((*NUMBER_KEYS, *MEMBERS, *FIELDS))
+        key = rng.choice((*COUNTER_KEYS, *MEMBERS, *FIELDS))
         ops = (Op.PUT, Op.PUT, Op.DELETE) if key in MEMBERS else (Op.ADD,) * 4 + (Op.PUT, Op.DELETE)
         op, value = rng.choice(ops), 0 if key in MEMBERS else rng.randint(1, 10**6)
-        begin_judged(self._cluster, node, key, op, value, replica, now)
+        submit_recorded(self._cluster, node, key, op, value, replica, now)
 
-    def _brief_change(self, rng: Random, wall_ms: int) -> Change:
+    def _draw_expiring_change(self, rng: Random, wall_ms: int) -> Change:
         """Change a key that has an end, or had one."""
         expires_ms = rng.choice((0, wall_ms + rng.choice(TTL_MS), wall_ms + rng.choice(TTL_MS)))
         if rng.random() < 0.4:
-            key, roll = rng.choice(BRIEF_NUMBERS), rng.random()
+            key, roll = rng.choice(EXPIRING_COUNTERS), rng.random()
             if roll < 0.6:
-                return Add(key, 1, expires_ms)
+                return Increment(key, 1, expires_ms)
             return Touch(key, expires_ms) if roll < 0.9 else Write(key, None)
-        whole, roll = rng.choice(BRIEF), rng.random()
+        collection, roll = rng.choice(EXPIRING_COLLECTIONS), rng.random()
         if roll < 0.3:
-            return Touch(whole, expires_ms)
+            return Touch(collection, expires_ms)
         if roll < 0.4:
-            return Drop(whole)
-        element = make_element(whole, b"%d" % rng.randrange(4))
-        if roll < 0.5 and whole[0] == Kind.MAP:
-            return Add(element, 1, expires_ms)
+            return DropCollection(collection)
+        element = make_element_key(collection, b"%d" % rng.randrange(4))
+        if roll < 0.5 and collection[0] == Kind.MAP:
+            return Increment(element, 1, expires_ms)
         return Write(element, None if roll < 0.65 else Value(b"", "", expires_ms))
 
 
-def begin_judged(
+def submit_recorded(
     cluster: Cluster, node: SimNode, key: Key, op: Op, value: int, replica: Replica, now: Now
 ) -> None:
     """Make a change, and record it with its dot and with what the node has seen at this moment."""
-    staging = replica._staging
-    tallied = TallyChange(key, op, value, staging.writer.next_dot(), staging.clock)
-    cluster.history.changes.append(tallied)
+    group_commit = replica._group_commit
+    operation = CounterOperation(key, op, value, group_commit.writer.next_dot(), group_commit.clock)
+    cluster.history.counter_operations.append(operation)
     change: Change
     if op in (Op.ADD, Op.TOUCH):
-        change = Add(key, value) if op is Op.ADD else Touch(key, value)
+        change = Increment(key, value) if op is Op.ADD else Touch(key, value)
     else:
         body = Value(b"" if key[0] == Kind.SET else b"%d" % value)
         change = Write(key, None if op is Op.DELETE else body)
-    cluster.requests.begin_change(node, change, partial(_end, tallied), replica, now)
+    cluster.requests.begin_change(node, change, partial(_record_outcome, operation), replica, now)
 
 
-def _end(tallied: TallyChange, outcome: Written | Unneeded | Refused) -> None:
-    tallied.was_unneeded = isinstance(outcome, Unneeded)
-    if isinstance(outcome, Refused):
-        tallied.refusal = outcome.reason
+def _record_outcome(operation: CounterOperation, outcome: Written | NoChange | Rejected) -> None:
+    operation.was_noop = isinstance(outcome, NoChange)
+    if isinstance(outcome, Rejected):
+        operation.rejection = outcome.reason

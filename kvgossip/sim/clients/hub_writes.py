@@ -30,7 +30,7 @@ relay, and 3 per hop if the entry has to be fetched."""
 
 class HubConnectsBranches(Checker):
     def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster.history, cluster.ledger)
+        super().__init__(cluster.history, cluster.oracle)
         self._cluster = cluster
         self._value: Value | None = None
         self._pushes: Counter[str] = Counter()
@@ -39,31 +39,31 @@ class HubConnectsBranches(Checker):
     def run(self, keys: Sequence[Key], rng: Random) -> None:
         """Cut the links between the branches of a calm cluster, make some writes, and restore the links."""
         cluster, scheduler = self._cluster, self._cluster.scheduler
-        plain_keys = [key for key in keys if kind_of(key) is Kind.KV]
+        lww_keys = [key for key in keys if kind_of(key) is Kind.KV]
         scheduler.run_until(scheduler.now_us + PAUSE_US)
-        mend = cluster.network.cut(links_between_branches(cluster.network.zones), Fault.HUB)
+        heal = cluster.network.partition(links_between_branches(cluster.network.zones), Fault.HUB)
         cluster.checkers.append(self)
         for number in range(WRITE_COUNT):
-            self._check_write(rng.choice(cluster.nodes), rng.choice(plain_keys), Value(b"hub %d" % number))
+            self._check_write(rng.choice(cluster.nodes), rng.choice(lww_keys), Value(b"hub %d" % number))
             scheduler.run_until(scheduler.now_us + PAUSE_US)
         cluster.checkers.remove(self)
-        mend()
+        heal()
 
     def on_event(self, node: str, event: Event) -> None:
         if event.name == "member-suspect":
             raise self.fail(f"{node} suspects {event.fields['member']}, although both reach the hub")
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
-        source, target = self._ledger.zones[node], self._ledger.zones[to]
+        source, target = self._oracle.zones[node], self._oracle.zones[to]
         if contents.name == RumorPush.__name__ and source != target and HUB in (source, target):
             self._pushes[target] += sum(self._is_current(entry) for _, entry in contents.entries)
             if self._pushes[target] > 1:
                 raise self.fail(f"{node} pushes a second copy of {self._value} into zone {target}")
 
     def _check_write(self, writer: SimNode, key: Key, value: Value) -> None:
-        cluster, line = self._cluster, self._cluster.network.line
-        assert line is not None
-        limit_us = ARRIVAL_US + CROSSINGS_MAX * line.delay_us
+        cluster, wan_link = self._cluster, self._cluster.network.wan_link
+        assert wan_link is not None
+        limit_us = ARRIVAL_US + CROSSINGS_MAX * wan_link.delay_us
         self._value, self._pushes = value, Counter([writer.zone])
         cluster.requests.write(writer, key, value, None, lambda _: None)
         cluster.scheduler.run_until(cluster.scheduler.now_us + limit_us)

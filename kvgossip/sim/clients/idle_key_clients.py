@@ -8,21 +8,24 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from kvgossip.model.ids import Key, Kind, make_collection_key, make_element
-from kvgossip.sim.clients.counter_clients import begin_judged
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
+from kvgossip.sim.clients.counter_clients import submit_recorded
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.counter_operations import NUMBERS, Op
+from kvgossip.sim.world.counter_operations import COUNTER_PREFIX, Op
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import SECOND
 
-ROUNDS_AT_FIRST = 3
+INITIAL_ROUNDS = 3
 TTL_MS = 100 * 365 * 86_400_000
 """It must never pass, not even by the wrong clock of a node that was made the only member of its cluster."""
 
-COUNTERS = (Key(NUMBERS + b"archived"), make_element(make_collection_key(Kind.MAP, b"archived"), b"0"))
+COUNTERS = (
+    Key(COUNTER_PREFIX + b"archived"),
+    make_element_key(make_collection_key(Kind.MAP, b"archived"), b"0"),
+)
 SET = make_collection_key(Kind.SET, b"archived")
-MEMBER = make_element(SET, b"0")
+MEMBER = make_element_key(SET, b"0")
 
 
 class IdleKeyClients:
@@ -46,12 +49,12 @@ class IdleKeyClients:
             return
         nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
         self._round_count += 1
-        if self._round_count <= ROUNDS_AT_FIRST:
+        if self._round_count <= INITIAL_ROUNDS:
             for node in nodes:
                 self._fill(node)
         elif self._has_deleted:
             for node in nodes:
-                self._add_where_shown(node)
+                self._increment_if_visible(node)
         elif nodes and self._cluster.injected[Fault.FORGET]:
             self._has_deleted, node = True, self._rng.choice(nodes)
             for key in COUNTERS:
@@ -66,11 +69,11 @@ class IdleKeyClients:
         if self._round_count == 1:
             self._change(node, SET, Op.TOUCH, self._cluster.requests.wall_ms(node) + TTL_MS)
 
-    def _add_where_shown(self, node: SimNode) -> None:
+    def _increment_if_visible(self, node: SimNode) -> None:
         for key in COUNTERS:
-            entry = self._cluster.ledger.disks[node.name].tallies.get(key)
+            entry = self._cluster.oracle.disks[node.name].non_registers.get(key)
             if entry is not None and not entry.is_tombstone and self._rng.random() < 0.1:
                 self._change(node, key, Op.ADD, 1)
 
     def _change(self, node: SimNode, key: Key, op: Op, value: int) -> None:
-        self._cluster.feed(node, partial(begin_judged, self._cluster, node, key, op, value))
+        self._cluster.feed(node, partial(submit_recorded, self._cluster, node, key, op, value))

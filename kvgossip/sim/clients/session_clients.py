@@ -22,54 +22,54 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.gc.horizon import FIRST, GcHorizon
+from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
-from kvgossip.node.interface.status import Copies
+from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.replica import Replica
-from kvgossip.node.replication.write_acks import Goal, Part
-from kvgossip.sim.world.checker import Visit
+from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.sim.world.checker import SessionRead
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.history import Operation, Outcome
+from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.registers import Register, as_register
 from kvgossip.sim.world.scheduler import MS
 
 PAUSE_MS = 1_500
 READER_PAUSE_MS = 12_000
-WRITES = 0.2
-REFRESHES = 0.3
-ASKS = 0.5
-GOALS = (None, Goal(2), Goal(Part.MAJORITY), Goal(Part.ALL))
+WRITE_PROBABILITY = 0.2
+REFRESH_PROBABILITY = 0.3
+ACK_QUERY_PROBABILITY = 0.5
+GOALS = (None, AckGoal(2), AckGoal(Quorum.MAJORITY), AckGoal(Quorum.ALL))
 WAIT_MS = 2_000
-REFUSALS_MAX = 20
+REJECTIONS_MAX = 20
 """So often in a row a client is refused before it begins a new session."""
 
 
 @dataclass(slots=True, eq=False)
-class _Visitor:
+class _SessionClient:
     name: str
     rng: Random
-    only: Key | None = None
+    only_key: Key | None = None
     """The key of a reader; None for a client that reads and writes all."""
     token: str = ""
-    frontier: GcHorizon = FIRST
+    gc_horizon: GcHorizon = INITIAL_HORIZON
     """The latest one in effect at a node that has served this session."""
-    read: dict[Key, Register | None] = field(default_factory=dict)
-    wrote: dict[Key, Operation] = field(default_factory=dict)
+    last_reads: dict[Key, Register | None] = field(default_factory=dict)
+    last_writes: dict[Key, ClientWrite] = field(default_factory=dict)
     write_count: int = 0
-    refusal_count: int = 0
+    rejection_count: int = 0
     """How often it was refused since it was last served."""
     session_count: int = 1
 
-    def begin_anew(self) -> None:
+    def reset_session(self) -> None:
         """Forget what it has seen: from now on it is another client."""
         self.session_count += 1
-        self.token, self.refusal_count = "", 0
-        self.frontier = FIRST
-        self.read.clear()
-        self.wrote.clear()
+        self.token, self.rejection_count = "", 0
+        self.gc_horizon = INITIAL_HORIZON
+        self.last_reads.clear()
+        self.last_writes.clear()
 
 
 class SessionClients:
@@ -88,109 +88,114 @@ class SessionClients:
         self._cluster = cluster
         self._secret = secret
         self._keys = keys
-        self._visitors = [_Visitor(f"visitor {i}", make_rng(f"visitor {i}")) for i in range(count)]
+        self._clients = [_SessionClient(f"visitor {i}", make_rng(f"visitor {i}")) for i in range(count)]
         for i in range(reader_count):
             rng = make_rng(f"reader {i}")
-            self._visitors.append(_Visitor(f"reader {i}", rng, rng.choice(keys)))
+            self._clients.append(_SessionClient(f"reader {i}", rng, rng.choice(keys)))
         self._has_stopped = False
 
     def start(self) -> None:
-        for visitor in self._visitors:
-            self._pause(visitor)
+        for client in self._clients:
+            self._schedule_next(client)
 
     def stop(self) -> None:
         self._has_stopped = True
 
-    def _pause(self, visitor: _Visitor) -> None:
+    def _schedule_next(self, client: _SessionClient) -> None:
         if not self._has_stopped:
-            is_patient = visitor.only is not None and not visitor.refusal_count
-            pause_ms = READER_PAUSE_MS if is_patient else PAUSE_MS
-            pause_us = int(visitor.rng.expovariate(1 / pause_ms) * MS)
-            self._cluster.scheduler.after(pause_us, partial(self._visit, visitor))
+            is_idle_reader = client.only_key is not None and not client.rejection_count
+            pause_ms = READER_PAUSE_MS if is_idle_reader else PAUSE_MS
+            pause_us = int(client.rng.expovariate(1 / pause_ms) * MS)
+            self._cluster.scheduler.after(pause_us, partial(self._act, client))
 
-    def _visit(self, visitor: _Visitor) -> None:
+    def _act(self, client: _SessionClient) -> None:
         if self._has_stopped:
             return
-        rng = visitor.rng
+        rng = client.rng
         nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
-        nodes = [node for node in nodes if node.name not in self._cluster.ledger.strangers]
+        nodes = [node for node in nodes if node.name not in self._cluster.oracle.foreign_nodes]
         if not nodes:
-            self._pause(visitor)
+            self._schedule_next(client)
             return
-        node, key = rng.choice(nodes), visitor.only or rng.choice(self._keys)
-        session = decode_session(self._secret, visitor.token) if visitor.token else Session()
-        if not session.is_held(node.running.clock, node.running.frontier):
-            if rng.random() < REFRESHES:
+        node, key = rng.choice(nodes), client.only_key or rng.choice(self._keys)
+        session = decode_session(self._secret, client.token) if client.token else Session()
+        if not session.is_satisfied_by(node.running.clock, node.running.frontier):
+            if rng.random() < REFRESH_PROBABILITY:
                 self._cluster.feed(node, lambda replica, now: replica.refresh(now))
-            visitor.refusal_count += 1
-            if visitor.refusal_count > REFUSALS_MAX:
-                visitor.begin_anew()
-            self._pause(visitor)
+            client.rejection_count += 1
+            if client.rejection_count > REJECTIONS_MAX:
+                client.reset_session()
+            self._schedule_next(client)
             return
-        visitor.refusal_count = 0
-        if self._is_foreign(visitor.frontier, node.running):
-            visitor.begin_anew()
+        client.rejection_count = 0
+        if self._is_foreign(client.gc_horizon, node.running):
+            client.reset_session()
             session = Session()
         try:
-            view = self._read(visitor, session, node, key)
+            view = self._read(client, session, node, key)
         except CorruptRowError:  # the client is answered 500
-            self._pause(visitor)
+            self._schedule_next(client)
             return
-        if visitor.only is None and rng.random() < WRITES:
-            self._write(visitor, node, key, view)
+        if client.only_key is None and rng.random() < WRITE_PROBABILITY:
+            self._write(client, node, key, view)
         else:
-            self._pause(visitor)
+            self._schedule_next(client)
 
-    def _is_foreign(self, frontier: GcHorizon, replica: Replica) -> bool:
+    def _is_foreign(self, gc_horizon: GcHorizon, replica: Replica) -> bool:
         """True if ``replica`` lacks writes of ``frontier``, and has a later one of another cluster."""
-        if replica.frontier.name <= frontier.name or replica.clock.includes(frontier.seen):
+        if replica.frontier.id <= gc_horizon.id or replica.clock.includes(gc_horizon.seen):
             return False
-        return self._cluster.agreed_in[replica.frontier.name] != self._cluster.agreed_in[frontier.name]
+        return (
+            self._cluster.cluster_id_by_horizon[replica.frontier.id]
+            != self._cluster.cluster_id_by_horizon[gc_horizon.id]
+        )
 
-    def _read(self, visitor: _Visitor, session: Session, node: SimNode, key: Key) -> View:
+    def _read(self, client: _SessionClient, session: Session, node: SimNode, key: Key) -> View:
         view = self._cluster.requests.read(node, key)
         entry = None if view.entry is None else as_register(view.entry)
-        before, wrote = visitor.read.get(key), visitor.wrote.get(key)
-        client = f"{visitor.name}, session {visitor.session_count},"
-        visit = Visit(client, key, entry, before, wrote, node.running.frontier)
+        before, last_write = client.last_reads.get(key), client.last_writes.get(key)
+        label = f"{client.name}, session {client.session_count},"
+        session_read = SessionRead(label, key, entry, before, last_write, node.running.frontier)
         for checker in self._cluster.checkers:
-            checker.on_visited(visit)
-        visitor.read[key] = entry
-        self._go_on(visitor, session, view.dots(), node)
+            checker.on_session_read(session_read)
+        client.last_reads[key] = entry
+        self._advance_session(client, session, view.dots(), node)
         return view
 
-    def _write(self, visitor: _Visitor, node: SimNode, key: Key, view: View) -> None:
+    def _write(self, client: _SessionClient, node: SimNode, key: Key, view: View) -> None:
         """Replace what was just read."""
-        visitor.write_count += 1
-        value = Value(b"%d of %s" % (visitor.write_count, visitor.name.encode()))
+        client.write_count += 1
+        value = Value(b"%d of %s" % (client.write_count, client.name.encode()))
         context = view.context
-        shown = frozenset(() if context is None else (value[:2] for value in view.values))
-        answer = partial(self._end_write, visitor, node)
-        self._cluster.requests.write(node, key, value, context, answer, shown=shown)
+        observed = frozenset(() if context is None else (value[:2] for value in view.values))
+        on_response = partial(self._finish_write, client, node)
+        self._cluster.requests.write(node, key, value, context, on_response, observed=observed)
 
-    def _end_write(self, visitor: _Visitor, node: SimNode, operation: Operation) -> None:
-        if operation.outcome is Outcome.ACKED and node.replica is not None:
-            visitor.wrote[operation.key] = operation
-            session = decode_session(self._secret, visitor.token)
-            self._go_on(visitor, session, [operation.dot], node)
-            if visitor.rng.random() < ASKS:
-                goal = visitor.rng.choice(GOALS)
-                self._cluster.requests.find_copies(node, operation.dot, goal, WAIT_MS, self._take_copies)
-        self._pause(visitor)
+    def _finish_write(self, client: _SessionClient, node: SimNode, operation: ClientWrite) -> None:
+        if operation.outcome is WriteOutcome.ACKED and node.replica is not None:
+            client.last_writes[operation.key] = operation
+            session = decode_session(self._secret, client.token)
+            self._advance_session(client, session, [operation.dot], node)
+            if client.rng.random() < ACK_QUERY_PROBABILITY:
+                goal = client.rng.choice(GOALS)
+                self._cluster.requests.find_copies(node, operation.dot, goal, WAIT_MS, self._check_acks)
+        self._schedule_next(client)
 
-    def _go_on(self, visitor: _Visitor, session: Session, dots: Sequence[Dot], node: SimNode) -> None:
+    def _advance_session(
+        self, client: _SessionClient, session: Session, dots: Sequence[Dot], node: SimNode
+    ) -> None:
         """``node`` has shown ``dots``."""
         replica = node.replica
         assert replica is not None
-        if replica.frontier.name > visitor.frontier.name:
-            visitor.frontier = replica.frontier
-        after = replica.go_on(session, dots)
-        if after is not session or not visitor.token:
-            visitor.token = encode_session(self._secret, after, replica.frontier)
+        if replica.frontier.id > client.gc_horizon.id:
+            client.gc_horizon = replica.frontier
+        advanced = replica.go_on(session, dots)
+        if advanced is not session or not client.token:
+            client.token = encode_session(self._secret, advanced, replica.frontier)
 
-    def _take_copies(self, copies: Copies) -> None:
+    def _check_acks(self, copies: WriteAckReport) -> None:
         """Whose directory was copied is left out: the other one may have answered under the same id."""
-        holders: dict[ReplicaId, list[str]] = {copy.replica: [] for copy in copies.members if copy.has_it}
+        holders: dict[ReplicaId, list[str]] = {copy.replica: [] for copy in copies.members if copy.has_write}
         for node in self._cluster.up_nodes():
             is_copied = node.name in self._cluster.copied
             if node.replica is not None and not is_copied and node.replica.status().replica in holders:

@@ -16,57 +16,57 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.model.tokens.watch_token import decode_token, encode_token
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.replica import Replica
-from kvgossip.node.watches.cursor import UNKNOWN, Step, Target, Watch
-from kvgossip.sim.world.checker import Held
+from kvgossip.node.watches.cursor import RESET_TOKEN_UNKNOWN, Watch, WatchStep, WatchTarget
+from kvgossip.sim.world.checker import WatchedEntry
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.counter_operations import is_tallied
+from kvgossip.sim.world.counter_operations import is_non_register
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.registers import as_register
 from kvgossip.sim.world.scheduler import MS, SECOND
 
 TARGETS = (
-    Target((Key(bytes([Kind.KV])),)),
-    Target((Key(bytes([Kind.MV])),)),
-    Target((Key(b"\1k1"), Key(b"\1k3"))),
-    Target((Key(b"\2k2"),), is_key=True),
+    WatchTarget((Key(bytes([Kind.KV])),)),
+    WatchTarget((Key(bytes([Kind.MV])),)),
+    WatchTarget((Key(b"\1k1"), Key(b"\1k3"))),
+    WatchTarget((Key(b"\2k2"),), is_key=True),
 )
 PAUSE_MS = 300
-COMPARES = 0.2
+COMPARE_PROBABILITY = 0.2
 """How often a watcher that has nothing more to read compares what it holds with its node."""
-STAYS = 0.5
+STICKY_PROBABILITY = 0.5
 """How many watchers leave their node only if it stops."""
-BREAKS = 0.05
+DISCONNECT_PROBABILITY = 0.05
 """How often a connection breaks within what is shown together."""
-LEAVES = 0.01
+OFFLINE_PROBABILITY = 0.01
 """How often a watcher goes away for a while, in which much may be deleted and forgotten."""
-AWAY_US_MAX = 150 * SECOND
-MOVES = 0.04
+OFFLINE_US_MAX = 150 * SECOND
+MOVE_PROBABILITY = 0.04
 """How often a watcher goes to another node for no reason."""
 
 
 @dataclass(slots=True, eq=False)
 class _Watcher:
     name: str
-    target: Target
+    target: WatchTarget
     rng: Random
-    stays: bool
+    is_sticky: bool
     """True if it leaves its node only if that stops."""
     node: SimNode | None = None
     start_count: int = 0
     """Of the node, when the connection began."""
     watch: Watch | None = None
     token: str = ""
-    held: dict[Key, Held] = field(default_factory=dict)
-    is_cut: bool = False
+    received: dict[Key, WatchedEntry] = field(default_factory=dict)
+    is_disconnected: bool = False
     """True if the connection broke for no reason of the node."""
-    away_until_us: int = 0
-    is_present: bool = False
+    offline_until_us: int = 0
+    is_caught_up: bool = False
     """True if the last step left nothing to show."""
     must_read: bool = False
     """True if its node may have changed since that step."""
 
 
-class Watchers:
+class WatchClients:
     """``count`` watchers of a run."""
 
     def __init__(
@@ -78,49 +78,54 @@ class Watchers:
         for i in range(count):
             rng = make_rng(f"watcher {i}")
             self._watchers.append(
-                _Watcher(f"watcher {i}", TARGETS[i % len(TARGETS)], rng, rng.random() < STAYS)
+                _Watcher(f"watcher {i}", TARGETS[i % len(TARGETS)], rng, rng.random() < STICKY_PROBABILITY)
             )
 
     def start(self) -> None:
         for watcher in self._watchers:
-            self._pause(watcher)
+            self._schedule_next(watcher)
 
-    def stay(self) -> None:
+    def make_sticky(self) -> None:
         """From now on no watcher moves for no reason, and none has seen all before it reads again."""
         for watcher in self._watchers:
-            watcher.stays = watcher.must_read = True
+            watcher.is_sticky = watcher.must_read = True
 
     @property
-    def have_seen_all(self) -> bool:
-        return all(w.is_present and not w.must_read and self._is_connected(w) for w in self._watchers)
+    def are_caught_up(self) -> bool:
+        return all(w.is_caught_up and not w.must_read and self._is_connected(w) for w in self._watchers)
 
-    def held(self) -> list[tuple[str, Target, dict[Key, Held], int]]:
+    def views(self) -> list[tuple[str, WatchTarget, dict[Key, WatchedEntry], int]]:
         """What each watcher holds, and the wall time of the node that has shown it."""
         return [
-            (watcher.name, watcher.target, watcher.held, self._cluster.requests.wall_ms(watcher.node))
+            (watcher.name, watcher.target, watcher.received, self._cluster.requests.wall_ms(watcher.node))
             for watcher in self._watchers
             if watcher.node is not None
         ]
 
-    def _pause(self, watcher: _Watcher) -> None:
+    def _schedule_next(self, watcher: _Watcher) -> None:
         pause_us = int(watcher.rng.expovariate(1 / PAUSE_MS) * MS)
-        self._cluster.scheduler.after(pause_us, partial(self._look, watcher))
+        self._cluster.scheduler.after(pause_us, partial(self._poll, watcher))
 
-    def _look(self, watcher: _Watcher) -> None:
+    def _poll(self, watcher: _Watcher) -> None:
         now_us = self._cluster.scheduler.now_us
-        if not watcher.stays and watcher.rng.random() < LEAVES:
-            watcher.is_cut, watcher.away_until_us = True, now_us + watcher.rng.randrange(AWAY_US_MAX)
-        if not watcher.stays and now_us < watcher.away_until_us:
-            self._pause(watcher)
+        if not watcher.is_sticky and watcher.rng.random() < OFFLINE_PROBABILITY:
+            watcher.is_disconnected, watcher.offline_until_us = (
+                True,
+                now_us + watcher.rng.randrange(OFFLINE_US_MAX),
+            )
+        if not watcher.is_sticky and now_us < watcher.offline_until_us:
+            self._schedule_next(watcher)
             return
-        if not self._is_connected(watcher) or (not watcher.stays and watcher.rng.random() < MOVES):
+        if not self._is_connected(watcher) or (
+            not watcher.is_sticky and watcher.rng.random() < MOVE_PROBABILITY
+        ):
             self._connect(watcher)
         if watcher.node is not None and not watcher.node.is_frozen:
             self._read(watcher, watcher.node, steps_max=watcher.rng.choice((1, 3, 100)))
-        self._pause(watcher)
+        self._schedule_next(watcher)
 
     def _is_connected(self, watcher: _Watcher) -> bool:
-        return self._is_up(watcher) and not watcher.is_cut
+        return self._is_up(watcher) and not watcher.is_disconnected
 
     def _is_up(self, watcher: _Watcher) -> bool:
         """True if the start of its node goes on at which it came."""
@@ -132,22 +137,24 @@ class Watchers:
         if old is not None and watch is not None and self._is_up(watcher):
             self._cluster.feed(old, lambda replica, now: replica.end_watch(watch))
         watcher.node = watcher.watch = None
-        watcher.is_present = watcher.is_cut = False
+        watcher.is_caught_up = watcher.is_disconnected = False
         nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
         if nodes:
             node = watcher.rng.choice(nodes)
             watcher.node, watcher.start_count = node, node.start_count
-            self._cluster.note(node, f"{watcher.name} comes")
-            self._cluster.feed(node, partial(self._begin, watcher))
+            self._cluster.log(node, f"{watcher.name} comes")
+            self._cluster.feed(node, partial(self._open_watch, watcher))
 
-    def _begin(self, watcher: _Watcher, replica: Replica, now: Now) -> None:
-        seen, anew = None, ""
+    def _open_watch(self, watcher: _Watcher, replica: Replica, now: Now) -> None:
+        position, reset_reason = None, ""
         if not watcher.token:
-            watcher.held.clear()
+            watcher.received.clear()
         else:
-            seen = decode_token(self._secret, watcher.token, replica.find_frontier)
-            anew = UNKNOWN if seen is None else ""
-        watcher.watch = replica.watch(watcher.target, _ignore, seen=seen, anew=anew, now=now)
+            position = decode_token(self._secret, watcher.token, replica.find_frontier)
+            reset_reason = RESET_TOKEN_UNKNOWN if position is None else ""
+        watcher.watch = replica.watch(
+            watcher.target, _ignore, token=position, reset_reason=reset_reason, now=now
+        )
 
     def _read(self, watcher: _Watcher, node: SimNode, *, steps_max: int) -> None:
         assert watcher.watch is not None
@@ -157,53 +164,56 @@ class Watchers:
             try:
                 step = watcher.watch.take(now)
             except CorruptRowError:  # the node ends the connection
-                watcher.is_cut = True
+                watcher.is_disconnected = True
                 return
             if step is None:
-                if watcher.rng.random() < COMPARES:
+                if watcher.rng.random() < COMPARE_PROBABILITY:
                     self._compare(watcher, node.running)
                 return
-            last = "" if step.anew else watcher.token
+            last = "" if step.reset_reason else watcher.token
             tokens, token = step.tokens(self._secret, node.running.frontier, last, node.running.checkpoints)
-            if step.changes and not watcher.stays and watcher.rng.random() < BREAKS:
+            if step.changes and not watcher.is_sticky and watcher.rng.random() < DISCONNECT_PROBABILITY:
                 count = watcher.rng.randrange(1, len(step.changes) + 1)
-                step, token = step._replace(changes=step.changes[:count], is_present=False), tokens[count - 1]
-                watcher.is_cut = True
-            self._take(watcher, step, node.running.wall_ms(now))
+                step, token = (
+                    step._replace(changes=step.changes[:count], is_caught_up=False),
+                    tokens[count - 1],
+                )
+                watcher.is_disconnected = True
+            self._apply_step(watcher, step, node.running.wall_ms(now))
             watcher.token = token
-            if watcher.is_cut:
+            if watcher.is_disconnected:
                 return
 
     def _compare(self, watcher: _Watcher, replica: Replica) -> None:
         """A watcher that was shown everything holds what its node holds. It gets a new token now and then."""
         assert watcher.watch is not None
-        seen = watcher.watch.mark()
-        if seen is None:
+        position = watcher.watch.current_token()
+        if position is None:
             return
-        watcher.token = encode_token(self._secret, seen, replica.frontier, replica.checkpoints)
-        held = {key: found.entry for key, found in watcher.held.items()}
+        watcher.token = encode_token(self._secret, position, replica.frontier, replica.checkpoints)
+        received = {key: found.entry for key, found in watcher.received.items()}
         found = [
-            (key, replica.get(key)) for key in self._cluster.history.all_keys() if watcher.target.has(key)
+            (key, replica.get(key)) for key in self._cluster.history.all_keys() if watcher.target.matches(key)
         ]
         rows = {key: as_register(entry) for key, entry in found if entry is not None}
         for checker in self._cluster.checkers:
-            checker.on_present(watcher.name, held, rows)
+            checker.on_watch_caught_up(watcher.name, received, rows)
 
-    def _take(self, watcher: _Watcher, step: Step, wall_ms: int) -> None:
-        if step.anew:
-            self._cluster.trace.note(
-                self._cluster.scheduler.now_us, watcher.name, f"begins anew: {step.anew}"
+    def _apply_step(self, watcher: _Watcher, step: WatchStep, wall_ms: int) -> None:
+        if step.reset_reason:
+            self._cluster.trace.record(
+                self._cluster.scheduler.now_us, watcher.name, f"begins anew: {step.reset_reason}"
             )
-            watcher.held.clear()
+            watcher.received.clear()
         for change in step.changes:
-            before = watcher.held.pop(change.key, None)
-            if change.entry is None or is_tallied(change.key):
+            before = watcher.received.pop(change.key, None)
+            if change.entry is None or is_non_register(change.key):
                 continue
             entry = as_register(change.entry)
-            watcher.held[change.key] = Held(entry, entry.live(wall_ms))
+            watcher.received[change.key] = WatchedEntry(entry, entry.live(wall_ms))
             for checker in self._cluster.checkers:
-                checker.on_shown(watcher.name, change.key, before and before.entry, entry)
-        watcher.is_present = step.is_present
+                checker.on_watch_event(watcher.name, change.key, before and before.entry, entry)
+        watcher.is_caught_up = step.is_caught_up
 
 
 def _ignore() -> None:

@@ -20,15 +20,15 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_key
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
-from kvgossip.sim.faults.bursts import WORK_US, Storm
+from kvgossip.sim.faults.bursts import WORK_US, Burst
 from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.history import Operation, Shown
+from kvgossip.sim.world.history import ClientWrite, ObservedValues
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS, SECOND
 
-PATIENCE_US = 1 * SECOND
-CALM_WRITES = 6
+TIMEOUT_US = 1 * SECOND
+BACKGROUND_WRITES = 6
 """How many writes of each client are spread over the whole run, and not only over the storms."""
 BATCH_MAX = 8
 COMMON_VALUES = 3
@@ -36,7 +36,7 @@ COMMON_VALUES = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Habits:
+class WorkloadProfile:
     """How often clients do what, as shares of their operations, and how long they pause in between."""
 
     deletes: float
@@ -48,8 +48,8 @@ class Habits:
     pause_ms: int
 
 
-def draw_habits(rng: Random) -> Habits:
-    return Habits(
+def draw_profile(rng: Random) -> WorkloadProfile:
+    return WorkloadProfile(
         deletes=rng.choice((0.1, 0.28, 0.5)),
         contexts=rng.choice((0.3, 0.7, 0.95, 1.0)),
         conditions=rng.choice((0.0, 0.1, 0.3)),
@@ -60,11 +60,11 @@ def draw_habits(rng: Random) -> Habits:
     )
 
 
-class HeldContext(NamedTuple):
+class SavedContext(NamedTuple):
     """A context as its client got it, and the values that it had been shown, or had written, by then."""
 
     context: VersionVector
-    shown: Shown
+    observed: ObservedValues
 
 
 @dataclass(slots=True, eq=False)
@@ -73,10 +73,10 @@ class _Client:
 
     rng: Random
     node: SimNode
-    left: int = 0
+    remaining: int = 0
     is_thinking: bool = False
-    waits_for: int | None = None
-    seen: dict[Key, HeldContext] = field(default_factory=dict)
+    in_flight: int | None = None
+    contexts: dict[Key, SavedContext] = field(default_factory=dict)
     etags: dict[Key, str] = field(default_factory=dict)
 
 
@@ -87,18 +87,18 @@ class Workload:
         self,
         cluster: Cluster,
         make_rng: Callable[[str], Random],
-        habits: Habits,
+        profile: WorkloadProfile,
         *,
         keys: Sequence[Key],
         clients: Sequence[int],
         writes_each: int,
-        storms: Sequence[Storm],
+        bursts: Sequence[Burst],
     ) -> None:
         self._cluster = cluster
-        self._habits = habits
+        self._profile = profile
         self._keys = keys
         self._writes_each = writes_each
-        self._storms = storms
+        self._bursts = bursts
         self._value_count = 0
         self._clients = []
         for number in clients:
@@ -108,32 +108,32 @@ class Workload:
     @property
     def is_done(self) -> bool:
         """True if all writes that are due have been made, and no client waits for an answer."""
-        return all(client.left == 0 and client.waits_for is None for client in self._clients)
+        return all(client.remaining == 0 and client.in_flight is None for client in self._clients)
 
     def start(self) -> None:
         scheduler = self._cluster.scheduler
         for client in self._clients:
-            calm = min(CALM_WRITES, self._writes_each)
-            for _ in range(calm):
-                scheduler.at(client.rng.randrange(SECOND, WORK_US), partial(self._work, client, 1))
-            for i, storm in enumerate(self._storms):
-                share = (self._writes_each - calm + i) // len(self._storms)
-                scheduler.at(storm.start_us, partial(self._work, client, share))
+            background = min(BACKGROUND_WRITES, self._writes_each)
+            for _ in range(background):
+                scheduler.at(client.rng.randrange(SECOND, WORK_US), partial(self._add_writes, client, 1))
+            for i, burst in enumerate(self._bursts):
+                share = (self._writes_each - background + i) // len(self._bursts)
+                scheduler.at(burst.start_us, partial(self._add_writes, client, share))
 
-    def _work(self, client: _Client, writes: int) -> None:
+    def _add_writes(self, client: _Client, writes: int) -> None:
         """Let a client make ``writes`` more writes."""
-        client.left += writes
-        if client.waits_for is None and not client.is_thinking:
+        client.remaining += writes
+        if client.in_flight is None and not client.is_thinking:
             self._think(client)
 
     def _think(self, client: _Client) -> None:
         """Pause before the next operation; sometimes not at all, so that writes share a batch."""
-        if client.left <= 0:
-            client.left = 0
+        if client.remaining <= 0:
+            client.remaining = 0
             return
         rng = client.rng
         client.is_thinking = True
-        pause_ms = 0.0 if rng.random() < 0.2 else rng.expovariate(1 / self._habits.pause_ms)
+        pause_ms = 0.0 if rng.random() < 0.2 else rng.expovariate(1 / self._profile.pause_ms)
         self._cluster.scheduler.after(int(pause_ms * MS), partial(self._act, client))
 
     def _act(self, client: _Client) -> None:
@@ -143,7 +143,7 @@ class Workload:
         if not up:
             self._think(client)
             return
-        if not client.node.is_up or rng.random() < self._habits.moves:
+        if not client.node.is_up or rng.random() < self._profile.moves:
             client.node = rng.choice(up)
         key = rng.choice(self._keys)
         if rng.random() < 0.25:
@@ -159,12 +159,14 @@ class Workload:
         view = self._cluster.requests.read(client.node, key)
         client.etags[key] = view.version
         if view.context is not None:
-            shown = frozenset(value[:2] for value in view.values)
-            before = client.seen.get(key)
-            if before is None or client.rng.random() >= self._habits.contexts:
-                client.seen[key] = HeldContext(view.context, shown)
+            observed = frozenset(value[:2] for value in view.values)
+            before = client.contexts.get(key)
+            if before is None or client.rng.random() >= self._profile.contexts:
+                client.contexts[key] = SavedContext(view.context, observed)
             else:
-                client.seen[key] = HeldContext(view.context.join(before.context), shown | before.shown)
+                client.contexts[key] = SavedContext(
+                    view.context.join(before.context), observed | before.observed
+                )
 
     def _write(self, client: _Client, key: Key) -> None:
         """Send a write; sometimes several in one request, or a conditional one twice, so that both race."""
@@ -172,36 +174,40 @@ class Workload:
         if rng.random() < 0.2:
             self._read(client, key)
         condition = NO_CONDITION
-        if rng.random() < self._habits.conditions:
+        if rng.random() < self._profile.conditions:
             if rng.random() < 0.5:
                 self._read(client, key)
             condition = self._make_condition(client, key)
-        asked = [self._ask(client, key, condition)]
+        writes = [self._draw_write(client, key, condition)]
         if condition is not NO_CONDITION:
             if rng.random() < 0.5:
-                asked.append(self._ask(client, key, condition))
-        elif rng.random() < self._habits.batches:
-            asked += [self._ask(client, rng.choice(self._keys)) for _ in range(rng.randrange(1, BATCH_MAX))]
-        client.left -= len(asked)
-        operations = self._send(client, asked)
-        client.waits_for = operations[-1].number
-        self._cluster.scheduler.after(PATIENCE_US, partial(self._give_up, client, operations[-1]))
+                writes.append(self._draw_write(client, key, condition))
+        elif rng.random() < self._profile.batches:
+            writes += [
+                self._draw_write(client, rng.choice(self._keys)) for _ in range(rng.randrange(1, BATCH_MAX))
+            ]
+        client.remaining -= len(writes)
+        operations = self._send(client, writes)
+        client.in_flight = operations[-1].number
+        self._cluster.scheduler.after(TIMEOUT_US, partial(self._stop_waiting, client, operations[-1]))
 
-    def _ask(self, client: _Client, key: Key, condition: Condition = NO_CONDITION) -> tuple[Write, Shown]:
-        rng, seen = client.rng, None
-        if kind_of(key) is Kind.MV and rng.random() < self._habits.contexts:
-            seen = client.seen.get(key)
-        value = None if rng.random() < self._habits.deletes else self._make_value(rng, kind_of(key))
-        context, shown = (None, frozenset[tuple[bytes, str]]()) if seen is None else seen
-        return Write(key, value, context, condition), shown
+    def _draw_write(
+        self, client: _Client, key: Key, condition: Condition = NO_CONDITION
+    ) -> tuple[Write, ObservedValues]:
+        rng, saved = client.rng, None
+        if kind_of(key) is Kind.MV and rng.random() < self._profile.contexts:
+            saved = client.contexts.get(key)
+        value = None if rng.random() < self._profile.deletes else self._make_value(rng, kind_of(key))
+        context, observed = (None, frozenset[tuple[bytes, str]]()) if saved is None else saved
+        return Write(key, value, context, condition), observed
 
-    def _send(self, client: _Client, asked: list[tuple[Write, Shown]]) -> list[Operation]:
+    def _send(self, client: _Client, writes: list[tuple[Write, ObservedValues]]) -> list[ClientWrite]:
         """Send a request. A proxy may repeat it; the client gets the answer to the first one."""
         requests, finish = self._cluster.requests, partial(self._finish, client)
-        operations = requests.write_together(client.node, asked, finish)
-        if client.rng.random() < self._habits.repeats:
-            again = requests.write_together(client.node, asked, lambda operation: None)
-            assert len(again) == len(operations)
+        operations = requests.write_batch(client.node, writes, finish)
+        if client.rng.random() < self._profile.repeats:
+            duplicates = requests.write_batch(client.node, writes, lambda operation: None)
+            assert len(duplicates) == len(operations)
         return operations
 
     def _make_condition(self, client: _Client, key: Key) -> Condition:
@@ -226,25 +232,25 @@ class Workload:
         content_type = "text/plain" if rng.random() < 0.1 else ""
         expires_ms = 0
         if rng.random() < 0.05:
-            lasts_ms = rng.randrange(1, 5_000)
-            lasts_ms *= 24 if kind is Kind.KV and lasts_ms % 4 == 0 else 1
-            expires_ms = EPOCH_MS + self._cluster.scheduler.now_us // MS + lasts_ms
+            ttl_ms = rng.randrange(1, 5_000)
+            ttl_ms *= 24 if kind is Kind.KV and ttl_ms % 4 == 0 else 1
+            expires_ms = EPOCH_MS + self._cluster.scheduler.now_us // MS + ttl_ms
         return Value(body, content_type, expires_ms)
 
-    def _finish(self, client: _Client, operation: Operation) -> None:
+    def _finish(self, client: _Client, operation: ClientWrite) -> None:
         written = operation.written
         if written is not None:
             client.etags[operation.key] = written.etag
             if written.context is not None:
                 own = () if operation.value is None else (operation.value[:2],)
-                client.seen[operation.key] = HeldContext(written.context, operation.shown.union(own))
-        elif operation.context_back is not None:
-            client.seen[operation.key] = HeldContext(operation.context_back, operation.shown)
-        self._give_up(client, operation)
+                client.contexts[operation.key] = SavedContext(written.context, operation.observed.union(own))
+        elif operation.returned_context is not None:
+            client.contexts[operation.key] = SavedContext(operation.returned_context, operation.observed)
+        self._stop_waiting(client, operation)
 
-    def _give_up(self, client: _Client, operation: Operation) -> None:
-        if client.waits_for == operation.number:
-            client.waits_for = None
+    def _stop_waiting(self, client: _Client, operation: ClientWrite) -> None:
+        if client.in_flight == operation.number:
+            client.in_flight = None
             self._think(client)
 
 

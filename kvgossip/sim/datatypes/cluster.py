@@ -8,12 +8,12 @@ from collections.abc import Callable, Collection
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, is_element
-from kvgossip.node.interface.results import Outcomes, Refused, Unneeded, Written
+from kvgossip.node.interface.results import NoChange, Rejected, WriteOutcomes, Written
 from kvgossip.node.read_path.range_delete import RangeDelete
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import read_view
 from kvgossip.node.write_path.operations import Change
-from kvgossip.sim.world.instant_cluster import InstantCluster, Node
+from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
 
 TUNING = Tuning(expired_kept_ms=10_000, frontier_interval_ms=6_000, clock_drift_ms_max=500)
 HEAL_MS = 2_000
@@ -23,7 +23,7 @@ DOWN_MS = 30_000
 FRAMES_AT_ONCE_MAX = 10_000
 """Far more than a heal of the few keys of an experiment needs."""
 
-Outcome = Written | Unneeded | Refused
+ChangeOutcome = Written | NoChange | Rejected
 
 
 class ThreeNodeCluster(InstantCluster):
@@ -31,9 +31,9 @@ class ThreeNodeCluster(InstantCluster):
 
     def __init__(self, seed: int, *, skews_ms: Collection[int] = (0, 0, 0)) -> None:
         super().__init__("trio", seed, TUNING, frames_at_once_max=FRAMES_AT_ONCE_MAX)
-        self.cut: frozenset[Node] = frozenset()
+        self.isolated: frozenset[InstantNode] = frozenset()
         """Those that cannot reach the others, and the others cannot reach them."""
-        self.lost: list[tuple[Node, Node, bytes]] = []
+        self.dropped: list[tuple[InstantNode, InstantNode, bytes]] = []
         """Sender, receiver and content of the frames that the cut has stopped."""
         for skew_ms in skews_ms:
             self.add_node(joins=True, skew_ms=skew_ms)
@@ -41,66 +41,68 @@ class ThreeNodeCluster(InstantCluster):
         known = {len(node.replica.members(self.now(node))) for node in self.nodes}
         assert known == {len(self.nodes)}, "the nodes have not met"
 
-    def wall_ms(self, node: Node) -> int:
+    def wall_ms(self, node: InstantNode) -> int:
         return node.replica.wall_ms(self.now(node))
 
     # -- clients
 
-    def change(self, node: Node, change: Change) -> Outcome:
+    def change(self, node: InstantNode, change: Change) -> ChangeOutcome:
         """Have a node make a change, and wait for its answer."""
         ticket = node.replica.write([change], self.now(node))
         self.perform(node)
         self.deliver()
         result = node.results.pop(ticket)
-        assert isinstance(result, Outcomes), result
-        (outcome,) = result.of_each
-        assert isinstance(outcome, Outcome), outcome
+        assert isinstance(result, WriteOutcomes), result
+        (outcome,) = result.per_change
+        assert isinstance(outcome, ChangeOutcome), outcome
         return outcome
 
-    def read(self, node: Node, key: Key) -> Value | None:
+    def read(self, node: InstantNode, key: Key) -> Value | None:
         """What a client is shown of a key or an element."""
         return read_view(node.replica, key, lambda: self.wall_ms(node)).value
 
-    def read_text(self, node: Node, key: Key) -> str | None:
+    def read_text(self, node: InstantNode, key: Key) -> str | None:
         value = self.read(node, key)
         return None if value is None else value.body.decode()
 
-    def delete_range(self, node: Node, prefix: Key, meanwhile: Callable[[], None] = lambda: None) -> None:
+    def delete_range(
+        self, node: InstantNode, prefix: Key, interleave: Callable[[], None] = lambda: None
+    ) -> None:
         """Delete the keys with a prefix, or all elements of a collection. Others write ``meanwhile``."""
         deletion = RangeDelete(Scan(prefix), node.replica.clock)
         while not deletion.is_done:
             changes = deletion.plan(node.replica, self.wall_ms(node))
             if not is_element(prefix):  # the removal of an element is not conditional
-                meanwhile()
+                interleave()
             if changes:
                 are_written = [isinstance(self.change(node, change), Written) for change in changes]
                 deletion.record(changes, are_written, node.replica, self.wall_ms(node))
-            meanwhile()
+            interleave()
 
     # -- operators
 
-    def cut_off_and_forget(self, away: Node) -> None:
+    def isolate_and_forget(self, absent: InstantNode) -> None:
         """Cut a node off once all hold the same, and have the others forget it when it is down."""
         self.heal()
-        self.cut = frozenset((away,))
+        self.isolated = frozenset((absent,))
         self.advance(DOWN_MS)
-        asked = next(node for node in self.nodes if node is not away)
-        is_forgotten = asked.replica.forget(away.replica.status().replica, self.now(asked))
+        peer = next(node for node in self.nodes if node is not absent)
+        is_forgotten = peer.replica.forget(absent.replica.status().replica, self.now(peer))
         assert is_forgotten, "the node is not down"
-        self.perform(asked)
+        self.perform(peer)
         self.deliver()
 
     # -- links
 
-    def passes(self, sender: Node, to: Node, frame: bytes) -> bool:
-        is_cut = (sender in self.cut) != (to in self.cut)
-        if is_cut:
-            self.lost.append((sender, to, frame))
-        return not is_cut
+    def should_deliver(self, sender: InstantNode, to: InstantNode, frame: bytes) -> bool:
+        is_blocked = (sender in self.isolated) != (to in self.isolated)
+        if is_blocked:
+            self.dropped.append((sender, to, frame))
+        return not is_blocked
 
     def heal(self) -> None:
         """End the cut, and wait until all hold the same."""
-        self.cut = frozenset()
+        self.isolated = frozenset()
         for _ in range(10):
             for node in self.nodes:
                 node.replica.refresh(self.now(node))
@@ -110,7 +112,7 @@ class ThreeNodeCluster(InstantCluster):
         roots = {node.replica.status().root for node in self.nodes}
         assert len(roots) == 1, "the nodes do not converge"
 
-    def deliver_late(self, sender: Node, to: Node, frame: bytes) -> None:
+    def deliver_late(self, sender: InstantNode, to: InstantNode, frame: bytes) -> None:
         """A frame arrives after all that was sent behind it."""
         self.receive(sender, to, frame)
         self.deliver()

@@ -4,19 +4,19 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, make_collection_key, make_element, make_key
-from kvgossip.node.write_path.operations import Add, Change, Drop, Touch, Write
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key, make_key
+from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.sim.datatypes.cluster import ThreeNodeCluster
 from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.instant_cluster import Node
+from kvgossip.sim.world.instant_cluster import InstantNode
 
-STR = make_key(Kind.KV, b"a")
+KEY = make_key(Kind.KV, b"a")
 MAP = make_collection_key(Kind.MAP, b"m")
-X, Y = make_element(MAP, b"x"), make_element(MAP, b"y")
+X, Y = make_element_key(MAP, b"x"), make_element_key(MAP, b"y")
 STEP_MS = 10
 
 
-class Do(NamedTuple):
+class Command(NamedTuple):
     """``op``: put, add, delete, touch, drop or wait. ``ttl_ms``: 0 for an end that never comes."""
 
     key: Key
@@ -25,77 +25,77 @@ class Do(NamedTuple):
     ttl_ms: int = 0
 
 
-class Case(NamedTuple):
+class PartitionCase(NamedTuple):
     """``wanted``: what all show of ``key`` when the cut is healed and ``later_ms`` have passed."""
 
     name: str
     key: Key
-    before: Sequence[Do]
-    here: Sequence[Do]
-    there: Sequence[Do]
+    setup: Sequence[Command]
+    side_a: Sequence[Command]
+    side_b: Sequence[Command]
     later_ms: int
-    wanted: str | None
+    expected: str | None
 
 
-TEXT = [Do(STR, "put", "old", 10_000)]
-FIVE = [Do(STR, "put", "5", 10_000)]
-RENEW, LATER = Do(STR, "touch", "", 10_000), Do(STR, "touch", "", 60_000)
-SESSION = [Do(X, "put", "ada"), Do(MAP, "touch", "", 10_000)]
-LOGOUT = [Do(X, "delete"), Do(MAP, "drop")]
-TOUCH, NEVER = Do(MAP, "touch", "", 60_000), Do(STR, "touch")
+TEXT = [Command(KEY, "put", "old", 10_000)]
+FIVE = [Command(KEY, "put", "5", 10_000)]
+RENEW, EXTEND = Command(KEY, "touch", "", 10_000), Command(KEY, "touch", "", 60_000)
+SESSION = [Command(X, "put", "ada"), Command(MAP, "touch", "", 10_000)]
+LOGOUT = [Command(X, "delete"), Command(MAP, "drop")]
+TOUCH, PERSIST = Command(MAP, "touch", "", 60_000), Command(KEY, "touch")
 CASES = (
-    Case("both adds count", STR, [], [Do(STR, "add", "1")], [Do(STR, "add", "1")], 0, "2"),
-    Case("both adds count", X, [], [Do(X, "add", "7")], [Do(X, "add", "3")], 0, "10"),
-    Case("a DELETE takes what it saw", STR, [Do(STR, "add", "7")],
-         [Do(STR, "delete")], [Do(STR, "add", "2")], 0, "2"),
-    Case("a DELETE takes what it saw", X, [Do(X, "add", "7")],
-         [Do(X, "delete")], [Do(X, "add", "2")], 0, "2"),
-    Case("an add counts on a PUT", STR, [], [Do(STR, "put", "5")], [Do(STR, "add", "1")], 0, "6"),
-    Case("a text hides adds", STR, [], [Do(STR, "put", "text")], [Do(STR, "add", "1")], 0, "text"),
-    Case("add wins over remove", X, [Do(X, "put", "1")], [Do(X, "delete")], [Do(X, "put", "1")], 0, "1"),
-    Case("the later value of a field", X, [], [Do(X, "put", "1")], [Do(X, "put", "2")], 0, "2"),
-    Case("a PUT wins over a touch", STR, TEXT, [Do(STR, "put", "new", 5_000)], [LATER], 0, "new"),
-    Case("a PUT has its own end", STR, TEXT, [Do(STR, "put", "new", 5_000)], [LATER], 9_000, None),
-    Case("a DELETE wins over a touch", STR, TEXT, [Do(STR, "delete")], [RENEW], 0, None),
-    Case("a touch ends nothing unseen", STR, TEXT, [Do(STR, "put", "new")], [RENEW], 30_000, "new"),
-    Case("one end for all adds", STR, [], [Do(STR, "add", "1"), RENEW], [Do(STR, "add", "1")], 30_000, None),
-    Case("what begins anew has no old end", STR, [Do(STR, "add", "1", 10_000)],
-         [Do(STR, "delete"), Do(STR, "add", "5")], [], 30_000, "5"),
-    Case("a touch moves the end of a number", STR, FIVE, [], [LATER], 30_000, "5"),
-    Case("with what others add", STR, FIVE, [Do(STR, "add", "2")], [LATER], 30_000, "7"),
-    Case("with what is added later", STR, FIVE, [], [LATER, Do(STR, "add", "2")], 30_000, "7"),
-    Case("a touch moves the end of a map", Y, SESSION, [Do(Y, "put", "cart")], [TOUCH], 30_000, "cart"),
-    Case("a field ends with its map", Y, SESSION, [Do(Y, "put", "cart")], [], 30_000, None),
-    Case("a touch undoes no logout", X, SESSION, LOGOUT, [TOUCH], 0, None),
-    Case("a logout takes what it has not seen", Y, SESSION,
-         [Do(Y, "put", "cart"), TOUCH], [Do(MAP, "drop")], 0, None),
-    Case("nor a delete of all", X, SESSION, [Do(MAP, "drop")], [Do(MAP, "wait", "", 20), TOUCH], 0, None),
-    Case("an add behind a touch", STR, FIVE, [LATER], [Do(STR, "add", "2")], 30_000, "7"),
-    Case("so does a renewed number", STR, [*FIVE, Do(STR, "add", "2")],
-         [], [LATER, Do(STR, "wait", "", 40_000)], 0, "7"),
-    Case("what is added later is there", Y, SESSION, [Do(MAP, "drop")],
-         [Do(Y, "put", "late"), TOUCH], 0, "late"),
-    Case("a renewed value comes back", STR, TEXT, [], [LATER, Do(STR, "wait", "", 40_000)], 0, "old"),
-    Case("so does a renewed map", X, SESSION, [], [TOUCH, Do(MAP, "wait", "", 40_000)], 0, "ada"),
+    PartitionCase("both adds count", KEY, [], [Command(KEY, "add", "1")], [Command(KEY, "add", "1")], 0, "2"),
+    PartitionCase("both adds count", X, [], [Command(X, "add", "7")], [Command(X, "add", "3")], 0, "10"),
+    PartitionCase("a DELETE takes what it saw", KEY, [Command(KEY, "add", "7")],
+         [Command(KEY, "delete")], [Command(KEY, "add", "2")], 0, "2"),
+    PartitionCase("a DELETE takes what it saw", X, [Command(X, "add", "7")],
+         [Command(X, "delete")], [Command(X, "add", "2")], 0, "2"),
+    PartitionCase("an add counts on a PUT", KEY, [], [Command(KEY, "put", "5")], [Command(KEY, "add", "1")], 0, "6"),
+    PartitionCase("a text hides adds", KEY, [], [Command(KEY, "put", "text")], [Command(KEY, "add", "1")], 0, "text"),
+    PartitionCase("add wins over remove", X, [Command(X, "put", "1")], [Command(X, "delete")], [Command(X, "put", "1")], 0, "1"),
+    PartitionCase("the later value of a field", X, [], [Command(X, "put", "1")], [Command(X, "put", "2")], 0, "2"),
+    PartitionCase("a PUT wins over a touch", KEY, TEXT, [Command(KEY, "put", "new", 5_000)], [EXTEND], 0, "new"),
+    PartitionCase("a PUT has its own end", KEY, TEXT, [Command(KEY, "put", "new", 5_000)], [EXTEND], 9_000, None),
+    PartitionCase("a DELETE wins over a touch", KEY, TEXT, [Command(KEY, "delete")], [RENEW], 0, None),
+    PartitionCase("a touch ends nothing unseen", KEY, TEXT, [Command(KEY, "put", "new")], [RENEW], 30_000, "new"),
+    PartitionCase("one end for all adds", KEY, [], [Command(KEY, "add", "1"), RENEW], [Command(KEY, "add", "1")], 30_000, None),
+    PartitionCase("what begins anew has no old end", KEY, [Command(KEY, "add", "1", 10_000)],
+         [Command(KEY, "delete"), Command(KEY, "add", "5")], [], 30_000, "5"),
+    PartitionCase("a touch moves the end of a number", KEY, FIVE, [], [EXTEND], 30_000, "5"),
+    PartitionCase("with what others add", KEY, FIVE, [Command(KEY, "add", "2")], [EXTEND], 30_000, "7"),
+    PartitionCase("with what is added later", KEY, FIVE, [], [EXTEND, Command(KEY, "add", "2")], 30_000, "7"),
+    PartitionCase("a touch moves the end of a map", Y, SESSION, [Command(Y, "put", "cart")], [TOUCH], 30_000, "cart"),
+    PartitionCase("a field ends with its map", Y, SESSION, [Command(Y, "put", "cart")], [], 30_000, None),
+    PartitionCase("a touch undoes no logout", X, SESSION, LOGOUT, [TOUCH], 0, None),
+    PartitionCase("a logout takes what it has not seen", Y, SESSION,
+         [Command(Y, "put", "cart"), TOUCH], [Command(MAP, "drop")], 0, None),
+    PartitionCase("nor a delete of all", X, SESSION, [Command(MAP, "drop")], [Command(MAP, "wait", "", 20), TOUCH], 0, None),
+    PartitionCase("an add behind a touch", KEY, FIVE, [EXTEND], [Command(KEY, "add", "2")], 30_000, "7"),
+    PartitionCase("so does a renewed number", KEY, [*FIVE, Command(KEY, "add", "2")],
+         [], [EXTEND, Command(KEY, "wait", "", 40_000)], 0, "7"),
+    PartitionCase("what is added later is there", Y, SESSION, [Command(MAP, "drop")],
+         [Command(Y, "put", "late"), TOUCH], 0, "late"),
+    PartitionCase("a renewed value comes back", KEY, TEXT, [], [EXTEND, Command(KEY, "wait", "", 40_000)], 0, "old"),
+    PartitionCase("so does a renewed map", X, SESSION, [], [TOUCH, Command(MAP, "wait", "", 40_000)], 0, "ada"),
 )  # fmt: skip
 
 
-def run_case(case: Case, seed: int) -> None:
+def run_case(case: PartitionCase, seed: int) -> None:
     """Raises ``Violation`` if a node shows something else."""
-    trio = ThreeNodeCluster(seed)
-    here, there, _ = trio.nodes
-    _do(trio, here, case.before)
-    trio.heal()
-    trio.cut = frozenset((there,))
-    _do(trio, here, case.here)
-    _do(trio, there, case.there)
-    trio.heal()
-    trio.advance(case.later_ms)
-    trio.heal()
-    for node in trio.nodes:
-        found = trio.read_text(node, case.key)
-        if found != case.wanted:
-            raise Violation("TwoSides", f"{case.name}: {node.address} shows {found}, not {case.wanted}")
+    cluster = ThreeNodeCluster(seed)
+    node_a, node_b, _ = cluster.nodes
+    _execute(cluster, node_a, case.setup)
+    cluster.heal()
+    cluster.isolated = frozenset((node_b,))
+    _execute(cluster, node_a, case.side_a)
+    _execute(cluster, node_b, case.side_b)
+    cluster.heal()
+    cluster.advance(case.later_ms)
+    cluster.heal()
+    for node in cluster.nodes:
+        actual = cluster.read_text(node, case.key)
+        if actual != case.expected:
+            raise Violation("TwoSides", f"{case.name}: {node.address} shows {actual}, not {case.expected}")
 
 
 def run(seed: int) -> int:
@@ -104,15 +104,15 @@ def run(seed: int) -> int:
     return 1
 
 
-def _do(trio: ThreeNodeCluster, node: Node, dos: Sequence[Do]) -> None:
-    for do in dos:
-        trio.advance(do.ttl_ms if do.op == "wait" else STEP_MS)
-        if do.op != "wait":
-            trio.change(node, _change(do, trio.wall_ms(node)))
+def _execute(cluster: ThreeNodeCluster, node: InstantNode, commands: Sequence[Command]) -> None:
+    for command in commands:
+        cluster.advance(command.ttl_ms if command.op == "wait" else STEP_MS)
+        if command.op != "wait":
+            cluster.change(node, _to_change(command, cluster.wall_ms(node)))
 
 
-def _change(do: Do, wall_ms: int) -> Change:
-    key, op, value, ttl_ms = do
+def _to_change(command: Command, wall_ms: int) -> Change:
+    key, op, value, ttl_ms = command
     expires_ms = wall_ms + ttl_ms if ttl_ms else 0
     match op:
         case "put":
@@ -120,8 +120,8 @@ def _change(do: Do, wall_ms: int) -> Change:
         case "delete":
             return Write(key, None)
         case "add":
-            return Add(key, int(value), expires_ms)
+            return Increment(key, int(value), expires_ms)
         case "drop":
-            return Drop(key)
+            return DropCollection(key)
         case _:
             return Touch(key, expires_ms)

@@ -12,78 +12,80 @@ from kvgossip.model.ids import Key, Kind, is_element, make_collection_key
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.write_path.operations import Touch, Write
 from kvgossip.sim.datatypes.cluster import ThreeNodeCluster
-from kvgossip.sim.datatypes.reference_model import HEARD_MS
+from kvgossip.sim.datatypes.reference_model import PROPAGATION_MS
 from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.instant_cluster import Node
+from kvgossip.sim.world.instant_cluster import InstantNode
 
 MAP = make_collection_key(Kind.MAP, b"m")
-HEADS = (b"\1", b"\2", MAP + b"\0")
+NAMESPACES = (b"\1", b"\2", MAP + b"\0")
 """What the keys of registers, of multi-value registers and of the fields of one map start with."""
-FOLDERS = (b"a/", b"a/x/", b"a0", b"b/")
+PREFIXES = (b"a/", b"a/x/", b"a0", b"b/")
 TTL_MS = 1_000
 
 
 def run(seed: int) -> int:
     """One schedule. Returns the number of keys that were live at first. Raises ``Violation``."""
-    rng, trio = Random(f"ranges {seed}"), ThreeNodeCluster(seed)
-    head, here = HEADS[seed % len(HEADS)], trio.nodes[0]
-    keys = [Key(head + rng.choice(FOLDERS) + b"%d" % number) for number in range(rng.randint(5, 200))]
+    rng, cluster = Random(f"ranges {seed}"), ThreeNodeCluster(seed)
+    namespace, origin = NAMESPACES[seed % len(NAMESPACES)], cluster.nodes[0]
+    keys = [Key(namespace + rng.choice(PREFIXES) + b"%d" % number) for number in range(rng.randint(5, 200))]
     live = set(rng.sample(keys, 2 * len(keys) // 3))
     for key in keys:
-        expires_ms = trio.wall_ms(here) + TTL_MS if key not in live and rng.random() < 0.5 else 0
-        trio.change(here, Write(key, Value(b"old", "", expires_ms)))
+        expires_ms = cluster.wall_ms(origin) + TTL_MS if key not in live and rng.random() < 0.5 else 0
+        cluster.change(origin, Write(key, Value(b"old", "", expires_ms)))
         if key not in live and not expires_ms:
-            trio.change(here, Write(key, None))
+            cluster.change(origin, Write(key, None))
     if is_element(keys[0]) and rng.random() < 0.5:
-        trio.change(here, Touch(MAP, trio.wall_ms(here) + 1_000 * TTL_MS))
-    trio.advance(2 * TTL_MS)
+        cluster.change(origin, Touch(MAP, cluster.wall_ms(origin) + 1_000 * TTL_MS))
+    cluster.advance(2 * TTL_MS)
     for _ in range(4):
-        _check_scan(trio, rng, head, live)
-    prefix = Key(head if is_element(keys[0]) else head + b"a/")
-    later = _delete_while_writing(trio, rng, prefix, keys)
-    wanted = sorted({key for key in live if not key.startswith(prefix)} | later)
-    for node in trio.nodes:
-        if (found := [key for key in sorted(keys) if trio.read(node, key) is not None]) != wanted:
-            raise Violation("RangeDeletes", f"{node.address} is wrong about {sorted({*found} ^ {*wanted})}")
+        _check_scan(cluster, rng, namespace, live)
+    prefix = Key(namespace if is_element(keys[0]) else namespace + b"a/")
+    later = _delete_while_writing(cluster, rng, prefix, keys)
+    expected = sorted({key for key in live if not key.startswith(prefix)} | later)
+    for node in cluster.nodes:
+        if (actual := [key for key in sorted(keys) if cluster.read(node, key) is not None]) != expected:
+            raise Violation(
+                "RangeDeletes", f"{node.address} is wrong about {sorted({*actual} ^ {*expected})}"
+            )
     return len(live)
 
 
-def _check_scan(trio: ThreeNodeCluster, rng: Random, head: bytes, live: set[Key]) -> None:
-    prefix, reverse = Key(head + rng.choice((b"", b"a", b"a/"))), rng.random() < 0.5
+def _check_scan(cluster: ThreeNodeCluster, rng: Random, namespace: bytes, live: set[Key]) -> None:
+    prefix, reverse = Key(namespace + rng.choice((b"", b"a", b"a/"))), rng.random() < 0.5
     allowed = rng.choice(([prefix], [prefix + b"/", prefix + b"1", prefix + b"x/"]))
     separator = b"" if is_element(prefix) else rng.choice((b"", b"/"))
-    wanted: dict[bytes, None] = {}
+    expected: dict[bytes, None] = {}
     for key in sorted((key for key in live if key.startswith(tuple(allowed))), reverse=reverse):
         name, slash, _ = key[len(prefix) :].partition(separator or b"\xff")
-        wanted[prefix + name + slash] = None
-    found: list[bytes] = []
+        expected[prefix + name + slash] = None
+    actual: list[bytes] = []
     scan = Scan(prefix, allowed, reverse=reverse, separator=separator)
-    while not scan.is_done and len(found) <= len(wanted):
-        node = rng.choice(trio.nodes)
-        page = scan.step(node.replica, trio.wall_ms(node)).views[: rng.randint(1, 80)]
-        found += [scan.group_of(view.key) or view.key for view in page]
+    while not scan.is_done and len(actual) <= len(expected):
+        node = rng.choice(cluster.nodes)
+        page = scan.step(node.replica, cluster.wall_ms(node)).views[: rng.randint(1, 80)]
+        actual += [scan.group_of(view.key) or view.key for view in page]
         if page:
             cursor = scan.position_after(page[-1].key)
             scan = Scan(prefix, allowed, reverse=reverse, separator=separator)
             scan.seek(cursor)
-    if found != list(wanted):
-        raise Violation("ScansAreExact", f"a scan of {allowed} returns {found}, not {list(wanted)}")
+    if actual != list(expected):
+        raise Violation("ScansAreExact", f"a scan of {allowed} returns {actual}, not {list(expected)}")
 
 
-def _delete_while_writing(trio: ThreeNodeCluster, rng: Random, prefix: Key, keys: list[Key]) -> set[Key]:
+def _delete_while_writing(cluster: ThreeNodeCluster, rng: Random, prefix: Key, keys: list[Key]) -> set[Key]:
     """Return the keys that were written after the deletion had begun."""
-    here, near, far = trio.nodes
+    origin, peer, isolated = cluster.nodes
     later: set[Key] = set()
 
-    def write(node: Node) -> None:
+    def write(node: InstantNode) -> None:
         for key in rng.sample(keys, 3):
-            trio.advance(1)
-            trio.change(node, Write(key, Value(b"new")))
+            cluster.advance(1)
+            cluster.change(node, Write(key, Value(b"new")))
             later.add(key)
-        trio.advance(HEARD_MS)
+        cluster.advance(PROPAGATION_MS)
 
-    trio.cut = frozenset((far,))
-    trio.delete_range(here, prefix, lambda: write(rng.choice((here, near))))
-    write(far)
-    trio.heal()
+    cluster.isolated = frozenset((isolated,))
+    cluster.delete_range(origin, prefix, lambda: write(rng.choice((origin, peer))))
+    write(isolated)
+    cluster.heal()
     return later

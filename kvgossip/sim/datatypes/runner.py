@@ -2,18 +2,14 @@
 
 from collections.abc import Callable
 
-from kvgossip.sim.datatypes import late_updates as late_news
-from kvgossip.sim.datatypes import partition_cases as two_sides
-from kvgossip.sim.datatypes import ranges
-from kvgossip.sim.datatypes import reference_model as one_server
-from kvgossip.sim.datatypes import stale_rejoin as comebacks
+from kvgossip.sim.datatypes import late_updates, partition_cases, ranges, reference_model, stale_rejoin
 from kvgossip.sim.world.checker import Violation
 
 EXPERIMENTS: dict[str, Callable[[int], int]] = {
-    "one_server": one_server.run,
-    "two_sides": two_sides.run,
-    "late_news": late_news.run,
-    "comebacks": comebacks.run,
+    "one_server": reference_model.run,
+    "two_sides": partition_cases.run,
+    "late_news": late_updates.run,
+    "comebacks": stale_rejoin.run,
     "ranges": ranges.run,
 }
 

@@ -14,10 +14,10 @@ from random import Random
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.node.write_path.operations import Add, Change, Drop, Touch, Write
+from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
-from kvgossip.sim.datatypes.reference_model import FIELDS, HEARD_MS, KEYS, WHOLE, OneServer
-from kvgossip.sim.world.instant_cluster import Node
+from kvgossip.sim.datatypes.reference_model import FIELDS, KEYS, MAP, PROPAGATION_MS, ReferenceModel
+from kvgossip.sim.world.instant_cluster import InstantNode
 
 COLLECTED_MS = 45_000
 """After this time nobody holds a tombstone any more, nor the row of a TTL that was removed."""
@@ -26,92 +26,100 @@ TTLS_MS = (0, 100_000, 240_000)
 """In some schedules the shorter TTL passes while the node is away. The longer one passes afterwards."""
 
 
-class _Story:
+class _Scenario:
     """Three nodes, and one server that gets the same requests."""
 
     def __init__(self, seed: int) -> None:
-        self.rng, self.trio, self.server = Random(f"comebacks {seed}"), ThreeNodeCluster(seed), OneServer()
+        self.rng, self.cluster, self.model = (
+            Random(f"comebacks {seed}"),
+            ThreeNodeCluster(seed),
+            ReferenceModel(),
+        )
         self.had_ttl: set[Key] = set()
-        self._done: list[tuple[int, str, Change]] = []
+        self._requests: list[tuple[int, str, Change]] = []
 
     @property
     def request_count(self) -> int:
-        return len(self._done)
+        return len(self._requests)
 
-    def draw(self, nodes: list[Node], count: int, draw_change: Callable[[Random, int], Change]) -> None:
+    def apply_random(
+        self, nodes: list[InstantNode], count: int, draw_change: Callable[[Random, int], Change]
+    ) -> None:
         for _ in range(count):
-            self.change(self.rng.choice(nodes), draw_change(self.rng, self.server.sync_time(self.trio)))
+            self.change(self.rng.choice(nodes), draw_change(self.rng, self.model.sync_time(self.cluster)))
 
-    def change(self, node: Node, change: Change) -> None:
-        self.server.sync_time(self.trio)
-        self.trio.change(node, change)
-        for key in FIELDS if isinstance(change, Drop) else ():
-            self.trio.change(node, Write(key, None))
-        self.server.apply(change)
-        self.had_ttl |= {key for key, held in (self.server.keys | self.server.fields).items() if held.ends_ms}
-        self.had_ttl.update(FIELDS if self.server.map_ends_ms else ())
-        self._done.append((self.trio.now_ms, node.address, change))
-        self.trio.advance(HEARD_MS)
+    def change(self, node: InstantNode, change: Change) -> None:
+        self.model.sync_time(self.cluster)
+        self.cluster.change(node, change)
+        for key in FIELDS if isinstance(change, DropCollection) else ():
+            self.cluster.change(node, Write(key, None))
+        self.model.apply(change)
+        self.had_ttl |= {
+            key for key, stored in (self.model.keys | self.model.fields).items() if stored.expires_ms
+        }
+        self.had_ttl.update(FIELDS if self.model.map_expires_ms else ())
+        self._requests.append((self.cluster.now_ms, node.address, change))
+        self.cluster.advance(PROPAGATION_MS)
 
-    def judge(self) -> None:
-        self.server.sync_time(self.trio)
-        self.server.check_same(self.trio, "Comebacks", self._done)
+    def check(self) -> None:
+        self.model.sync_time(self.cluster)
+        self.model.check_same(self.cluster, "Comebacks", self._requests)
 
 
 def run(seed: int) -> int:
     """One schedule. Returns how many requests there were. Raises ``Violation``."""
-    story = _Story(seed)
-    rng, trio = story.rng, story.trio
-    *others, away = trio.nodes
-    draw_filling = partial(_draw_filling, TTLS_MS if seed % 3 else (0,))
-    story.draw([*trio.nodes, away, away], rng.randint(4, 12), draw_filling)
-    trio.heal()
-    backup = away.store.copy() if seed % 2 else None
+    scenario = _Scenario(seed)
+    rng, cluster = scenario.rng, scenario.cluster
+    *others, absent = cluster.nodes
+    draw_initial = partial(_draw_initial, TTLS_MS if seed % 3 else (0,))
+    scenario.apply_random([*cluster.nodes, absent, absent], rng.randint(4, 12), draw_initial)
+    cluster.heal()
+    backup = absent.store.copy() if seed % 2 else None
     if backup is None:
-        trio.cut_off_and_forget(away)
-    story.draw(others, rng.randint(2, 6), _draw_removal)
-    trio.advance(COLLECTED_MS)
-    story.draw(others, rng.randint(0, 4), _draw_beginning)
+        cluster.isolate_and_forget(absent)
+    scenario.apply_random(others, rng.randint(2, 6), _draw_removal)
+    cluster.advance(COLLECTED_MS)
+    scenario.apply_random(others, rng.randint(0, 4), _draw_recreation)
     for _ in range(rng.choice((0, 0, 9))):  # other deletes keep the frontiers coming
-        story.change(others[0], Write(OTHER, None))
-        trio.advance(COLLECTED_MS // 3)
+        scenario.change(others[0], Write(OTHER, None))
+        cluster.advance(COLLECTED_MS // 3)
     if backup is not None:
-        trio.restore(away, backup)
+        cluster.restore(absent, backup)
         if rng.random() < 0.5:  # it proves its writer id, and so goes on with its old parts
-            trio.advance(HEARD_MS)
+            cluster.advance(PROPAGATION_MS)
     for key in (*KEYS, *FIELDS):
-        if key not in story.had_ttl and trio.read(away, key) is not None:
-            story.change(away, Add(key, 1))
-    trio.cut = frozenset()
-    trio.advance(DOWN_MS)
-    trio.heal()
-    story.judge()
-    story.draw(trio.nodes, rng.randint(0, 2), _draw_beginning)
-    trio.advance(max(0, max(TTLS_MS) + DOWN_MS - trio.now_ms))
-    story.judge()
-    return story.request_count
+        if key not in scenario.had_ttl and cluster.read(absent, key) is not None:
+            scenario.change(absent, Increment(key, 1))
+    cluster.isolated = frozenset()
+    cluster.advance(DOWN_MS)
+    cluster.heal()
+    scenario.check()
+    scenario.apply_random(cluster.nodes, rng.randint(0, 2), _draw_recreation)
+    cluster.advance(max(0, max(TTLS_MS) + DOWN_MS - cluster.now_ms))
+    scenario.check()
+    return scenario.request_count
 
 
-def _draw_filling(ttls_ms: tuple[int, ...], rng: Random, now_ms: int) -> Change:
+def _draw_initial(ttls_ms: tuple[int, ...], rng: Random, now_ms: int) -> Change:
     key, roll, ttl_ms = rng.choice((*KEYS, *FIELDS)), rng.random(), rng.choice(ttls_ms)
     expires_ms = now_ms + ttl_ms if ttl_ms else 0
     if roll < 0.55:
-        return Add(key, rng.randint(100, 900), expires_ms if roll < 0.1 else 0)
+        return Increment(key, rng.randint(100, 900), expires_ms if roll < 0.1 else 0)
     if roll < 0.7:
         return Write(key, Value(b"20", "", expires_ms))
-    return Touch(WHOLE if key in FIELDS else key, expires_ms)
+    return Touch(MAP if key in FIELDS else key, expires_ms)
 
 
 def _draw_removal(rng: Random, now_ms: int) -> Change:
     key, roll = rng.choice((*KEYS, *FIELDS)), rng.random()
-    whole = WHOLE if key in FIELDS else key
+    target = MAP if key in FIELDS else key
     if roll < 0.5:
-        return Drop(WHOLE) if roll < 0.15 and whole == WHOLE else Write(key, None)
+        return DropCollection(MAP) if roll < 0.15 and target == MAP else Write(key, None)
     if roll < 0.7:  # the second kind of PUT expires, and is collected like a DELETE
         return Write(key, Value(b"30", "", rng.choice((0, now_ms + 1_500))))
-    return Touch(whole, 0)
+    return Touch(target, 0)
 
 
-def _draw_beginning(rng: Random, now_ms: int) -> Change:
+def _draw_recreation(rng: Random, now_ms: int) -> Change:
     key = rng.choice((*KEYS, *FIELDS))
-    return Add(key, 5) if rng.random() < 0.6 else Write(key, Value(b"40"))
+    return Increment(key, 5) if rng.random() < 0.6 else Write(key, Value(b"40"))

@@ -13,60 +13,60 @@ from dataclasses import dataclass, replace
 from time import process_time
 
 from kvgossip.config import RumorDirection, Tuning
-from kvgossip.sim.epidemic import PAPER, Epidemic, News
-from kvgossip.sim.experiments.result import Row, Sample, Setting
-from kvgossip.sim.experiments.sweep import Outcome, make_row
+from kvgossip.sim.epidemic import PAPER, Epidemic, FeedbackRule
+from kvgossip.sim.experiments.result import ResultRow, Sample, Setting
+from kvgossip.sim.experiments.sweep import Measurement, make_row
 
 NODES = 1_000
 KS = range(1, 6)
 RUNS = 20
 """The least number of runs. As many are added at a time until the error of the residue is small."""
-RUNS_UNPRINTED = 100
+RUNS_UNPUBLISHED = 100
 ERROR_MAX = 0.05
 
 
 @dataclass(frozen=True, slots=True)
-class Printed:
+class PublishedValue:
     """A figure as the paper prints it; ``rounding`` is half a unit of its last digit."""
 
     value: float
     rounding: float
-    share: float = 0.10
+    relative_tolerance: float = 0.10
 
-    def slack(self, sample: Sample) -> float:
-        return max(self.rounding, self.share * self.value, 3 * sample.error)
+    def tolerance(self, sample: Sample) -> float:
+        return max(self.rounding, self.relative_tolerance * self.value, 3 * sample.error)
 
     def agrees(self, sample: Sample) -> bool:
-        return abs(sample.mean - self.value) <= self.slack(sample)
+        return abs(sample.mean - self.value) <= self.tolerance(sample)
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class PaperTable:
     number: int
     title: str
     tuning: Tuning
-    printed: tuple[dict[str, Printed], ...]
+    published: tuple[dict[str, PublishedValue], ...]
     """A row for each k, from 1."""
 
 
-def _row(residue: str, traffic: str, t_avg: str, t_last: str) -> dict[str, Printed]:
+def _row(residue: str, traffic: str, t_avg: str, t_last: str) -> dict[str, PublishedValue]:
     return {
-        "residue": _printed(residue),
-        "traffic": replace(_printed(traffic), share=0.05),
-        "t_avg": _printed(t_avg),
-        "t_last": _printed(t_last),
+        "residue": _parse_published(residue),
+        "traffic": replace(_parse_published(traffic), relative_tolerance=0.05),
+        "t_avg": _parse_published(t_avg),
+        "t_last": _parse_published(t_last),
     }
 
 
-def _printed(text: str) -> Printed:
+def _parse_published(text: str) -> PublishedValue:
     """The rounding follows from the digits behind the point, and from the exponent."""
     digits, _, exponent = text.partition("e")
     places = len(digits.partition(".")[2])
-    return Printed(float(text), 0.5 * 10.0 ** (int(exponent or 0) - places))
+    return PublishedValue(float(text), 0.5 * 10.0 ** (int(exponent or 0) - places))
 
 
 TABLES = (
-    Table(
+    PaperTable(
         1,
         "push, feedback, counter",
         PAPER,
@@ -78,7 +78,7 @@ TABLES = (
             _row("0.0012", "6.7", "12.8", "17.7"),
         ),
     ),
-    Table(
+    PaperTable(
         2,
         "push, blind, coin",
         replace(PAPER, rumor_feedback=False, rumor_coin=True),
@@ -90,7 +90,7 @@ TABLES = (
             _row("0.008", "4.9", "13.8", "32"),
         ),
     ),
-    Table(
+    PaperTable(
         3,
         "pull, feedback, counter",
         replace(PAPER, rumor_direction=RumorDirection.PULL),
@@ -107,17 +107,17 @@ def settings() -> list[Setting]:
     return [{"table": table.number, "k": k} for table in TABLES for k in KS]
 
 
-def printed(setting: Setting) -> dict[str, Printed]:
+def published(setting: Setting) -> dict[str, PublishedValue]:
     """The figures that the paper prints for a setting; empty if it prints none."""
-    rows = TABLES[int(setting["table"]) - 1].printed
+    rows = TABLES[int(setting["table"]) - 1].published
     k = int(setting["k"])
     return rows[k - 1] if k <= len(rows) else {}
 
 
-def run(setting: Setting, seed: int, *, nodes: int = NODES) -> Outcome:
+def run(setting: Setting, seed: int, *, nodes: int = NODES) -> Measurement:
     tuning = replace(TABLES[int(setting["table"]) - 1].tuning, rumor_k=int(setting["k"]))
-    spread = Epidemic(nodes, tuning, seed, news=News.AS_IN_PAPER).run()
-    return Outcome(
+    spread = Epidemic(nodes, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run()
+    return Measurement(
         {
             "residue": spread.residue,
             "traffic": spread.traffic,
@@ -127,26 +127,26 @@ def run(setting: Setting, seed: int, *, nodes: int = NODES) -> Outcome:
     )
 
 
-def run_until_sure(setting: Setting, limit_s: float) -> Row:
+def run_until_precise(setting: Setting, limit_s: float) -> ResultRow:
     """Add runs until the error of the residue is small, or ``limit_s`` of processor time is used.
 
     A setting that the paper does not print gets a hundred runs at most.
     """
-    began_s, outcomes = process_time(), [run(setting, seed) for seed in range(RUNS)]
-    runs_max = None if printed(setting) else RUNS_UNPRINTED
-    while not _is_sure(make_row(setting, outcomes)) and len(outcomes) != runs_max:
+    started_s, outcomes = process_time(), [run(setting, seed) for seed in range(RUNS)]
+    runs_max = None if published(setting) else RUNS_UNPUBLISHED
+    while not _is_precise(make_row(setting, outcomes)) and len(outcomes) != runs_max:
         for seed in range(len(outcomes), len(outcomes) + RUNS):
-            if process_time() - began_s > limit_s:
+            if process_time() - started_s > limit_s:
                 return make_row(setting, outcomes)
             outcomes.append(run(setting, seed))
     return make_row(setting, outcomes)
 
 
-def _is_sure(row: Row) -> bool:
+def _is_precise(row: ResultRow) -> bool:
     residue = row.figures["residue"]
     return residue.error < ERROR_MAX * residue.mean
 
 
-def residue_bound(row: Row) -> float:
+def residue_bound(row: ResultRow) -> float:
     """With 95 % confidence the residue is below this, if no run missed a node: the rule of three."""
     return 3 / (row.seed_count * NODES)

@@ -7,7 +7,7 @@ cluster. It raises ``Violation`` if a promise breaks, for example if a live node
 from collections.abc import Sequence
 
 from kvgossip.sim.experiments.result import Setting
-from kvgossip.sim.experiments.sweep import Outcome, Task
+from kvgossip.sim.experiments.sweep import Measurement, Task
 from kvgossip.sim.swim.experiments import crash
 
 SEEDS = 20
@@ -17,5 +17,5 @@ def tasks(nodes: Sequence[int], seeds: int) -> list[Task]:
     return [Task({"nodes": count}, range(seeds)) for count in nodes]
 
 
-def run(setting: Setting, seed: int) -> Outcome:
-    return Outcome(crash(seed, int(setting["nodes"])))
+def run(setting: Setting, seed: int) -> Measurement:
+    return Measurement(crash(seed, int(setting["nodes"])))

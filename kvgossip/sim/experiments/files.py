@@ -8,16 +8,16 @@ from kvgossip.sim.experiments.plots import draw
 from kvgossip.sim.experiments.result import Result, ResultError, from_json, to_json
 
 
-def write(result: Result, folder: Path) -> None:
+def write(result: Result, directory: Path) -> None:
     """Write a result as JSON, and its plot. Raises ``ImportError`` without matplotlib, after the JSON."""
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / f"{result.name}.json").write_text(to_json(result))
-    draw_beside(result, folder)
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / f"{result.name}.json").write_text(to_json(result))
+    write_plot(result, directory)
 
 
-def draw_beside(result: Result, folder: Path) -> None:
+def write_plot(result: Result, directory: Path) -> None:
     """Draw the plot of a result beside its JSON. Raises ``ImportError`` without matplotlib."""
-    draw(result, folder / f"{result.name}.png")
+    draw(result, directory / f"{result.name}.png")
 
 
 def read(path: Path) -> Result:
@@ -28,7 +28,7 @@ def read(path: Path) -> Result:
         raise ResultError(f"{path}: {error}") from None
 
 
-def made_with() -> str:
+def describe_environment() -> str:
     """The versions and the processor that results are made with."""
     python = f"{platform.python_implementation()} {platform.python_version()}"
     return f"kvgossip {kvgossip.__version__}, {python}, {_processor()}"

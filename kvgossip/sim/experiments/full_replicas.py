@@ -17,21 +17,20 @@ from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.member import MemberClaim
 from kvgossip.node.write_path.operations import Write
 from kvgossip.sim.epidemic import CYCLE_MS, CYCLES_MAX, in_cycles
-from kvgossip.sim.experiments.result import Row
-from kvgossip.sim.experiments.sweep import Outcome, Task, make_row
-from kvgossip.sim.world.instant_cluster import InstantCluster, Node
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.sim.experiments.result import ResultRow
+from kvgossip.sim.experiments.sweep import Measurement, Task, make_row
+from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
+from kvgossip.wire import codec, messages
 
 NEVER_MS = 1_000_000_000
 RECORDS_AT_ONCE = 24
 """Member records in one frame, so that it is no larger than the frames that members send."""
 FRAMES_PER_NODE_MAX = 1_000
 """In one cycle, a node sends and answers only a few."""
-ENTRY_MESSAGES = (m.RumorPush, m.RumorAnswer)
+ENTRY_MESSAGES = (messages.RumorPush, messages.RumorAnswer)
 
 
-def quiet(tuning: Tuning) -> Tuning:
+def gossip_only(tuning: Tuning) -> Tuning:
     """``tuning`` for synchronous cycles, with everything but rumors postponed."""
     return replace(
         in_cycles(tuning),
@@ -48,40 +47,42 @@ def quiet(tuning: Tuning) -> Tuning:
     )
 
 
-class WholeCluster(InstantCluster):
+class FullReplicaCluster(InstantCluster):
     """``node_count`` replicas that all know each other."""
 
     def __init__(self, node_count: int, tuning: Tuning, seed: int) -> None:
-        super().__init__("whole", seed, quiet(tuning), frames_at_once_max=node_count * FRAMES_PER_NODE_MAX)
+        super().__init__(
+            "whole", seed, gossip_only(tuning), frames_at_once_max=node_count * FRAMES_PER_NODE_MAX
+        )
         self._push_count = 0
         self._entry_bytes = 0
-        self._lost_count = 0
+        self._dropped_count = 0
         for _ in range(node_count):
             self.add_node(joins=False)
         self._introduce()
 
-    def run(self, name: str) -> Outcome:
+    def run(self, name: str) -> Measurement:
         """Write one key at a random node, and follow it until no node is hot."""
-        key, began_ms = make_key(Kind.KV, name.encode()), self.now_ms
+        key, started_ms = make_key(Kind.KV, name.encode()), self.now_ms
         count, push_count, entry_bytes = len(self.nodes), self._push_count, self._entry_bytes
         first = self.rng.choice(self.nodes)
         first.replica.write([Write(key, Value(b"an update"))], self.now(first))
         self.perform(first)
-        lacking = [node for node in self.nodes if node is not first]
+        missing = [node for node in self.nodes if node is not first]
         reached_at, reached = [0], [1]
         for cycle in range(1, CYCLES_MAX):
-            self.now_ms, pushed_before = began_ms + cycle * CYCLE_MS, self._push_count
+            self.now_ms, pushed_before = started_ms + cycle * CYCLE_MS, self._push_count
             self.fire_timers()
-            still = [node for node in lacking if node.replica.get(key) is None]
-            reached_at += [cycle] * (len(lacking) - len(still))
-            lacking = still
-            reached.append(count - len(lacking))
+            still_missing = [node for node in missing if node.replica.get(key) is None]
+            reached_at += [cycle] * (len(missing) - len(still_missing))
+            missing = still_missing
+            reached.append(count - len(missing))
             if self._push_count == pushed_before:
                 break  # a hot rumor is pushed in every cycle
-        assert self._lost_count, "no frame of anti-entropy was dropped"
-        return Outcome(
+        assert self._dropped_count, "no frame of anti-entropy was dropped"
+        return Measurement(
             {
-                "residue": len(lacking) / count,
+                "residue": len(missing) / count,
                 "traffic": (self._push_count - push_count) / count,
                 "t_avg": sum(reached_at) / len(reached_at),
                 "t_last": float(max(reached_at)),
@@ -90,38 +91,38 @@ class WholeCluster(InstantCluster):
             {"share that lacks it": [1 - number / count for number in reached]},
         )
 
-    def passes(self, sender: Node, to: Node, frame: bytes) -> bool:
+    def should_deliver(self, sender: InstantNode, to: InstantNode, frame: bytes) -> bool:
         message = codec.decode(frame)
-        if isinstance(message, m.MemberSyn | m.ExchangeMessage):
-            self._lost_count += 1
+        if isinstance(message, messages.MemberSyn | messages.ExchangeMessage):
+            self._dropped_count += 1
             return False
         if isinstance(message, ENTRY_MESSAGES):
             self._entry_bytes += len(frame)
-            self._push_count += isinstance(message, m.RumorPush)
+            self._push_count += isinstance(message, messages.RumorPush)
         return True
 
     def _introduce(self) -> None:
         """Let each node learn of all others from its neighbour, as a node that joins does from a seed."""
         members = [node.replica.members(self.now(node))[0].member for node in self.nodes]
-        records = [m.Record(member, MemberClaim(member.generation)) for member in members]
+        records = [messages.Record(member, MemberClaim(member.generation)) for member in members]
         frames = [
-            codec.encode(m.MemberNews(tuple(records[start : start + RECORDS_AT_ONCE]), ()))
+            codec.encode(messages.MemberNews(tuple(records[start : start + RECORDS_AT_ONCE]), ()))
             for start in range(0, len(records), RECORDS_AT_ONCE)
         ]
         for number, node in enumerate(self.nodes):
-            neighbour = self.nodes[number - 1]
-            self.connect(neighbour, node)
+            neighbor = self.nodes[number - 1]
+            self.connect(neighbor, node)
             self.deliver()
             for frame in frames:
-                self.receive(neighbour, node, frame)
+                self.receive(neighbor, node, frame)
         self.deliver()
 
 
-def run_task(task: Task) -> Row:
+def run_task(task: Task) -> ResultRow:
     """One cluster, and a rumor for each seed."""
     setting, seeds = task.setting, task.seeds
-    fanout, interest = int(setting["fanout"]), int(setting["loses interest after"])
-    tuning = Tuning(fanout=fanout, own_fanout=0, rumor_k=interest)
-    cluster = WholeCluster(int(setting["nodes"]), tuning, seeds.start)
+    fanout, rumor_k = int(setting["fanout"]), int(setting["loses interest after"])
+    tuning = Tuning(fanout=fanout, own_fanout=0, rumor_k=rumor_k)
+    cluster = FullReplicaCluster(int(setting["nodes"]), tuning, seeds.start)
     outcomes = [cluster.run(f"r{seed:04}") for seed in seeds]  # as long as the key in sim/epidemic.py
     return make_row(setting, outcomes)

@@ -14,20 +14,20 @@ from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.fault import Injected
-from kvgossip.sim.world.network import Line, links_between
+from kvgossip.sim.world.fault import FaultCounts
+from kvgossip.sim.world.network import WanLink, links_between
 from kvgossip.sim.world.node import SimNode, address_of
 from kvgossip.sim.world.scheduler import MS, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
 
 SEED_COUNT = 2
 """How many nodes, counted from the first, are the seed addresses of all."""
-MEET_MS_MAX = 60_000
-CALM_MS = 12_000
+JOIN_MS_MAX = 60_000
+WARMUP_MS = 12_000
 """Time for the exchanges that follow a start."""
 
 
-class Lab:
+class Harness:
     """A cluster that has been up for a while."""
 
     def __init__(
@@ -37,7 +37,7 @@ class Lab:
         tuning: Tuning | None = None,
         *,
         zones: Sequence[str] = (),
-        line: Line | None = None,
+        wan_link: WanLink | None = None,
         checkers: Sequence[type[Checker]] = (),
     ) -> None:
         """``zones``: the zone of each node, if they have any. ``line``: what connects any two zones."""
@@ -45,29 +45,29 @@ class Lab:
         self._tuning = tuning or Tuning()
         self.rng = self._make_rng("experiment")
         self.scheduler = Scheduler()
-        self.injected: Injected = Injected()
+        self.injected: FaultCounts = FaultCounts()
         self._secret = ClusterSecret.derive("lab", b"a secret of the lab")
         self.cluster = Cluster(self.scheduler, Trace(None), self.injected, self._make_rng("network"))
-        self.cluster.checkers += [checker(self.cluster.history, self.cluster.ledger) for checker in checkers]
+        self.cluster.checkers += [checker(self.cluster.history, self.cluster.oracle) for checker in checkers]
         self.network = self.cluster.network
-        self.network.line = line
+        self.network.wan_link = wan_link
         for number in range(node_count):
             seeds = [address_of(other) for other in range(min(SEED_COUNT, node_count)) if other != number]
             self.add_node(number, seeds, zones[number] if zones else "")
         self.nodes = self.cluster.nodes
         for node in self.nodes:
             self.cluster.start(node)
-        assert self.wait(self.all_alive, MEET_MS_MAX) is not None, f"seed {seed}: they did not meet"
-        self.run(CALM_MS)
+        assert self.wait(self.all_alive, JOIN_MS_MAX) is not None, f"seed {seed}: they did not meet"
+        self.run(WARMUP_MS)
 
     def run(self, duration_ms: int) -> None:
         self.scheduler.run_until(self.scheduler.now_us + duration_ms * MS)
 
     def wait(self, is_done: Callable[[], bool], limit_ms: int, step_ms: int = 10) -> int | None:
         """Milliseconds until ``is_done``, or None if it is not within ``limit_ms``."""
-        for passed_ms in range(0, limit_ms, step_ms):
+        for elapsed_ms in range(0, limit_ms, step_ms):
             if is_done():
-                return passed_ms
+                return elapsed_ms
             self.run(step_ms)
         return None
 
@@ -78,7 +78,7 @@ class Lab:
         self.cluster.requests.write(node, key, value, None, lambda _: None)
         return key
 
-    def holds(self, node: SimNode, key: Key) -> bool:
+    def has_key(self, node: SimNode, key: Key) -> bool:
         return node.running.get(key) is not None
 
     def all_alive(self) -> bool:
@@ -96,9 +96,9 @@ class Lab:
         statuses = [node.replica.status() for node in self.nodes if node.replica is not None]
         return sum(status.counters.get(counter, 0) for status in statuses)
 
-    def cut(self, some: list[SimNode], others: list[SimNode]) -> Action:
+    def partition(self, group: list[SimNode], others: list[SimNode]) -> Action:
         """Cut all links between two groups of nodes. Returns the action that mends them."""
-        return self.network.cut(links_between(some, others))
+        return self.network.partition(links_between(group, others))
 
     def add_node(self, number: int, seeds: Sequence[Address], zone: str = "") -> SimNode:
         """Add a node with an empty disk, without starting it."""

@@ -5,9 +5,9 @@ Nodes that the rumor misses get the write by an exchange.
 
 from collections.abc import Sequence
 
-from kvgossip.sim.experiments.harness import Lab
+from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.experiments.result import Setting
-from kvgossip.sim.experiments.sweep import Outcome, Task
+from kvgossip.sim.experiments.sweep import Measurement, Task
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.scheduler import MS
 
@@ -27,31 +27,31 @@ def tasks(nodes: Sequence[int], seeds: int) -> list[Task]:
     ]
 
 
-def run(setting: Setting, seed: int) -> Outcome:
-    lab = Lab(int(setting["nodes"]), seed)
-    lab.network.quality.loss = int(setting["loss, %"]) / 100
-    sent_before, count = lab.count("rumors_sent"), len(lab.nodes)
-    by_rumor_before = lab.count("entries_by_rumor")
-    began_us, first = lab.scheduler.now_us, lab.rng.choice(lab.nodes)
-    key = lab.write(first, "a write")
-    lacking, reached_ms, lacked = list(lab.nodes), [], [1.0]
-    while lacking:
-        lab.run(STEP_MS)
-        passed_ms = (lab.scheduler.now_us - began_us) / MS
-        still = [node for node in lacking if not lab.holds(node, key)]
-        reached_ms += [passed_ms] * (len(lacking) - len(still))
-        lacking = still
-        lacked.append(len(lacking) / count)
-        assert passed_ms < LIMIT_MS, f"seed {seed}: not converged"
-    lab.run(max(RUMOR_MS - int(reached_ms[-1]), 0))
-    assert lab.injected[Fault.LOSS] or not setting["loss, %"]
-    return Outcome(
+def run(setting: Setting, seed: int) -> Measurement:
+    harness = Harness(int(setting["nodes"]), seed)
+    harness.network.quality.loss = int(setting["loss, %"]) / 100
+    sent_before, count = harness.count("rumors_sent"), len(harness.nodes)
+    by_rumor_before = harness.count("entries_by_rumor")
+    started_us, origin = harness.scheduler.now_us, harness.rng.choice(harness.nodes)
+    key = harness.write(origin, "a write")
+    missing, reached_ms, missing_curve = list(harness.nodes), [], [1.0]
+    while missing:
+        harness.run(STEP_MS)
+        elapsed_ms = (harness.scheduler.now_us - started_us) / MS
+        still_missing = [node for node in missing if not harness.has_key(node, key)]
+        reached_ms += [elapsed_ms] * (len(missing) - len(still_missing))
+        missing = still_missing
+        missing_curve.append(len(missing) / count)
+        assert elapsed_ms < LIMIT_MS, f"seed {seed}: not converged"
+    harness.run(max(RUMOR_MS - int(reached_ms[-1]), 0))
+    assert harness.injected[Fault.LOSS] or not setting["loss, %"]
+    return Measurement(
         {
-            "residue of the rumor": 1 - (1 + lab.count("entries_by_rumor") - by_rumor_before) / count,
-            "traffic": (lab.count("rumors_sent") - sent_before) / count,
+            "residue of the rumor": 1 - (1 + harness.count("entries_by_rumor") - by_rumor_before) / count,
+            "traffic": (harness.count("rumors_sent") - sent_before) / count,
             "t_avg, ms": sum(reached_ms) / count,
             "t_last, ms": reached_ms[-1],
         },
-        {"share that lacks it": lacked[: CURVE_MS // STEP_MS]},
+        {"share that lacks it": missing_curve[: CURVE_MS // STEP_MS]},
         STEP_MS,
     )

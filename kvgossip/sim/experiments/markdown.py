@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from kvgossip.sim.experiments.result import Result, Row, Sample
+from kvgossip.sim.experiments.result import Result, ResultRow, Sample
 
 
 def table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
-    shown = [header, ["---" for _ in header], *lines]
-    return "".join(f"| {' | '.join(line)} |\n" for line in shown)
+    rows = [header, ["---" for _ in header], *lines]
+    return "".join(f"| {' | '.join(line)} |\n" for line in rows)
 
 
 def result_table(result: Result) -> str:
@@ -16,7 +16,7 @@ def result_table(result: Result) -> str:
     return table(header, [_cells(row) for row in result.rows])
 
 
-def number(value: float) -> str:
+def format_number(value: float) -> str:
     """Write a number with three digits, and with an exponent only if it is below a thousandth."""
     if value == 0:
         return "0"
@@ -25,13 +25,13 @@ def number(value: float) -> str:
     return f"{value:.3g}" if abs(value) >= 0.001 else f"{value:.1e}"
 
 
-def with_band(sample: Sample) -> str:
-    center = number(sample.mean if sample.median is None else sample.median)
+def format_sample(sample: Sample) -> str:
+    center = format_number(sample.mean if sample.median is None else sample.median)
     if sample.low == sample.high:
         return center
-    return f"{center} ({number(sample.low)}–{number(sample.high)})"
+    return f"{center} ({format_number(sample.low)}–{format_number(sample.high)})"
 
 
-def _cells(row: Row) -> list[str]:
+def _cells(row: ResultRow) -> list[str]:
     setting = [f"{value:,}" if isinstance(value, int) else str(value) for value in row.setting.values()]
-    return [*setting, str(row.seed_count), *map(with_band, row.figures.values())]
+    return [*setting, str(row.seed_count), *map(format_sample, row.figures.values())]

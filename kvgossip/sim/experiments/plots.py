@@ -8,14 +8,14 @@ from math import log, nan
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvgossip.sim.experiments.demers import TABLES, printed, residue_bound
-from kvgossip.sim.experiments.result import Curve, Result, Row
+from kvgossip.sim.experiments.demers import TABLES, published, residue_bound
+from kvgossip.sim.experiments.result import Curve, Result, ResultRow
 from kvgossip.sim.experiments.spread import INTEREST, loses_interest
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-COLOURS = ("#4477aa", "#66ccee", "#228833", "#ccbb44", "#ee6677", "#aa3377", "#666666")
+COLORS = ("#4477aa", "#66ccee", "#228833", "#ccbb44", "#ee6677", "#aa3377", "#666666")
 """Paul Tol's bright scheme, which colour-blind readers can tell apart, too."""
 PANEL_INCHES = (5.2, 3.8)
 
@@ -42,18 +42,18 @@ def draw_spread(result: Result, axes: "Sequence[Axes]") -> None:
     fanout = int(result.rows[0].setting["fanout"])
     shipped = [row for row in result.rows if loses_interest(row.setting)]
     endless = [row for row in result.rows if not loses_interest(row.setting)]
-    _draw_lacking(
+    _draw_uninformed(
         axes[0], shipped, f"interest is lost after {shipped[0].setting[INTEREST]} contacts that knew it"
     )
-    _draw_lacking(axes[1], endless, "interest is never lost")
+    _draw_uninformed(axes[1], endless, "interest is never lost")
     _draw_rounds(axes[2], endless, fanout)
 
 
-def _draw_lacking(axes: "Axes", rows: Sequence[Row], title: str) -> None:
+def _draw_uninformed(axes: "Axes", rows: Sequence[ResultRow], title: str) -> None:
     """Draw the share of nodes without the rumor over the rounds, a curve for each size."""
-    for row, colour in zip(rows, COLOURS, strict=False):
+    for row, color in zip(rows, COLORS, strict=False):
         nodes = int(row.setting["nodes"])
-        band(axes, row.curves["share that lacks it"], colour, f"{nodes:,} nodes", floor=0.3 / nodes)
+        draw_curve(axes, row.curves["share that lacks it"], color, f"{nodes:,} nodes", floor=0.3 / nodes)
     axes.set(
         title=title,
         xlabel="rounds",
@@ -62,23 +62,23 @@ def _draw_lacking(axes: "Axes", rows: Sequence[Row], title: str) -> None:
     )
 
 
-def _draw_rounds(axes: "Axes", rows: Sequence[Row], fanout: int) -> None:
+def _draw_rounds(axes: "Axes", rows: Sequence[ResultRow], fanout: int) -> None:
     """Draw the rounds until all nodes hold the rumor, against the number of nodes."""
     nodes = [int(row.setting["nodes"]) for row in rows]
     last = [row.figures["t_last"] for row in rows]
-    axes.fill_between(nodes, [s.low for s in last], [s.high for s in last], color=COLOURS[0], alpha=0.25)
-    axes.plot(nodes, [s.mean for s in last], color=COLOURS[0], marker="o", label="t_last, all nodes")
+    axes.fill_between(nodes, [s.low for s in last], [s.high for s in last], color=COLORS[0], alpha=0.25)
+    axes.plot(nodes, [s.mean for s in last], color=COLORS[0], marker="o", label="t_last, all nodes")
     axes.plot(
         nodes,
         [row.figures["t_avg"].mean for row in rows],
-        color=COLOURS[2],
+        color=COLORS[2],
         marker="s",
         label="t_avg",
     )
     axes.plot(
         nodes,
         [expected_rounds(count, fanout) for count in nodes],
-        color=COLOURS[6],
+        color=COLORS[6],
         linestyle="--",
         label=f"log$_{fanout + 1}$ n + (ln n) / {fanout}",
     )
@@ -87,37 +87,37 @@ def _draw_rounds(axes: "Axes", rows: Sequence[Row], fanout: int) -> None:
     )
 
 
-def draw_whole(result: Result, axes: "Sequence[Axes]") -> None:
-    _draw_lacking(axes[0], result.rows, "whole replicas")
+def draw_full_replicas(result: Result, axes: "Sequence[Axes]") -> None:
+    _draw_uninformed(axes[0], result.rows, "whole replicas")
 
 
 def draw_demers(result: Result, axes: "Sequence[Axes]") -> None:
     """Draw residue against traffic, a panel for each table: what was measured, and what the paper prints."""
     for table, panel in zip(TABLES, axes, strict=True):
         rows = [row for row in result.rows if row.setting["table"] == table.number]
-        seen = [row for row in rows if row.figures["residue"].mean > 0]
+        nonzero = [row for row in rows if row.figures["residue"].mean > 0]
         panel.errorbar(
-            [row.figures["traffic"].mean for row in seen],
-            [row.figures["residue"].mean for row in seen],
-            yerr=[3 * row.figures["residue"].error for row in seen],
-            color=COLOURS[0],
+            [row.figures["traffic"].mean for row in nonzero],
+            [row.figures["residue"].mean for row in nonzero],
+            yerr=[3 * row.figures["residue"].error for row in nonzero],
+            color=COLORS[0],
             marker="o",
             capsize=3,
             label="measured, three standard errors",
         )
-        unseen = [row for row in rows if row not in seen]
+        zero = [row for row in rows if row not in nonzero]
         panel.scatter(
-            [row.figures["traffic"].mean for row in unseen],
-            [residue_bound(row) for row in unseen],
-            color=COLOURS[0],
+            [row.figures["traffic"].mean for row in zero],
+            [residue_bound(row) for row in zero],
+            color=COLORS[0],
             marker="v",
             label="measured: upper bound, 95 % confidence",
         )
-        said = [printed(row.setting) for row in rows if printed(row.setting)]
+        paper_rows = [published(row.setting) for row in rows if published(row.setting)]
         panel.scatter(
-            [figures["traffic"].value for figures in said],
-            [figures["residue"].value for figures in said],
-            color=COLOURS[4],
+            [metrics["traffic"].value for metrics in paper_rows],
+            [metrics["residue"].value for metrics in paper_rows],
+            color=COLORS[4],
             marker="x",
             zorder=3,
             label="published by Demers et al.",
@@ -132,10 +132,10 @@ def draw_demers(result: Result, axes: "Sequence[Axes]") -> None:
 
 def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
     """Draw what is still lacking after the heal, and the times against the number of nodes."""
-    for row, colour in zip(result.rows, COLOURS, strict=False):
-        band(axes[0], row.curves["share of what was lacking"], colour, f"{row.setting['nodes']} nodes")
+    for row, color in zip(result.rows, COLORS, strict=False):
+        draw_curve(axes[0], row.curves["share of what was lacking"], color, f"{row.setting['nodes']} nodes")
     axes[0].set(title="after the heal", xlabel="seconds", ylabel="fraction of data still missing")
-    _draw_figures(axes[1], result.rows, "nodes", ("t_last, ms", "all alive everywhere, ms"))
+    _draw_metrics(axes[1], result.rows, "nodes", ("t_last, ms", "all alive everywhere, ms"))
     axes[1].set(xlabel="nodes", ylabel="ms after the heal", ylim=(0, None))
 
 
@@ -144,10 +144,10 @@ def draw_crossings(result: Result, axes: "Sequence[Axes]") -> None:
     panel, names, width = axes[0], list(result.rows[0].figures), 0.8 / len(result.rows)
     for index, row in enumerate(result.rows):
         samples = [row.figures[name] for name in names]
-        x = [place - 0.4 + (index + 0.5) * width for place in range(len(names))]
+        x = [position - 0.4 + (index + 0.5) * width for position in range(len(names))]
         label = "+".join([str(row.setting["nodes per zone"])] * int(row.setting["zones"])) + " nodes"
         panel.bar(
-            x, [s.median or 0.0 for s in samples], width, color=COLOURS[2 * index % len(COLOURS)], label=label
+            x, [s.median or 0.0 for s in samples], width, color=COLORS[2 * index % len(COLORS)], label=label
         )
         panel.vlines(x, [s.low for s in samples], [s.high for s in samples], color="black")
     panel.axhline(1, color="gray", linestyle="--", label="minimum")
@@ -157,27 +157,27 @@ def draw_crossings(result: Result, axes: "Sequence[Axes]") -> None:
 
 
 def draw_loss(result: Result, axes: "Sequence[Axes]") -> None:
-    for row, colour in zip(result.rows, COLOURS, strict=False):
-        band(axes[0], row.curves["share that lacks it"], colour, f"{row.setting['loss, %']} %")
+    for row, color in zip(result.rows, COLORS, strict=False):
+        draw_curve(axes[0], row.curves["share that lacks it"], color, f"{row.setting['loss, %']} %")
     axes[0].set(title="one write, by message loss", xlabel="ms", ylabel="fraction of nodes without the write")
-    _draw_figures(axes[1], result.rows, "loss, %", ("t_avg, ms", "t_last, ms"))
+    _draw_metrics(axes[1], result.rows, "loss, %", ("t_avg, ms", "t_last, ms"))
     axes[1].set(xlabel="loss, %", ylabel="ms", yscale="log")
 
 
 def draw_detect(result: Result, axes: "Sequence[Axes]") -> None:
-    figures = ("first suspicion, s", "down everywhere, s", "restarted, alive everywhere, s")
-    _draw_figures(axes[0], result.rows, "nodes", figures)
+    metrics = ("first suspicion, s", "down everywhere, s", "restarted, alive everywhere, s")
+    _draw_metrics(axes[0], result.rows, "nodes", metrics)
     axes[0].set(title="one node crashes", xlabel="nodes", ylabel="seconds", xscale="log", ylim=(0, None))
 
 
-def _draw_figures(axes: "Axes", rows: Sequence[Row], against: str, names: Sequence[str]) -> None:
+def _draw_metrics(axes: "Axes", rows: Sequence[ResultRow], x_parameter: str, names: Sequence[str]) -> None:
     """Draw some figures against ``against``, a number of the setting."""
-    x = [float(row.setting[against]) for row in rows]
-    for name, colour in zip(names, COLOURS[::2], strict=False):
+    x = [float(row.setting[x_parameter]) for row in rows]
+    for name, color in zip(names, COLORS[::2], strict=False):
         samples = [row.figures[name] for row in rows]
         low, high = [s.low for s in samples], [s.high for s in samples]
-        axes.fill_between(x, low, high, color=colour, alpha=0.25, linewidth=0)
-        axes.plot(x, [s.mean for s in samples], color=colour, marker="o", label=name)
+        axes.fill_between(x, low, high, color=color, alpha=0.25, linewidth=0)
+        axes.plot(x, [s.mean for s in samples], color=color, marker="o", label=name)
 
 
 def expected_rounds(nodes: int, fanout: int) -> float:
@@ -185,18 +185,18 @@ def expected_rounds(nodes: int, fanout: int) -> float:
     return log(nodes) / log(fanout + 1) + log(nodes) / fanout
 
 
-def band(axes: "Axes", curve: Curve, colour: str, label: str, *, floor: float = 0.0) -> None:
+def draw_curve(axes: "Axes", curve: Curve, color: str, label: str, *, floor: float = 0.0) -> None:
     """Draw a curve and its band. On a logarithmic axis the band shows 0 as ``floor``; the line stops."""
     times = [index * curve.step for index in range(len(curve.mean))]
     low, high = ([max(value, floor) for value in part] for part in (curve.low, curve.high))
     mean = [value if value > 0 or floor == 0 else nan for value in curve.mean]
-    axes.fill_between(times, low, high, color=colour, alpha=0.25, linewidth=0)
-    axes.plot(times, mean, color=colour, label=label)
+    axes.fill_between(times, low, high, color=color, alpha=0.25, linewidth=0)
+    axes.plot(times, mean, color=color, label=label)
 
 
 PLOTS: dict[str, tuple[Draw, int]] = {
     "spread": (draw_spread, 3),
-    "whole": (draw_whole, 1),
+    "whole": (draw_full_replicas, 1),
     "demers": (draw_demers, 3),
     "partition": (draw_partition, 2),
     "crossings": (draw_crossings, 1),

@@ -18,30 +18,35 @@ from kvgossip.sim.experiments.report_faults import (
     loss_section,
     partition_section,
 )
-from kvgossip.sim.experiments.report_spread import claims_section, many_section, spread_section, whole_section
+from kvgossip.sim.experiments.report_spread import (
+    claims_section,
+    fanout_4_section,
+    full_replicas_section,
+    spread_section,
+)
 from kvgossip.sim.experiments.result import Result, ResultError
 
 Results = dict[str, Result]
 
 
-def read_all(folder: Path) -> Results:
+def read_all(directory: Path) -> Results:
     """Raises ``ResultError``."""
-    return {path.stem: files.read(path) for path in sorted(folder.glob("*.json"))}
+    return {path.stem: files.read(path) for path in sorted(directory.glob("*.json"))}
 
 
-def page(results: Results, pictures: str) -> str:
+def page(results: Results, plot_directory: str) -> str:
     """The page. ``pictures``: the path from the page to the folder of the plots."""
-    parts, shown = [HEAD], set[str]()
+    parts, included = [HEAD], set[str]()
     for names, section in SECTIONS:
-        own, *compared = names
-        if own in results and shown.issuperset(compared):
+        subject, *compared = names
+        if subject in results and included.issuperset(compared):
             with suppress(ResultError):  # it lacks the sizes that the section is about
                 parts.append(section(*(results[name] for name in names)))
-                parts += [] if own in shown else [_plot(results[own], pictures)]
-                shown.add(own)
+                parts += [] if subject in included else [_plot(results[subject], plot_directory)]
+                included.add(subject)
     for name, result in results.items():
-        if name not in shown:
-            parts += [f"## {name}\n\n{result_table(result)}", _plot(result, pictures)]
+        if name not in included:
+            parts += [f"## {name}\n\n{result_table(result)}", _plot(result, plot_directory)]
     return "\n".join(parts)
 
 
@@ -66,17 +71,17 @@ Times are in gossip rounds or simulated milliseconds. For measurements on real p
 """
 
 
-def _plot(result: Result, pictures: str) -> str:
+def _plot(result: Result, plot_directory: str) -> str:
     """The plot of a result, and the command that made it."""
-    made = f"`{result.command}`: {result.date}, {result.took_s:,.0f} s, {result.made_with}."
-    return f"![{result.name}]({pictures}/{result.name}.png)\n\n{made}\n"
+    caption = f"`{result.command}`: {result.date}, {result.took_s:,.0f} s, {result.made_with}."
+    return f"![{result.name}]({plot_directory}/{result.name}.png)\n\n{caption}\n"
 
 
 SECTIONS: tuple[tuple[tuple[str, ...], Callable[..., str]], ...] = (
     (("spread-fanout-2",), spread_section),
     (("spread-fanout-2",), claims_section),
-    (("spread-fanout-4",), many_section),
-    (("whole-fanout-2", "spread-fanout-2"), whole_section),
+    (("spread-fanout-4",), fanout_4_section),
+    (("whole-fanout-2", "spread-fanout-2"), full_replicas_section),
     (("demers",), demers_section),
     (("partition",), partition_section),
     (("crossings",), crossings_section),

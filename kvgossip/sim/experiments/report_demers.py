@@ -1,29 +1,29 @@
 """The section on the tables of Demers et al. 1987: each cell compared, and the reasons where one differs."""
 
 from kvgossip.sim.experiments import demers
-from kvgossip.sim.experiments.markdown import number, table
-from kvgossip.sim.experiments.result import Result, Row
+from kvgossip.sim.experiments.markdown import format_number, table
+from kvgossip.sim.experiments.result import Result, ResultRow
 
 
 def demers_section(result: Result) -> str:
     parts = [DEMERS_HEAD]
-    for known in demers.TABLES:
+    for paper_table in demers.TABLES:
         lines = []
         for row in result.rows:
-            if row.setting["table"] == known.number:
+            if row.setting["table"] == paper_table.number:
                 lines += _demers_lines(row)
-        parts.append(f"### Table {known.number}: {known.title}\n")
+        parts.append(f"### Table {paper_table.number}: {paper_table.title}\n")
         parts.append(table(["k", "runs", "residue", "traffic", "t_avg", "t_last"], lines))
-    rows = [row for row in result.rows if demers.printed(row.setting)]
-    off = [
+    rows = [row for row in result.rows if demers.published(row.setting)]
+    mismatches = [
         f"Table {row.setting['table']}, k = {row.setting['k']}, {name}"
         for row in rows
-        for name, said in demers.printed(row.setting).items()
-        if not said.agrees(row.figures[name])
+        for name, published in demers.published(row.setting).items()
+        if not published.agrees(row.figures[name])
     ]
-    others = [name for name in off if not name.endswith("t_avg")]
-    agreed = f"Apart from t_avg, these figures differ from the paper: {'; '.join(others) or 'none'}."
-    parts.append(f"{agreed}\n\n{DEMERS_WHY}")
+    others = [name for name in mismatches if not name.endswith("t_avg")]
+    summary = f"Apart from t_avg, these figures differ from the paper: {'; '.join(others) or 'none'}."
+    parts.append(f"{summary}\n\n{DEMERS_DISCUSSION}")
     return "\n".join(parts)
 
 
@@ -45,7 +45,7 @@ below 5% of its value, or ten minutes had passed. If no run missed a node, the c
 the residue with 95% confidence. For pull, the paper has only k = 1 to 3.
 """
 
-DEMERS_WHY = """**t_avg for push** is the only column that disagrees: in Tables 1 and 2, the paper reports one
+DEMERS_DISCUSSION = """**t_avg for push** is the only column that disagrees: in Tables 1 and 2, the paper reports one
 to three cycles more than we measure. However, t_last agrees, and so do both times in Table 3. t_avg also
 agrees in Table 2 for k = 1, where the rumor moves along a chain of sites and t_avg is half of t_last.
 
@@ -63,16 +63,16 @@ published 0.008 would correspond to a traffic of 4.83, so we believe that our fi
 """
 
 
-def _demers_lines(row: Row) -> list[list[str]]:
-    said = demers.printed(row.setting)
+def _demers_lines(row: ResultRow) -> list[list[str]]:
+    published = demers.published(row.setting)
     cells = []
     for name, sample in row.figures.items():
         if sample.mean == 0 and name == "residue":
-            text = f"< {number(demers.residue_bound(row))}"
+            text = f"< {format_number(demers.residue_bound(row))}"
         else:
-            text = f"{number(sample.mean)} ± {number(sample.error)}"
-        if name in said:
-            mark = "" if said[name].agrees(sample) else " **off**"
-            text += f"; {number(said[name].value)}{mark}"
+            text = f"{format_number(sample.mean)} ± {format_number(sample.error)}"
+        if name in published:
+            mark = "" if published[name].agrees(sample) else " **off**"
+            text += f"; {format_number(published[name].value)}{mark}"
         cells.append(text)
     return [[str(row.setting["k"]), str(row.seed_count), *cells]]

@@ -1,8 +1,8 @@
 """The sections on whole clusters in simulated milliseconds: a partition, zones, loss, and a crash."""
 
-from kvgossip.sim.experiments import cross_zone as crossings
-from kvgossip.sim.experiments.markdown import number, result_table
-from kvgossip.sim.experiments.partition import CUT_S
+from kvgossip.sim.experiments import cross_zone
+from kvgossip.sim.experiments.markdown import format_number, result_table
+from kvgossip.sim.experiments.partition import PARTITION_S
 from kvgossip.sim.experiments.result import Result
 from kvgossip.sim.world.scheduler import MS
 
@@ -12,12 +12,12 @@ def partition_section(result: Result) -> str:
     return f"""## Recovery from a network partition
 
 Full replicas run on the simulated network (0.1 to 2 ms per frame) and disk (0.1 to 3 ms per sync). The
-cluster is split into two halves for {CUT_S} s, and they declare each other down. Meanwhile, each half accepts
+cluster is split into two halves for {PARTITION_S} s, and they declare each other down. Meanwhile, each half accepts
 one write per second. Times are measured from the heal.
 
 Most of the time passes before the first frame crosses. In each probe interval, a node tries one member that
 is down, so the first pair reconnects sooner in a larger cluster. The two sides then exchange their writes by
-anti-entropy and spread them by gossip. In 19 of 20 seeds, the cluster converges within {number(worst)} ms.
+anti-entropy and spread them by gossip. In 19 of 20 seeds, the cluster converges within {format_number(worst)} ms.
 Simulated connections reopen immediately. Real TCP behind a packet filter takes longer, as the benchmarks on
 real processes show.
 
@@ -26,20 +26,20 @@ real processes show.
 
 def crossings_section(result: Result) -> str:
     worst = max(sample.median or 0.0 for row in result.rows for sample in row.figures.values())
-    round_trip_ms, mbit = 2 * crossings.LINE.delay_us // MS, crossings.LINE.bytes_per_s // 125_000
-    per_second = 1_000 // crossings.STEADY_PAUSE_MS
+    round_trip_ms, mbit = 2 * cross_zone.WAN_LINK.delay_us // MS, cross_zone.WAN_LINK.bytes_per_s // 125_000
+    per_second = 1_000 // cross_zone.STEADY_PAUSE_MS
     return f"""## Traffic between zones
 
 Full replicas with default settings run in zones. Any two zones are connected by one link of {mbit} Mbit/s
 with a round-trip time of {round_trip_ms} ms, which all their nodes share. The table shows how many copies of
 an entry cross into each zone that lacks it, whether by gossip or by anti-entropy. One copy is the minimum.
 
-* **Steady state:** random nodes make {crossings.STEADY_WRITES} writes, {per_second} per second.
+* **Steady state:** random nodes make {cross_zone.STEADY_WRITES} writes, {per_second} per second.
 * **Heal:** the zones are cut off from each other and declare each other down. All nodes then write, and the
   links are restored. `keys` is the total number of these writes.
 * **First copy:** all nodes of the last zone start at the same time with empty disks, and copy `keys` keys.
 
-The figures are medians, of which the highest is {number(worst)} (target: at most 1.1).
+The figures are medians, of which the highest is {format_number(worst)} (target: at most 1.1).
 
 {result_table(result)}"""
 
@@ -65,8 +65,8 @@ later, in the next anti-entropy round. Those few runs raise the mean of t_last, 
 
 def detect_section(result: Result) -> str:
     first, last = result.rows[0], result.rows[-1]
-    grown = last.figures["down everywhere, s"].mean - first.figures["down everywhere, s"].mean
-    many = int(last.setting["nodes"]) / int(first.setting["nodes"])
+    increase_s = last.figures["down everywhere, s"].mean - first.figures["down everywhere, s"].mean
+    size_ratio = int(last.setting["nodes"]) / int(first.setting["nodes"])
     return f"""## Failure detection
 
 A node crashes and restarts. The table shows the time from the crash until the first node suspects it, from
@@ -77,6 +77,6 @@ complete, identical member tables.
 SWIM predicts that the time to the first suspicion does not depend on the cluster size. Each node is probed
 about once per probe interval, which together with the two probe timeouts gives one to two seconds. The rest
 is the suspicion timeout and the time to spread the update, and grows logarithmically with the cluster size.
-The results agree: {number(many)} times as many nodes add {number(grown)} s.
+The results agree: {format_number(size_ratio)} times as many nodes add {format_number(increase_s)} s.
 
 {result_table(result)}"""

@@ -3,9 +3,9 @@
 from itertools import pairwise
 from math import exp, inf
 
-from kvgossip.sim.experiments.markdown import number, result_table, table, with_band
+from kvgossip.sim.experiments.markdown import format_number, format_sample, result_table, table
 from kvgossip.sim.experiments.plots import expected_rounds
-from kvgossip.sim.experiments.result import Result, ResultError, Row
+from kvgossip.sim.experiments.result import Result, ResultError, ResultRow
 from kvgossip.sim.experiments.spread import loses_interest
 
 CLAIMED_ROUNDS = {10: 4, 100: 7, 1_000: 10, 10_000: 14, 100_000: 17}
@@ -16,13 +16,13 @@ LIMITS_S = {10_000: 20, 100_000: 300}
 """The seconds that a run may take on one core, by number of nodes."""
 
 
-def spread_section(two: Result) -> str:
+def spread_section(fanout_2: Result) -> str:
     """Like the other sections, this raises ``ResultError`` if a size is missing that the text speaks of."""
     slowest = []
     for nodes, limit_s in LIMITS_S.items():
-        rows = [_row(two, nodes=nodes, is_endless=is_endless) for is_endless in (False, True)]
+        rows = [_row(fanout_2, nodes=nodes, is_endless=is_endless) for is_endless in (False, True)]
         worst = max(row.figures["processor s"].high for row in rows)
-        slowest.append(f"{number(worst)} s for {nodes:,} nodes (target: {limit_s} s)")
+        slowest.append(f"{format_number(worst)} s for {nodes:,} nodes (target: {limit_s} s)")
     return f"""## Spread
 
 One update is gossiped among 10 to 100,000 nodes. In each round, every node that is spreading it sends it to
@@ -39,22 +39,22 @@ share one read-only member table, and record only when they received the update.
 three seeds were run, because their results hardly differ.
 On one core, a run takes {" and ".join(slowest)}.
 
-{result_table(two)}"""
+{result_table(fanout_2)}"""
 
 
-def whole_section(whole: Result, two: Result) -> str:
-    full = whole.rows[0]
-    if len(whole.rows) > 1 or full.seed_count == 1:
+def full_replicas_section(full_replicas: Result, fanout_2: Result) -> str:
+    full = full_replicas.rows[0]
+    if len(full_replicas.rows) > 1 or full.seed_count == 1:
         raise ResultError("this compares one size, over several seeds")
-    light = _row(two, nodes=int(full.setting["nodes"]), is_endless=False)
+    simplified = _row(fanout_2, nodes=int(full.setting["nodes"]), is_endless=False)
     lines, worst = [], 0.0
     for name, sample in full.figures.items():
-        other = light.figures[name]
+        other = simplified.figures[name]
         error = (sample.error**2 + other.error**2) ** 0.5
         difference = abs(sample.mean - other.mean)
-        apart = difference / error if error else inf if difference else 0.0
-        worst = max(worst, apart if name != "bytes a node" else 0.0)
-        lines.append([name, with_band(sample), with_band(other), f"{apart:.1f}"])
+        z_score = difference / error if error else inf if difference else 0.0
+        worst = max(worst, z_score if name != "bytes a node" else 0.0)
+        lines.append([name, format_sample(sample), format_sample(other), f"{z_score:.1f}"])
     verdict = "no metric differs" if worst <= 3 else "SOME METRICS DIFFER"
     return f"""## Simplified nodes compared with full replicas
 
@@ -69,15 +69,19 @@ because the numbers in their messages are larger.
 {table(["metric", "full replicas", "simplified nodes", "standard errors apart"], lines)}"""
 
 
-def claims_section(two: Result) -> str:
+def claims_section(fanout_2: Result) -> str:
     lines = []
     for nodes, claimed in CLAIMED_ROUNDS.items():
-        t_last = _row(two, nodes=nodes, is_endless=True).figures["t_last"]
-        lines.append([f"{nodes:,}", "2", str(claimed), with_band(t_last), f"{expected_rounds(nodes, 2):.1f}"])
-    last = [_row(two, nodes=nodes, is_endless=True).figures["t_last"].mean for nodes in CLAIMED_ROUNDS]
+        t_last = _row(fanout_2, nodes=nodes, is_endless=True).figures["t_last"]
+        lines.append(
+            [f"{nodes:,}", "2", str(claimed), format_sample(t_last), f"{expected_rounds(nodes, 2):.1f}"]
+        )
+    last = [_row(fanout_2, nodes=nodes, is_endless=True).figures["t_last"].mean for nodes in CLAIMED_ROUNDS]
     steps = ", ".join(f"{later - earlier:.1f}" for earlier, later in pairwise(last))
-    off = {row.setting["nodes"]: _off_the_curve(row) for row in two.rows if loses_interest(row.setting)}
-    worst = ", ".join(f"{share:.4f} at {nodes:,}" for nodes, share in off.items())
+    deviations = {
+        row.setting["nodes"]: _max_deviation(row) for row in fanout_2.rows if loses_interest(row.setting)
+    }
+    worst = ", ".join(f"{share:.4f} at {nodes:,}" for nodes, share in deviations.items())
     return f"""## Common claims
 
 The table shows the rounds until all nodes have the update, if no node stops forwarding it.
@@ -100,30 +104,30 @@ The table shows the rounds until all nodes have the update, if no node stops for
 """
 
 
-def many_section(four: Result) -> str:
-    many = _row(four, nodes=26_000, is_endless=True).figures["t_last"]
+def fanout_4_section(fanout_4: Result) -> str:
+    t_last = _row(fanout_4, nodes=26_000, is_endless=True).figures["t_last"]
     return f"""## Fan-out 4
 
 A common claim is that 26,000 nodes need about {CLAIMED_26000} rounds at fan-out 4. That holds only as an
-upper bound: the measured t_last is {with_band(many)}, and the formula gives {expected_rounds(26_000, 4):.1f}.
+upper bound: the measured t_last is {format_sample(t_last)}, and the formula gives {expected_rounds(26_000, 4):.1f}.
 The claimed figure is log2 of 26,000, which assumes one contact per informed node per round and no extra time
 for the last nodes. With four contacts, each round multiplies the number of informed nodes by five.
 
-{result_table(four)}"""
+{result_table(fanout_4)}"""
 
 
-def _row(result: Result, *, nodes: int, is_endless: bool) -> Row:
+def _row(result: Result, *, nodes: int, is_endless: bool) -> ResultRow:
     for row in result.rows:
         if row.setting["nodes"] == nodes and loses_interest(row.setting) is not is_endless:
             return row
     raise ResultError(f"{result.name} has no row for {nodes:,} nodes")
 
 
-def _off_the_curve(row: Row) -> float:
+def _max_deviation(row: ResultRow) -> float:
     """The greatest difference between the share of nodes that lack the rumor and its prediction.
 
     The prediction follows from the number of updates that were sent so far.
     """
-    lacking = row.curves["share that lacks it"].mean
+    missing = row.curves["share that lacks it"].mean
     sent = row.curves["updates sent a node"].mean
-    return max(abs(share - exp(-count)) for share, count in zip(lacking, sent, strict=True))
+    return max(abs(share - exp(-count)) for share, count in zip(missing, sent, strict=True))

@@ -49,7 +49,7 @@ class Curve:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class ResultRow:
     setting: Setting
     seed_count: int
     figures: dict[str, Sample]
@@ -66,7 +66,7 @@ class Result:
     """The versions and the processor, on which the seconds depend."""
     date: str
     took_s: float
-    rows: tuple[Row, ...]
+    rows: tuple[ResultRow, ...]
 
 
 def summarize(values: Sequence[float], *, with_median: bool = False) -> Sample:
@@ -87,9 +87,9 @@ def summarize_curves(curves: Sequence[Sequence[float]], step: float) -> Curve:
     points = [summarize([curve[min(index, len(curve) - 1)] for curve in curves]) for index in range(length)]
     return Curve(
         step,
-        tuple(_short(point.mean) for point in points),
-        tuple(_short(point.low) for point in points),
-        tuple(_short(point.high) for point in points),
+        tuple(_round(point.mean) for point in points),
+        tuple(_round(point.low) for point in points),
+        tuple(_round(point.high) for point in points),
     )
 
 
@@ -107,7 +107,7 @@ def from_json(text: str) -> Result:
 
 def _from_document(raw: Any) -> Result:
     rows = tuple(
-        Row(
+        ResultRow(
             row["setting"],
             row["seed_count"],
             {name: Sample(**sample) for name, sample in row["figures"].items()},
@@ -128,6 +128,6 @@ def _quantile(ordered: Sequence[float], share: float) -> float:
     return ordered[round(share * (len(ordered) - 1))]
 
 
-def _short(value: float) -> float:
+def _round(value: float) -> float:
     """Round to five digits, which is more than a plot shows."""
     return float(f"{value:.5g}")

@@ -12,12 +12,12 @@ from time import process_time
 from kvgossip.config import Tuning
 from kvgossip.sim.epidemic import Epidemic, in_cycles
 from kvgossip.sim.experiments.result import Setting
-from kvgossip.sim.experiments.sweep import Outcome, Task
+from kvgossip.sim.experiments.sweep import Measurement, Task
 
 INTEREST = "loses interest after"
 SEEDS = 20
-SEEDS_OF_MANY = 3
-MANY = 100_000
+LARGE_CLUSTER_SEEDS = 3
+LARGE_CLUSTER_NODES = 100_000
 NEVER = "never"
 
 
@@ -27,7 +27,7 @@ def tasks(nodes: Sequence[int], fanout: int, seeds: int) -> list[Task]:
     return [
         Task(
             {"fanout": fanout, INTEREST: interest, "nodes": count},
-            range(min(seeds, SEEDS_OF_MANY) if count >= MANY else seeds),
+            range(min(seeds, LARGE_CLUSTER_SEEDS) if count >= LARGE_CLUSTER_NODES else seeds),
         )
         for interest in interests
         for count in nodes
@@ -38,22 +38,22 @@ def loses_interest(setting: Setting) -> bool:
     return setting[INTEREST] != NEVER
 
 
-def run(setting: Setting, seed: int) -> Outcome:
+def run(setting: Setting, seed: int) -> Measurement:
     count, interest = int(setting["nodes"]), setting[INTEREST]
     is_endless = not loses_interest(setting)
     tuning = in_cycles(
         Tuning(fanout=int(setting["fanout"]), rumor_k=2 * count if is_endless else int(interest))
     )
-    began_s = process_time()
+    started_s = process_time()
     spread = Epidemic(count, tuning, seed).run(until_all=is_endless)
-    return Outcome(
+    return Measurement(
         {
             "residue": spread.residue,
             "traffic": spread.traffic,
             "t_avg": spread.t_avg,
             "t_last": spread.t_last,
             "bytes a node": spread.bytes_sent / count,
-            "processor s": process_time() - began_s,
+            "processor s": process_time() - started_s,
         },
         {
             "share that lacks it": [1 - reached / count for reached in spread.reached],

@@ -8,21 +8,21 @@ from concurrent.futures import Executor
 from dataclasses import dataclass, field
 from functools import partial
 
-from kvgossip.sim.experiments.result import Row, Setting, summarize, summarize_curves
+from kvgossip.sim.experiments.result import ResultRow, Setting, summarize, summarize_curves
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class Measurement:
     """What one seed showed. All seeds of a setting show the same names."""
 
-    figures: dict[str, float]
+    metrics: dict[str, float]
     curves: dict[str, Sequence[float]] = field(default_factory=dict)
     curve_step: float = 1.0
     wants_medians: bool = False
     """True if the figures are to be reported as medians rather than means."""
 
 
-Run = Callable[[Setting, int], Outcome]
+Run = Callable[[Setting, int], Measurement]
 """A function of a module, so that it can be sent to another process."""
 
 
@@ -32,21 +32,21 @@ class Task:
     seeds: range
 
 
-def sweep(run: Run, tasks: Iterable[Task], pool: Executor | None = None) -> Iterator[Row]:
+def sweep(run: Run, tasks: Iterable[Task], pool: Executor | None = None) -> Iterator[ResultRow]:
     """A row for each task, in their order."""
     for task in tasks:
-        one = partial(run, task.setting)
-        outcomes = list(map(one, task.seeds) if pool is None else pool.map(one, task.seeds))
+        run_seed = partial(run, task.setting)
+        outcomes = list(map(run_seed, task.seeds) if pool is None else pool.map(run_seed, task.seeds))
         yield make_row(task.setting, outcomes)
 
 
-def make_row(setting: Setting, outcomes: Sequence[Outcome]) -> Row:
+def make_row(setting: Setting, outcomes: Sequence[Measurement]) -> ResultRow:
     first = outcomes[0]
-    figures = {
-        name: summarize([o.figures[name] for o in outcomes], with_median=first.wants_medians)
-        for name in first.figures
+    metrics = {
+        name: summarize([o.metrics[name] for o in outcomes], with_median=first.wants_medians)
+        for name in first.metrics
     }
     curves = {
         name: summarize_curves([o.curves[name] for o in outcomes], first.curve_step) for name in first.curves
     }
-    return Row(setting, len(outcomes), figures, curves)
+    return ResultRow(setting, len(outcomes), metrics, curves)

@@ -17,21 +17,21 @@ RUN_US = 300 * SECOND
 
 
 @dataclass(frozen=True, slots=True)
-class Storm:
+class Burst:
     start_us: int
     end_us: int
 
 
-def draw_storms(rng: Random) -> tuple[Storm, ...]:
+def draw_bursts(rng: Random) -> tuple[Burst, ...]:
     """Draw two to four storms, in order. The first one begins early, the last one lasts until the heal."""
     count = rng.randrange(2, 5)
-    pitch_us = WORK_US // count
-    storms = []
+    spacing_us = WORK_US // count
+    bursts = []
     for i in range(count):
         length_us = rng.randrange(6 * SECOND, 14 * SECOND)
-        last_us = pitch_us - length_us if i else 10 * SECOND
-        start_us = i * pitch_us + rng.randrange(600 * MS, last_us)
+        last_us = spacing_us - length_us if i else 10 * SECOND
+        start_us = i * spacing_us + rng.randrange(600 * MS, last_us)
         if i == count - 1:
             start_us = WORK_US - length_us
-        storms.append(Storm(start_us, start_us + length_us))
-    return tuple(storms)
+        bursts.append(Burst(start_us, start_us + length_us))
+    return tuple(bursts)

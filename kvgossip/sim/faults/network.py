@@ -7,14 +7,14 @@ from random import Random
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault
-from kvgossip.sim.world.network import STRANGE_FRAMES, Link, links_between
+from kvgossip.sim.world.network import FUTURE_FRAMES, Link, links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS, Action
 from kvgossip.sim.world.zones import links_between_branches
-from kvgossip.wire import messages as m
+from kvgossip.wire import messages
 from kvgossip.wire.codec import encode
 
-FORGED = 6
+FORGED_FRAMES = 6
 """How many forged frames one ``STRANGE`` or ``POISON`` fault sends."""
 _POISONED = make_key(Kind.MV, b"poisoned")
 _SEQUENCE = 1 << 40
@@ -24,41 +24,41 @@ _SEQUENCE = 1 << 40
 class NetworkFaults:
     """``begins`` maps each fault to a function that begins it and returns the action that ends it, if any."""
 
-    def __init__(self, cluster: Cluster, is_over: Callable[[], bool]) -> None:
+    def __init__(self, cluster: Cluster, is_stopped: Callable[[], bool]) -> None:
         self._cluster = cluster
-        self._is_over = is_over
-        self.begins: dict[Fault, Callable[[Random, int], Action | None]] = {
-            Fault.LOSS: partial(self._worsen, "loss", (0.01, 0.1, 0.3, 0.5)),
-            Fault.DELAY: partial(self._worsen, "tail", (0.05, 0.3)),
-            Fault.DUPLICATION: partial(self._worsen, "duplication", (0.1, 0.5)),
-            Fault.REORDER: partial(self._worsen, "reorder", (0.1, 0.5)),
-            Fault.REPLAY: partial(self._worsen, "replay", (0.05, 0.3)),
-            Fault.NARROW: self._narrow,
+        self._is_stopped = is_stopped
+        self.injectors: dict[Fault, Callable[[Random, int], Action | None]] = {
+            Fault.LOSS: partial(self._degrade, "loss", (0.01, 0.1, 0.3, 0.5)),
+            Fault.DELAY: partial(self._degrade, "tail", (0.05, 0.3)),
+            Fault.DUPLICATION: partial(self._degrade, "duplication", (0.1, 0.5)),
+            Fault.REORDER: partial(self._degrade, "reorder", (0.1, 0.5)),
+            Fault.REPLAY: partial(self._degrade, "replay", (0.05, 0.3)),
+            Fault.NARROW_LINK: self._throttle,
             Fault.PARTITION: partial(self._partition, Fault.PARTITION),
             Fault.ONE_WAY: partial(self._partition, Fault.ONE_WAY),
             Fault.ISOLATE: self._isolate,
             Fault.BRIDGE: self._bridge,
-            Fault.HUB: self._cut_branches,
+            Fault.HUB: self._partition_branches,
             Fault.FLAP: self._flap,
-            Fault.STRANGE: self._speak_later_version,
+            Fault.FUTURE_VERSION: self._imitate_later_release,
             Fault.POISON: self._poison,
         }
 
     def isolate(self, node: SimNode, fault: Fault) -> Action:
         """Cut a node off from all others. Returns the action that mends it."""
-        return self._cluster.network.cut(self._links_of(node), fault)
+        return self._cluster.network.partition(self._links_of(node), fault)
 
-    def separate(self, side: Sequence[SimNode]) -> Action:
+    def isolate_group(self, side: Sequence[SimNode]) -> Action:
         """Cut some nodes off from all others, but not from each other. Returns the action that mends it."""
-        return self._cluster.network.cut(self._links_of(*side))
+        return self._cluster.network.partition(self._links_of(*side))
 
-    def _worsen(self, name: str, shares: tuple[float, ...], rng: Random, duration_us: int) -> Action:
-        setattr(self._cluster.network.quality, name, rng.choice(shares))
+    def _degrade(self, name: str, probabilities: tuple[float, ...], rng: Random, duration_us: int) -> Action:
+        setattr(self._cluster.network.quality, name, rng.choice(probabilities))
         return partial(setattr, self._cluster.network.quality, name, 0.0)
 
-    def _narrow(self, rng: Random, duration_us: int) -> Action:
+    def _throttle(self, rng: Random, duration_us: int) -> Action:
         self._cluster.network.quality.bytes_per_s = rng.choice((2_000, 8_000, 32_000))
-        return self._cluster.network.widen
+        return self._cluster.network.unthrottle
 
     def _partition(self, fault: Fault, rng: Random, duration_us: int) -> Action:
         """Cut some nodes off from the others: in both directions, or in one."""
@@ -68,7 +68,7 @@ class NetworkFaults:
         links = [(a.address, b.address) for a in side for b in others]
         if fault is Fault.PARTITION:
             links += [(b, a) for a, b in links]
-        return self._cluster.network.cut(links, fault)
+        return self._cluster.network.partition(links, fault)
 
     def _isolate(self, rng: Random, duration_us: int) -> Action:
         return self.isolate(rng.choice(self._cluster.nodes), Fault.ISOLATE)
@@ -77,19 +77,19 @@ class NetworkFaults:
         """Cut the cluster into two sides that still reach each other through one node."""
         nodes = rng.sample(self._cluster.nodes, len(self._cluster.nodes))
         count = rng.randrange(1, len(nodes) - 1)
-        return self._cluster.network.cut(
+        return self._cluster.network.partition(
             links_between(nodes[1 : count + 1], nodes[count + 1 :]), Fault.BRIDGE
         )
 
-    def _cut_branches(self, rng: Random, duration_us: int) -> Action:
+    def _partition_branches(self, rng: Random, duration_us: int) -> Action:
         network = self._cluster.network
-        return network.cut(links_between_branches(network.zones), Fault.HUB)
+        return network.partition(links_between_branches(network.zones), Fault.HUB)
 
     def _flap(self, rng: Random, duration_us: int) -> Action:
         """Cut and mend a node's links in turns of 0.2 to 1 s, sometimes up to 5 s."""
         links = self._links_of(rng.choice(self._cluster.nodes))
         flap = _Flap(self._cluster, links, rng, rng.choice((1_000, 1_000, 5_000)) * MS)
-        flap.turn()
+        flap.tick()
         return flap.end
 
     def _links_of(self, *side: SimNode) -> list[Link]:
@@ -97,10 +97,12 @@ class NetworkFaults:
 
     # -- frames that cannot be understood
 
-    def _speak_later_version(self, rng: Random, duration_us: int) -> Action:
+    def _imitate_later_release(self, rng: Random, duration_us: int) -> Action:
         """Let some nodes speak as a later version: extra fields, unknown messages, another version byte."""
-        for _ in range(FORGED):
-            self._forge_later(rng, duration_us, Fault.STRANGE, "frame-refused", rng.choice(STRANGE_FRAMES))
+        for _ in range(FORGED_FRAMES):
+            self._forge_later(
+                rng, duration_us, Fault.FUTURE_VERSION, "frame-refused", rng.choice(FUTURE_FRAMES)
+            )
         nodes, quality = self._cluster.nodes, self._cluster.network.quality
         later = rng.sample(nodes, rng.randrange(1, len(nodes)))
         quality.later = frozenset(node.address for node in later)
@@ -108,9 +110,9 @@ class NetworkFaults:
 
     def _poison(self, rng: Random, duration_us: int) -> None:
         """Forge frames of known peers, each with an entry that cannot be decoded."""
-        for number in range(FORGED):
-            item = m.Carried(_POISONED, b"\x01" + rng.randbytes(rng.randrange(1, 40)))
-            data = encode(m.RumorPush(_SEQUENCE + number, (item,), ()))
+        for number in range(FORGED_FRAMES):
+            item = messages.InlineEntry(_POISONED, b"\x01" + rng.randbytes(rng.randrange(1, 40)))
+            data = encode(messages.RumorPush(_SEQUENCE + number, (item,), ()))
             self._forge_later(rng, duration_us, Fault.POISON, "entry-refused", data)
 
     def _forge_later(self, rng: Random, duration_us: int, fault: Fault, event: str, data: bytes) -> None:
@@ -119,36 +121,36 @@ class NetworkFaults:
 
     def _forge(self, rng: Random, fault: Fault, event: str, data: bytes) -> None:
         up = [node for node in self._cluster.up_nodes() if node.is_started]
-        if self._is_over() or len(up) < 2:
+        if self._is_stopped() or len(up) < 2:
             return
         source, target = rng.sample(up, 2)
-        self._cluster.expected[target.name, event] += 1
+        self._cluster.expected_events[target.name, event] += 1
         self._cluster.network.forge(source.address, target.address, data, fault)
 
 
 class _Flap:
     """Links that are cut and mended in turns."""
 
-    def __init__(self, cluster: Cluster, links: list[Link], rng: Random, turn_us_max: int) -> None:
+    def __init__(self, cluster: Cluster, links: list[Link], rng: Random, period_us_max: int) -> None:
         self._cluster = cluster
         self._links = links
         self._rng = rng
-        self._turn_us_max = turn_us_max
-        self._is_cut = False
-        self._is_over = False
+        self._period_us_max = period_us_max
+        self._is_blocked = False
+        self._is_stopped = False
 
-    def turn(self) -> None:
-        if self._is_over:
+    def tick(self) -> None:
+        if self._is_stopped:
             return
-        self._switch()
-        self._cluster.scheduler.after(self._rng.randrange(200 * MS, self._turn_us_max), self.turn)
+        self._toggle()
+        self._cluster.scheduler.after(self._rng.randrange(200 * MS, self._period_us_max), self.tick)
 
     def end(self) -> None:
-        self._is_over = True
-        if self._is_cut:
-            self._switch()
+        self._is_stopped = True
+        if self._is_blocked:
+            self._toggle()
 
-    def _switch(self) -> None:
+    def _toggle(self) -> None:
         network = self._cluster.network
-        (network.mend if self._is_cut else network.cut)(self._links, Fault.FLAP)
-        self._is_cut = not self._is_cut
+        (network.heal if self._is_blocked else network.partition)(self._links, Fault.FLAP)
+        self._is_blocked = not self._is_blocked

@@ -19,16 +19,16 @@ TEN_YEARS_MS = 87_600 * HOUR_MS
 class NodeFaults:
     """``begins`` maps each fault to a function that begins it and returns the action that ends it, if any."""
 
-    def __init__(self, cluster: Cluster, is_over: Callable[[], bool]) -> None:
+    def __init__(self, cluster: Cluster, is_stopped: Callable[[], bool]) -> None:
         self._cluster = cluster
-        self._is_over = is_over
-        self.begins: dict[Fault, Callable[[Random, int], Action | None]] = {
+        self._is_stopped = is_stopped
+        self.injectors: dict[Fault, Callable[[Random, int], Action | None]] = {
             Fault.CRASH: partial(self._crash, Fault.CRASH),
             Fault.POWER_LOSS: partial(self._crash, Fault.POWER_LOSS),
             Fault.MASS_RESTART: self._restart_all,
-            Fault.COMMIT_REFUSED: partial(self._harm_disk, "refusal_rate", 0.3),
-            Fault.DISK_FULL: partial(self._harm_disk, "is_full", True),
-            Fault.OUTCOME_UNKNOWN: partial(self._harm_disk, "fails_next_sync", True),
+            Fault.COMMIT_REFUSED: partial(self._break_disk, "refusal_rate", 0.3),
+            Fault.DISK_FULL: partial(self._break_disk, "is_full", True),
+            Fault.OUTCOME_UNKNOWN: partial(self._break_disk, "fails_next_sync", True),
             Fault.SLOW_DISK: self._slow_disk,
             Fault.CLOCK_JUMP: self._jump_clock,
             Fault.CLOCK_FAR: self._set_clock_far,
@@ -55,7 +55,7 @@ class NodeFaults:
         self._cluster.scheduler.after(rng.randrange(2 * MS), partial(self._crash_now, node, fault))
 
     def _crash_now(self, node: SimNode, fault: Fault) -> None:
-        if node.is_up and not self._is_over():
+        if node.is_up and not self._is_stopped():
             self._cluster.injected[fault] += 1
             self._cluster.crash(node, is_power_loss=fault is Fault.POWER_LOSS)
 
@@ -81,7 +81,7 @@ class NodeFaults:
 
     # -- its disk
 
-    def _harm_disk(self, name: str, harm: float | bool, rng: Random, duration_us: int) -> Action | None:
+    def _break_disk(self, name: str, value: float | bool, rng: Random, duration_us: int) -> Action | None:
         """Make a disk refuse some or all commits, or leave the outcome of the next one unknown.
 
         A node with an unknown outcome is restarted at the end.
@@ -89,7 +89,7 @@ class NodeFaults:
         node = self._choose_up(rng)
         if node is None or not node.is_started:
             return None
-        setattr(node.disk, name, harm)
+        setattr(node.disk, name, value)
         self._cluster.excuse(node, duration_us)
         return partial(self._repair_disk, node, rng)
 
@@ -97,7 +97,7 @@ class NodeFaults:
         node.disk.is_full = False
         node.disk.refusal_rate = 0.0
         node.disk.fails_next_sync = False
-        if node.is_up and node.disk.is_doubtful:
+        if node.is_up and node.disk.is_in_doubt:
             self._cluster.crash(node, is_power_loss=rng.random() < 0.5)
             self._cluster.start(node)
 
@@ -114,7 +114,7 @@ class NodeFaults:
         jumps_ms = (-HOUR_MS, -10_000, 3_000, 10_000, 6 * HOUR_MS)
         node, jump_ms = rng.choice(self._cluster.nodes), rng.choice(jumps_ms)
         node.clock.wall_offset_ms += jump_ms if self._may_be_ahead(node) else -abs(jump_ms)
-        self._cluster.look_at_clocks()
+        self._cluster.check_clocks()
         self._cluster.injected[Fault.CLOCK_JUMP] += 1
 
     def _may_be_ahead(self, node: SimNode) -> bool:
@@ -131,21 +131,21 @@ class NodeFaults:
         nodes, network = self._cluster.nodes, self._cluster.network
         node, companion = rng.sample(nodes, 2)
         others = [other for other in nodes if other is not node and other is not companion]
-        mend = network.cut(
+        heal = network.partition(
             [] if rng.random() < 0.5 else links_between([node, companion], others), Fault.ISOLATE
         )
         is_ahead = rng.random() < 0.75 and self._may_be_ahead(node)
-        wrong_ms = TEN_YEARS_MS if is_ahead else -TEN_YEARS_MS
-        node.clock.wall_offset_ms += wrong_ms
-        self._cluster.look_at_clocks()
+        error_ms = TEN_YEARS_MS if is_ahead else -TEN_YEARS_MS
+        node.clock.wall_offset_ms += error_ms
+        self._cluster.check_clocks()
         self._cluster.injected[Fault.CLOCK_FAR] += 1
 
-        def set_right() -> None:
-            node.clock.wall_offset_ms -= wrong_ms
-            self._cluster.look_at_clocks()
-            mend()
+        def restore_clock() -> None:
+            node.clock.wall_offset_ms -= error_ms
+            self._cluster.check_clocks()
+            heal()
 
-        return set_right
+        return restore_clock
 
     def _drift(self, rng: Random, duration_us: int) -> Action:
         """Both clocks of a node run up to a fifth too fast or too slow."""

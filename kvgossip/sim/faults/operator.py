@@ -11,8 +11,8 @@ from random import Random
 
 from kvgossip.model.ids import Address, ReplicaId, is_history
 from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
-from kvgossip.node.interface.results import Left
-from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
+from kvgossip.node.interface.results import LeaveResult
+from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.node.write_path.writer_id import META_WRITER
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk_view import DiskView
@@ -21,7 +21,7 @@ from kvgossip.sim.world.scheduler import Action
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
-LEFT_OUT = (META_REPLICA, META_GENERATION, META_WRITER)
+META_NOT_IN_BACKUP = (META_REPLICA, META_GENERATION, META_WRITER)
 """Records of a directory that a backup does not have."""
 
 
@@ -47,84 +47,86 @@ class Operator:
 
     def back_up(self, node: SimNode) -> Backup:
         """Copy the directory of a node that has started at least once."""
-        self._cluster.note(node, "copied")
+        self._cluster.log(node, "copied")
         self._cluster.copied.add(node.name)
-        return Backup(node, node.disk.store.copy(), self._cluster.ledger.copy_disk(node.name))
+        return Backup(node, node.disk.store.copy(), self._cluster.oracle.copy_disk(node.name))
 
     def wipe(self, node: SimNode) -> None:
         """Stop a node and delete its directory."""
         self._cluster.crash(node, is_power_loss=False)
         node.disk.store = MemoryStore(node.secret.digest_seed)
-        self._replace(node, None, "wiped")
+        self._replace_disk(node, None, "wiped")
 
     def restore(self, backup: Backup) -> None:
         """Stop a node and put a copy of its directory back."""
         self._cluster.crash(backup.node, is_power_loss=False)
         backup.node.disk.store = backup.store
-        self._replace(backup.node, backup.view, "restored")
+        self._replace_disk(backup.node, backup.view, "restored")
 
     def damage(self, node: SimNode, rng: Random, share: float) -> None:
         """Stop a node, and take some of its rows away. Its next start knows that rows are missing."""
         self._cluster.crash(node, is_power_loss=False)
-        view = self._cluster.ledger.copy_disk(node.name)
-        keys = [*view.rows, *filter(is_history, view.tallies)]
+        view = self._cluster.oracle.copy_disk(node.name)
+        keys = [*view.rows, *filter(is_history, view.non_registers)]
         lost = [key for key in sorted(keys) if rng.random() < share]
         node.disk.store = node.disk.store.copy_without(lost)
-        view.lose(lost)
-        self._replace(node, view, f"lost {len(lost)} rows")
+        view.drop_rows(lost)
+        self._replace_disk(node, view, f"lost {len(lost)} rows")
         node.disk.has_lost_rows = True
-        self._cluster.ledger.begin_clock_anew(node.name)
+        self._cluster.oracle.reset_node_clock(node.name)
         for checker in self._cluster.checkers:
-            checker.on_damaged(node.name)
+            checker.on_disk_damaged(node.name)
 
     def forget(self, node: SimNode, replica: ReplicaId) -> bool:
         """Ask ``node`` to have a member forgotten. False if that is present, or unknown there."""
-        answers: list[bool] = []
-        self._cluster.feed(node, lambda asked, now: answers.append(asked.forget(replica, now)))
-        return any(answers)
+        results: list[bool] = []
+        self._cluster.feed(node, lambda local, now: results.append(local.forget(replica, now)))
+        return any(results)
 
-    def usurp(self, node: SimNode) -> Action:
+    def take_over_address(self, node: SimNode) -> Action:
         """Start the first node of another cluster at the address of ``node``, whose directory is kept.
 
         Returns the action that brings ``node`` back.
         """
         backup, seeds = self.back_up(node), node.seeds
         self.wipe(node)
-        node.seeds, node.called = (), f"another at {node.address}"
-        self._cluster.ledger.strangers.add(node.name)
+        node.seeds, node.display_name = (), f"another at {node.address}"
+        self._cluster.oracle.foreign_nodes.add(node.name)
         self._cluster.start(node)
 
-        def come_back() -> None:
+        def undo() -> None:
             self.restore(backup)
-            node.seeds, node.called = seeds, ""
-            self._cluster.ledger.strangers.discard(node.name)
+            node.seeds, node.display_name = seeds, ""
+            self._cluster.oracle.foreign_nodes.discard(node.name)
             self._cluster.start(node)
 
-        return come_back
+        return undo
 
-    def start_between(self, seeds: tuple[Address, ...], backup: Backup | None) -> SimNode:
+    def start_between_clusters(self, seeds: tuple[Address, ...], backup: Backup | None) -> SimNode:
         """Start a new node, or one from a backup, whose ``seeds`` need not be of one cluster."""
         node = self._make_node(backup.view if backup else None)
         if backup is not None:
             node.disk.store = backup.store
-            batch = Batch(meta={**dict.fromkeys(LEFT_OUT), META_SEARCH: SearchRecord.PARTED.value})
+            batch = Batch(
+                meta={**dict.fromkeys(META_NOT_IN_BACKUP), META_DISCOVERY: DiscoveryRecord.RESTORED.value}
+            )
             node.disk.store.prepare(batch)
             node.disk.store.write(batch)
             node.disk.store.publish(batch)
             self._cluster.copied.add(node.name)
         node.seeds = seeds
-        self._cluster.ledger.strangers.add(node.name)
-        self._cluster.ledger.undecided.add(node.name)
+        self._cluster.oracle.foreign_nodes.add(node.name)
+        self._cluster.oracle.undecided.add(node.name)
         self._cluster.add(node)
         self._cluster.start(node)
         return node
 
-    def end_between(self, node: SimNode, seeds: tuple[Address, ...]) -> None:
+    def return_to_cluster(self, node: SimNode, seeds: tuple[Address, ...]) -> None:
         """Let it join by ``seeds``, with an empty directory."""
         self.wipe(node)
         node.seeds = seeds
-        self._cluster.ledger.strangers.discard(node.name)
-        self._cluster.ledger.undecided.discard(node.name)
+        self._cluster.oracle.foreign_nodes.discard(node.name)
+        self._cluster.oracle.undecided.discard(node.name)
 
     def clone(self, node: SimNode) -> SimNode:
         """Start a second node on a copy of a directory."""
@@ -145,30 +147,30 @@ class Operator:
         self._cluster.start(node)
         return node
 
-    def leave(self, node: SimNode, on_gone: Callable[[], None]) -> None:
+    def leave(self, node: SimNode, on_stopped: Callable[[], None]) -> None:
         """Let a node announce that it leaves, then stop it and call ``on_gone``."""
         start_count = node.start_count
 
-        def stop(left: Left) -> None:
+        def stop(left: LeaveResult) -> None:
             if node.replica is not None and node.start_count == start_count:
-                self._cluster.note(node, f"has left, {left.unshared_count} unshared")
+                self._cluster.log(node, f"has left, {left.unreplicated_count} unshared")
                 views = node.replica.members(node.now(self._cluster.scheduler.now_us))
                 members = {view.member.name for view in views if view.state != "left"}
                 for checker in self._cluster.checkers:
-                    checker.on_left(node.name, left.unshared_count, members)
+                    checker.on_left(node.name, left.unreplicated_count, members)
                 self._cluster.crash(node, is_power_loss=False)
-                on_gone()
+                on_stopped()
 
         self._cluster.requests.leave(node, stop)
 
-    def _replace(self, node: SimNode, view: DiskView | None, how: str) -> None:
+    def _replace_disk(self, node: SimNode, view: DiskView | None, description: str) -> None:
         cluster = self._cluster
         node.disk.has_lost_rows = False
-        cluster.note(node, how)
-        cluster.ledger.replace(node.name, view)
+        cluster.log(node, description)
+        cluster.oracle.replace(node.name, view)
         for operation in cluster.history.acked():
-            if not cluster.ledger.is_held(operation):
-                cluster.note(node, f"erases operation {operation.number}")
-                cluster.history.erase(operation)
+            if not cluster.oracle.is_stored(operation):
+                cluster.log(node, f"erases operation {operation.number}")
+                cluster.history.mark_erased(operation)
         for checker in cluster.checkers:
-            checker.on_replaced(node.name)
+            checker.on_disk_replaced(node.name)

@@ -11,12 +11,12 @@ from random import Random
 from kvgossip.model.ids import Address
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
-from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
+from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault
-from kvgossip.sim.world.history import Operation
+from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import SECOND, Action
 
@@ -30,18 +30,18 @@ class OperatorFaults:
     """``begins`` maps each fault to a function that begins it and returns the action that ends it, if any."""
 
     def __init__(
-        self, cluster: Cluster, operator: Operator, network: NetworkFaults, is_over: Callable[[], bool]
+        self, cluster: Cluster, operator: Operator, network: NetworkFaults, is_stopped: Callable[[], bool]
     ) -> None:
         self._cluster = cluster
         self._operator = operator
         self._network = network
-        self._is_over = is_over
-        self.begins: dict[Fault, Callable[[Random, int], Action | None]] = {
+        self._is_stopped = is_stopped
+        self.injectors: dict[Fault, Callable[[Random, int], Action | None]] = {
             Fault.WIPE: self._wipe,
             Fault.RESTORE: self._restore,
             Fault.CLONE: self._clone,
-            Fault.USURP: self._usurp,
-            Fault.BETWEEN: self._lead_between,
+            Fault.ADDRESS_TAKEOVER: self._take_over_address,
+            Fault.BETWEEN_CLUSTERS: self._seed_between_clusters,
             Fault.DAMAGE: self._damage,
             Fault.FORGET: self._forget,
             Fault.LEAVE: self._leave,
@@ -51,16 +51,16 @@ class OperatorFaults:
     def _wipe(self, rng: Random, duration_us: int) -> Action | None:
         """Not while another cluster is near: an empty node becomes a member of the first that greets it."""
         node = self._choose(rng)
-        if node is None or self._cluster.ledger.strangers:
+        if node is None or self._cluster.oracle.foreign_nodes:
             return None
         self._cluster.excuse(node, duration_us)
         self._cluster.injected[Fault.WIPE] += 1
-        mend = self._network.isolate(node, Fault.ISOLATE) if rng.random() < 0.5 else None
+        heal = self._network.isolate(node, Fault.ISOLATE) if rng.random() < 0.5 else None
         self._operator.wipe(node)
-        if mend is None:
+        if heal is None:
             return partial(self._cluster.start, node)
         self._cluster.start(node)
-        return mend
+        return heal
 
     def _restore(self, rng: Random, duration_us: int) -> Action | None:
         """Back up a directory now, and restore it in the middle of the fault's time."""
@@ -68,21 +68,21 @@ class OperatorFaults:
         if node is None:
             return None
         backup = self._operator.back_up(node)
-        ends: list[Action] = []
-        is_cut_off = rng.random() < 0.5
+        undo_actions: list[Action] = []
+        is_isolated = rng.random() < 0.5
 
-        def put_back() -> None:
-            if self._is_over() or not self._may_restart(node):
+        def restore() -> None:
+            if self._is_stopped() or not self._may_restart(node):
                 return
             self._cluster.excuse(node, duration_us)
             self._cluster.injected[Fault.RESTORE] += 1
-            if is_cut_off:
-                ends.append(self._network.isolate(node, Fault.ISOLATE))
+            if is_isolated:
+                undo_actions.append(self._network.isolate(node, Fault.ISOLATE))
             self._operator.restore(backup)
             self._cluster.start(node)
 
-        self._cluster.scheduler.after(duration_us // 2, put_back)
-        return partial(_end_all, ends)
+        self._cluster.scheduler.after(duration_us // 2, restore)
+        return partial(_undo_all, undo_actions)
 
     def _clone(self, rng: Random, duration_us: int) -> Action | None:
         node = self._choose(rng)
@@ -93,15 +93,15 @@ class OperatorFaults:
         self._cluster.excuse(twin, duration_us)
         return self._network.isolate(twin, Fault.ISOLATE) if rng.random() < 0.5 else None
 
-    def _usurp(self, rng: Random, duration_us: int) -> Action | None:
-        node = self._choose_usurped(rng)
+    def _take_over_address(self, rng: Random, duration_us: int) -> Action | None:
+        node = self._choose_non_seed(rng)
         if node is None:
             return None
-        self._cluster.injected[Fault.USURP] += 1
+        self._cluster.injected[Fault.ADDRESS_TAKEOVER] += 1
         self._cluster.excuse(node, duration_us)
-        return self._operator.usurp(node)
+        return self._operator.take_over_address(node)
 
-    def _lead_between(self, rng: Random, duration_us: int) -> Action | None:
+    def _seed_between_clusters(self, rng: Random, duration_us: int) -> Action | None:
         """Start another cluster, and then a node that could connect it with this one.
 
         A new node comes once the other cluster holds data, and its seed in this one is settled. Before that
@@ -109,7 +109,7 @@ class OperatorFaults:
         """
         node = None
         for _ in range(TRIES):
-            node = node or self._choose_usurped(rng)
+            node = node or self._choose_non_seed(rng)
         others = [node for node in self._cluster.up_nodes() if node.is_started]
         if node is None or len(others) < 2 or len(self._cluster.nodes) >= NODES_MAX:
             return None
@@ -117,19 +117,19 @@ class OperatorFaults:
         others.remove(node)
         backup = self._operator.back_up(rng.choice(others)) if rng.random() < 0.5 else None
         self._cluster.excuse(node, duration_us)
-        end_other = self._operator.usurp(node)
-        leads_to = (node.address,) if backup else (rng.choice(seeds), node.address)
+        end_other = self._operator.take_over_address(node)
+        bridge_seeds = (node.address,) if backup else (rng.choice(seeds), node.address)
         started: list[SimNode] = []
 
         def start() -> None:
-            if self._is_over() or has_ended or len(self._cluster.nodes) >= NODES_MAX:
+            if self._is_stopped() or has_ended or len(self._cluster.nodes) >= NODES_MAX:
                 return
-            holds_data = node.replica is not None and node.replica.status().entry_count > 0
-            if backup is None and not (holds_data and self._is_settled(leads_to[0])):
+            has_data = node.replica is not None and node.replica.status().entry_count > 0
+            if backup is None and not (has_data and self._has_joined(bridge_seeds[0])):
                 self._cluster.scheduler.after(SECOND // 4, start)
                 return
-            self._cluster.injected[Fault.BETWEEN] += 1
-            started.append(self._operator.start_between(leads_to, backup))
+            self._cluster.injected[Fault.BETWEEN_CLUSTERS] += 1
+            started.append(self._operator.start_between_clusters(bridge_seeds, backup))
             self._cluster.excuse(started[0], duration_us)
 
         has_ended = False
@@ -137,18 +137,18 @@ class OperatorFaults:
         def end() -> None:
             nonlocal has_ended
             has_ended = True
-            for between in started:
-                self._operator.end_between(between, seeds)
+            for bridge in started:
+                self._operator.return_to_cluster(bridge, seeds)
             end_other()
-            for between in started:
-                self._cluster.start(between)
+            for bridge in started:
+                self._cluster.start(bridge)
 
         self._cluster.scheduler.after(SECOND, start)
         return end
 
-    def _is_settled(self, address: Address) -> bool:
+    def _has_joined(self, address: Address) -> bool:
         node = next(node for node in self._cluster.nodes if node.address == address)
-        return node.disk.store.get_meta(META_SEARCH) == SearchRecord.SETTLED.value
+        return node.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.SETTLED.value
 
     def _damage(self, rng: Random, duration_us: int) -> Action | None:
         node = self._choose(rng)
@@ -173,29 +173,29 @@ class OperatorFaults:
         is_away = True
         if rng.random() < 0.5:
             self._cluster.crash(node, is_power_loss=False)
-            come_back: Action = partial(self._cluster.start, node)
+            rejoin: Action = partial(self._cluster.start, node)
         else:
-            come_back = self._network.isolate(node, Fault.ISOLATE)
+            rejoin = self._network.isolate(node, Fault.ISOLATE)
 
         def end() -> None:
             nonlocal is_away
             is_away = False
-            come_back()
+            rejoin()
 
-        def ask() -> None:
+        def try_forget() -> None:
             others = [other for other in self._cluster.up_nodes() if other is not node]
-            if self._is_over() or not is_away or not others:
+            if self._is_stopped() or not is_away or not others:
                 return
-            asked = rng.choice(others)
-            if self._operator.forget(asked, replica):
+            peer = rng.choice(others)
+            if self._operator.forget(peer, replica):
                 self._cluster.injected[Fault.FORGET] += 1
                 for key in self._cluster.history.all_keys():
                     if rng.random() < DELETED_SHARE:
-                        self._cluster.requests.write(asked, key, None, None, _ignore)
+                        self._cluster.requests.write(peer, key, None, None, _ignore)
             else:
-                self._cluster.scheduler.after(SECOND, ask)
+                self._cluster.scheduler.after(SECOND, try_forget)
 
-        self._cluster.scheduler.after(SECOND, ask)
+        self._cluster.scheduler.after(SECOND, try_forget)
         return end
 
     def _leave(self, rng: Random, duration_us: int) -> Action | None:
@@ -210,47 +210,47 @@ class OperatorFaults:
         is_new = rng.random() < 0.5
         second = self._choose(rng) if rng.random() < 0.5 else None
         if second is None or second is node:
-            return self._let_leave(node, duration_us, is_new=is_new)
-        mends = [self._network.separate((node, second))]
-        ends: list[Action] = []
+            return self._begin_leave(node, duration_us, is_new=is_new)
+        heals = [self._network.isolate_group((node, second))]
+        undo_actions: list[Action] = []
         has_ended = False
 
         def leave_both() -> None:
-            for one in (node, second):
-                if not self._is_over() and not has_ended and self._may_stop(one):
-                    ends.append(self._let_leave(one, duration_us, is_new=is_new))
+            for leaver in (node, second):
+                if not self._is_stopped() and not has_ended and self._may_stop(leaver):
+                    undo_actions.append(self._begin_leave(leaver, duration_us, is_new=is_new))
 
         def end() -> None:
             nonlocal has_ended
             has_ended = True
-            _end_all(mends)
-            _end_all(ends)
+            _undo_all(heals)
+            _undo_all(undo_actions)
 
         self._cluster.scheduler.after(SECOND // 2, leave_both)
-        self._cluster.scheduler.after(rng.randrange(SECOND, 8 * SECOND), partial(_end_all, mends))
+        self._cluster.scheduler.after(rng.randrange(SECOND, 8 * SECOND), partial(_undo_all, heals))
         return end
 
-    def _let_leave(self, node: SimNode, duration_us: int, *, is_new: bool) -> Action:
+    def _begin_leave(self, node: SimNode, duration_us: int, *, is_new: bool) -> Action:
         """Returns the action that brings ``node`` back: at once, or as soon as it has left."""
-        is_wanted_back = False
+        should_restart = False
 
-        def note_left() -> None:
+        def on_left() -> None:
             self._cluster.injected[Fault.LEAVE] += 1
-            if is_wanted_back or self._is_over():
+            if should_restart or self._is_stopped():
                 self._cluster.start(node)
 
-        def come_back() -> None:
-            nonlocal is_wanted_back
-            is_wanted_back = True
-            self._come_back(node, is_new)
+        def rejoin() -> None:
+            nonlocal should_restart
+            should_restart = True
+            self._rejoin(node, is_new)
 
         self._cluster.excuse(node, duration_us + 1_000 * LEAVE_TIMEOUT_MS)
-        self._operator.leave(node, note_left)
-        return come_back
+        self._operator.leave(node, on_left)
+        return rejoin
 
-    def _come_back(self, node: SimNode, is_new: bool) -> None:
+    def _rejoin(self, node: SimNode, is_new: bool) -> None:
         """Not on an empty directory while another cluster is near: see ``_wipe``."""
-        if is_new and not (node.is_up or self._cluster.ledger.strangers):
+        if is_new and not (node.is_up or self._cluster.oracle.foreign_nodes):
             self._operator.wipe(node)
         self._cluster.start(node)
 
@@ -261,29 +261,29 @@ class OperatorFaults:
         heard that it holds data.
         """
         count = rng.choice((1, 1, 1, 4))
-        is_cut_off = count > 1 and rng.random() < 0.5 and not self._cluster.ledger.strangers
+        is_isolated = count > 1 and rng.random() < 0.5 and not self._cluster.oracle.foreign_nodes
         group: list[SimNode] = []
         for _ in range(count):
             if len(self._cluster.nodes) < NODES_MAX:
                 self._cluster.injected[Fault.JOIN] += 1
-                group.append(self._operator.join([node.address for node in group if is_cut_off]))
-        if not is_cut_off:
+                group.append(self._operator.join([node.address for node in group if is_isolated]))
+        if not is_isolated:
             return None
-        ends: list[Action] = []
-        ends_us = self._cluster.scheduler.now_us + min(duration_us, SECOND)
+        undo_actions: list[Action] = []
+        deadline_us = self._cluster.scheduler.now_us + min(duration_us, SECOND)
 
-        def cut_when_heard() -> None:
-            if self._is_over() or self._cluster.scheduler.now_us >= ends_us:
+        def isolate_when_bootstrapping() -> None:
+            if self._is_stopped() or self._cluster.scheduler.now_us >= deadline_us:
                 return
             if any(node.replica is not None and DATA_INCOMPLETE in node.replica.troubles for node in group):
-                ends.append(self._network.separate(group))
+                undo_actions.append(self._network.isolate_group(group))
             else:
-                self._cluster.scheduler.after(SECOND // 1_000, cut_when_heard)
+                self._cluster.scheduler.after(SECOND // 1_000, isolate_when_bootstrapping)
 
-        cut_when_heard()
-        return partial(_end_all, ends)
+        isolate_when_bootstrapping()
+        return partial(_undo_all, undo_actions)
 
-    def _choose_usurped(self, rng: Random) -> SimNode | None:
+    def _choose_non_seed(self, rng: Random) -> SimNode | None:
         """Nobody has a node among its seeds whose address another cluster takes; else that could join it."""
         node, nodes = self._choose(rng), self._cluster.nodes
         if node is None or any(node.address in other.seeds for other in nodes):
@@ -299,15 +299,15 @@ class OperatorFaults:
 
     def _may_restart(self, node: SimNode) -> bool:
         """False if a fault of the disk will restart the node anyway, or if it is not of the cluster now."""
-        is_strange = node.name in self._cluster.ledger.strangers
-        return not (node.disk.fails_next_sync or node.disk.is_doubtful or is_strange)
+        is_foreign = node.name in self._cluster.oracle.foreign_nodes
+        return not (node.disk.fails_next_sync or node.disk.is_in_doubt or is_foreign)
 
 
-def _ignore(operation: Operation) -> None:
+def _ignore(operation: ClientWrite) -> None:
     """Nobody waits for the answer."""
 
 
-def _end_all(ends: list[Action]) -> None:
+def _undo_all(undo_actions: list[Action]) -> None:
     """Call each action once, however often this is called."""
-    while ends:
-        ends.pop(0)()
+    while undo_actions:
+        undo_actions.pop(0)()

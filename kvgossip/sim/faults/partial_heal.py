@@ -17,7 +17,7 @@ from kvgossip.sim.world.network import Link, links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import SECOND
 
-CUT_SHARE = 0.5
+BLOCKED_SHARE = 0.5
 """The share of links within the core that are cut. Those of the hub never are."""
 EXCUSED_US = 600 * SECOND
 
@@ -31,40 +31,40 @@ class PartialHeal:
         hub = rng.choice(cluster.nodes[:seeds])
         others = [node for node in cluster.nodes if node is not hub]
         self.core = [hub, *rng.sample(others, rng.randrange(1, len(others) + 1))]
-        self._links = self._draw_cuts_within(self.core[1:])
+        self._links = self._draw_blocked_links(self.core[1:])
 
     def begin(self) -> None:
         for node in self._cluster.nodes:
             if node not in self.core:
-                self._besiege(node)
-        self._cluster.network.cut(self._links, Fault.SIEGE)
+                self._fail_node(node)
+        self._cluster.network.partition(self._links, Fault.PARTIAL_HEAL)
 
     def end(self) -> None:
         """Mend, wake and start everything."""
-        self._cluster.network.mend(self._links, Fault.SIEGE)
+        self._cluster.network.heal(self._links, Fault.PARTIAL_HEAL)
         for node in self._cluster.nodes:
             self._cluster.thaw(node)
             self._cluster.start(node)
 
-    def _besiege(self, node: SimNode) -> None:
+    def _fail_node(self, node: SimNode) -> None:
         cluster, rng = self._cluster, self._rng
         cluster.excuse(node, EXCUSED_US)
-        fate = rng.random()
-        if fate < 0.4:
-            cluster.injected[Fault.SIEGE] += 1
+        roll = rng.random()
+        if roll < 0.4:
+            cluster.injected[Fault.PARTIAL_HEAL] += 1
             cluster.crash(node, is_power_loss=rng.random() < 0.5)
-        elif fate < 0.6:
-            cluster.injected[Fault.SIEGE] += 1
+        elif roll < 0.6:
+            cluster.injected[Fault.PARTIAL_HEAL] += 1
             cluster.freeze(node)
         else:
             to_core = [(node.address, other.address) for other in self.core]
             from_core = [(b, a) for a, b in to_core]
             self._links += rng.choice((to_core + from_core, to_core + from_core, to_core, from_core))
 
-    def _draw_cuts_within(self, nodes: Sequence[SimNode]) -> list[Link]:
+    def _draw_blocked_links(self, nodes: Sequence[SimNode]) -> list[Link]:
         links: list[Link] = []
-        for i, one in enumerate(nodes):
+        for i, node in enumerate(nodes):
             for other in nodes[i + 1 :]:
-                if self._rng.random() < CUT_SHARE:
-                    links += links_between([one], [other])
+                if self._rng.random() < BLOCKED_SHARE:
+                    links += links_between([node], [other])
         return links

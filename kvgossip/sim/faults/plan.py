@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
-from kvgossip.sim.faults.bursts import WORK_US, Storm
+from kvgossip.sim.faults.bursts import WORK_US, Burst
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import NodeFaults
 from kvgossip.sim.faults.operator import Operator
@@ -36,13 +36,13 @@ NETWORK_FAULTS = (
     Fault.DUPLICATION,
     Fault.REORDER,
     Fault.REPLAY,
-    Fault.NARROW,
+    Fault.NARROW_LINK,
     Fault.PARTITION,
     Fault.ISOLATE,
     Fault.ONE_WAY,
     Fault.BRIDGE,
     Fault.FLAP,
-    Fault.STRANGE,
+    Fault.FUTURE_VERSION,
     Fault.POISON,
 )
 NODE_FAULTS = (
@@ -58,13 +58,13 @@ NODE_FAULTS = (
     Fault.CLOCK_DRIFT,
     Fault.FREEZE,
 )
-OPERATOR_FAULTS = (Fault.WIPE, Fault.RESTORE, Fault.CLONE, Fault.USURP, Fault.LEAVE, Fault.JOIN)
-MEMORY_FAULTS = (Fault.DAMAGE, Fault.FORGET)
+OPERATOR_FAULTS = (Fault.WIPE, Fault.RESTORE, Fault.CLONE, Fault.ADDRESS_TAKEOVER, Fault.LEAVE, Fault.JOIN)
+GC_FAULTS = (Fault.DAMAGE, Fault.FORGET)
 """Faults against which nodes and clusters must remember what they have forgotten."""
-MEMORY_SHARE = 0.4
-BETWEEN_SHARE = 0.15
+GC_FAULT_SHARE = 0.4
+SECOND_CLUSTER_SHARE = 0.15
 
-Begin = Callable[[Random, int], Action | None]
+Injector = Callable[[Random, int], Action | None]
 """Begins a fault, given a random generator and a duration. Returns the action that ends it, if any."""
 
 
@@ -77,14 +77,14 @@ def draw_kinds(rng: Random) -> list[Fault]:
     ]
 
 
-def draw_memory_fault(rng: Random) -> list[Fault]:
+def draw_gc_fault(rng: Random) -> list[Fault]:
     """Draw one of ``MEMORY_FAULTS``, or none."""
-    return [rng.choice(MEMORY_FAULTS)] if rng.random() < MEMORY_SHARE else []
+    return [rng.choice(GC_FAULTS)] if rng.random() < GC_FAULT_SHARE else []
 
 
 def draw_cluster_fault(rng: Random) -> list[Fault]:
     """Draw a second cluster that somebody might connect with this one, or none."""
-    return [Fault.BETWEEN] if rng.random() < BETWEEN_SHARE else []
+    return [Fault.BETWEEN_CLUSTERS] if rng.random() < SECOND_CLUSTER_SHARE else []
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,24 +97,24 @@ class Window:
     duration_us: int
 
 
-def draw_windows(rng: Random, kinds: Sequence[Fault], storms: Sequence[Storm]) -> tuple[Window, ...]:
+def draw_windows(rng: Random, kinds: Sequence[Fault], bursts: Sequence[Burst]) -> tuple[Window, ...]:
     """Draw the windows of each kind. The first falls into the first storm, so that every kind occurs."""
     windows: list[Window] = []
     for kind in kinds:
-        is_rare = kind in (*OPERATOR_FAULTS, *MEMORY_FAULTS, Fault.BETWEEN)
+        is_rare = kind in (*OPERATOR_FAULTS, *GC_FAULTS, Fault.BETWEEN_CLUSTERS)
         for i in range(rng.randrange(*(OPERATOR_WINDOWS if is_rare else WINDOWS))):
-            storm = rng.choice(storms) if i else storms[0]
-            at_us = rng.randrange(storm.start_us, storm.end_us)
-            is_long = rng.random() < LONG_SHARE or kind in (Fault.CLOCK_FAR, Fault.BETWEEN)
+            burst = rng.choice(bursts) if i else bursts[0]
+            at_us = rng.randrange(burst.start_us, burst.end_us)
+            is_long = rng.random() < LONG_SHARE or kind in (Fault.CLOCK_FAR, Fault.BETWEEN_CLUSTERS)
             length_us = LONG_WINDOW_US if is_long else WINDOW_US
             duration_us = rng.randrange(*(FORGET_WINDOW_US if kind is Fault.FORGET else length_us))
             windows.append(Window(len(windows), kind, at_us, duration_us))
     return tuple(windows)
 
 
-def draw_hub_window(rng: Random, number: int, storms: Sequence[Storm]) -> Window:
+def draw_hub_window(rng: Random, number: int, bursts: Sequence[Burst]) -> Window:
     """The links between branches either never existed, or are cut in the first storm."""
-    at_us = rng.choice((0, rng.randrange(storms[0].start_us, storms[0].end_us)))
+    at_us = rng.choice((0, rng.randrange(bursts[0].start_us, bursts[0].end_us)))
     return Window(number, Fault.HUB, at_us, WORK_US)
 
 
@@ -131,14 +131,14 @@ class FaultPlan:
         self._cluster = cluster
         self._windows = windows
         self._make_rng = make_rng
-        self._ends: dict[int, Action] = {}
+        self._undo_actions: dict[int, Action] = {}
         """How to end each window that has begun."""
-        self._is_over = False
-        network = NetworkFaults(cluster, self.is_over)
-        self._begins: dict[Fault, Begin] = {
-            **network.begins,
-            **NodeFaults(cluster, self.is_over).begins,
-            **OperatorFaults(cluster, operator, network, self.is_over).begins,
+        self._is_stopped = False
+        network = NetworkFaults(cluster, self.is_stopped)
+        self._injectors: dict[Fault, Injector] = {
+            **network.injectors,
+            **NodeFaults(cluster, self.is_stopped).injectors,
+            **OperatorFaults(cluster, operator, network, self.is_stopped).injectors,
         }
 
     def schedule(self) -> None:
@@ -147,28 +147,28 @@ class FaultPlan:
 
     def heal(self) -> None:
         """End all faults, begin no more, and start all nodes."""
-        self._is_over = True
-        for number in sorted(self._ends):
+        self._is_stopped = True
+        for number in sorted(self._undo_actions):
             self._end(number)
         for node in self._cluster.nodes:
             self._cluster.start(node)
 
-    def is_over(self) -> bool:
-        return self._is_over
+    def is_stopped(self) -> bool:
+        return self._is_stopped
 
     def _begin(self, window: Window) -> None:
-        if self._is_over:
+        if self._is_stopped:
             return
         now_us, number = self._cluster.scheduler.now_us, window.number
         rng = self._make_rng(f"window {number}")
-        self._cluster.trace.note(now_us, "faults", f"begin {number} {window.kind.value}")
-        end = self._begins[window.kind](rng, window.duration_us)
-        if end is not None:
-            self._ends[number] = end
+        self._cluster.trace.record(now_us, "faults", f"begin {number} {window.kind.value}")
+        undo = self._injectors[window.kind](rng, window.duration_us)
+        if undo is not None:
+            self._undo_actions[number] = undo
             self._cluster.scheduler.after(window.duration_us, partial(self._end, number))
 
     def _end(self, number: int) -> None:
-        end = self._ends.pop(number, None)
-        if end is not None:
-            self._cluster.trace.note(self._cluster.scheduler.now_us, "faults", f"end {number}")
-            end()
+        undo = self._undo_actions.pop(number, None)
+        if undo is not None:
+            self._cluster.trace.record(self._cluster.scheduler.now_us, "faults", f"end {number}")
+            undo()

@@ -35,13 +35,15 @@ class HistoryWorkload:
         self._cluster = cluster
         self._keys = keys
         self._rng = rng = make_rng("historian")
-        lineage, known = Lineage(), (cluster.history, cluster.ledger)
+        lineage, records = Lineage(), (cluster.history, cluster.oracle)
         cluster.requests.submit = lineage.write
-        self.completeness = HistoryIsComplete(*known, lineage)
-        self.conflicts = ConflictsAreExact(*known, lineage)
-        self._cleanups = (HistoryIsBounded(*known), PurgedValuesStayGone(*known))
+        self.completeness = HistoryIsComplete(*records, lineage)
+        self.conflicts = ConflictsAreExact(*records, lineage)
+        self._cleanups = (HistoryIsBounded(*records), PurgedValuesStayGone(*records))
         cluster.checkers += (self.completeness, self.conflicts, *self._cleanups)
-        self._wanted = {prefix: self._draw_policy(prefix) for prefix in PREFIXES[: rng.choice((1, 2, 3))]}
+        self._desired_policies = {
+            prefix: self._draw_policy(prefix) for prefix in PREFIXES[: rng.choice((1, 2, 3))]
+        }
         self._purge_share = rng.choice((0.0, 0.0, 0.03))
         self._change_share = rng.choice((0.0, 0.0, 0.01))
         self._has_stopped = False
@@ -57,7 +59,7 @@ class HistoryWorkload:
     def is_cleaned_up(self) -> bool:
         """True if no disk has anything that the cleanup must change."""
         nodes = self._cluster.nodes
-        return not any(any(checker.find_left(node.name)) for node in nodes for checker in self._cleanups)
+        return not any(any(checker.find_leftovers(node.name)) for node in nodes for checker in self._cleanups)
 
     def read_all(self) -> None:
         """Read every history of a cluster that has converged, each at some node."""
@@ -74,13 +76,13 @@ class HistoryWorkload:
             return
         node, key = rng.choice(nodes), rng.choice(self._keys)
         if rng.random() < self._change_share:
-            prefix = rng.choice(list(self._wanted))
-            self._wanted[prefix] = rng.choice((self._draw_policy(prefix), SetPolicy(prefix, 0, 1)))
-        for wanted in self._wanted.values():
-            held = node.running.history_policies.by_prefix.get(wanted.key)
-            is_off = held is None or not held.retention.keep_ms
-            if not ((is_off and not wanted.keep_ms) or (held and held.retention[:2] == wanted[1:])):
-                requests.change(node, wanted, lambda outcome: None)
+            prefix = rng.choice(list(self._desired_policies))
+            self._desired_policies[prefix] = rng.choice((self._draw_policy(prefix), SetPolicy(prefix, 0, 1)))
+        for desired in self._desired_policies.values():
+            current = node.running.history_policies.by_prefix.get(desired.key)
+            is_off = current is None or not current.retention.keep_ms
+            if not ((is_off and not desired.keep_ms) or (current and current.retention[:2] == desired[1:])):
+                requests.change(node, desired, lambda outcome: None)
         if rng.random() < self._purge_share:
             requests.change(node, Purge(key), lambda outcome: None)
         self._read(node, key, is_final=False)

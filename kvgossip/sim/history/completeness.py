@@ -25,41 +25,41 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.sim.history.lineage import Lineage
 from kvgossip.sim.history.stored_records import rows_of_kind
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import Durable, Ledger
-from kvgossip.sim.world.history import History, Operation, Outcome
+from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
+from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome
 
 BATCHES = 3
 """A write that is durable with one batch was staged when the batch before the last one had been reported."""
 
 
 class HistoryIsComplete(Checker):
-    def __init__(self, history: History, ledger: Ledger, lineage: Lineage) -> None:
+    def __init__(self, history: History, ledger: DiskOracle, lineage: Lineage) -> None:
         super().__init__(history, ledger)
-        self.recorded: list[Operation] = []
+        self.recorded: list[ClientWrite] = []
         """The acknowledged writes that must have a record."""
         self._lineage = lineage
         self._policies: dict[str, deque[dict[bytes, int]]] = {}
         """By node, after each of its last batches: the retention period by prefix, 0 where history is off."""
-        self._judged: set[Dot] = set()
+        self._checked: set[Dot] = set()
         """A node whose disk was replaced copies its own earlier changes, and those are not judged again."""
-        self._last: dict[str, Durable] = {}
+        self._last_batch: dict[str, DurableBatch] = {}
         self._versions: defaultdict[Key, set[VersionId]] = defaultdict(set)
-        self._made_by: dict[Key, Dot] = {}
+        self._created_by: dict[Key, Dot] = {}
         self._expiries: defaultdict[Key, set[int]] = defaultdict(set)
         self._trimmed: set[Key] = set()
         self._versions_min = 1 << 32
-        self._was_off = False
+        self._was_disabled = False
 
     def on_started(self, node: str) -> None:
         self._policies[node] = deque([self._read_policies(node)] * BATCHES, maxlen=BATCHES)
 
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         node, has_policy = durable.node, False
-        self._last[node] = durable
+        self._last_batch[node] = durable
         for row_key, row in durable.history:
             if row_key[0] == Kind.POLICY:
                 has_policy = True
-                self._note_policy(row_key, row)
+                self._track_policy(row_key, row)
             elif row_key[0] == Kind.RECORD:
                 self._versions[key_of(row_key)].add(version_of(row_key)[0])
         policies = self._policies.get(node)
@@ -68,31 +68,33 @@ class HistoryIsComplete(Checker):
         for row_key, row in durable.history:
             if row_key[0] == Kind.RECORD and row is not None:
                 dot = row.dots()[-1]
-                if dot not in self._judged and self._ledger.is_local(durable, dot):
-                    self._judged.add(dot)
+                if dot not in self._checked and self._oracle.is_local(durable, dot):
+                    self._checked.add(dot)
                     self._check_change(node, row_key, row, periods)
         if policies is not None:
             policies.append(periods[-1])
 
-    def on_acked(self, operation: Operation) -> None:
+    def on_acked(self, operation: ClientWrite) -> None:
         node, key = operation.node, operation.key
-        is_repeat = not self._ledger.is_local(self._last[node], operation.dot)
+        is_repeat = not self._oracle.is_local(self._last_batch[node], operation.dot)
         if is_repeat or not all(_keep_ms(policies, key) for policies in self._policies[node]):
             return
-        if _row_key(operation) not in self._ledger.disks[node].tallies:
+        if _row_key(operation) not in self._oracle.disks[node].non_registers:
             raise self.fail(f"{operation} was acknowledged, but its record is not on the disk")
         self.recorded.append(operation)
 
     def on_settled(self, states: list[NodeState]) -> None:
         for state in states:
-            rows = rows_of_kind(self._ledger.disks[state.node], Kind.RECORD)
+            rows = rows_of_kind(self._oracle.disks[state.node], Kind.RECORD)
             for operation in self.recorded:
                 row_key = _row_key(operation)
-                if row_key not in rows and not self._may_be_gone(operation, row_key):
+                if row_key not in rows and not self._may_be_missing(operation, row_key):
                     raise self.fail(f"at the end {state.node} has no record of {operation}")
 
-    def _may_be_gone(self, operation: Operation, row_key: Key) -> bool:
-        is_erased = operation.outcome is Outcome.ERASED or self._made_by[row_key] in self._ledger.gone
+    def _may_be_missing(self, operation: ClientWrite, row_key: Key) -> bool:
+        is_erased = (
+            operation.outcome is WriteOutcome.ERASED or self._created_by[row_key] in self._oracle.erased
+        )
         has_expired = any(at_ms <= self._history.wall_ms() for at_ms in self._expiries[row_key])
         return is_erased or has_expired or row_key in self._trimmed
 
@@ -101,7 +103,7 @@ class HistoryIsComplete(Checker):
     ) -> None:
         """A node has made, changed or removed a record."""
         key, (version, _) = key_of(row_key), version_of(row_key)
-        self._made_by.setdefault(row_key, row.dot)
+        self._created_by.setdefault(row_key, row.dot)
         if row.value is None:
             later_count = sum(other > version for other in self._versions[key])
             if later_count < self._versions_min:
@@ -111,35 +113,37 @@ class HistoryIsComplete(Checker):
         record, expires_ms = decode_record(row_key, row.value.body), row.value.expires_ms
         if record.source is Source.WRITE and record.account:
             operation = self._history.operations[int(record.account)]
-            asked = record._replace(value=operation.value)
-            if operation.key != key or record != (asked.purged() if record.is_purged else asked):
+            expected = record._replace(value=operation.value)
+            if operation.key != key or record != (expected.purged() if record.is_purged else expected):
                 raise self.fail(f"{node} records {record} for {operation}")
         if expires_ms and expires_ms not in self._expiries[row_key]:  # a purge keeps the expiry
             self._expiries[row_key].add(expires_ms)
-            stopped_ms = self._stopped_ms(key, record)
-            keep_ms = min(filter(None, [record.retention.keep_ms, *(_keep_ms(one, key) for one in periods)]))
-            if stopped_ms is None or expires_ms < stopped_ms + keep_ms:
+            superseded_ms = self._superseded_ms(key, record)
+            keep_ms = min(
+                filter(None, [record.retention.keep_ms, *(_keep_ms(period, key) for period in periods)])
+            )
+            if superseded_ms is None or expires_ms < superseded_ms + keep_ms:
                 raise self.fail(
-                    f"{node} lets {record} expire at {expires_ms}; it was current until {stopped_ms}"
+                    f"{node} lets {record} expire at {expires_ms}; it was current until {superseded_ms}"
                 )
 
-    def _stopped_ms(self, key: Key, record: Record) -> int | None:
+    def _superseded_ms(self, key: Key, record: Record) -> int | None:
         """The earliest time at which a version can have stopped being current; None if it still is."""
         written_ms, writes = stamp_ms(record.id.stamp), self._lineage.of_key(key)
-        if record.value is None or self._was_off or record.id not in writes:
+        if record.value is None or self._was_disabled or record.id not in writes:
             return written_ms
         times = [stamp_ms(other.stamp) for other in writes if other > record.id]
         return min(filter(None, [*times, record.value.expires_ms]), default=None)
 
-    def _note_policy(self, row_key: Key, row: LwwRegister | None) -> None:
+    def _track_policy(self, row_key: Key, row: LwwRegister | None) -> None:
         policy = None if row is None else decode_policy(row_key, row)
         if policy is None or not policy.retention.keep_ms:
-            self._was_off = True
+            self._was_disabled = True
         else:
             self._versions_min = min(self._versions_min, policy.retention.versions_max)
 
     def _read_policies(self, node: str) -> dict[bytes, int]:
-        rows = rows_of_kind(self._ledger.disks[node], Kind.POLICY).items()
+        rows = rows_of_kind(self._oracle.disks[node], Kind.POLICY).items()
         policies = filter(None, [decode_policy(row_key, row) for row_key, row in rows])
         return {policy.prefix: policy.retention.keep_ms for policy in policies}
 
@@ -149,5 +153,5 @@ def _keep_ms(policies: dict[bytes, int], key: Key) -> int:
     return policies[max(prefixes, key=len)] if prefixes else 0
 
 
-def _row_key(operation: Operation) -> Key:
+def _row_key(operation: ClientWrite) -> Key:
     return record_key(operation.key, VersionId(operation.stamp, operation.dot), Source.WRITE)

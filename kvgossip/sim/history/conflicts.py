@@ -15,15 +15,15 @@ from collections.abc import Sequence
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.history.record import Record, Source, VersionId
 from kvgossip.model.ids import Key
-from kvgossip.node.history.reader import State, Version
-from kvgossip.sim.history.lineage import Lineage, TrueWrite
+from kvgossip.node.history.reader import Version, VersionState
+from kvgossip.sim.history.lineage import Lineage, TracedWrite
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
 
 
 class ConflictsAreExact(Checker):
-    def __init__(self, history: History, ledger: Ledger, lineage: Lineage) -> None:
+    def __init__(self, history: History, ledger: DiskOracle, lineage: Lineage) -> None:
         super().__init__(history, ledger)
         self.lost: set[VersionId] = set()
         """The writes that were judged in the end, and had lost."""
@@ -31,13 +31,13 @@ class ConflictsAreExact(Checker):
 
     def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
         writes = self._lineage.of_key(key)
-        by_dot = {one.record.id.dot: one for one in versions}
+        by_dot = {listed.record.id.dot: listed for listed in versions}
         for version in versions:
-            if version.state is State.LOST:
+            if version.state is VersionState.LOST:
                 assert version.lost_to is not None
                 loser, winner = version.record.id, by_dot[version.lost_to].record.id
-                newest = max(one.record.id for one in versions if one.record.source is Source.WRITE)
-                ancestors = {*self._lineage.line_of(key, winner), *self._lineage.line_of(key, newest)}
+                newest = max(listed.record.id for listed in versions if listed.record.source is Source.WRITE)
+                ancestors = {*self._lineage.ancestry_of(key, winner), *self._lineage.ancestry_of(key, newest)}
                 is_same = _body(writes[loser]) == _body(writes[winner])
                 if winner < loser or loser in ancestors or is_same:
                     raise self.fail(
@@ -47,27 +47,31 @@ class ConflictsAreExact(Checker):
             self._check_exact(node, key, versions)
 
     def _check_exact(self, node: str, key: Key, versions: Sequence[Version]) -> None:
-        writes = {v: one for v, one in self._lineage.of_key(key).items() if self._ledger.holds_dot(v.dot)}
-        shown = {one.record.id: one for one in versions if one.record.source is Source.WRITE}
-        boundary = max((version.stamp for version in writes if version not in shown), default=0)
-        line = list(self._lineage.line_of(key, max(writes, default=None)))
-        replaced = {one.parent for one in writes.values()}
+        writes = {
+            v: write for v, write in self._lineage.of_key(key).items() if self._oracle.was_durable(v.dot)
+        }
+        reported = {write.record.id: write for write in versions if write.record.source is Source.WRITE}
+        boundary = max((version.stamp for version in writes if version not in reported), default=0)
+        ancestry = list(self._lineage.ancestry_of(key, max(writes, default=None)))
+        replaced = {write.parent for write in writes.values()}
         for version in [version for version in writes if version.stamp > boundary]:
-            winner = min((other for other in line if other > version), default=None)
+            winner = min((other for other in ancestry if other > version), default=None)
             has_lost = winner is not None and version not in replaced
             if has_lost and winner is not None:
                 bodies = _body(writes[version]), _body(writes[winner])
-                if None not in bodies and (shown[version].record.is_purged or shown[winner].record.is_purged):
+                if None not in bodies and (
+                    reported[version].record.is_purged or reported[winner].record.is_purged
+                ):
                     continue
                 has_lost = bodies[0] != bodies[1]
-            state = shown[version].state
-            if state is State.UNKNOWN and any(
-                not writes[other].had_row and _may_have_gap(shown[version].record, shown[other].record)
+            state = reported[version].state
+            if state is VersionState.UNKNOWN and any(
+                not writes[other].had_row and _may_have_gap(reported[version].record, reported[other].record)
                 for other in writes
                 if other > version
             ):
                 continue
-            if has_lost != (state is State.LOST):
+            if has_lost != (state is VersionState.LOST):
                 raise self.fail(
                     f"{node} shows {writes[version].operation} as {state.value}; lost: {has_lost}"
                 )
@@ -83,5 +87,5 @@ def _may_have_gap(earlier: Record, later: Record) -> bool:
     return is_expired or is_changed
 
 
-def _body(write: TrueWrite) -> bytes | None:
+def _body(write: TracedWrite) -> bytes | None:
     return None if write.operation.value is None else write.operation.value.body

@@ -14,20 +14,20 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.node.history.reader import Version
 from kvgossip.sim.history.stored_records import records_on, rows_of_kind
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import Durable, Ledger
+from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import History
 
 
 class CleanupChecker(Checker):
     """Judges in the end what ``find_left`` still finds on some disk."""
 
-    def find_left(self, node: str) -> Iterator[str]:
+    def find_leftovers(self, node: str) -> Iterator[str]:
         raise NotImplementedError
 
     def on_settled(self, states: list[NodeState]) -> None:
         for state in states:
-            for left in self.find_left(state.node):
-                raise self.fail(f"at the end {state.node} still has {left}")
+            for leftover in self.find_leftovers(state.node):
+                raise self.fail(f"at the end {state.node} still has {leftover}")
 
 
 class HistoryIsBounded(CleanupChecker):
@@ -36,38 +36,38 @@ class HistoryIsBounded(CleanupChecker):
     Not judged: a record whose write, or whose policy, was lost with its only disk.
     """
 
-    def find_left(self, node: str) -> Iterator[str]:
-        disk, gone = self._ledger.disks[node], self._ledger.gone
+    def find_leftovers(self, node: str) -> Iterator[str]:
+        disk, erased = self._oracle.disks[node], self._oracle.erased
         rows = rows_of_kind(disk, Kind.POLICY).items()
         policies = Policies(filter(None, [decode_policy(row_key, row) for row_key, row in rows]))
         for key, stored in records_on(disk).items():
-            if stored[0].record.retention.policy_dot in gone:
+            if stored[0].record.retention.policy_dot in erased:
                 continue
             policy, versions = policies.find(key), set()
             for record, expires_ms in stored:
                 versions.add(record.id)
-                is_replaced = record.id.dot not in gone and self._is_replaced(node, key, record)
+                is_replaced = record.id.dot not in erased and self._is_replaced(node, key, record)
                 if not expires_ms and (is_replaced or policy is None):
                     yield f"{record} of {key!r}, which never expires"
                 if is_replaced and policy is not None and len(versions) > policy.retention.versions_max:
                     yield f"{len(versions)} versions of {key!r} under {policy}"
 
     def _is_replaced(self, node: str, key: Key, record: Record) -> bool:
-        row = self._ledger.row(node, key)
+        row = self._oracle.row(node, key)
         if row is None:  # a counter
             return record.source is Source.SNAPSHOT
         if isinstance(row, LwwRegister):
-            return (row.stamp, row.dot) > record.id and self._ledger.disks[node].rows.get(key, row) == row
-        return row.cover.covers(record.id.dot) and record.id.dot not in row.dots()
+            return (row.stamp, row.dot) > record.id and self._oracle.disks[node].rows.get(key, row) == row
+        return row.version_vector.covers(record.id.dot) and record.id.dot not in row.dots()
 
 
 class PurgedValuesStayGone(CleanupChecker):
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
         self._unreported: dict[str, set[Key]] = {}
         """The rows of each node's last batch, which its reads may not show yet."""
 
-    def on_durable(self, durable: Durable) -> None:
+    def on_durable(self, durable: DurableBatch) -> None:
         self._unreported[durable.node] = {row_key for row_key, _ in durable.history}
 
     def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
@@ -76,15 +76,17 @@ class PurgedValuesStayGone(CleanupChecker):
                 if _is_exposed(version.record, self._purged_before(node, key)):
                     raise self.fail(f"{node} shows {version.record} of {key!r} after a purge")
 
-    def find_left(self, node: str) -> Iterator[str]:
-        for key, stored in records_on(self._ledger.disks[node]).items():
+    def find_leftovers(self, node: str) -> Iterator[str]:
+        for key, stored in records_on(self._oracle.disks[node]).items():
             before = self._purged_before(node, key)
-            yield from (f"{one} of {key!r} after a purge" for one, _ in stored if _is_exposed(one, before))
+            yield from (
+                f"{record} of {key!r} after a purge" for record, _ in stored if _is_exposed(record, before)
+            )
 
     def _purged_before(self, node: str, key: Key) -> Stamp:
-        marker = self._ledger.disks[node].tallies.get(purge_key(key))
+        marker = self._oracle.disks[node].non_registers.get(purge_key(key))
         return STAMP_ZERO if marker is None else marker.stamp
 
 
 def _is_exposed(record: Record, purged_before: Stamp) -> bool:
-    return record.written < purged_before and record.value is not None and bool(record.value.body)
+    return record.value_stamp < purged_before and record.value is not None and bool(record.value.body)

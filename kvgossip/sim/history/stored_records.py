@@ -16,16 +16,18 @@ class StoredRecord(NamedTuple):
 
 def rows_of_kind(disk: DiskView, kind: Kind) -> dict[Key, LwwRegister]:
     """The rows of a kind that have a value."""
-    number = int(kind)
-    rows = disk.tallies.items()
-    return {key: row for key, row in rows if key[0] == number and isinstance(row, LwwRegister) and row.value}
+    kind_byte = int(kind)
+    rows = disk.non_registers.items()
+    return {
+        key: row for key, row in rows if key[0] == kind_byte and isinstance(row, LwwRegister) and row.value
+    }
 
 
 def records_on(disk: DiskView) -> dict[Key, list[StoredRecord]]:
     """The records of each key that still have their bytes, newest first."""
-    found: defaultdict[Key, list[StoredRecord]] = defaultdict(list)
+    records: defaultdict[Key, list[StoredRecord]] = defaultdict(list)
     for row_key, row in sorted(rows_of_kind(disk, Kind.RECORD).items(), reverse=True):
         assert row.value is not None
         record = decode_record(row_key, row.value.body)
-        found[key_of(row_key)].append(StoredRecord(record, row.value.expires_ms))
-    return found
+        records[key_of(row_key)].append(StoredRecord(record, row.value.expires_ms))
+    return records

@@ -12,7 +12,14 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.model.member import Load
 from kvgossip.sim.swim.cluster import MemberCluster
-from kvgossip.sim.swim.experiments import CALM_MS, LATE_MS, Figures, no_false_down, settled, within
+from kvgossip.sim.swim.experiments import (
+    TIMEOUT_MS,
+    WARMUP_MS,
+    Metrics,
+    check_no_false_down,
+    check_within,
+    wait_all_alive,
+)
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.network import links_between
@@ -21,13 +28,13 @@ MESSAGE_BYTES_MAX = 8 << 10
 GROWTH_MAX = 1.5
 BYTES_SLACK = 250.0
 """Bytes/s by which two thirds of a run may differ by chance, because one has two more crashes."""
-VITALS_MS = Tuning().vitals_interval_ms
+LOAD_INTERVAL_MS = Tuning().vitals_interval_ms
 FLAP_MS = 3_000
 QUIET_MS = 5_000
-OLD_NODES = 10
+INITIAL_NODES = 10
 MASS_JOIN_MS_MAX = 20_000
 AGE_MS_MAX = 60_000
-AWAY_MS = (5_000, 40_000)
+DOWNTIME_MS = (5_000, 40_000)
 """How long a member that crashed stays away."""
 
 
@@ -45,10 +52,10 @@ class Series:
     def sample(self, cluster: MemberCluster, sent_before: int) -> None:
         running = cluster.running
         self.incarnation.append(max(node.incarnation for node in running))
-        self.news.append(max(len(node.membership.news) for node in running))
+        self.news.append(max(len(node.membership.updates) for node in running))
         self.bytes_per_s.append((cluster.sent_bytes() - sent_before) / len(running))
 
-    def figures(self, cluster: MemberCluster) -> Figures:
+    def metrics(self, cluster: MemberCluster) -> Metrics:
         return {
             "highest incarnation": max(self.incarnation),
             "longest update queue": max(self.news),
@@ -58,7 +65,7 @@ class Series:
         }
 
 
-def watch(
+def run_and_sample(
     cluster: MemberCluster,
     seconds: int,
     series: Series | None = None,
@@ -81,152 +88,156 @@ def watch(
     return series
 
 
-def quiet_again(cluster: MemberCluster) -> None:
+def check_returns_to_idle(cluster: MemberCluster) -> None:
     """Check that a healed cluster falls silent: nodes only probe, and compare tables with the seeds."""
-    cluster.run(LATE_MS)
+    cluster.run(TIMEOUT_MS)
     before = cluster.sent_frames()
     cluster.run(QUIET_MS)
     sent = set(cluster.sent_frames() - before)
-    queued = max(len(node.membership.news) for node in cluster.running)
+    queued = max(len(node.membership.updates) for node in cluster.running)
     if queued or sent - {"Ping", "Ack", "MemberSyn"}:
         raise Violation("IdleIsSilent", f"half a minute later {queued} items are queued and {sent} sent")
 
 
-def flap(seed: int, nodes: int = 10, seconds: int = 60, series: Series | None = None) -> Figures:
+def flap(seed: int, nodes: int = 10, seconds: int = 60, series: Series | None = None) -> Metrics:
     """One node's links fail and recover every three seconds. Its incarnation number stays bounded."""
     cluster = MemberCluster(nodes, seed)
     flapping, others = cluster.nodes[0], cluster.nodes[1:]
     links = links_between([flapping], others)
     period_s = FLAP_MS // 1_000
-    for turn in range(seconds // (2 * period_s)):
-        at_us = (2 * turn + 1) * FLAP_MS * 1_000
-        cluster.scheduler.at(at_us, lambda: cluster.network.cut(links, Fault.FLAP))
-        cluster.scheduler.at(at_us + FLAP_MS * 1_000, lambda: cluster.network.mend(links, Fault.FLAP))
-    series = watch(cluster, seconds, series)
+    for cycle in range(seconds // (2 * period_s)):
+        at_us = (2 * cycle + 1) * FLAP_MS * 1_000
+        cluster.scheduler.at(at_us, lambda: cluster.network.partition(links, Fault.FLAP))
+        cluster.scheduler.at(at_us + FLAP_MS * 1_000, lambda: cluster.network.heal(links, Fault.FLAP))
+    series = run_and_sample(cluster, seconds, series)
     assert cluster.injected[Fault.FLAP]
     if series.incarnation[-1] > 2 * seconds // period_s:
         raise Violation(
             "Bounded", f"incarnation {series.incarnation[-1]} after {seconds} s of a flapping link"
         )
     cluster.run(2 * FLAP_MS)
-    alive_ms = settled(cluster, LATE_MS)
-    quiet_again(cluster)
-    return {**series.figures(cluster), "all alive after the faults end, s": alive_ms / 1_000}
+    alive_ms = wait_all_alive(cluster, TIMEOUT_MS)
+    check_returns_to_idle(cluster)
+    return {**series.metrics(cluster), "all alive after the faults end, s": alive_ms / 1_000}
 
 
-def one_way(seed: int, nodes: int = 10, seconds: int = 60, series: Series | None = None) -> Figures:
+def one_way(seed: int, nodes: int = 10, seconds: int = 60, series: Series | None = None) -> Metrics:
     """One link fails in one direction. Another node can receive from all others, but cannot send to any."""
     cluster = MemberCluster(nodes, seed)
     first, second, mute, *_ = cluster.nodes
     links = [(first.address, second.address)]
     links += [(mute.address, node.address) for node in cluster.nodes if node is not mute]
-    mend = cluster.network.cut(links, Fault.ONE_WAY)
-    series = watch(cluster, seconds, series)
+    heal = cluster.network.partition(links, Fault.ONE_WAY)
+    series = run_and_sample(cluster, seconds, series)
     assert cluster.injected[Fault.ONE_WAY]
-    held_down = [seen for seen in cluster.false_downs() if mute.replica not in (seen.subject, seen.observer)]
-    if held_down:
-        raise Violation("NoFalseDown", f"across a link that works one way: {held_down[0]}")
-    mend()
-    alive_ms = settled(cluster, LATE_MS)
-    quiet_again(cluster)
-    return {**series.figures(cluster), "all alive after the faults end, s": alive_ms / 1_000}
+    false_downs = [
+        change for change in cluster.false_downs() if mute.replica not in (change.subject, change.observer)
+    ]
+    if false_downs:
+        raise Violation("NoFalseDown", f"across a link that works one way: {false_downs[0]}")
+    heal()
+    alive_ms = wait_all_alive(cluster, TIMEOUT_MS)
+    check_returns_to_idle(cluster)
+    return {**series.metrics(cluster), "all alive after the faults end, s": alive_ms / 1_000}
 
 
 def churn(
     seed: int, nodes: int = 20, seconds: int = 120, percent: int = 10, series: Series | None = None
-) -> Figures:
+) -> Metrics:
     """Every minute, some nodes crash or leave. They return later, some with a new address."""
     cluster = MemberCluster(nodes, seed)
     rng = cluster.rng
-    moves = 0
+    restart_count = 0
 
-    def go(number: int) -> None:
-        node = cluster.nodes[number]
+    def stop_node(index: int) -> None:
+        node = cluster.nodes[index]
         if node.is_running:
             cluster.leave(node) if rng.random() < 0.3 else cluster.crash(node)
-            cluster.scheduler.after(rng.randrange(*AWAY_MS) * 1_000, partial(come, number))
+            cluster.scheduler.after(rng.randrange(*DOWNTIME_MS) * 1_000, partial(restart_node, index))
 
-    def come(number: int) -> None:
-        nonlocal moves
-        moves += 1
-        moved = Address(f"10.9.{moves >> 8}.{moves & 255}:7001")
-        cluster.restart(cluster.nodes[number], moved if rng.random() < 0.3 else None)
+    def restart_node(index: int) -> None:
+        nonlocal restart_count
+        restart_count += 1
+        new_address = Address(f"10.9.{restart_count >> 8}.{restart_count & 255}:7001")
+        cluster.restart(cluster.nodes[index], new_address if rng.random() < 0.3 else None)
 
     def each_second() -> None:
         expected = nodes * percent / 100 / 60
         for _ in range(int(expected) + (rng.random() < expected % 1)):
-            go(rng.randrange(nodes))
+            stop_node(rng.randrange(nodes))
 
-    series = watch(cluster, seconds, series, each_second)
-    cluster.run(max(AWAY_MS))
-    alive_ms = settled(cluster, LATE_MS)
-    agree_ms = cluster.settle(cluster.all_agree, LATE_MS)
-    within("TablesAgree", "calm, all tables equal", agree_ms, LATE_MS)
-    quiet_again(cluster)
-    figures = series.figures(cluster)
-    figures["restarts"] = moves
-    figures["live nodes declared down"] = len(cluster.false_downs())
-    figures["all alive after the faults end, s"] = alive_ms / 1_000
-    return figures
+    series = run_and_sample(cluster, seconds, series, each_second)
+    cluster.run(max(DOWNTIME_MS))
+    alive_ms = wait_all_alive(cluster, TIMEOUT_MS)
+    agree_ms = cluster.run_until(cluster.all_agree, TIMEOUT_MS)
+    check_within("TablesAgree", "calm, all tables equal", agree_ms, TIMEOUT_MS)
+    check_returns_to_idle(cluster)
+    metrics = series.metrics(cluster)
+    metrics["restarts"] = restart_count
+    metrics["live nodes declared down"] = len(cluster.false_downs())
+    metrics["all alive after the faults end, s"] = alive_ms / 1_000
+    return metrics
 
 
-def traffic(seed: int, nodes: int = 10, seconds: int = 60) -> Figures:
+def traffic(seed: int, nodes: int = 10, seconds: int = 60) -> Metrics:
     """In an idle cluster, the traffic per node does not depend on the number of nodes."""
     cluster = MemberCluster(nodes, seed)
-    series = watch(cluster, seconds)
+    series = run_and_sample(cluster, seconds)
     frames = cluster.sent_frames()
     if set(frames) - {"Ping", "Ack"}:
         raise Violation("IdleIsSilent", f"an idle cluster sends {dict(frames)}")
     busiest = max(node.sent_bytes for node in cluster.nodes) / seconds
     return {
-        **series.figures(cluster),
+        **series.metrics(cluster),
         "frames/s per node": frames.total() / nodes / seconds,
         "bytes/s of the busiest node": busiest,
     }
 
 
-def mass_join(seed: int, nodes: int = 30) -> Figures:
+def mass_join(seed: int, nodes: int = 30) -> Metrics:
     """Many new nodes join ten others at once, through three seeds. No live node is declared down."""
-    cluster = MemberCluster(OLD_NODES, seed)
-    cluster.run(CALM_MS)
-    before, began_ms = cluster.sent_bytes(), cluster.now_ms
+    cluster = MemberCluster(INITIAL_NODES, seed)
+    cluster.run(WARMUP_MS)
+    before, started_ms = cluster.sent_bytes(), cluster.now_ms
     for _ in range(nodes):
         cluster.join()
-    alive_ms = settled(cluster, MASS_JOIN_MS_MAX, "joined, all alive everywhere")
-    agree_ms = cluster.settle(cluster.all_agree, MASS_JOIN_MS_MAX)
-    within("TablesAgree", "joined, all tables equal", agree_ms, MASS_JOIN_MS_MAX)
+    alive_ms = wait_all_alive(cluster, MASS_JOIN_MS_MAX, "joined, all alive everywhere")
+    agree_ms = cluster.run_until(cluster.all_agree, MASS_JOIN_MS_MAX)
+    check_within("TablesAgree", "joined, all tables equal", agree_ms, MASS_JOIN_MS_MAX)
     sent = cluster.sent_bytes() - before
-    no_false_down(cluster)
-    quiet_again(cluster)
+    check_no_false_down(cluster)
+    check_returns_to_idle(cluster)
     if cluster.frame_bytes_max > MESSAGE_BYTES_MAX:
         raise Violation("Bounded", f"a message of {cluster.frame_bytes_max} bytes")
     return {
         "all alive everywhere after, s": alive_ms / 1_000,
-        "suspicions of live nodes": sum(s.kind == "suspect" for s in cluster.seen if s.at_ms >= began_ms),
+        "suspicions of live nodes": sum(
+            s.kind == "suspect" for s in cluster.table_changes if s.at_ms >= started_ms
+        ),
         "bytes per node until all tables are equal": sent / len(cluster.nodes),
         "bytes per pair of nodes": sent / len(cluster.nodes) ** 2,
         "largest message, B": cluster.frame_bytes_max,
     }
 
 
-def busy(seed: int, nodes: int = 10, seconds: int = 60) -> Figures:
+def busy(seed: int, nodes: int = 10, seconds: int = 60) -> Metrics:
     """Each node's reported load changes every five seconds, as under writes. All others learn it in time."""
     cluster = MemberCluster(nodes, seed)
 
-    def change_load(number: int) -> None:
-        cluster.set_load(cluster.nodes[number], Load(keys=cluster.now_ms))
-        cluster.scheduler.after(VITALS_MS * 1_000, partial(change_load, number))
+    def change_load(index: int) -> None:
+        cluster.set_load(cluster.nodes[index], Load(keys=cluster.now_ms))
+        cluster.scheduler.after(LOAD_INTERVAL_MS * 1_000, partial(change_load, index))
 
-    for number in range(nodes):
-        cluster.scheduler.after(cluster.rng.randrange(VITALS_MS) * 1_000, partial(change_load, number))
-    series = watch(cluster, seconds)
-    no_false_down(cluster)
+    for index in range(nodes):
+        cluster.scheduler.after(cluster.rng.randrange(LOAD_INTERVAL_MS) * 1_000, partial(change_load, index))
+    series = run_and_sample(cluster, seconds)
+    check_no_false_down(cluster)
     now_ms, ages = cluster.now_ms, list[int]()
     for observer in cluster.nodes:
         ages += [now_ms - peer.member.load.keys for peer in observer.membership.table.peers.values()]
     if max(ages) > AGE_MS_MAX:
         raise Violation("LoadsAreKnown", f"a load is {max(ages)} ms old")
-    figures = series.figures(cluster)
-    figures["mean age of load reports, s"] = sum(ages) / len(ages) / 1_000
-    figures["maximum age of load reports, s"] = max(ages) / 1_000
-    return figures
+    metrics = series.metrics(cluster)
+    metrics["mean age of load reports, s"] = sum(ages) / len(ages) / 1_000
+    metrics["maximum age of load reports, s"] = max(ages) / 1_000
+    return metrics

@@ -14,7 +14,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Load, Member, MemberClaim, MemberRow, MemberState
 from kvgossip.sim.swim.node import MemberNode
-from kvgossip.sim.world.fault import Injected
+from kvgossip.sim.world.fault import FaultCounts
 from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.scheduler import MS, Scheduler
 
@@ -30,7 +30,7 @@ class TableChange:
     observer: ReplicaId
     kind: str
     subject: ReplicaId
-    is_true: bool
+    is_accurate: bool
     """False for a *down* of a member that runs, and is not frozen."""
 
 
@@ -44,32 +44,32 @@ class MemberCluster:
         *,
         tuning: Tuning | None = None,
         zones: tuple[str, ...] = ("",),
-        far_us: int = 0,
+        cross_zone_delay_us: int = 0,
     ) -> None:
         """Nodes are dealt to ``zones`` in turn; a frame between zones takes ``far_us`` longer."""
         self.tuning = tuning or Tuning()
         self.rng = Random(f"members {seed}")
         self.scheduler = Scheduler()
-        self.injected: Injected = Counter()
+        self.injected: FaultCounts = Counter()
         self.network = SimNetwork(
             self.scheduler, Random(self.rng.getrandbits(64)), self._deliver, self.injected
         )
-        self.seen: list[TableChange] = []
+        self.table_changes: list[TableChange] = []
         self.frame_bytes_max = 0
-        self.far_bytes = 0
+        self.cross_zone_bytes = 0
         self.sent_to: Counter[Address] = Counter()
         """Bytes sent to each address, whether a node is there or not."""
-        self._far_us = far_us
-        members = [_member(number, zones[number % len(zones)]) for number in range(node_count)]
+        self._cross_zone_delay_us = cross_zone_delay_us
+        members = [_member(index, zones[index % len(zones)]) for index in range(node_count)]
         self._seeds = tuple(member.peer for member in members[:SEED_COUNT])
         rows = [MemberRow(member, MemberClaim(member.generation), 0) for member in members]
-        met = {member.peer: member.replica for member in members}
-        self.nodes = [self._start(member, rows, met) for member in members]
+        replica_ids = {member.peer: member.replica for member in members}
+        self.nodes = [self._start(member, rows, replica_ids) for member in members]
         self._zones = {member.peer: member.zone for member in members}
-        self._at = {node.address: node for node in self.nodes}
+        self._by_address = {node.address: node for node in self.nodes}
         for node in self.nodes:
             for member in members:
-                node.membership.table.prove(member.replica)
+                node.membership.table.confirm(member.replica)
             node.take_changes()
             self._flush(node)
 
@@ -82,14 +82,14 @@ class MemberCluster:
     def run(self, duration_ms: int) -> None:
         self.scheduler.run_until(self.scheduler.now_us + duration_ms * MS)
 
-    def settle(self, is_done: Callable[[], bool], limit_ms: int, step_ms: int = 20) -> int | None:
+    def run_until(self, is_done: Callable[[], bool], limit_ms: int, step_ms: int = 20) -> int | None:
         """Milliseconds until ``is_done``, or None if it is not within ``limit_ms``."""
-        began_ms = self.now_ms
+        started_ms = self.now_ms
         while not is_done():
-            if self.now_ms - began_ms >= limit_ms:
+            if self.now_ms - started_ms >= limit_ms:
                 return None
             self.run(step_ms)
-        return self.now_ms - began_ms
+        return self.now_ms - started_ms
 
     # -- faults
 
@@ -99,21 +99,21 @@ class MemberCluster:
     def restart(self, node: MemberNode, address: Address | None = None) -> MemberNode:
         """Start a stopped node again with the table that it had, at ``address`` if that is given."""
         assert not node.is_running
-        old = node.membership.table.me
+        old = node.membership.table.local_member
         me = replace(old, generation=Generation(old.generation + 1), version=1, peer=address or old.peer)
-        again = self._start(me, node.rows(), {})
-        again.sent_bytes, again.sent_frames = node.sent_bytes, node.sent_frames
-        self.nodes[me.replica - 1] = self._at[me.peer] = again
+        restarted = self._start(me, node.rows(), {})
+        restarted.sent_bytes, restarted.sent_frames = node.sent_bytes, node.sent_frames
+        self.nodes[me.replica - 1] = self._by_address[me.peer] = restarted
         self._zones[me.peer] = me.zone
-        self._flush(again)
-        return again
+        self._flush(restarted)
+        return restarted
 
     def join(self) -> MemberNode:
         """Start a new node that knows only the seeds."""
         member = _member(len(self.nodes), "")
         node = self._start(member, [], {})
         self.nodes.append(node)
-        self._at[member.peer], self._zones[member.peer] = node, member.zone
+        self._by_address[member.peer], self._zones[member.peer] = node, member.zone
         self._flush(node)
         return node
 
@@ -126,16 +126,16 @@ class MemberCluster:
         Returns the changes in its table that its timers alone have made.
         """
         node.is_frozen = False
-        before = len(self.seen)
+        before = len(self.table_changes)
         if timer_first:
             node.handle_timer(self.now_ms)
             self._flush(node)
-        by_timers = self.seen[before:]
+        timer_changes = self.table_changes[before:]
         backlog, node.backlog = node.backlog, []
         for sender, replica, data in backlog:
             node.receive(sender, replica, data, self.now_ms)
         self._flush(node)
-        return by_timers
+        return timer_changes
 
     def leave(self, node: MemberNode) -> None:
         """Let a node announce that it leaves, and stop it."""
@@ -146,7 +146,7 @@ class MemberCluster:
     def set_load(self, node: MemberNode, load: Load) -> None:
         """Change the load that a node reports."""
         table = node.membership.table
-        table.set_my_load(replace(table.me, load=load))
+        table.set_local_load(replace(table.local_member, load=load))
         self._flush(node)
 
     def inject(self, source: Address, target: Address, data: bytes) -> None:
@@ -161,17 +161,17 @@ class MemberCluster:
 
     def all_alive(self) -> bool:
         """True if every running node holds every running one alive, in its present start."""
-        subjects = [(node.replica, node.membership.table.me.generation) for node in self.running]
+        subjects = [(node.replica, node.membership.table.local_member.generation) for node in self.running]
         return all(
-            observer.holds_alive(replica, generation)
+            observer.sees_alive(replica, generation)
             for observer in self.running
             for replica, generation in subjects
             if replica != observer.replica
         )
 
-    def all_hold(self, replica: ReplicaId, state: MemberState) -> bool:
+    def all_see_state(self, replica: ReplicaId, state: MemberState) -> bool:
         """True if every other running node holds ``replica`` to be ``state``."""
-        return all(node.holds(replica) is state for node in self.running if node.replica != replica)
+        return all(node.state_of(replica) is state for node in self.running if node.replica != replica)
 
     def all_agree(self) -> bool:
         """True if all tables are equal, record by record."""
@@ -184,7 +184,9 @@ class MemberCluster:
         return sum((node.sent_frames for node in self.nodes), Counter())
 
     def false_downs(self, since_ms: int = 0) -> list[TableChange]:
-        return [seen for seen in self.seen if seen.at_ms >= since_ms and not seen.is_true]
+        return [
+            change for change in self.table_changes if change.at_ms >= since_ms and not change.is_accurate
+        ]
 
     def check(self) -> None:
         for node in self.running:
@@ -192,12 +194,12 @@ class MemberCluster:
 
     # -- details
 
-    def _start(self, me: Member, rows: list[MemberRow], met: dict[Address, ReplicaId]) -> MemberNode:
+    def _start(self, me: Member, rows: list[MemberRow], replica_ids: dict[Address, ReplicaId]) -> MemberNode:
         return MemberNode(
             me,
             rows,
             seeds=self._seeds,
-            met=met,
+            replica_ids=replica_ids,
             tuning=self.tuning,
             rng=Random(self.rng.getrandbits(64)),
             now_ms=self.now_ms,
@@ -211,22 +213,24 @@ class MemberCluster:
             if self._zones.get(to) == self._zones.get(node.address):
                 self.network.send(node.address, to, data)
             else:
-                self.far_bytes += len(data)
-                self.scheduler.after(self._far_us, partial(self.inject, node.address, to, data))
+                self.cross_zone_bytes += len(data)
+                self.scheduler.after(self._cross_zone_delay_us, partial(self.inject, node.address, to, data))
         for change in node.take_changes():
-            self._note(node, change.kind, change.member)
+            self._record_change(node, change.kind, change.member)
         due_us = max(node.membership.next_deadline_ms() * MS, self.scheduler.now_us)
         if node.timer_us is None or due_us < node.timer_us:
             node.timer_us = due_us
-            self.scheduler.at(due_us, partial(self._ring, node, due_us))
+            self.scheduler.at(due_us, partial(self._fire_timer, node, due_us))
 
-    def _note(self, observer: MemberNode, kind: str, member: Member) -> None:
+    def _record_change(self, observer: MemberNode, kind: str, member: Member) -> None:
         subject = self.nodes[member.replica - 1] if member.replica <= len(self.nodes) else None
-        is_there = subject is not None and subject.is_awake and not subject.is_leaving
-        is_true = not (kind == "down" and is_there)
-        self.seen.append(TableChange(self.now_ms, observer.replica, kind, member.replica, is_true))
+        is_responsive = subject is not None and subject.is_awake and not subject.is_leaving
+        is_accurate = not (kind == "down" and is_responsive)
+        self.table_changes.append(
+            TableChange(self.now_ms, observer.replica, kind, member.replica, is_accurate)
+        )
 
-    def _ring(self, node: MemberNode, due_us: int) -> None:
+    def _fire_timer(self, node: MemberNode, due_us: int) -> None:
         if node.timer_us != due_us:
             return
         node.timer_us = None
@@ -235,7 +239,7 @@ class MemberCluster:
             self._flush(node)
 
     def _deliver(self, source: Address, target: Address, data: bytes) -> None:
-        node, sender = self._at.get(target), self._at.get(source)
+        node, sender = self._by_address.get(target), self._by_address.get(source)
         if node is None or sender is None or not node.is_running:
             return
         if node.is_frozen:
@@ -245,14 +249,14 @@ class MemberCluster:
         self._flush(node)
 
 
-def _member(number: int, zone: str) -> Member:
+def _member(index: int, zone: str) -> Member:
     return Member(
-        replica=ReplicaId(number + 1),
+        replica=ReplicaId(index + 1),
         generation=Generation(1),
         version=1,
-        name=f"node-{number}",
-        peer=Address(f"10.0.{number >> 8}.{number & 255}:7001"),
-        api=f"10.0.{number >> 8}.{number & 255}:7000",
+        name=f"node-{index}",
+        peer=Address(f"10.0.{index >> 8}.{index & 255}:7001"),
+        api=f"10.0.{index >> 8}.{index & 255}:7000",
         software="0.1.0",
         zone=zone,
     )

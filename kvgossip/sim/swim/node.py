@@ -28,7 +28,7 @@ class MemberNode:
         known: Iterable[MemberRow],
         *,
         seeds: tuple[Address, ...],
-        met: Mapping[Address, ReplicaId],
+        replica_ids: Mapping[Address, ReplicaId],
         tuning: Tuning,
         rng: Random,
         now_ms: int,
@@ -45,7 +45,7 @@ class MemberNode:
         self.sent_frames: Counter[str] = Counter()
         self._tuning = tuning
         self._outbox = Outbox()
-        self._met_before, self._met = met, dict[Address, ReplicaId]()
+        self._initial_replica_ids, self._replica_ids = replica_ids, dict[Address, ReplicaId]()
         self.membership = Membership(me, known, tuning=tuning, rng=rng, outbox=self._outbox, now_ms=now_ms)
         self.membership.set_seeds(seeds)
 
@@ -53,15 +53,15 @@ class MemberNode:
 
     def receive(self, sender: Address, replica: ReplicaId, data: bytes, now_ms: int) -> None:
         """Handle a frame from ``replica``, which runs at ``sender``."""
-        message, news = codec.decode_frame(data)
+        message, updates = codec.decode_frame(data)
         assert isinstance(message, MEMBER_MESSAGES)
-        if self._met.get(sender, self._met_before.get(sender)) != replica:
-            self._met[sender] = replica
-            self.membership.handle_acquainted(sender, replica)
-        self.membership.handle_heard(replica, now_ms)
+        if self._replica_ids.get(sender, self._initial_replica_ids.get(sender)) != replica:
+            self._replica_ids[sender] = replica
+            self.membership.handle_handshake(sender, replica)
+        self.membership.handle_peer_activity(replica, now_ms)
         self.membership.receive(sender, message, now_ms)
-        if news is not None:
-            self.membership.receive(sender, news, now_ms)
+        if updates is not None:
+            self.membership.receive(sender, updates, now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         self.membership.handle_timer(now_ms)
@@ -75,9 +75,11 @@ class MemberNode:
     def take_frames(self) -> Iterator[tuple[Address, bytes]]:
         """Take the frames to send, with news of members attached."""
         for to, message in self._outbox.take():
-            is_alone = isinstance(message, MEMBER_TABLE_MESSAGES)
-            news = None if is_alone else self.membership.take_news(self._tuning.news_bytes_max)
-            data = codec.encode(message, news)
+            is_table_message = isinstance(message, MEMBER_TABLE_MESSAGES)
+            updates = (
+                None if is_table_message else self.membership.take_piggyback(self._tuning.news_bytes_max)
+            )
+            data = codec.encode(message, updates)
             self.sent_bytes += len(data)
             self.sent_frames[type(message).__name__] += 1
             yield to, data
@@ -94,30 +96,30 @@ class MemberNode:
 
     @property
     def me(self) -> Member:
-        return self.membership.table.me
+        return self.membership.table.local_member
 
     @property
     def incarnation(self) -> int:
-        return self.membership.table.standing.incarnation
+        return self.membership.table.claim.incarnation
 
-    def holds(self, replica: ReplicaId) -> MemberState | None:
+    def state_of(self, replica: ReplicaId) -> MemberState | None:
         """The state of another node in this one's table; None if it is unknown."""
         peer = self.membership.table.peers.get(replica)
-        return None if peer is None else peer.standing.state
+        return None if peer is None else peer.claim.state
 
-    def holds_alive(self, replica: ReplicaId, generation: Generation) -> bool:
+    def sees_alive(self, replica: ReplicaId, generation: Generation) -> bool:
         peer = self.membership.table.peers.get(replica)
         return (
             peer is not None
-            and peer.standing.state is MemberState.ALIVE
-            and peer.is_proven
-            and peer.standing.generation == generation
+            and peer.claim.state is MemberState.ALIVE
+            and peer.is_confirmed
+            and peer.claim.generation == generation
         )
 
     def rows(self) -> list[MemberRow]:
         """The rows that its disk would keep."""
         peers = self.membership.table.peers.values()
-        return [MemberRow(peer.member, peer.standing, 0) for peer in peers]
+        return [MemberRow(peer.member, peer.claim, 0) for peer in peers]
 
     def check(self) -> None:
         """Check what must hold at any time. Raises ``Violation``."""
@@ -125,7 +127,7 @@ class MemberNode:
             self.membership.check_invariants()
         except AssertionError as error:
             raise Violation("Invariants", f"{self.address}: {error}") from None
-        standing = self.membership.table.standing
+        claim = self.membership.table.claim
         expected = MemberState.LEFT if self.is_leaving else MemberState.ALIVE
-        if standing.state is not expected:
-            raise Violation("OwnWordOnly", f"{self.address} holds itself {standing.state.name.lower()}")
+        if claim.state is not expected:
+            raise Violation("OwnWordOnly", f"{self.address} holds itself {claim.state.name.lower()}")

@@ -12,14 +12,14 @@ from statistics import median
 
 from kvgossip import __version__
 from kvgossip.sim.swim.bounds import Series, churn, flap, one_way
-from kvgossip.sim.swim.runner import EXPERIMENTS, Outcome, run
+from kvgossip.sim.swim.runner import EXPERIMENTS, ExperimentOutcome, run
 
-FOLDER = "docs/simulation"
-RESULTS, REPORT = f"{FOLDER}/members.json", f"{FOLDER}/members.md"
+DIRECTORY = "docs/simulation"
+RESULTS, REPORT = f"{DIRECTORY}/members.json", f"{DIRECTORY}/members.md"
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class PlannedExperiment:
     """An experiment, its sizes and how many seeds of it."""
 
     experiment: str
@@ -32,59 +32,65 @@ class Row:
         return f"kvgossip sim members {self.experiment}{sizes} --seeds {self.seeds}"
 
 
-PLAN: tuple[Row, ...] = (
-    Row("loss", 100, (("nodes", 10), ("percent", 50), ("seconds", 30))),
-    Row("loss", 1, (("nodes", 100), ("percent", 5), ("seconds", 3_600))),
-    Row("crash", 100, (("nodes", 10),)),
-    Row("crash", 20, (("nodes", 100),)),
-    Row("crash", 3, (("nodes", 1_000),)),
-    Row("freeze", 40, (("nodes", 10),)),
-    Row("partition", 40, (("nodes", 24),)),
-    Row("hearsay", 40),
-    Row("rejoin", 100),
-    Row("join", 10, (("nodes", 24),)),
-    Row("join", 3, (("nodes", 100),)),
-    Row("mass_join", 10, (("nodes", 30),)),
-    Row("mass_join", 2, (("nodes", 100),)),
-    Row("zones", 20, (("nodes", 24),)),
-    Row("flap", 5, (("nodes", 10), ("seconds", 300))),
-    Row("one_way", 5, (("nodes", 10), ("seconds", 300))),
-    Row("churn", 5, (("nodes", 10), ("seconds", 300))),
-    Row("churn", 2, (("nodes", 100), ("seconds", 300))),
-    Row("traffic", 5, (("nodes", 10),)),
-    Row("traffic", 3, (("nodes", 100),)),
-    Row("traffic", 1, (("nodes", 1_000), ("seconds", 30))),
-    Row("busy", 5, (("nodes", 10),)),
-    Row("busy", 1, (("nodes", 100),)),
+PLAN: tuple[PlannedExperiment, ...] = (
+    PlannedExperiment("loss", 100, (("nodes", 10), ("percent", 50), ("seconds", 30))),
+    PlannedExperiment("loss", 1, (("nodes", 100), ("percent", 5), ("seconds", 3_600))),
+    PlannedExperiment("crash", 100, (("nodes", 10),)),
+    PlannedExperiment("crash", 20, (("nodes", 100),)),
+    PlannedExperiment("crash", 3, (("nodes", 1_000),)),
+    PlannedExperiment("freeze", 40, (("nodes", 10),)),
+    PlannedExperiment("partition", 40, (("nodes", 24),)),
+    PlannedExperiment("hearsay", 40),
+    PlannedExperiment("rejoin", 100),
+    PlannedExperiment("join", 10, (("nodes", 24),)),
+    PlannedExperiment("join", 3, (("nodes", 100),)),
+    PlannedExperiment("mass_join", 10, (("nodes", 30),)),
+    PlannedExperiment("mass_join", 2, (("nodes", 100),)),
+    PlannedExperiment("zones", 20, (("nodes", 24),)),
+    PlannedExperiment("flap", 5, (("nodes", 10), ("seconds", 300))),
+    PlannedExperiment("one_way", 5, (("nodes", 10), ("seconds", 300))),
+    PlannedExperiment("churn", 5, (("nodes", 10), ("seconds", 300))),
+    PlannedExperiment("churn", 2, (("nodes", 100), ("seconds", 300))),
+    PlannedExperiment("traffic", 5, (("nodes", 10),)),
+    PlannedExperiment("traffic", 3, (("nodes", 100),)),
+    PlannedExperiment("traffic", 1, (("nodes", 1_000), ("seconds", 30))),
+    PlannedExperiment("busy", 5, (("nodes", 10),)),
+    PlannedExperiment("busy", 1, (("nodes", 100),)),
 )
 
 
-def run_plan(pool: Executor, say: Callable[[str], None]) -> dict[str, object]:
+def run_plan(pool: Executor, log: Callable[[str], None]) -> dict[str, object]:
     """Run all rows. Returns the least, median and greatest of each figure, and the series of the pictures."""
     rows = []
     for row in PLAN:
         outcomes = list(pool.map(_run, [(row, seed) for seed in range(row.seeds)]))
         rows.append(_summary(row, outcomes))
-        say(line(row.command, outcomes))
-    pictures = {"flap": _picture(flap, 10), "one_way": _picture(one_way, 10), "churn": _picture(churn, 100)}
-    return {"version": __version__, "rows": rows, "pictures": pictures}
+        log(format_line(row.command, outcomes))
+    plots = {
+        "flap": _time_series(flap, 10),
+        "one_way": _time_series(one_way, 10),
+        "churn": _time_series(churn, 100),
+    }
+    return {"version": __version__, "rows": rows, "pictures": plots}
 
 
-def line(what: str, outcomes: list[Outcome]) -> str:
+def format_line(label: str, outcomes: list[ExperimentOutcome]) -> str:
     """One line for a terminal: how many seeds kept every promise, and the medians."""
-    kept = [outcome for outcome in outcomes if outcome.violation is None]
-    figures = "; ".join(f"{name} {_number(values[1])}" for name, values in _spans(kept).items())
-    return f"{what}: {len(kept)} of {len(outcomes)} seeds kept every promise; {figures}"
+    passed = [outcome for outcome in outcomes if outcome.violation is None]
+    metrics = "; ".join(
+        f"{name} {_format_number(values[1])}" for name, values in _metric_ranges(passed).items()
+    )
+    return f"{label}: {len(passed)} of {len(outcomes)} seeds kept every promise; {metrics}"
 
 
-def write(results: dict[str, object], folder: Path) -> None:
-    (folder / FOLDER).mkdir(parents=True, exist_ok=True)
-    (folder / RESULTS).write_text(json.dumps(results, indent=1) + "\n")
-    (folder / REPORT).write_text(text(results))
-    draw(results, folder / FOLDER)
+def write(results: dict[str, object], directory: Path) -> None:
+    (directory / DIRECTORY).mkdir(parents=True, exist_ok=True)
+    (directory / RESULTS).write_text(json.dumps(results, indent=1) + "\n")
+    (directory / REPORT).write_text(format_report(results))
+    draw_plots(results, directory / DIRECTORY)
 
 
-def text(results: dict[str, object]) -> str:
+def format_report(results: dict[str, object]) -> str:
     """``docs/simulation/members.md``."""
     lines = [
         "# Membership experiments",
@@ -101,30 +107,33 @@ def text(results: dict[str, object]) -> str:
     ]
     rows = results["rows"]
     assert isinstance(rows, list)
-    said = ""
+    section = ""
     for row in rows:
-        if row["experiment"] != said:
-            said = row["experiment"]
-            about = (EXPERIMENTS[said].__doc__ or "").split("\n\n")[0]
-            lines += [f"## {said.replace('_', ' ')}", "", " ".join(about.split()), ""]
+        if row["experiment"] != section:
+            section = row["experiment"]
+            description = (EXPERIMENTS[section].__doc__ or "").split("\n\n")[0]
+            lines += [f"## {section.replace('_', ' ')}", "", " ".join(description.split()), ""]
         lines += [f"`{row['command']}`: {row['kept']} of {row['seeds']} seeds passed.", ""]
         lines += ["| metric | min | median | max |", "|---|---|---|---|"]
         for name, values in row["figures"].items():
-            least, middle, most = map(_number, values)
-            lines.append(f"| {name} | {least} | **{middle}** | {most} |")
+            minimum, middle, maximum = map(_format_number, values)
+            lines.append(f"| {name} | {minimum} | **{middle}** | {maximum} |")
         lines.append("")
-        if said in ("flap", "one_way", "churn") and row is [r for r in rows if r["experiment"] == said][-1]:
-            lines += [f"![{said.replace('_', ' ')} over time](members-{said}.png)", ""]
+        if (
+            section in ("flap", "one_way", "churn")
+            and row is [r for r in rows if r["experiment"] == section][-1]
+        ):
+            lines += [f"![{section.replace('_', ' ')} over time](members-{section}.png)", ""]
     return "\n".join(lines)
 
 
-def draw(results: dict[str, object], folder: Path) -> None:
+def draw_plots(results: dict[str, object], directory: Path) -> None:
     """Draw the pictures. Needs matplotlib, which comes with the extra ``plots``."""
     from matplotlib.figure import Figure
 
-    pictures = results["pictures"]
-    assert isinstance(pictures, dict)
-    for name, series in pictures.items():
+    plots = results["pictures"]
+    assert isinstance(plots, dict)
+    for name, series in plots.items():
         figure = Figure(figsize=(7, 4.5), layout="constrained")
         axes = figure.subplots(3, 1, sharex=True)
         for axis, (field, label) in zip(
@@ -142,43 +151,43 @@ def draw(results: dict[str, object], folder: Path) -> None:
             axis.grid(visible=True, linewidth=0.3)
         axes[0].set_title(f"{name.replace('_', ' ')}, seed 0", fontsize=10)
         axes[-1].set_xlabel("simulated seconds")
-        figure.savefig(folder / f"members-{name}.png", dpi=80, metadata={"Software": None})
+        figure.savefig(directory / f"members-{name}.png", dpi=80, metadata={"Software": None})
 
 
-def _run(given: tuple[Row, int]) -> Outcome:
-    row, seed = given
+def _run(job: tuple[PlannedExperiment, int]) -> ExperimentOutcome:
+    row, seed = job
     return run(row.experiment, seed, **dict(row.sizes))
 
 
-def _summary(row: Row, outcomes: list[Outcome]) -> dict[str, object]:
-    kept = [outcome for outcome in outcomes if outcome.violation is None]
-    broken = [f"seed {o.seed}: {o.violation}" for o in outcomes if o.violation is not None]
+def _summary(row: PlannedExperiment, outcomes: list[ExperimentOutcome]) -> dict[str, object]:
+    passed = [outcome for outcome in outcomes if outcome.violation is None]
+    failures = [f"seed {o.seed}: {o.violation}" for o in outcomes if o.violation is not None]
     return {
         "experiment": row.experiment,
         "command": row.command,
         "seeds": len(outcomes),
-        "kept": len(kept),
-        "broken": broken,
-        "figures": _spans(kept),
+        "kept": len(passed),
+        "broken": failures,
+        "figures": _metric_ranges(passed),
     }
 
 
-def _spans(outcomes: list[Outcome]) -> dict[str, tuple[float, float, float]]:
+def _metric_ranges(outcomes: list[ExperimentOutcome]) -> dict[str, tuple[float, float, float]]:
     """By figure: least, median, greatest."""
     if not outcomes:
         return {}
-    spans = {}
-    for name in outcomes[0].figures:
-        values = [outcome.figures[name] for outcome in outcomes]
-        spans[name] = (min(values), median(values), max(values))
-    return spans
+    ranges = {}
+    for name in outcomes[0].metrics:
+        values = [outcome.metrics[name] for outcome in outcomes]
+        ranges[name] = (min(values), median(values), max(values))
+    return ranges
 
 
-def _picture(experiment: Callable[..., object], nodes: int) -> dict[str, list[float]]:
+def _time_series(experiment: Callable[..., object], nodes: int) -> dict[str, list[float]]:
     series = Series()
     experiment(0, nodes, 300, series=series)
     return {name: [round(value, 1) for value in values] for name, values in asdict(series).items()}
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     return f"{value:,.0f}" if value == int(value) or value >= 100 else f"{value:.3g}"

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from kvgossip.sim.swim import bounds, experiments
-from kvgossip.sim.swim.experiments import Experiment, Figures
+from kvgossip.sim.swim.experiments import Experiment, Metrics
 from kvgossip.sim.world.checker import Violation
 
 EXPERIMENTS: dict[str, Experiment] = {
@@ -28,17 +28,17 @@ EXPERIMENTS: dict[str, Experiment] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class ExperimentOutcome:
     """One seed of one experiment. ``violation`` is None if every promise held."""
 
     seed: int
-    figures: Figures
+    metrics: Metrics
     violation: Violation | None
 
 
-def run(name: str, seed: int, **sizes: int) -> Outcome:
+def run(name: str, seed: int, **sizes: int) -> ExperimentOutcome:
     """Run one seed of an experiment. ``sizes``: its parameters, such as ``nodes``."""
     try:
-        return Outcome(seed, EXPERIMENTS[name](seed, **sizes), None)
+        return ExperimentOutcome(seed, EXPERIMENTS[name](seed, **sizes), None)
     except Violation as violation:
-        return Outcome(seed, {}, violation)
+        return ExperimentOutcome(seed, {}, violation)

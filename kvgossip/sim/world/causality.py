@@ -12,8 +12,8 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.sim.world.disk_oracle import Ledger
-from kvgossip.sim.world.history import History, Operation, Outcome
+from kvgossip.sim.world.disk_oracle import DiskOracle
+from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome
 from kvgossip.sim.world.registers import Register
 
 EXPIRY_SLACK_MS = 6_000
@@ -23,10 +23,10 @@ EXPIRY_SLACK_MS = 6_000
 class Causality:
     """Judges the lost values of one run, from its history and its ledger."""
 
-    def __init__(self, history: History, ledger: Ledger) -> None:
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
         self._history = history
-        self._ledger = ledger
-        self._last: dict[tuple[Key, Dot], Operation] = {}
+        self._oracle = oracle
+        self._replaced_by: dict[tuple[Key, Dot], ClientWrite] = {}
         """A cache: the operation that was last found to have replaced a dot. Usually it still has."""
 
     def is_lost(self, key: Key, dot: Dot, value: Value | None, entry: Register) -> bool:
@@ -41,43 +41,45 @@ class Causality:
             return False
         if 0 < value.expires_ms <= self._history.wall_ms() + EXPIRY_SLACK_MS:
             return False
-        last = self._last.get((key, dot))
-        if last is not None and self._has_replaced(last, dot, value, entry):
+        cached = self._replaced_by.get((key, dot))
+        if cached is not None and self._has_replaced(cached, dot, value, entry):
             return False
         for operation in self._history.of_key(key):
             if self._has_replaced(operation, dot, value, entry):
-                self._last[key, dot] = operation
+                self._replaced_by[key, dot] = operation
                 return False
         return True
 
-    def _has_replaced(self, operation: Operation, dot: Dot, value: Value, entry: MvRegister) -> bool:
-        if operation.outcome is Outcome.REFUSED:
+    def _has_replaced(self, operation: ClientWrite, dot: Dot, value: Value, entry: MvRegister) -> bool:
+        if operation.outcome is WriteOutcome.REJECTED:
             return False
         if operation.is_blind_delete:
             return self._may_have_deleted(operation, dot, entry)
-        return value[:2] in operation.shown and self._is_in(operation, entry)
+        return value[:2] in operation.observed and self._may_be_applied(operation, entry)
 
-    def _is_in(self, operation: Operation, entry: MvRegister) -> bool:
+    def _may_be_applied(self, operation: ClientWrite, entry: MvRegister) -> bool:
         """True if ``entry`` has the effect of a write, or may have it."""
-        if operation.was_answered:
-            return entry.cover.covers(operation.dot)
+        if operation.was_acked:
+            return entry.version_vector.covers(operation.dot)
         if operation.value is None:
             return True  # a delete leaves no trace once another write has replaced it
         return any(
-            write.value == operation.value and entry.cover.covers(write.dot)
-            for write in self._ledger.of_key(operation.key)
+            write.value == operation.value and entry.version_vector.covers(write.dot)
+            for write in self._oracle.of_key(operation.key)
         )
 
-    def _may_have_deleted(self, operation: Operation, dot: Dot, entry: MvRegister) -> bool:
+    def _may_have_deleted(self, operation: ClientWrite, dot: Dot, entry: MvRegister) -> bool:
         """A delete without a context covers what its node held.
 
         One that was not answered may have left no trace: a later write of its node replaces the tombstone.
         """
         if operation.written is not None:
             assert operation.written.context is not None
-            return operation.written.context.covers(dot) and entry.cover.covers(operation.dot)
-        before = operation.before.cover if isinstance(operation.before, MvRegister) else VersionVector()
+            return operation.written.context.covers(dot) and entry.version_vector.covers(operation.dot)
+        before = (
+            operation.before.version_vector if isinstance(operation.before, MvRegister) else VersionVector()
+        )
         return any(
-            self._ledger.is_issuer(operation.node, writer) and runs[-1][1] > before.greatest(writer)
-            for writer, runs in entry.cover.runs.items()
+            self._oracle.is_issuer(operation.node, writer) and intervals[-1][1] > before.max_counter(writer)
+            for writer, intervals in entry.version_vector.intervals.items()
         )

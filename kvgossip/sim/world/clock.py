@@ -31,34 +31,34 @@ class SimClock:
 
     def restart(self, now_us: int, base_ms: int) -> None:
         """Let the monotonic clock go on from ``base_ms``, as after a reboot. The wall clock is unchanged."""
-        self._settle(now_us)
+        self._rebase(now_us)
         self._base_us = base_ms * MS
 
     def set_rate(self, now_us: int, skew_ppm: int) -> None:
         """Run faster or slower from now on."""
-        self._settle(now_us)
+        self._rebase(now_us)
         self.skew_ppm = skew_ppm
 
     def read(self, now_us: int) -> Now:
-        passed_us = self._passed_us(now_us)
-        wall_ms = EPOCH_MS + self.wall_offset_ms + (self._wall_us + passed_us) // MS
-        return Now((self._base_us + passed_us) // MS, wall_ms - wall_ms % self.wall_tick_ms)
+        elapsed_us = self._elapsed_us(now_us)
+        wall_ms = EPOCH_MS + self.wall_offset_ms + (self._wall_us + elapsed_us) // MS
+        return Now((self._base_us + elapsed_us) // MS, wall_ms - wall_ms % self.wall_tick_ms)
 
     def offset_ms(self, now_us: int) -> int:
         """How far the wall clock is ahead of simulated time."""
-        return self.wall_offset_ms + (self._wall_us + self._passed_us(now_us) - now_us) // MS
+        return self.wall_offset_ms + (self._wall_us + self._elapsed_us(now_us) - now_us) // MS
 
-    def moment_us(self, monotonic_ms: int) -> int:
+    def simulated_time_us(self, monotonic_ms: int) -> int:
         """The first simulated moment at which the monotonic clock shows ``monotonic_ms``."""
         elapsed = (monotonic_ms * MS - self._base_us) * _MILLION
         return self._since_us - (-elapsed // (_MILLION + self.skew_ppm))
 
-    def _passed_us(self, now_us: int) -> int:
+    def _elapsed_us(self, now_us: int) -> int:
         """Microseconds that this clock has counted since the last change of rate, or the start."""
         return (now_us - self._since_us) * (_MILLION + self.skew_ppm) // _MILLION
 
-    def _settle(self, now_us: int) -> None:
-        passed_us = self._passed_us(now_us)
-        self._base_us += passed_us
-        self._wall_us += passed_us
+    def _rebase(self, now_us: int) -> None:
+        elapsed_us = self._elapsed_us(now_us)
+        self._base_us += elapsed_us
+        self._wall_us += elapsed_us
         self._since_us = now_us

@@ -15,14 +15,14 @@ from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send, Visible
 from kvgossip.node.replica import Replica
-from kvgossip.sim.world.checker import Checker, CopyState, NodeLook, NodeState, Violation
+from kvgossip.sim.world.checker import BootstrapState, Checker, ClockSample, NodeState, Violation
 from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.connections import Connections
-from kvgossip.sim.world.counter_operations import is_tallied
+from kvgossip.sim.world.counter_operations import is_non_register
 from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.disk_oracle import CLOCK_RECORD, REST_RECORD, Ledger, whole_clock
+from kvgossip.sim.world.disk_oracle import CLOCK_RECORD, REST_RECORD, DiskOracle, combine_clock_records
 from kvgossip.sim.world.disk_view import DiskView
-from kvgossip.sim.world.fault import Injected
+from kvgossip.sim.world.fault import FaultCounts
 from kvgossip.sim.world.frames import read_frame
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.network import SimNetwork
@@ -39,8 +39,8 @@ from kvgossip.wire.messages import RumorPush
 ROWS_MAX = 100_000
 GRACE_US = 5 * SECOND
 """How long after its fault a node may still answer late: more than the longest sync takes."""
-COPY_EVENTS = ("copy-found", "writer-renewed")
-IMPOSSIBLE_EVENTS = ("entry-refused", "frame-refused", "row-corrupt", "tree-mended")
+CLONE_EVENTS = ("copy-found", "writer-renewed")
+FAULT_ONLY_EVENTS = ("entry-refused", "frame-refused", "row-corrupt", "tree-mended")
 """A node may log these only because of a fault that was injected: see ``Cluster.expected``."""
 CLOCK_EVENTS = ("clock-wrong", "clock-right")
 """After these events the checkers look at all clocks at once."""
@@ -51,49 +51,51 @@ TIMERS_AT_ONCE_MAX = 100
 class Cluster:
     """Nodes, network, history and checkers of one run."""
 
-    def __init__(self, scheduler: Scheduler, trace: Trace, injected: Injected, network_rng: Random) -> None:
+    def __init__(
+        self, scheduler: Scheduler, trace: Trace, injected: FaultCounts, network_rng: Random
+    ) -> None:
         self.scheduler = scheduler
         self.trace = trace
         self.injected = injected
         self.network = SimNetwork(scheduler, network_rng, self.deliver, injected)
         self.history = History(lambda: EPOCH_MS + scheduler.now_us // MS)
-        self.ledger = Ledger()
+        self.oracle = DiskOracle()
         self.checkers: list[Checker] = []
         self.nodes: list[SimNode] = []
-        self.expected: Counter[tuple[str, str]] = Counter()
+        self.expected_events: Counter[tuple[str, str]] = Counter()
         """(node, event): how often the node may still log it, because of injected faults."""
         self.copied: set[str] = set()
         """Nodes whose directory was replaced by a copy, or copied for another node."""
-        self.agreed_in: dict[int, str] = {}
+        self.cluster_id_by_horizon: dict[int, str] = {}
         """By the name of a frontier: the identity of the cluster in which it first took effect."""
-        self.follows_advice = False
+        self.joins_split_clusters = False
         """True once an operator joins the clusters that a node says to be two."""
         self._by_address: dict[Address, SimNode] = {}
-        self._connections = Connections(scheduler, self.feed, self.note)
+        self._connections = Connections(scheduler, self.feed, self.log)
         self.requests = Requests(
             scheduler,
             self.history,
-            self.ledger,
+            self.oracle,
             self.checkers,
             feed=self.feed,
-            note=self.note,
-            is_alone=self._is_alone,
+            log=self.log,
+            is_isolated=self._is_isolated,
         )
         self._timers_at_once = (0, 0)
         self._broken_exchange_count = 0
 
     def make_disk(self, name: str, digest_seed: int, rng: Random, view: DiskView | None = None) -> SimDisk:
         """An empty disk for a new node. ``view``: what the ledger assumes that it holds."""
-        self.ledger.add_node(name, view)
-        note_durable = partial(self.note_durable, name)
-        return SimDisk(MemoryStore(digest_seed), self.scheduler, rng, self.injected, note_durable)
+        self.oracle.add_node(name, view)
+        on_durable = partial(self.record_durable, name)
+        return SimDisk(MemoryStore(digest_seed), self.scheduler, rng, self.injected, on_durable)
 
     def add(self, node: SimNode) -> None:
         """Add a new node, without starting it."""
         self.nodes.append(node)
         self._by_address[node.address] = node
         if node.zone:
-            self.network.zones[node.address] = self.ledger.zones[node.name] = node.zone
+            self.network.zones[node.address] = self.oracle.zones[node.name] = node.zone
 
     def up_nodes(self) -> list[SimNode]:
         return [node for node in self.nodes if node.is_up]
@@ -103,7 +105,7 @@ class Cluster:
     def start(self, node: SimNode) -> None:
         if node.is_up:
             return
-        self.note(node, f"start {node.start_count + 1}")
+        self.log(node, f"start {node.start_count + 1}")
         if node.start_count:
             rows, clock = self._read_disk(node)
             for checker in self.checkers:
@@ -111,48 +113,48 @@ class Cluster:
         for checker in self.checkers:
             checker.on_started(node.name)
         replica = node.open(self.scheduler.now_us)
-        self._perform(node, replica)
+        self._perform_effects(node, replica)
 
     def crash(self, node: SimNode, *, is_power_loss: bool) -> None:
         if not node.is_up:
             return
-        self.note(node, "power loss" if is_power_loss else "crash")
+        self.log(node, "power loss" if is_power_loss else "crash")
         self._broken_exchange_count += _broken_exchanges(node)
-        self.requests.forget_tickets(node)
+        self.requests.drop_tickets(node)
         for operation in node.crash(is_power_loss=is_power_loss):
-            self.requests.lose(operation)
+            self.requests.abandon(operation)
 
     def freeze(self, node: SimNode) -> None:
-        self.note(node, "freeze")
+        self.log(node, "freeze")
         node.is_frozen = True
 
     def thaw(self, node: SimNode) -> None:
         """Wake a frozen node, which then gets at once everything that arrived meanwhile."""
         if not node.is_frozen:
             return
-        self.note(node, f"thaw, {len(node.backlog)} inputs behind")
+        self.log(node, f"thaw, {len(node.backlog)} inputs behind")
         node.is_frozen = False
         backlog, node.backlog = node.backlog, []
         for action in backlog:
             self.feed(node, action)
         if node.replica is not None:
-            self._perform(node, node.replica)
+            self._perform_effects(node, node.replica)
 
     def excuse(self, node: SimNode, duration_us: int) -> None:
         """Allow the node to answer clients late, or to refuse them, during a fault and shortly after it."""
         until_us = self.scheduler.now_us + duration_us + GRACE_US
         node.excused_until_us = max(node.excused_until_us, until_us)
-        for operation in node.asked.values():
+        for operation in node.pending.values():
             operation.is_excused = True
 
-    def _is_alone(self, node: SimNode) -> bool:
+    def _is_isolated(self, node: SimNode) -> bool:
         """True if ``node`` and every other running node are cut off from each other."""
         return all(
             other is node
             or not other.is_up
             or (
-                self.network.is_cut(node.address, other.address)
-                and self.network.is_cut(other.address, node.address)
+                self.network.is_blocked(node.address, other.address)
+                and self.network.is_blocked(other.address, node.address)
             )
             for other in self.nodes
         )
@@ -166,10 +168,10 @@ class Cluster:
             node.backlog.append(action)
             return
         action(node.replica, node.now(self.scheduler.now_us))
-        self._perform(node, node.replica)
+        self._perform_effects(node, node.replica)
 
-    def _perform(self, node: SimNode, replica: Replica) -> None:
-        self.ledger.note_writer(replica.writer, node.name)
+    def _perform_effects(self, node: SimNode, replica: Replica) -> None:
+        self.oracle.record_writer(replica.writer, node.name)
         for effect in replica.take_effects():
             match effect:
                 case Send():
@@ -177,28 +179,30 @@ class Cluster:
                 case Commit():
                     self._commit(node, effect.batch)
                 case Done():
-                    self.requests.answer(node, effect)
+                    self.requests.handle_done(node, effect)
                 case Notify(Visible() as visible):
                     for key, dots in visible.dots.items():
-                        self._show(node, replica, key, dots)
+                        self._handle_visible(node, replica, key, dots)
                 case Notify(Event() as event):
-                    self._take_event(node, event)
-        if replica.frontier.name not in self.agreed_in:
-            self.agreed_in[replica.frontier.name] = replica.status().cluster_id
-        self._report_copy_state(node, replica)
+                    self._handle_event(node, event)
+        if replica.frontier.id not in self.cluster_id_by_horizon:
+            self.cluster_id_by_horizon[replica.frontier.id] = replica.status().cluster_id
+        self._report_bootstrap_state(node, replica)
         self._set_timer(node, replica)
 
-    def _report_copy_state(self, node: SimNode, replica: Replica) -> None:
+    def _report_bootstrap_state(self, node: SimNode, replica: Replica) -> None:
         """Tell the checkers when a node becomes ready, complete or incomplete."""
-        is_done = node.is_waiting and not replica.is_catching_up
-        node.is_waiting = replica.is_catching_up
+        is_done = node.is_bootstrapping and not replica.is_catching_up
+        node.is_bootstrapping = replica.is_catching_up
         state = replica.cluster_id, replica.has_joined_data, replica.is_incomplete
-        if state != node.copy_state:
-            was_incomplete = node.copy_state is not None and CopyState(*node.copy_state).is_incomplete
+        if state != node.bootstrap_state:
+            was_incomplete = (
+                node.bootstrap_state is not None and BootstrapState(*node.bootstrap_state).is_incomplete
+            )
             is_done |= was_incomplete and not replica.is_incomplete
-            node.copy_state = state
+            node.bootstrap_state = state
             for checker in self.checkers:
-                checker.on_copy_state(node.name, CopyState(*state))
+                checker.on_bootstrap_state(node.name, BootstrapState(*state))
         if is_done:
             known = self._known_to(node, replica)
             for checker in self.checkers:
@@ -209,80 +213,80 @@ class Cluster:
         members = {view.member.name for view in replica.members(node.now(self.scheduler.now_us))}
         return members | {self._by_address[seed].name for seed in node.seeds if seed in self._by_address}
 
-    def _take_event(self, node: SimNode, event: Event) -> None:
-        self.note(node, f"event {event.name} {event.fields}")
+    def _handle_event(self, node: SimNode, event: Event) -> None:
+        self.log(node, f"event {event.name} {event.fields}")
         name = event.name
-        if name in COPY_EVENTS and node.name not in self.copied:
+        if name in CLONE_EVENTS and node.name not in self.copied:
             raise Violation("Invariants", f"{node.name} is not a copy, but logs {name}: {event.fields}")
-        if name in IMPOSSIBLE_EVENTS:
-            self.expected[node.name, name] -= 1
-            if self.expected[node.name, name] < 0:
+        if name in FAULT_ONLY_EVENTS:
+            self.expected_events[node.name, name] -= 1
+            if self.expected_events[node.name, name] < 0:
                 raise Violation("Invariants", f"{node.name}: {name} {event.fields}")
         for checker in self.checkers:
             checker.on_event(node.name, event)
         if name in CLOCK_EVENTS:
-            self.look_at_clocks()
-        if name == "cluster-differs" and self.follows_advice:
+            self.check_clocks()
+        if name == "cluster-differs" and self.joins_split_clusters:
             self._join(node, Address(str(event.fields["peer"])))
 
     def _join(self, node: SimNode, address: Address) -> None:
         """Make one cluster of two that have come from one, as ``kvgossip join`` does."""
-        if {node.name, self._by_address[address].name}.isdisjoint(self.ledger.strangers):
-            self.note(node, f"join {address}")
+        if {node.name, self._by_address[address].name}.isdisjoint(self.oracle.foreign_nodes):
+            self.log(node, f"join {address}")
             self.scheduler.after(0, partial(self.feed, node, lambda replica, now: replica.join(address, now)))
 
-    def _show(self, node: SimNode, replica: Replica, key: Key, dots: tuple[Dot, ...]) -> None:
-        self.note(node, f"shows {key!r} {' '.join(map(str, dots))}")
-        entry = None if is_tallied(key) else replica.get(key)
-        for checker in self.checkers if not is_tallied(key) else ():
+    def _handle_visible(self, node: SimNode, replica: Replica, key: Key, dots: tuple[Dot, ...]) -> None:
+        self.log(node, f"shows {key!r} {' '.join(map(str, dots))}")
+        entry = None if is_non_register(key) else replica.get(key)
+        for checker in self.checkers if not is_non_register(key) else ():
             checker.on_read(node.name, key, None if entry is None else as_register(entry))
 
     def _commit(self, node: SimNode, batch: Batch) -> None:
-        self.note(node, f"commit {len(batch.changes)} rows")
-        node.disk.commit(batch, partial(self._report, node, node.start_count, batch))
+        self.log(node, f"commit {len(batch.changes)} rows")
+        node.disk.commit(batch, partial(self._finish_commit, node, node.start_count, batch))
         if node.on_next_commit is not None:
             action, node.on_next_commit = node.on_next_commit, None
             action()
 
-    def note_durable(self, node_name: str, batch: Batch) -> None:
+    def record_durable(self, node_name: str, batch: Batch) -> None:
         """A disk has made ``batch`` durable."""
-        self.trace.note(self.scheduler.now_us, node_name, f"durable {len(batch.changes)} rows")
-        durable = self.ledger.apply(node_name, batch)
+        self.trace.record(self.scheduler.now_us, node_name, f"durable {len(batch.changes)} rows")
+        durable = self.oracle.apply(node_name, batch)
         for checker in self.checkers:
             checker.on_durable(durable)
 
-    def _report(self, node: SimNode, start_count: int, batch: Batch, error: StoreError | None) -> None:
+    def _finish_commit(self, node: SimNode, start_count: int, batch: Batch, error: StoreError | None) -> None:
         if node.start_count != start_count:
             return
         if error is None:
             node.is_started = True
             self.feed(node, lambda replica, now: replica.handle_committed(batch, now))
         else:
-            self.note(node, f"commit failed: {type(error).__name__}")
+            self.log(node, f"commit failed: {type(error).__name__}")
             self.feed(node, lambda replica, now: replica.handle_commit_failed(batch, error, now))
 
     def _set_timer(self, node: SimNode, replica: Replica) -> None:
         node.deadline_ms = replica.next_deadline_ms()
         if node.deadline_ms is None:
             return
-        moment_us = max(node.clock.moment_us(node.deadline_ms), self.scheduler.now_us)
-        if node.timer_us is None or moment_us < node.timer_us:
-            node.timer_us = moment_us
-            self.scheduler.at(moment_us, partial(self._ring, node, moment_us))
+        time_us = max(node.clock.simulated_time_us(node.deadline_ms), self.scheduler.now_us)
+        if node.timer_us is None or time_us < node.timer_us:
+            node.timer_us = time_us
+            self.scheduler.at(time_us, partial(self._fire_timer, node, time_us))
 
-    def _ring(self, node: SimNode, moment_us: int) -> None:
-        if node.timer_us != moment_us:
+    def _fire_timer(self, node: SimNode, time_us: int) -> None:
+        if node.timer_us != time_us:
             return
         node.timer_us = None
         if node.replica is None or node.is_frozen:
             return
-        now = node.now(moment_us)
+        now = node.now(time_us)
         if node.deadline_ms is None or node.deadline_ms > now.monotonic_ms:
             self._set_timer(node, node.replica)
             return
         self._guard_against_loops(node)
         node.replica.handle_timer(now)
-        self._perform(node, node.replica)
+        self._perform_effects(node, node.replica)
 
     def _guard_against_loops(self, node: SimNode) -> None:
         last_us, count = self._timers_at_once
@@ -294,17 +298,17 @@ class Cluster:
     # -- frames
 
     def _send(self, node: SimNode, send: Send) -> None:
-        contents = read_frame(self.ledger, send.data)
-        self.trace.note(self.scheduler.now_us, node.name, f"send {contents.name} to {send.to}", send.data)
+        contents = read_frame(self.oracle, send.data)
+        self.trace.record(self.scheduler.now_us, node.name, f"send {contents.name} to {send.to}", send.data)
         receiver = self._by_address[send.to]
         for checker in self.checkers:
             checker.on_sent(node.name, contents, receiver.name)
         if not self.network.send(node.address, send.to, send.data, is_bulk=send.is_bulk):
             self._connections.time_out(node, self._by_address[send.to])
 
-    def connect(self, one: SimNode, other: SimNode) -> None:
+    def connect(self, first: SimNode, second: SimNode) -> None:
         """Connect two nodes before a frame needs it, as if both had been given the other's address."""
-        self._connections.open(one, other)
+        self._connections.open(first, second)
 
     def deliver(self, source: Address, target: Address, data: bytes) -> None:
         """The network's last step: a frame has arrived at ``target``."""
@@ -316,20 +320,20 @@ class Cluster:
             if not sender.is_up:
                 return  # a frame of a process that is gone, on a connection that is gone
             self._connections.open(sender, receiver)
-        self.trace.note(self.scheduler.now_us, receiver.name, f"receive from {sender.name}", data)
+        self.trace.record(self.scheduler.now_us, receiver.name, f"receive from {sender.name}", data)
         self.feed(receiver, partial(self._receive, sender, receiver, data))
 
     def _receive(self, sender: SimNode, receiver: SimNode, data: bytes, replica: Replica, now: Now) -> None:
-        spared_count = replica.spared_count
+        suppressed_count = replica.spared_count
         replica.receive(sender.address, data, now)
-        if replica.spared_count > spared_count:
+        if replica.spared_count > suppressed_count:
             push = decode(data)
             assert isinstance(push, RumorPush)
-            assert push.note is not None
+            assert push.confirmation is not None
             views = [view for view in replica.members(now) if view.state == "alive"]
             live = {self._by_address[view.member.peer].name for view in views}
             for checker in self.checkers:
-                checker.on_spared(receiver.name, sender.name, push.note, live)
+                checker.on_forwarding_suppressed(receiver.name, sender.name, push.confirmation, live)
 
     # -- looking
 
@@ -352,53 +356,55 @@ class Cluster:
             states.append(state)
         return states
 
-    def looks(self) -> list[NodeLook]:
+    def clock_samples(self) -> list[ClockSample]:
         """How wrong the wall clock of each running node is, and what the node makes of it."""
         now_us = self.scheduler.now_us
-        found = []
+        samples = []
         for node in self.up_nodes():
             now = node.now(now_us)
             members = node.running.members(now)
             offset_ms = node.clock.offset_ms(now_us)
-            found.append(
-                NodeLook(
+            samples.append(
+                ClockSample(
                     node.name,
                     offset_ms=offset_ms,
-                    goes_by_ms=offset_ms + node.running.wall_ms(now) - now.wall_ms,
+                    corrected_offset_ms=offset_ms + node.running.wall_ms(now) - now.wall_ms,
                     correction_ms=node.running.status().clock_correction_ms,
                     live_count=sum(m.state in ("alive", "suspect") and not m.is_self for m in members),
                 )
             )
-        return found
+        return samples
 
     def check_invariants(self) -> None:
         """Check all that has invariants. That takes a scan of each store."""
-        self.check_machines()
+        self.check_components()
         for node in self.up_nodes():
             node.disk.store.check_invariants()
-        self.look_at_clocks()
+        self.check_clocks()
 
-    def check_machines(self) -> None:
+    def check_components(self) -> None:
         """Check the machines of all nodes, which costs little."""
         for node in self.up_nodes():
             node.running.check_invariants()
 
-    def look_at_clocks(self) -> None:
+    def check_clocks(self) -> None:
         """Let the checkers compare them. To be called whenever one was set."""
-        looks = self.looks()
+        samples = self.clock_samples()
         for checker in self.checkers:
-            checker.on_looked(looks)
+            checker.on_clocks_sampled(samples)
 
     def _read_disk(self, node: SimNode) -> tuple[dict[Key, Register], NodeClock]:
         store = node.disk.store
         rows = store.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
         records = (store.get_meta(REST_RECORD), store.get_meta(CLOCK_RECORD))
-        clock = whole_clock(*(NodeClock() if data is None else decode_clock(data) for data in records))
-        registers = [row for row in rows if not is_tallied(row.key)]
-        return {row.key: self.ledger.decode(row.key, row.data) for row in registers}, clock
+        clock = combine_clock_records(
+            *(NodeClock() if data is None else decode_clock(data) for data in records)
+        )
+        registers = [row for row in rows if not is_non_register(row.key)]
+        return {row.key: self.oracle.decode(row.key, row.data) for row in registers}, clock
 
-    def note(self, node: SimNode, what: str) -> None:
-        self.trace.note(self.scheduler.now_us, node.name, what)
+    def log(self, node: SimNode, message: str) -> None:
+        self.trace.record(self.scheduler.now_us, node.name, message)
 
 
 def _broken_exchanges(node: SimNode) -> int:

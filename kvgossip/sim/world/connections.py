@@ -17,31 +17,31 @@ REFUSED_US = 1 * MS
 """How long it takes to learn that no process listens."""
 
 Feed = Callable[[SimNode, Input], None]
-Note = Callable[[SimNode, str], None]
+Log = Callable[[SimNode, str], None]
 Pair = tuple[str, str]
 
 
 class Connections:
     """All connections of a cluster. ``feed`` gives a node an input, ``note`` writes the trace."""
 
-    def __init__(self, scheduler: Scheduler, feed: Feed, note: Note) -> None:
+    def __init__(self, scheduler: Scheduler, feed: Feed, log: Log) -> None:
         self._scheduler = scheduler
         self._feed = feed
-        self._note = note
+        self._log = log
         self._open: dict[Pair, tuple[int, int]] = {}
         """By the sorted names of both ends: which start of each the connection belongs to."""
         self._failing: set[Pair] = set()
         """(from, to) of links whose failure will be reported soon."""
 
-    def is_open(self, one: SimNode, other: SimNode) -> bool:
-        pair, starts = _ends(one, other)
-        return self._open.get(pair) == starts
+    def is_open(self, first: SimNode, second: SimNode) -> bool:
+        pair, start_counts = _connection_id(first, second)
+        return self._open.get(pair) == start_counts
 
     def open(self, sender: SimNode, receiver: SimNode) -> None:
         """Open a connection and notify both ends: the first frame of ``sender`` has arrived."""
-        pair, starts = _ends(sender, receiver)
-        self._open[pair] = starts
-        self._note(receiver, f"connected with {sender.name}")
+        pair, start_counts = _connection_id(sender, receiver)
+        self._open[pair] = start_counts
+        self._log(receiver, f"connected with {sender.name}")
         self._feed(sender, lambda replica, now: replica.handle_connected(receiver.address, now))
         self._feed(receiver, lambda replica, now: replica.handle_connected(sender.address, now))
 
@@ -61,12 +61,12 @@ class Connections:
 
     def _fail(self, sender: SimNode, receiver: SimNode) -> None:
         self._failing.discard((sender.name, receiver.name))
-        self._open.pop(_ends(sender, receiver)[0], None)
-        self._note(sender, f"cannot send to {receiver.name}")
+        self._open.pop(_connection_id(sender, receiver)[0], None)
+        self._log(sender, f"cannot send to {receiver.name}")
         self._feed(sender, lambda replica, now: replica.handle_send_failed(receiver.address, now))
 
 
-def _ends(one: SimNode, other: SimNode) -> tuple[Pair, tuple[int, int]]:
-    if one.name < other.name:
-        return (one.name, other.name), (one.start_count, other.start_count)
-    return (other.name, one.name), (other.start_count, one.start_count)
+def _connection_id(first: SimNode, second: SimNode) -> tuple[Pair, tuple[int, int]]:
+    if first.name < second.name:
+        return (first.name, second.name), (first.start_count, second.start_count)
+    return (second.name, first.name), (second.start_count, first.start_count)

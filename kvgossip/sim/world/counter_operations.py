@@ -10,16 +10,16 @@ from enum import Enum
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.interface.results import Refusal
+from kvgossip.node.interface.results import RejectReason
 
-NUMBERS = b"\1sum/"
+COUNTER_PREFIX = b"\1sum/"
 """How the ``kv`` keys begin that clients add to."""
 _LAST_REGISTER = int(Kind.MV)
 
 
-def is_tallied(key: Key) -> bool:
+def is_non_register(key: Key) -> bool:
     """True for a key that is no register."""
-    return key[0] > _LAST_REGISTER or key.startswith(NUMBERS)
+    return key[0] > _LAST_REGISTER or key.startswith(COUNTER_PREFIX)
 
 
 class Op(Enum):
@@ -30,7 +30,7 @@ class Op(Enum):
 
 
 @dataclass(slots=True, eq=False)
-class TallyChange:
+class CounterOperation:
     """One request of a client. ``value`` is what it adds or puts, or when a set expires."""
 
     key: Key
@@ -40,10 +40,10 @@ class TallyChange:
     """The name that its node gave it."""
     seen: NodeClock
     """What its node had seen, staged writes included."""
-    refusal: Refusal | None = None
-    was_unneeded: bool = False
+    rejection: RejectReason | None = None
+    was_noop: bool = False
 
     @property
-    def may_be_done(self) -> bool:
+    def may_be_applied(self) -> bool:
         """False if its node has said that it did nothing."""
-        return not self.was_unneeded and self.refusal in (None, Refusal.OUTCOME_UNKNOWN)
+        return not self.was_noop and self.rejection in (None, RejectReason.OUTCOME_UNKNOWN)

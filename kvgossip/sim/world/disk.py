@@ -21,12 +21,12 @@ from functools import partial
 from random import Random
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
-from kvgossip.sim.world.fault import Fault, Injected
+from kvgossip.sim.world.fault import Fault, FaultCounts
 from kvgossip.sim.world.scheduler import MS, Scheduler
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
-Report = Callable[[StoreError | None], None]
+OnCommitted = Callable[[StoreError | None], None]
 """Called with the error of a commit, or with None if it is durable."""
 
 _ERRORS: dict[Fault, StoreError] = {
@@ -40,21 +40,21 @@ SYNC_US = (100, 3 * MS)
 """How long a healthy disk takes."""
 
 
-class _State(Enum):
+class _CommitState(Enum):
     STAGED = 1
     CACHED = 2
     DURABLE = 3
-    DOUBTFUL = 4
-    REFUSED = 5
+    IN_DOUBT = 4
+    REJECTED = 5
 
 
 @dataclass(slots=True)
-class _Flight:
+class _PendingCommit:
     """A batch between ``commit`` and its report."""
 
     batch: Batch
-    report: Report
-    state: _State = _State.STAGED
+    report: OnCommitted
+    state: _CommitState = _CommitState.STAGED
     error: StoreError | None = None
 
 
@@ -66,7 +66,7 @@ class SimDisk:
         store: MemoryStore,
         scheduler: Scheduler,
         rng: Random,
-        injected: Injected,
+        injected: FaultCounts,
         on_durable: Callable[[Batch], None],
     ) -> None:
         self.store = store
@@ -82,75 +82,79 @@ class SimDisk:
         self._on_durable = on_durable
         self.has_lost_rows = False
         """True after damage, until the node that was told of it has stored something."""
-        self._flight: _Flight | None = None
+        self._pending: _PendingCommit | None = None
 
     @property
     def is_slow(self) -> bool:
         return self.sync_us[0] > SYNC_US[1]
 
     @property
-    def is_doubtful(self) -> bool:
+    def is_in_doubt(self) -> bool:
         """True if the outcome of a commit is unknown: nothing more can be stored before a restart."""
-        return self._flight is not None and self._flight.state is _State.DOUBTFUL
+        return self._pending is not None and self._pending.state is _CommitState.IN_DOUBT
 
-    def commit(self, batch: Batch, report: Report) -> None:
+    def commit(self, batch: Batch, report: OnCommitted) -> None:
         """Begin to store ``batch``. Unless a crash comes first, ``report`` is called with the outcome."""
-        assert self._flight is None, "a second commit before the first was answered"
-        flight = self._flight = _Flight(batch, report)
+        assert self._pending is None, "a second commit before the first was answered"
+        pending = self._pending = _PendingCommit(batch, report)
         cached_us = self._rng.randrange(20, 200)
         durable_us = cached_us + self._rng.randrange(*self.sync_us)
         reported_us = durable_us + self._rng.randrange(20, 500)
         if self.is_slow:
             self._injected[Fault.SLOW_DISK] += 1
-        self._scheduler.after(cached_us, partial(self._cache, flight))
-        self._scheduler.after(durable_us, partial(self._sync, flight))
-        self._scheduler.after(reported_us, partial(self._report, flight))
+        self._scheduler.after(cached_us, partial(self._cache, pending))
+        self._scheduler.after(durable_us, partial(self._sync, pending))
+        self._scheduler.after(reported_us, partial(self._report, pending))
 
     def crash(self, *, is_power_loss: bool) -> None:
         """End the process, or cut the power. Afterwards ``store`` holds what a restart finds."""
-        flight, self._flight = self._flight, None
-        if flight is not None:
-            survives = flight.state is _State.CACHED and not is_power_loss
-            if flight.state is _State.DOUBTFUL or (flight.state is _State.CACHED and is_power_loss):
+        pending, self._pending = self._pending, None
+        if pending is not None:
+            survives = pending.state is _CommitState.CACHED and not is_power_loss
+            if pending.state is _CommitState.IN_DOUBT or (
+                pending.state is _CommitState.CACHED and is_power_loss
+            ):
                 survives = self._rng.random() < 0.5
             if survives:
-                self._keep(flight)
-            flight.state = _State.REFUSED  # ignore the events that are still scheduled for it
+                self._persist(pending)
+            pending.state = _CommitState.REJECTED  # ignore the events that are still scheduled for it
         self.store = self.store.reopen()
 
-    def _cache(self, flight: _Flight) -> None:
-        if flight is not self._flight:
+    def _cache(self, pending: _PendingCommit) -> None:
+        if pending is not self._pending:
             return
         if self.is_full:
-            self._fail(flight, Fault.DISK_FULL, _State.REFUSED)
+            self._fail(pending, Fault.DISK_FULL, _CommitState.REJECTED)
         elif self.refusal_rate and self._rng.random() < self.refusal_rate:
-            self._fail(flight, Fault.COMMIT_REFUSED, _State.REFUSED)
+            self._fail(pending, Fault.COMMIT_REFUSED, _CommitState.REJECTED)
         else:
-            flight.state = _State.CACHED
+            pending.state = _CommitState.CACHED
 
-    def _sync(self, flight: _Flight) -> None:
-        if flight is not self._flight or flight.state is not _State.CACHED:
+    def _sync(self, pending: _PendingCommit) -> None:
+        if pending is not self._pending or pending.state is not _CommitState.CACHED:
             return
         if self.fails_next_sync:
             self.fails_next_sync = False
-            self._fail(flight, Fault.OUTCOME_UNKNOWN, _State.DOUBTFUL)
+            self._fail(pending, Fault.OUTCOME_UNKNOWN, _CommitState.IN_DOUBT)
         else:
-            self._keep(flight)
+            self._persist(pending)
 
-    def _report(self, flight: _Flight) -> None:
-        if flight is not self._flight:
+    def _report(self, pending: _PendingCommit) -> None:
+        if pending is not self._pending:
             return
-        if flight.state is not _State.DOUBTFUL:  # only the next start shows whether a doubtful one was kept
-            self._flight = None
-        flight.report(flight.error)
+        if (
+            pending.state is not _CommitState.IN_DOUBT
+        ):  # only the next start shows whether a doubtful one was kept
+            self._pending = None
+        pending.report(pending.error)
 
-    def _fail(self, flight: _Flight, fault: Fault, state: _State) -> None:
+    def _fail(self, pending: _PendingCommit, fault: Fault, state: _CommitState) -> None:
         self._injected[fault] += 1
-        flight.state = state
-        flight.error = _ERRORS[fault]
+        pending.state = state
+        pending.error = _ERRORS[fault]
 
-    def _keep(self, flight: _Flight) -> None:
-        flight.state = _State.DURABLE
+    def _persist(self, pending: _PendingCommit) -> None:
+        pending.state = _CommitState.DURABLE
         self.has_lost_rows = False
-        self.store.write(flight.batch)
-        self._on_durable(flight.batch)
+        self.store.write(pending.batch)
+        self._on_durable(pending.batch)

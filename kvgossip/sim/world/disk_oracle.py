@@ -24,10 +24,10 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_clock, decode_entry
 from kvgossip.model.ids import Key, ReplicaId, is_history
-from kvgossip.sim.world.counter_operations import is_tallied
+from kvgossip.sim.world.counter_operations import is_non_register
 from kvgossip.sim.world.disk_view import DiskView, DiskWrite, writes_in
-from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.lww_order import holds_or_supersedes
+from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.lww_order import contains_or_supersedes
 from kvgossip.sim.world.registers import Register, as_register, merge_registers
 from kvgossip.store.interface import Batch
 
@@ -57,7 +57,7 @@ class Removal(NamedTuple):
     old: Register
 
 
-class Durable(NamedTuple):
+class DurableBatch(NamedTuple):
     """What one batch changed on one disk."""
 
     node: str
@@ -69,7 +69,7 @@ class Durable(NamedTuple):
     """The rows of the history that were written or, with None, removed."""
 
 
-class Ledger:
+class DiskOracle:
     """The disks by the name of their node, and the writes by dot."""
 
     def __init__(self) -> None:
@@ -78,16 +78,16 @@ class Ledger:
         self.disks: dict[str, DiskView] = {}
         self.writes: dict[Dot, DiskWrite] = {}
         """As they first became durable at the node that issued them."""
-        self.gone: set[Dot] = set()
+        self.erased: set[Dot] = set()
         """Dots that no clock needs to cover: they were erased."""
-        self.strangers: set[str] = set()
+        self.foreign_nodes: set[str] = set()
         """Nodes at whose address another cluster has its first node now."""
-        self.strange_writers: set[ReplicaId] = set()
+        self.foreign_writers: set[ReplicaId] = set()
         """The ids under which other clusters write."""
         self.undecided: set[str] = set()
         """Strangers that may join either cluster."""
         self.undecided_writers: set[ReplicaId] = set()
-        self.forgotten: dict[Key, Register] = {}
+        self.collected_tombstones: dict[Key, Register] = {}
         """The tombstones that were removed for good, merged."""
         self._removed: dict[Key, list[tuple[Register, NodeClock]]] = {}
         """Each tombstone that was removed, in order, and what the nodes had seen that removed it."""
@@ -96,7 +96,7 @@ class Ledger:
         self._issued = NodeClock()
         """Every dot that was ever durable at its issuer."""
         self._entries: dict[tuple[Key, bytes], Register] = {}
-        self.tally_stamps: dict[Dot, Stamp] = {}
+        self.counter_stamps: dict[Dot, Stamp] = {}
         """The stamps of the PUTs and DELETEs of keys that are no registers."""
         self.collected: dict[Key, list[tuple[Entry, NodeClock]]] = {}
         """Each row of such a key that was removed for good, and what its disk had seen before."""
@@ -105,13 +105,13 @@ class Ledger:
         """Register a new node. ``disk``: what its disk holds, from ``copy_disk``; None if it is empty."""
         self.disks[node] = disk or DiskView()
 
-    def note_writer(self, writer: ReplicaId, node: str) -> None:
+    def record_writer(self, writer: ReplicaId, node: str) -> None:
         """Note that ``node`` issues dots under the id ``writer``."""
         self._writers.setdefault(writer, node)
         if node in self.undecided:
             self.undecided_writers.add(writer)
-        elif node in self.strangers:
-            self.strange_writers.add(writer)
+        elif node in self.foreign_nodes:
+            self.foreign_writers.add(writer)
 
     def is_issuer(self, node: str, writer: ReplicaId) -> bool:
         """True if ``node`` was the first to issue dots under the id ``writer``."""
@@ -124,16 +124,16 @@ class Ledger:
             entry = self._entries[key, data] = as_register(decode_entry(key, data))
         return entry
 
-    def apply(self, node: str, batch: Batch) -> Durable:
+    def apply(self, node: str, batch: Batch) -> DurableBatch:
         """Note that ``batch`` has become durable at ``node``. Returns what it changed."""
         disk = self.disks[node]
         changes, removals, history = [], [], []
         for change in batch.changes:
             disk.root = (disk.root + (change.digest or 0) - (change.old_digest or 0)) & DIGEST_MASK
-            if is_tallied(change.key):
-                self._apply_tally(disk, change.key, change.data, change.digest)
+            if is_non_register(change.key):
+                self._apply_non_register(disk, change.key, change.data, change.digest)
                 if is_history(change.key):
-                    row = disk.tallies.get(change.key)
+                    row = disk.non_registers.get(change.key)
                     history.append((change.key, row if isinstance(row, LwwRegister) else None))
                     disk.row_digests[change.key] = change.digest or 0
                 continue
@@ -145,8 +145,8 @@ class Ledger:
             changes.append(
                 RowChange(
                     change.key,
-                    self.with_forgotten(change.key, old),
-                    self.with_forgotten(change.key, new) or new,
+                    self.with_collected(change.key, old),
+                    self.with_collected(change.key, new) or new,
                     old,
                     new,
                 )
@@ -164,38 +164,44 @@ class Ledger:
         if data is not None:
             rest = batch.meta.get(REST_RECORD)
             disk.clock_rest = disk.clock_rest if rest is None else decode_clock(rest)
-            disk.clock = whole_clock(disk.clock_rest, decode_clock(data))
-            own = {w: runs for w, runs in disk.clock.ranges.items() if self.is_issuer(node, w)}
+            disk.clock = combine_clock_records(disk.clock_rest, decode_clock(data))
+            own = {w: intervals for w, intervals in disk.clock.ranges.items() if self.is_issuer(node, w)}
             self._issued = self._issued.join(NodeClock(own))
         if batch.meta.get(UNINDEXED_RECORD, b"") is None:
-            disk.makes_clock_anew = False
+            disk.is_rebuilding_clock = False
         if HINT_RECORD in batch.meta:
             disk.has_clock_hint = batch.meta[HINT_RECORD] is not None
         for removal in removals:
-            self._note_forgotten(removal, disk.clock)
-        return Durable(node, changes, removals, old_clock, disk.clock, history)
+            self._record_collected(removal, disk.clock)
+        return DurableBatch(node, changes, removals, old_clock, disk.clock, history)
 
-    def _apply_tally(self, disk: DiskView, key: Key, data: bytes | None, digest: int | None) -> None:
+    def _apply_non_register(self, disk: DiskView, key: Key, data: bytes | None, digest: int | None) -> None:
         """Note a row of a key that is no register."""
         if data is None or digest is None:
-            removed = disk.tallies.pop(key)
+            removed = disk.non_registers.pop(key)
             disk.collected[key] = (*disk.collected.get(key, ()), removed)
             self.collected.setdefault(key, []).append((removed, disk.clock))
             return
-        entry = disk.tallies[key] = decode_entry(key, data)
+        entry = disk.non_registers[key] = decode_entry(key, data)
         disk.digests.add((key, digest))
         if not isinstance(entry, CollectionExpiry):
-            plain = as_counter(entry).plain
-            written = (plain,) if isinstance(plain, LwwRegister) else () if plain is None else plain.siblings
-            self.tally_stamps.update((write.dot, write.stamp) for write in written)
+            register = as_counter(entry).register
+            written = (
+                (register,)
+                if isinstance(register, LwwRegister)
+                else ()
+                if register is None
+                else register.siblings
+            )
+            self.counter_stamps.update((write.dot, write.stamp) for write in written)
 
-    def _note_forgotten(self, removal: Removal, seen: NodeClock) -> None:
+    def _record_collected(self, removal: Removal, seen: NodeClock) -> None:
         key, old = (
             removal.key,
             removal.old.after_expiry(NEVER_MS),
         )  # ``LiveValuesStay`` checks that it had expired
         if old.is_tombstone:
-            self.forgotten[key] = merge_registers(self.forgotten.get(key), old)
+            self.collected_tombstones[key] = merge_registers(self.collected_tombstones.get(key), old)
             removed = self._removed.setdefault(key, [])
             clocks = [clock for tombstone, clock in removed if tombstone == old]
             if clocks:
@@ -205,35 +211,35 @@ class Ledger:
 
     # -- questions
 
-    def with_forgotten(self, key: Key, entry: Register | None) -> Register | None:
+    def with_collected(self, key: Key, entry: Register | None) -> Register | None:
         """An entry merged with the forgotten tombstones of its key."""
-        forgotten = self.forgotten.get(key)
+        collected = self.collected_tombstones.get(key)
         return (
-            entry if forgotten is None else forgotten if entry is None else merge_registers(entry, forgotten)
+            entry if collected is None else collected if entry is None else merge_registers(entry, collected)
         )
 
-    def is_forgotten(self, key: Key, entry: Register) -> bool:
+    def is_collected(self, key: Key, entry: Register) -> bool:
         """True if this tombstone, or a later one of its key, was forgotten."""
-        forgotten = self.forgotten.get(key)
-        return forgotten is not None and merge_registers(forgotten, entry) is forgotten
+        collected = self.collected_tombstones.get(key)
+        return collected is not None and merge_registers(collected, entry) is collected
 
     def row(self, node: str, key: Key) -> Register | None:
         """What the disk of ``node`` holds of ``key``, with what was forgotten."""
-        return self.with_forgotten(key, self.disks[node].rows.get(key))
+        return self.with_collected(key, self.disks[node].rows.get(key))
 
-    def lacks(self, node: str, key: Key) -> bool:
+    def is_missing(self, node: str, key: Key) -> bool:
         """True if the disk of ``node`` has no row of ``key``, of whatever kind, and none was forgotten."""
-        if is_tallied(key):
-            return key not in self.disks[node].tallies and key not in self.collected
+        if is_non_register(key):
+            return key not in self.disks[node].non_registers and key not in self.collected
         return self.row(node, key) is None
 
-    def was_unseen(self, dot: Dot, earlier: DiskWrite) -> bool:
+    def was_unseen_at_gc(self, dot: Dot, earlier: DiskWrite) -> bool:
         """True if those who deleted and forgot ``earlier`` had not seen the write ``dot`` of its key by then.
 
         So ``dot`` counts as the later of the two, whatever their stamps say.
         """
         for tombstone, seen in self._removed.get(earlier.key, ()):
-            if holds_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
+            if contains_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
                 return not seen.covers(dot)  # the first one that took it along
         return False
 
@@ -242,7 +248,7 @@ class Ledger:
         value = self._stripped_value(write)
         return value if value is not None and value.expires_ms else None
 
-    def is_grave(self, write: DiskWrite) -> bool:
+    def is_recreated_tombstone(self, write: DiskWrite) -> bool:
         """True if ``write`` is a tombstone in the place of a value whose delete was forgotten.
 
         A node makes one when it fetches that value from a peer that has missed the delete
@@ -250,7 +256,7 @@ class Ledger:
         """
         value = self._stripped_value(write)
         return value is not None and any(
-            holds_or_supersedes(tombstone, write.dot, write.stamp, value)
+            contains_or_supersedes(tombstone, write.dot, write.stamp, value)
             for tombstone, _ in self._removed.get(write.key, ())
         )
 
@@ -261,11 +267,11 @@ class Ledger:
             return None
         return issued.value if (issued.key, issued.stamp) == (write.key, write.stamp) else None
 
-    def holds_dot(self, dot: Dot) -> bool:
+    def was_durable(self, dot: Dot) -> bool:
         """True if ``dot`` was ever durable at the node that issued it."""
         return self._issued.covers(dot)
 
-    def is_local(self, durable: Durable, dot: Dot) -> bool:
+    def is_local(self, durable: DurableBatch, dot: Dot) -> bool:
         """True if the node of this batch issued ``dot`` itself, in this batch."""
         return self.is_issuer(durable.node, dot.writer) and not durable.old_clock.covers(dot)
 
@@ -275,7 +281,7 @@ class Ledger:
 
     def missing(self, clock: NodeClock) -> list[Dot]:
         """The dots that ``clock`` ought to cover and does not."""
-        return [dot for dot in dots_covered(clock, self._issued) if dot not in self.gone]
+        return [dot for dot in newly_covered_dots(clock, self._issued) if dot not in self.erased]
 
     # -- disks that are replaced
 
@@ -286,36 +292,36 @@ class Ledger:
     def replace(self, node: str, disk: DiskView | None) -> None:
         """An operator has put a copy from ``copy_disk``, or an empty disk, in the place of this one."""
         old, self.disks[node] = self.disks[node], disk or DiskView()
-        self._give_up(dots_covered(self.disks[node].clock, old.clock))
+        self._mark_erased(newly_covered_dots(self.disks[node].clock, old.clock))
 
-    def begin_clock_anew(self, node: str) -> None:
+    def reset_node_clock(self, node: str) -> None:
         """A node makes its clock of the rows that it has.
 
         It may leave out single writes. No clock needs to cover these, unless another disk's does.
         """
         disk = self.disks[node]
-        dots = dots_covered(NodeClock(), disk.clock)
-        disk.begin_clock_anew()
-        self._give_up(dots)
+        dots = newly_covered_dots(NodeClock(), disk.clock)
+        disk.reset_node_clock()
+        self._mark_erased(dots)
 
-    def _give_up(self, dots: Iterable[Dot]) -> None:
+    def _mark_erased(self, dots: Iterable[Dot]) -> None:
         """Those of ``dots`` that no disk's clock covers are gone."""
         clocks = [disk.clock for disk in self.disks.values()]
-        self.gone |= {dot for dot in dots if not any(clock.covers(dot) for clock in clocks)}
+        self.erased |= {dot for dot in dots if not any(clock.covers(dot) for clock in clocks)}
 
-    def is_held(self, operation: Operation) -> bool:
+    def is_stored(self, operation: ClientWrite) -> bool:
         """True if some disk holds the effect of an answered operation."""
         return any(disk.clock.covers(operation.dot) for disk in self.disks.values())
 
 
-def whole_clock(rest: NodeClock, changed: NodeClock) -> NodeClock:
+def combine_clock_records(rest: NodeClock, changed: NodeClock) -> NodeClock:
     """The node clock of which a disk has two records."""
     return NodeClock({**rest.ranges, **changed.ranges})
 
 
-def dots_covered(old: NodeClock, new: NodeClock) -> list[Dot]:
+def newly_covered_dots(old: NodeClock, new: NodeClock) -> list[Dot]:
     """The dots that ``new`` covers and ``old`` does not."""
-    found = []
+    dots = []
     for replica in sorted(new.ranges):
         ranges = old.ranges.get(replica, ())
         for first, last in new.ranges[replica]:
@@ -323,9 +329,9 @@ def dots_covered(old: NodeClock, new: NodeClock) -> list[Dot]:
             for low, high in ranges:
                 if high < counter:
                     continue
-                found += [Dot(replica, c) for c in range(counter, min(low, last + 1))]
+                dots += [Dot(replica, c) for c in range(counter, min(low, last + 1))]
                 counter = max(counter, high + 1)
                 if counter > last:
                     break
-            found += [Dot(replica, c) for c in range(counter, last + 1)]
-    return found
+            dots += [Dot(replica, c) for c in range(counter, last + 1)]
+    return dots

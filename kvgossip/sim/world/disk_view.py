@@ -23,7 +23,7 @@ class DiskWrite(NamedTuple):
     key: Key
     stamp: Stamp
     value: Value | None
-    cover: VersionVector | None
+    version_vector: VersionVector | None
 
     def same_as(self, other: "DiskWrite") -> bool:
         """True if both are the same write. False means that one dot names two writes."""
@@ -35,7 +35,7 @@ class DiskView:
     """What one disk holds at present, and what was ever durable on it."""
 
     rows: dict[Key, Register] = field(default_factory=dict)
-    tallies: dict[Key, Entry] = field(default_factory=dict)
+    non_registers: dict[Key, Entry] = field(default_factory=dict)
     """The rows of keys that are no registers."""
     collected: dict[Key, tuple[Entry, ...]] = field(default_factory=dict)
     """Those of these rows that were removed here for good."""
@@ -50,31 +50,31 @@ class DiskView:
     """Of every state that was ever durable here."""
     acked: set[int] = field(default_factory=set)
     """The numbers of the operations that were acknowledged on this disk, or on the one it is a copy of."""
-    makes_clock_anew: bool = False
+    is_rebuilding_clock: bool = False
     """True while the clock may lack dots of rows that are there, because some were lost."""
     has_clock_hint: bool = False
     """True if the disk has a record for the next start that the wall clock was wrong."""
 
-    def lose(self, keys: Iterable[Key]) -> None:
+    def drop_rows(self, keys: Iterable[Key]) -> None:
         """The disk has lost these rows. The clock speaks for those that are left."""
         for key in keys:
-            del (self.rows if key in self.rows else self.tallies)[key]
+            del (self.rows if key in self.rows else self.non_registers)[key]
             self.root = (self.root - self.row_digests.pop(key)) & DIGEST_MASK
         self.roots.add(self.root)
-        left: list[Entry] = [*self.rows.values(), *self.tallies.values()]
-        self.clock = NodeClock().with_dots([dot for row in left for dot in row.known_dots()])
+        surviving: list[Entry] = [*self.rows.values(), *self.non_registers.values()]
+        self.clock = NodeClock().with_dots([dot for row in surviving for dot in row.known_dots()])
         self.acked.clear()
 
-    def begin_clock_anew(self) -> None:
+    def reset_node_clock(self) -> None:
         """From now on the node makes its clock of the rows that it finds."""
         self.clock = self.clock_rest = NodeClock()
-        self.makes_clock_anew = True
+        self.is_rebuilding_clock = True
 
     def copy(self) -> "DiskView":
         return replace(
             self,
             rows=dict(self.rows),
-            tallies=dict(self.tallies),
+            non_registers=dict(self.non_registers),
             collected=dict(self.collected),
             digests=set(self.digests),
             row_digests=dict(self.row_digests),
@@ -87,4 +87,4 @@ def writes_in(key: Key, entry: Register) -> list[DiskWrite]:
     """The writes whose effect an entry shows."""
     if isinstance(entry, LwwRegister):
         return [DiskWrite(entry.dot, key, entry.stamp, entry.value, None)]
-    return [DiskWrite(s.dot, key, s.stamp, s.value, entry.cover) for s in entry.siblings]
+    return [DiskWrite(s.dot, key, s.stamp, s.value, entry.version_vector) for s in entry.siblings]

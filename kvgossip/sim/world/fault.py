@@ -31,8 +31,8 @@ class Fault(Enum):
     FREEZE = "freeze"
     ISOLATE = "isolate"
     REPLAY = "replay"
-    NARROW = "narrow-link"
-    STRANGE = "strange-version"
+    NARROW_LINK = "narrow-link"
+    FUTURE_VERSION = "strange-version"
     """Frames of a later version: unknown types, other version bytes, appended fields."""
     POISON = "poison"
     """Entries that cannot be decoded."""
@@ -43,9 +43,9 @@ class Fault(Enum):
     WIPE = "wipe"
     RESTORE = "restore"
     CLONE = "clone"
-    USURP = "usurp"
+    ADDRESS_TAKEOVER = "usurp"
     """The first node of another cluster runs at the address of a node that is gone, until that comes back."""
-    BETWEEN = "between-clusters"
+    BETWEEN_CLUSTERS = "between-clusters"
     """Beside that other cluster, a new node gets seeds in both, or one from a backup gets a seed there."""
     DAMAGE = "damage"
     """A directory has lost rows, and the next start knows it."""
@@ -53,8 +53,8 @@ class Fault(Enum):
     """A node is away until the others have forgotten it, and comes back with its old directory."""
     LEAVE = "leave"
     JOIN = "join"
-    SIEGE = "siege"
+    PARTIAL_HEAL = "siege"
     """Faults around and within a connected core that last while it converges: see ``sim/faults/partial_heal.py``."""
 
 
-Injected = Counter[Fault]
+FaultCounts = Counter[Fault]

@@ -6,10 +6,10 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Key
-from kvgossip.sim.world.counter_operations import is_tallied
-from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.counter_operations import is_non_register
+from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.registers import Register
-from kvgossip.wire import messages as m
+from kvgossip.wire import messages
 from kvgossip.wire.codec import decode
 
 
@@ -24,44 +24,44 @@ class FrameContents:
     roots: tuple[int, ...] = ()
     dots: tuple[Dot, ...] = ()
     """Dots whose effect the sender says it holds."""
-    heard_of: tuple[Dot, ...] = ()
+    referenced_dots: tuple[Dot, ...] = ()
     """Dots that the sender says exist."""
-    answer: m.RumorAnswer | None = None
+    rumor_response: messages.RumorAnswer | None = None
     relay_to: tuple[str, ...] = ()
     """The zones to which the receiver is asked to forward the entries."""
 
 
-def read_frame(ledger: Ledger, data: bytes) -> FrameContents:
+def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
     """Decode a frame as a peer would."""
     message = decode(data)
     name = type(message).__name__
     match message:
-        case m.RumorPush() | m.Compared() | m.Fetched() | m.Give():
+        case messages.RumorPush() | messages.Compared() | messages.Fetched() | messages.Give():
             entries = tuple(
-                (item.key, ledger.decode(item.key, item.data))
+                (item.key, oracle.decode(item.key, item.data))
                 for item in message.entries
-                if not is_tallied(item.key)
+                if not is_non_register(item.key)
             )
             digests = tuple((offer.key, offer.digest) for offer in message.offers)
             dots = tuple(dot for offer in message.offers for dot in offer.dots)
-            relay_to = message.relay_to if isinstance(message, m.RumorPush) else ()
+            relay_to = message.relay_to if isinstance(message, messages.RumorPush) else ()
             return FrameContents(name, entries=entries, digests=digests, dots=dots, relay_to=relay_to)
-        case m.RumorAnswer():
-            return FrameContents(name, answer=message)
-        case m.Chunk():
+        case messages.RumorAnswer():
+            return FrameContents(name, rumor_response=message)
+        case messages.Chunk():
             return FrameContents(name, digests=((message.key, message.digest),) if message.data else ())
-        case m.ClockShare() | m.ClockShared():
+        case messages.ClockShare() | messages.ClockShared():
             clocks = (decode_clock(message.clock),) if message.clock else ()
             return FrameContents(name, clocks=clocks, roots=(message.root,))
-        case m.ExchangeOpen() | m.ExchangeOpened() | m.RootAnswer():
+        case messages.ExchangeOpen() | messages.ExchangeOpened() | messages.RootAnswer():
             return FrameContents(name, roots=(message.root,))
-        case m.ClockTold():
+        case messages.ClockTold():
             return FrameContents(name, clocks=(decode_clock(message.clock),) if message.clock else ())
-        case m.Hello():
-            return FrameContents(name, dots=_dots(message.me), heard_of=_dots(message.you))
+        case messages.Hello():
+            return FrameContents(name, dots=_dots(message.sender), referenced_dots=_dots(message.receiver))
         case _:
             return FrameContents(name)
 
 
-def _dots(known: m.Known | None) -> tuple[Dot, ...]:
+def _dots(known: messages.ReplicaInfo | None) -> tuple[Dot, ...]:
     return (Dot(known.replica, known.counter),) if known is not None and known.counter else ()

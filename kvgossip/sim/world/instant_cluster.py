@@ -26,7 +26,7 @@ WALL_MS = 1_700_000_000_000
 
 
 @dataclass(eq=False, slots=True)
-class Node:
+class InstantNode:
     address: Address
     profile: NodeProfile
     store: MemoryStore
@@ -43,22 +43,22 @@ class InstantCluster:
         """``frames_at_once_max`` ends a run whose nodes reply to each other forever and so stop the clock."""
         self.now_ms = 0
         self.rng = Random(f"{name} {seed}")
-        self.nodes: list[Node] = []
+        self.nodes: list[InstantNode] = []
         self._secret = ClusterSecret.derive(name, None)
         self._tuning = tuning
         self._frames_at_once_max = frames_at_once_max
-        self._at: dict[Address, Node] = {}
-        self._frames: deque[tuple[Node, Address, bytes]] = deque()
-        self._connected: set[tuple[Node, Node]] = set()
+        self._by_address: dict[Address, InstantNode] = {}
+        self._frames: deque[tuple[InstantNode, Address, bytes]] = deque()
+        self._connected: set[tuple[InstantNode, InstantNode]] = set()
 
-    def now(self, node: Node) -> Now:
+    def now(self, node: InstantNode) -> Now:
         return Now(self.now_ms, WALL_MS + self.now_ms + node.skew_ms)
 
-    def passes(self, sender: Node, to: Node, frame: bytes) -> bool:
+    def should_deliver(self, sender: InstantNode, to: InstantNode, frame: bytes) -> bool:
         """Whether a frame arrives. An experiment overrides this to count frames or to lose them."""
         return True
 
-    def add_node(self, *, joins: bool, skew_ms: int = 0) -> Node:
+    def add_node(self, *, joins: bool, skew_ms: int = 0) -> InstantNode:
         """Start a node on an empty store. If it ``joins``, the first node is its seed."""
         secret, name = self._secret, f"n{len(self.nodes)}"
         store = MemoryStore(secret.digest_seed)
@@ -69,12 +69,14 @@ class InstantCluster:
         store.publish(batch)
         address, seeds = Address(f"{name}:1"), tuple(node.address for node in self.nodes[:1] if joins)
         profile = NodeProfile(name, address, f"{name}:2", seeds, self._tuning)
-        node = self._at[address] = Node(address, profile, store, self._open(profile, store, skew_ms), skew_ms)
+        node = self._by_address[address] = InstantNode(
+            address, profile, store, self._open(profile, store, skew_ms), skew_ms
+        )
         self.nodes.append(node)
         self.perform(node)
         return node
 
-    def restore(self, node: Node, store: MemoryStore) -> None:
+    def restore(self, node: InstantNode, store: MemoryStore) -> None:
         """Restart a node on ``store``, which is its own or an old copy of it."""
         node.store, node.replica = store, self._open(node.profile, store, node.skew_ms)
         self._connected = {pair for pair in self._connected if node not in pair}
@@ -84,17 +86,17 @@ class InstantCluster:
     def advance(self, ms: int) -> None:
         """Let time pass, timer by timer."""
         end_ms = self.now_ms + ms
-        while (due_ms := self._next_deadline_ms(end_ms + 1)) <= end_ms:
-            self.now_ms = max(self.now_ms, due_ms)
+        while (deadline_ms := self._next_deadline_ms(end_ms + 1)) <= end_ms:
+            self.now_ms = max(self.now_ms, deadline_ms)
             self.fire_timers()
-            self.now_ms += self.now_ms == due_ms and self._next_deadline_ms(end_ms + 1) <= due_ms
+            self.now_ms += self.now_ms == deadline_ms and self._next_deadline_ms(end_ms + 1) <= deadline_ms
         self.now_ms = end_ms
 
     def fire_timers(self) -> None:
         """Run the timers that are due at ``now_ms``, and deliver all frames."""
         for node in self.nodes:
-            due_ms = node.replica.next_deadline_ms()
-            if due_ms is not None and due_ms <= self.now_ms:
+            deadline_ms = node.replica.next_deadline_ms()
+            if deadline_ms is not None and deadline_ms <= self.now_ms:
                 node.replica.handle_timer(self.now(node))
                 self.perform(node)
         self.deliver()
@@ -108,24 +110,24 @@ class InstantCluster:
                 "the nodes keep sending to each other without converging"
             )
             sender, address, frame = self._frames.popleft()
-            to = self._at[address]
-            if self.passes(sender, to, frame):
+            to = self._by_address[address]
+            if self.should_deliver(sender, to, frame):
                 if (sender, to) not in self._connected:
                     self.connect(sender, to)
                 self.receive(sender, to, frame)
 
-    def connect(self, one: Node, other: Node) -> None:
-        for node, peer in ((one, other), (other, one)):
+    def connect(self, first: InstantNode, second: InstantNode) -> None:
+        for node, peer in ((first, second), (second, first)):
             self._connected.add((node, peer))
             node.replica.handle_connected(peer.address, self.now(node))
             self.perform(node)
 
-    def receive(self, sender: Node, to: Node, frame: bytes) -> None:
+    def receive(self, sender: InstantNode, to: InstantNode, frame: bytes) -> None:
         """Hand one frame to a node, without asking ``passes``. Its replies wait for ``deliver``."""
         to.replica.receive(sender.address, frame, self.now(to))
         self.perform(to)
 
-    def perform(self, node: Node) -> None:
+    def perform(self, node: InstantNode) -> None:
         """Perform a node's effects until there are no more. The frames that it sends wait for ``deliver``."""
         while effects := node.replica.take_effects():
             for effect in effects:
@@ -139,8 +141,8 @@ class InstantCluster:
                         node.results[ticket] = result
 
     def _next_deadline_ms(self, default_ms: int) -> int:
-        dues = (node.replica.next_deadline_ms() for node in self.nodes)
-        return min((due for due in dues if due is not None), default=default_ms)
+        deadlines = (node.replica.next_deadline_ms() for node in self.nodes)
+        return min((deadline for deadline in deadlines if deadline is not None), default=default_ms)
 
     def _open(self, profile: NodeProfile, store: MemoryStore, skew_ms: int) -> Replica:
         return Replica(

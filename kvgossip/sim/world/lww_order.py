@@ -23,12 +23,12 @@ def entry_rank(entry: LwwRegister) -> Rank:
     return kv_rank(entry.dot, entry.stamp, entry.value)
 
 
-def went_down(old: Register | None, new: LwwRegister) -> bool:
+def has_regressed(old: Register | None, new: LwwRegister) -> bool:
     """True if a row of a ``kv`` key was replaced by one that is lower in the order."""
     return isinstance(old, LwwRegister) and entry_rank(new) < entry_rank(old)
 
 
-def holds_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value: Value | None) -> bool:
+def contains_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value: Value | None) -> bool:
     """True if ``entry`` shows the effect of this write of its key, or of something that came after it.
 
     For ``mv`` keys this only checks that the cover has the dot. ``Causality`` judges whether the write was
@@ -38,4 +38,4 @@ def holds_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value: V
         return False
     if isinstance(entry, LwwRegister):
         return entry_rank(entry) >= kv_rank(dot, stamp, value)
-    return entry.cover.covers(dot)
+    return entry.version_vector.covers(dot)

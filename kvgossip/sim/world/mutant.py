@@ -24,7 +24,7 @@ class Mutant:
     path: str
     old: str
     new: str
-    promise: str
+    invariant: str
     experiment: str | None = None
     first_seed: int = 0
     """Where the hunt begins. Not 0 for a fault that shows in very few seeds."""

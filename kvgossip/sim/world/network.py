@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol
 import msgpack
 
 from kvgossip.model.ids import Address
-from kvgossip.sim.world.fault import Fault, Injected
+from kvgossip.sim.world.fault import Fault, FaultCounts
 from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.wire.codec import all_fields, decode_frame, encode
 
@@ -31,13 +31,13 @@ Deliver = Callable[[Address, Address, bytes], None]
 OnFrame = Callable[[Address, Address, bytes, int | None], None]
 """A frame from one address to another, and when it will arrive; None if it was lost or dropped."""
 
-PAST_MAX = 1_000
+REPLAY_FRAMES_MAX = 1_000
 """Frames kept for replay."""
-QUEUE_US = 4_000 * MS
+QUEUE_WAIT_US_MAX = 4_000 * MS
 """How long a frame may wait for a narrow link, or for a line between zones."""
-STRANGE_FRAMES = (b"\x01\x92\x7b\xc0", b"\x02\x92\x01\xc0", b"\x01\x93\xcc\xc8\x01\x90")
+FUTURE_FRAMES = (b"\x01\x92\x7b\xc0", b"\x02\x92\x01\xc0", b"\x01\x93\xcc\xc8\x01\x90")
 """Message types 123 and 200 of this wire version, and a message of version 2."""
-LATE_US = 5_000 * MS
+DUPLICATE_DELAY_US_MAX = 5_000 * MS
 """How late the copy of a frame can come: long after its exchange has ended or its sender has restarted."""
 
 
@@ -45,14 +45,14 @@ class _Host(Protocol):
     address: Address
 
 
-def links_between(some: Iterable[_Host], others: Sequence[_Host]) -> list[Link]:
+def links_between(group: Iterable[_Host], others: Sequence[_Host]) -> list[Link]:
     """All links between two groups of nodes, in both directions."""
-    pairs = [(one.address, other.address) for one in some for other in others]
+    pairs = [(host.address, other.address) for host in group for other in others]
     return [*pairs, *((b, a) for a, b in pairs)]
 
 
 @dataclass(slots=True)
-class Quality:
+class NetworkQuality:
     """How bad the network is at present: probabilities for each frame, and times in microseconds."""
 
     delay_us: tuple[int, int] = (100, 2 * MS)
@@ -70,7 +70,7 @@ class Quality:
     bytes_per_s: int | None = None
 
 
-class Line(NamedTuple):
+class WanLink(NamedTuple):
     """What connects two zones, in each direction."""
 
     delay_us: int
@@ -85,7 +85,7 @@ class _Frame(NamedTuple):
 
 
 @dataclass(slots=True)
-class _NarrowQueue:
+class _ThrottledQueue:
     frames: deque[_Frame] = field(default_factory=deque)
     free_us: int = 0
     """When the last of them will have been sent."""
@@ -94,11 +94,11 @@ class _NarrowQueue:
 class SimNetwork:
     """All links between the nodes of a cluster."""
 
-    def __init__(self, scheduler: Scheduler, rng: Random, deliver: Deliver, injected: Injected) -> None:
-        self.quality = Quality()
+    def __init__(self, scheduler: Scheduler, rng: Random, deliver: Deliver, injected: FaultCounts) -> None:
+        self.quality = NetworkQuality()
         self.zones: dict[Address, str] = {}
         """The zone of each node that has one."""
-        self.line: Line | None = None
+        self.wan_link: WanLink | None = None
         """None if zones are as close to each other as the nodes of one zone."""
         self.frame_count = 0
         self.byte_count = 0
@@ -108,154 +108,160 @@ class SimNetwork:
         self._rng = rng
         self._deliver = deliver
         self._injected = injected
-        self._cuts: dict[Link, list[Fault]] = {}
-        self._last_us: dict[tuple[Address, Address, bool], int] = {}
+        self._blocked: dict[Link, list[Fault]] = {}
+        self._last_arrival_us: dict[tuple[Address, Address, bool], int] = {}
         """The latest arrival on each link. Between zones, bulk frames (True) have an order of their own."""
-        self._narrow: dict[tuple[str, str], _NarrowQueue] = {}
+        self._throttled: dict[tuple[str, str], _ThrottledQueue] = {}
         """By link, or by pair of zones."""
-        self._line_free_us: dict[tuple[str, str], int] = {}
+        self._wan_free_us: dict[tuple[str, str], int] = {}
         """When the line from one zone to another will have sent all that it was given."""
-        self._past: deque[tuple[Address, Address, bytes]] = deque(maxlen=PAST_MAX)
+        self._sent_frames: deque[tuple[Address, Address, bytes]] = deque(maxlen=REPLAY_FRAMES_MAX)
 
     def send(self, source: Address, target: Address, data: bytes, *, is_bulk: bool = False) -> bool:
         """Take a frame. False if a cut or a full queue dropped it: a real sender learns it by a time-out."""
         self.frame_count += 1
         self.byte_count += len(data)
         if self._is_dropped(source, target):
-            self._show(source, target, data, None)
+            self._notify_recorder(source, target, data, None)
             return False
         quality, rng = self.quality, self._rng
         if quality.loss and rng.random() < quality.loss:
             self._injected[Fault.LOSS] += 1
-            self._show(source, target, data, None)
+            self._notify_recorder(source, target, data, None)
             return True
         frame = _Frame(source, target, data, is_bulk)
-        if not self._is_line_full(frame):
+        if not self._is_wan_full(frame):
             if quality.bytes_per_s is None:
                 self._transmit(frame)
                 return True
             if self._enqueue(frame, quality.bytes_per_s):
                 return True
-        self._show(source, target, data, None)
+        self._notify_recorder(source, target, data, None)
         return False
 
-    def widen(self) -> None:
+    def unthrottle(self) -> None:
         """End the fault of a narrow network, and send the frames that were waiting."""
         self.quality.bytes_per_s = None
-        queues, self._narrow = self._narrow, {}
+        queues, self._throttled = self._throttled, {}
         for queue in queues.values():
             while queue.frames:
                 self._transmit(queue.frames.popleft())
 
-    def cut(self, links: Sequence[Link], fault: Fault = Fault.PARTITION) -> Action:
+    def partition(self, links: Sequence[Link], fault: Fault = Fault.PARTITION) -> Action:
         """Returns the action that mends them."""
         for link in links:
-            self._cuts.setdefault(link, []).append(fault)
-        return partial(self.mend, links, fault)
+            self._blocked.setdefault(link, []).append(fault)
+        return partial(self.heal, links, fault)
 
-    def mend(self, links: Iterable[Link], fault: Fault) -> None:
+    def heal(self, links: Iterable[Link], fault: Fault) -> None:
         """Undo one ``cut`` of the same links."""
         for link in links:
-            faults = self._cuts[link]
+            faults = self._blocked[link]
             faults.remove(fault)
             if not faults:
-                del self._cuts[link]
+                del self._blocked[link]
 
-    def cut_links(self) -> list[Link]:
+    def blocked_links(self) -> list[Link]:
         """All links that are cut, sorted."""
-        return sorted(self._cuts)
+        return sorted(self._blocked)
 
-    def is_cut(self, source: Address, target: Address) -> bool:
-        return (source, target) in self._cuts
+    def is_blocked(self, source: Address, target: Address) -> bool:
+        return (source, target) in self._blocked
 
     def forge(self, source: Address, target: Address, data: bytes, fault: Fault) -> None:
         """Deliver a frame that ``source`` never sent."""
         if not self._is_dropped(source, target):
             self._injected[fault] += 1
-            self._carry(source, target, data, self._arrival_us(_Frame(source, target, data, is_bulk=False)))
+            self._schedule_arrival(
+                source, target, data, self._arrival_us(_Frame(source, target, data, is_bulk=False))
+            )
 
     def _transmit(self, frame: _Frame) -> None:
         quality, rng = self.quality, self._rng
         source, target, data, _ = frame
         if source in quality.later and 0x90 <= data[1] < 0x9F:
-            self._injected[Fault.STRANGE] += 1
+            self._injected[Fault.FUTURE_VERSION] += 1
             data = _with_extra_field(data)
-        self._carry(source, target, data, self._arrival_us(frame))
-        self._past.append((source, target, data))
+        self._schedule_arrival(source, target, data, self._arrival_us(frame))
+        self._sent_frames.append((source, target, data))
         if quality.replay and rng.random() < quality.replay:
             self._replay()
         if quality.duplication and rng.random() < quality.duplication:
             self._injected[Fault.DUPLICATION] += 1
-            late_us = LATE_US if rng.random() < 0.1 else 200 * MS
-            self._carry(source, target, data, self._scheduler.now_us + rng.randrange(late_us))
+            delay_us_max = DUPLICATE_DELAY_US_MAX if rng.random() < 0.1 else 200 * MS
+            self._schedule_arrival(source, target, data, self._scheduler.now_us + rng.randrange(delay_us_max))
 
     def _replay(self) -> None:
-        source, target, data = self._rng.choice(self._past)
+        source, target, data = self._rng.choice(self._sent_frames)
         if not self._is_dropped(source, target):
             self._injected[Fault.REPLAY] += 1
-            self._carry(source, target, data, self._scheduler.now_us + self._rng.randrange(2 * MS))
+            self._schedule_arrival(source, target, data, self._scheduler.now_us + self._rng.randrange(2 * MS))
 
     def _enqueue(self, frame: _Frame, bytes_per_s: int) -> bool:
         """Put a frame into the queue of a narrow link. False if there is no room for it."""
-        queue = self._narrow.setdefault(self._crossed(frame) or (frame.source, frame.target), _NarrowQueue())
+        queue = self._throttled.setdefault(
+            self._zone_pair(frame) or (frame.source, frame.target), _ThrottledQueue()
+        )
         now_us = self._scheduler.now_us
-        begins_us = max(now_us, queue.free_us)
-        self._injected[Fault.NARROW] += begins_us > now_us
-        if begins_us - now_us > QUEUE_US:
+        start_us = max(now_us, queue.free_us)
+        self._injected[Fault.NARROW_LINK] += start_us > now_us
+        if start_us - now_us > QUEUE_WAIT_US_MAX:
             return False
-        queue.free_us = begins_us + len(frame.data) * SECOND // bytes_per_s
+        queue.free_us = start_us + len(frame.data) * SECOND // bytes_per_s
         queue.frames.append(frame)
         self._scheduler.at(queue.free_us, partial(self._dequeue, queue))
         return True
 
-    def _dequeue(self, queue: _NarrowQueue) -> None:
+    def _dequeue(self, queue: _ThrottledQueue) -> None:
         if queue.frames:  # else the fault has ended
             self._transmit(queue.frames.popleft())
 
-    def _crossed(self, frame: _Frame) -> tuple[str, str] | None:
+    def _zone_pair(self, frame: _Frame) -> tuple[str, str] | None:
         """The zones from which and to which a frame goes; None if it does not use a line."""
-        if self.line is None:
+        if self.wan_link is None:
             return None
         zones = self.zones.get(frame.source, ""), self.zones.get(frame.target, "")
         return None if zones[0] == zones[1] else zones
 
-    def _is_line_full(self, frame: _Frame) -> bool:
-        zones = self._crossed(frame) if frame.is_bulk else None
-        return zones is not None and self._line_free_us.get(zones, 0) > self._scheduler.now_us + QUEUE_US
+    def _is_wan_full(self, frame: _Frame) -> bool:
+        zones = self._zone_pair(frame) if frame.is_bulk else None
+        return (
+            zones is not None and self._wan_free_us.get(zones, 0) > self._scheduler.now_us + QUEUE_WAIT_US_MAX
+        )
 
-    def _cross(self, frame: _Frame, zones: tuple[str, str]) -> int:
+    def _send_over_wan(self, frame: _Frame, zones: tuple[str, str]) -> int:
         """Send a frame over the line between two zones. Returns when it reaches the other end."""
-        assert self.line is not None
-        now_us, takes_us = self._scheduler.now_us, len(frame.data) * SECOND // self.line.bytes_per_s
-        free_us = self._line_free_us[zones] = max(now_us, self._line_free_us.get(zones, 0)) + takes_us
-        return (free_us if frame.is_bulk else now_us + takes_us) + self.line.delay_us
+        assert self.wan_link is not None
+        now_us, transmit_us = self._scheduler.now_us, len(frame.data) * SECOND // self.wan_link.bytes_per_s
+        free_us = self._wan_free_us[zones] = max(now_us, self._wan_free_us.get(zones, 0)) + transmit_us
+        return (free_us if frame.is_bulk else now_us + transmit_us) + self.wan_link.delay_us
 
     def _arrival_us(self, frame: _Frame) -> int:
         quality, rng = self.quality, self._rng
-        zones = self._crossed(frame)
-        at_us = self._scheduler.now_us if zones is None else self._cross(frame, zones)
+        zones = self._zone_pair(frame)
+        at_us = self._scheduler.now_us if zones is None else self._send_over_wan(frame, zones)
         at_us += rng.randrange(*quality.delay_us)
         if quality.tail and rng.random() < quality.tail:
             self._injected[Fault.DELAY] += 1
-            least_us, most_us = quality.tail_us
-            at_us += min(int(least_us * rng.paretovariate(0.7)), most_us)
+            min_us, max_us = quality.tail_us
+            at_us += min(int(min_us * rng.paretovariate(0.7)), max_us)
         if quality.reorder and rng.random() < quality.reorder:
             self._injected[Fault.REORDER] += 1
             return at_us + rng.randrange(50 * MS)
         source, target = frame.source, frame.target
         is_queued = frame.is_bulk and zones is not None
-        last_us = self._last_us
+        last_us = self._last_arrival_us
         at_us = max(
             at_us, last_us.get((source, target, False), 0), last_us.get((source, target, is_queued), 0)
         )
         last_us[source, target, is_queued] = at_us
         return at_us
 
-    def _carry(self, source: Address, target: Address, data: bytes, at_us: int) -> None:
-        self._show(source, target, data, at_us)
+    def _schedule_arrival(self, source: Address, target: Address, data: bytes, at_us: int) -> None:
+        self._notify_recorder(source, target, data, at_us)
         self._scheduler.at(at_us, partial(self._arrive, source, target, data))
 
-    def _show(self, source: Address, target: Address, data: bytes, at_us: int | None) -> None:
+    def _notify_recorder(self, source: Address, target: Address, data: bytes, at_us: int | None) -> None:
         if self.on_frame is not None:
             self.on_frame(source, target, data, at_us)
 
@@ -264,7 +270,7 @@ class SimNetwork:
             self._deliver(source, target, data)
 
     def _is_dropped(self, source: Address, target: Address) -> bool:
-        faults = self._cuts.get((source, target))
+        faults = self._blocked.get((source, target))
         if faults is None:
             return False
         self._injected[faults[-1]] += 1
@@ -273,6 +279,6 @@ class SimNetwork:
 
 def _with_extra_field(frame: bytes) -> bytes:
     """The same message as a later version might write it. News of members behind it stays as it is."""
-    message, news = decode_frame(frame)
+    message, updates = decode_frame(frame)
     packed: bytes = msgpack.packb((*all_fields(message), None))
-    return frame[:1] + packed + (b"" if news is None else encode(news)[1:])
+    return frame[:1] + packed + (b"" if updates is None else encode(updates)[1:])

@@ -12,7 +12,7 @@ from kvgossip.node.interface.results import Ticket
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.history import Operation
+from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.scheduler import Action
 
 Input = Callable[[Replica, Now], None]
@@ -30,24 +30,24 @@ class SimNode:
     clock: SimClock
     disk: SimDisk
     rng: Random
-    called: str = ""
+    display_name: str = ""
     """What people call it, if not ``name``."""
     zone: str = ""
     replica: Replica | None = None
     start_count: int = 0
     is_started: bool = False
     """True once the first commit of this start is done."""
-    is_waiting: bool = False
+    is_bootstrapping: bool = False
     """True while it must not serve, because it may lack what others hold."""
-    copy_state: tuple[bytes, bool, bool] | None = None
+    bootstrap_state: tuple[bytes, bool, bool] | None = None
     """The fields of the last ``CopyState`` that the checkers were given."""
     deadline_ms: int | None = None
     """The replica's next deadline, by its monotonic clock."""
     timer_us: int | None = None
     """The moment for which the node's one timer is set."""
-    asked: dict[int, Operation] = field(default_factory=dict)
+    pending: dict[int, ClientWrite] = field(default_factory=dict)
     """Operations that clients wait for, by number."""
-    tickets: dict[Ticket, list[Operation]] = field(default_factory=dict)
+    tickets: dict[Ticket, list[ClientWrite]] = field(default_factory=dict)
     """Those of them that the replica has accepted."""
     on_next_commit: Action | None = None
     """Called once, when the next commit begins."""
@@ -76,7 +76,7 @@ class SimNode:
         self.start_count += 1
         self.clock.restart(now_us, self.rng.randrange(1 << 40))
         profile = NodeProfile(
-            self.called or self.name,
+            self.display_name or self.name,
             self.address,
             f"{self.name}:7700",
             self.seeds,
@@ -95,15 +95,15 @@ class SimNode:
         )
         return self.replica
 
-    def crash(self, *, is_power_loss: bool) -> list[Operation]:
+    def crash(self, *, is_power_loss: bool) -> list[ClientWrite]:
         """End the process. Returns the operations that it has not answered."""
         self.disk.crash(is_power_loss=is_power_loss)
         self.replica = None
-        self.is_started = self.is_frozen = self.is_waiting = False
-        self.deadline_ms = self.timer_us = self.copy_state = None
+        self.is_started = self.is_frozen = self.is_bootstrapping = False
+        self.deadline_ms = self.timer_us = self.bootstrap_state = None
         self.backlog.clear()
         self.tickets.clear()
-        lost, self.asked = list(self.asked.values()), {}
+        lost, self.pending = list(self.pending.values()), {}
         return lost
 
 

@@ -6,7 +6,7 @@ client sees.
 
 from collections.abc import Sequence
 
-from kvgossip.model.ids import OF_CLIENTS, Key, Kind
+from kvgossip.model.ids import CLIENT_KINDS, Key, Kind
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.replica import Replica
 from kvgossip.sim.world.node import SimNode
@@ -18,7 +18,7 @@ def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
     All are read at ``wall_ms``, so that clock skew alone does not count as a difference. A node that is
     catching up refuses reads, and is left out.
     """
-    serving = [node.replica for node in nodes if node.replica is not None and not node.is_waiting]
+    serving = [node.replica for node in nodes if node.replica is not None and not node.is_bootstrapping]
     by_root = {replica.status().root: replica for replica in serving}
     if len(by_root) <= 1:
         return True
@@ -28,11 +28,11 @@ def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
 
 
 def _read_all(replica: Replica, wall_ms: int) -> dict[Key, list[bytes]]:
-    found: dict[Key, list[bytes]] = {}
-    for kind in (*OF_CLIENTS, Kind.RECEIPT):
+    values: dict[Key, list[bytes]] = {}
+    for kind in (*CLIENT_KINDS, Kind.RECEIPT):
         scan = Scan(Key(bytes([kind])))
         while not scan.is_done:
-            found |= {
+            values |= {
                 view.key: [value.body for value in view.values] for view in scan.step(replica, wall_ms).views
             }
-    return found
+    return values

@@ -16,6 +16,6 @@ def as_register(entry: Entry) -> Register:
     return entry
 
 
-def merge_registers(mine: Register | None, theirs: Register) -> Register:
+def merge_registers(local: Register | None, remote: Register) -> Register:
     """``merge_entries``, of registers."""
-    return as_register(merge_entries(mine, theirs))
+    return as_register(merge_entries(local, remote))

@@ -24,10 +24,10 @@ class Scheduler:
         self._heap: list[tuple[int, int, Action]] = []
         self._sequence = 0
 
-    def at(self, moment_us: int, action: Action) -> None:
+    def at(self, time_us: int, action: Action) -> None:
         """Do ``action`` at ``moment_us``; if that has passed, now, after everything that is already due."""
         self._sequence += 1
-        heapq.heappush(self._heap, (max(moment_us, self.now_us), self._sequence, action))
+        heapq.heappush(self._heap, (max(time_us, self.now_us), self._sequence, action))
 
     def after(self, delay_us: int, action: Action) -> None:
         self.at(self.now_us + delay_us, action)

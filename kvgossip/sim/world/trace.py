@@ -15,9 +15,9 @@ class Trace:
         self._write = write
         self._hash = blake2b(digest_size=16)
 
-    def note(self, now_us: int, who: str, what: str, data: bytes = b"") -> None:
+    def record(self, now_us: int, source: str, message: str, data: bytes = b"") -> None:
         """Record an event. ``data`` goes into the hash as it is, and as its length into the line."""
-        line = f"{now_us / 1_000_000:12.6f} {who} {what}"
+        line = f"{now_us / 1_000_000:12.6f} {source} {message}"
         self._hash.update(line.encode())
         self._hash.update(data)
         if self._write is not None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from random import Random
 
 from kvgossip.model.ids import Address
-from kvgossip.sim.world.network import Line, Link
+from kvgossip.sim.world.network import Link, WanLink
 from kvgossip.sim.world.scheduler import MS
 
 ZONES = ("a", "b", "c")
@@ -27,18 +27,18 @@ BYTES_PER_S = (125_000, 1_250_000)
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class ZoneLayout:
     """The zones of the nodes that a run starts with, and the line between any two zones."""
 
     zones: tuple[str, ...]
-    line: Line
+    wan_link: WanLink
 
     def zone_of(self, number: int, rng: Random) -> str:
         """The zone of the node with this number; it is drawn for a node that is added later."""
         return self.zones[number] if number < len(self.zones) else rng.choice(ZONES)
 
 
-def draw_layout(rng: Random, node_count: int, zone_count: int | None = None) -> Layout | None:
+def draw_layout(rng: Random, node_count: int, zone_count: int | None = None) -> ZoneLayout | None:
     """Draw the zones of a run, or None for a run without. ``zone_count`` overrides the drawn number."""
     is_zoned, drawn_count = rng.random() < ZONED_SHARE, rng.choice((2, 2, 3))
     if zone_count is None:
@@ -48,19 +48,19 @@ def draw_layout(rng: Random, node_count: int, zone_count: int | None = None) -> 
     names = ZONES[: min(zone_count, node_count)]
     zones = [*names, *rng.choices(names, k=node_count - len(names))]
     rng.shuffle(zones)
-    return Layout(tuple(zones), Line(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
+    return ZoneLayout(tuple(zones), WanLink(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
 
 
-def draw_hub_layout(rng: Random) -> Layout | None:
+def draw_hub_layout(rng: Random) -> ZoneLayout | None:
     """Draw a hub and its branches, or None. The hub has the first node, which is a seed of all others."""
     if rng.random() >= HUB_SHARE:
         return None
     names = (HUB, *BRANCHES[: rng.choice((2, 2, 3, 3, len(BRANCHES)))])
     zones = (*names, *rng.choices(names, k=rng.randrange(4)))
-    return Layout(zones, Line(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
+    return ZoneLayout(zones, WanLink(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
 
 
 def links_between_branches(zones: Mapping[Address, str]) -> list[Link]:
     """The links that a hub-and-spoke network lacks, given the zone of each node."""
     nodes = [address for address, zone in zones.items() if zone != HUB]
-    return [(one, other) for one in nodes for other in nodes if zones[one] != zones[other]]
+    return [(source, target) for source in nodes for target in nodes if zones[source] != zones[target]]

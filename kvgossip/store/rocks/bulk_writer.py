@@ -28,7 +28,7 @@ class BulkWriter:
     def write(self) -> None:
         """Write what was collected. Raises ``StoreError``."""
         try:
-            self._database.write_patiently(self._records)
+            self._database.write_blocking(self._records)
         except Exception as error:
             path = self._database.path
             if is_no_space(str(error)):

@@ -18,7 +18,7 @@ _TABLE = re.compile(r"^ \d+:(\d+)\[[^]]*\]\['([^']*)' [^']*'([^']*)' ", re.MULTI
 _LEVEL = re.compile(r"^--- level (\d+) ", re.MULTILINE)
 
 
-class Table(NamedTuple):
+class SstFile(NamedTuple):
     """A file of rows. It has none below the key ``first`` or above ``last``."""
 
     level: int
@@ -27,7 +27,7 @@ class Table(NamedTuple):
     size: int
 
 
-class Step(NamedTuple):
+class CompactionStep(NamedTuple):
     """The compaction of one key."""
 
     key: bytes
@@ -35,84 +35,86 @@ class Step(NamedTuple):
     """The space that it takes for a moment."""
 
 
-class Tables:
+class CompactionPlanner:
     """The tables of one column family."""
 
-    def __init__(self, tables: Iterable[Table], *, base_level: int) -> None:
+    def __init__(self, tables: Iterable[SstFile], *, base_level: int) -> None:
         """``base_level``: where the tables of level 0 go."""
-        self._levels: dict[int, list[Table]] = {}
+        self._levels: dict[int, list[SstFile]] = {}
         for table in tables:
             self._levels.setdefault(table.level, []).append(table)
         self._base_level = base_level
 
     @classmethod
-    def parse(cls, text: str, *, base_level: int) -> "Tables":
+    def parse(cls, text: str, *, base_level: int) -> "CompactionPlanner":
         """``text``: the property ``rocksdb.sstables``."""
         parts = _LEVEL.split(text)[1:]
         return cls(
             (
-                Table(int(level), bytes.fromhex(found[2]), bytes.fromhex(found[3]), int(found[1]))
+                SstFile(int(level), bytes.fromhex(match[2]), bytes.fromhex(match[3]), int(match[1]))
                 for level, lines in zip(parts[::2], parts[1::2], strict=True)
-                for found in _TABLE.finditer(lines)  # one by one, so that other threads get their turn
+                for match in _TABLE.finditer(lines)  # one by one, so that other threads get their turn
             ),
             base_level=base_level,
         )
 
-    def step_of(self, key: bytes) -> Step:
+    def plan_step(self, key: bytes) -> CompactionStep:
         """What a compaction of ``key`` takes. It must be in a table, or RocksDB does nothing."""
         size = 0
         bottom = max(self._levels, default=0)
         for level in self._levels:
-            taken = self._overlapping(level, key, key) if level < bottom or level == 0 else []
-            if taken:
-                size = max(size, sum(table.size for table in (*taken, *self._below(level, taken))))
-        return Step(key, size)
+            inputs = self._overlapping(level, key, key) if level < bottom or level == 0 else []
+            if inputs:
+                size = max(
+                    size, sum(table.size for table in (*inputs, *self._overlap_in_next_level(level, inputs)))
+                )
+        return CompactionStep(key, size)
 
-    def next_above_bottom(self, start: bytes) -> Step | None:
+    def next_above_bottom(self, start: bytes) -> CompactionStep | None:
         """The step of the first table above the bottom that begins at ``start`` or later; None if none does.
 
         Without the tables of level 0: each step takes them along.
         """
         bottom = max(self._levels, default=0)
-        found = [
+        first_keys = [
             table.first
             for level, tables in self._levels.items()
             if 0 < level < bottom
             for table in tables
             if table.first >= start
         ]
-        return self.step_of(min(found)) if found else None
+        return self.plan_step(min(first_keys)) if first_keys else None
 
-    def next_from_level_0(self) -> Step | None:
+    def next_from_level_0(self) -> CompactionStep | None:
         """The step that takes the oldest table out of level 0; None if there is none."""
         tables = self._levels.get(0)
-        return self.step_of(tables[-1].first) if tables else None
+        return self.plan_step(tables[-1].first) if tables else None
 
-    def next_from_base(self, size_max: int) -> Step | None:
+    def next_from_base(self, size_max: int) -> CompactionStep | None:
         """The step that makes the level below level 0 smaller; None if it has no more than ``size_max``."""
         tables = self._levels.get(self._base_level, ())
         if self._base_level == max(self._levels, default=0) or sum(t.size for t in tables) <= size_max:
             return None
-        return self.step_of(max(tables, key=lambda table: table.size).first)
+        return self.plan_step(max(tables, key=lambda table: table.size).first)
 
-    def _below(self, level: int, taken: Sequence[Table]) -> list[Table]:
+    def _overlap_in_next_level(self, level: int, inputs: Sequence[SstFile]) -> list[SstFile]:
         """What ``taken`` overlap where they go."""
         next_level = self._base_level if level == 0 else level + 1
-        return self._overlapping(next_level, *_span(taken))
+        return self._overlapping(next_level, *_span(inputs))
 
-    def _overlapping(self, level: int, first: bytes, last: bytes) -> list[Table]:
+    def _overlapping(self, level: int, first: bytes, last: bytes) -> list[SstFile]:
         """The tables of a level that a compaction of these keys takes.
 
         Those of level 0 overlap each other, and none is taken without those that it overlaps.
         """
-        found: list[Table] = []
+        overlapping: list[SstFile] = []
         while True:
-            count = len(found)
-            found = [t for t in self._levels.get(level, ()) if t.first <= last and t.last >= first]
-            if level > 0 or len(found) == count:
-                return found
-            first, last = _span(found)
+            count = len(overlapping)
+            overlapping = [t for t in self._levels.get(level, ()) if t.first <= last and t.last >= first]
+            if level > 0 or len(overlapping) == count:
+                return overlapping
+            first, last = _span(overlapping)
 
 
-def _span(tables: Sequence[Table]) -> tuple[bytes, bytes]:
+def _span(tables: Sequence[SstFile]) -> tuple[bytes, bytes]:
     return min(table.first for table in tables), max(table.last for table in tables)

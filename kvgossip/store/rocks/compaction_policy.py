@@ -20,23 +20,23 @@ garbage, so they are compacted once.
 
 from collections.abc import Callable, Iterable, Sequence
 
-from kvgossip.model.gc.deadline import TOMBSTONE
+from kvgossip.model.gc.deadline import TOMBSTONE_BIT
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import RowChange
 
-SAMPLE_ROWS = 32
+DELETED_SAMPLE_ROWS = 32
 """How many of the deleted rows of a batch are read."""
 OVERWRITTEN_SAMPLE_ROWS = 4
 """And how many of those that get another value. The errors of many batches cancel out."""
-LEAST_BYTES = 8 << 20
+GARBAGE_THRESHOLD_MIN = 8 << 20
 """Less garbage than this stays, but on a full disk."""
-ENOUGH_BYTES = 64 << 20
-GROWTH_PARTS = 64
+GARBAGE_THRESHOLD_MAX = 64 << 20
+QUIET_GROWTH_DIVISOR = 64
 """Writers are quiet while the sum grows by less than one part in this many."""
 URGENT_BYTES = 1 << 20
 """On a full disk, less garbage than this is not worth a compaction."""
 URGENT_PAUSE_S = 10.0
-RECORD_STEP_BYTES = 1 << 20
+PERSIST_STEP_BYTES = 1 << 20
 """The record is written with the next batch once the sum has moved this far from it."""
 
 ReadMany = Callable[[Sequence[Key]], Sequence[bytes | None]]
@@ -51,9 +51,9 @@ def measure_replaced(changes: Iterable[RowChange], read_many: ReadMany) -> int:
         if change.old_size:
             known_bytes += change.old_size
         elif change.old_digest is not None and not change.keeps_data:
-            is_deleted = change.data is None or change.due >= TOMBSTONE
+            is_deleted = change.data is None or change.gc_deadline >= TOMBSTONE_BIT
             (deleted if is_deleted else overwritten).append((change.old_digest, change.key))
-    estimated = _estimate(deleted, SAMPLE_ROWS, read_many)
+    estimated = _estimate(deleted, DELETED_SAMPLE_ROWS, read_many)
     return known_bytes + estimated + _estimate(overwritten, OVERWRITTEN_SAMPLE_ROWS, read_many)
 
 
@@ -64,13 +64,13 @@ def _estimate(replaced: list[tuple[int, Key]], rows_max: int, read_many: ReadMan
     replaced.sort()  # digests are random, so the sample follows no pattern of the keys
     sample = [key for _, key in replaced[:rows_max]]
     try:
-        found = read_many(sample)
+        values = read_many(sample)
     except Exception:  # a damaged row, or too many open files: the write may succeed all the same
         return 0
-    return len(replaced) * sum(len(data or b"") for data in found) // len(sample)
+    return len(replaced) * sum(len(data or b"") for data in values) // len(sample)
 
 
-class Garbage:
+class CompactionPolicy:
     """The size of what was replaced since the last compaction, and the rules above.
 
     The thread that writes, the one that compacts and the one that asks each set fields of their own.
@@ -78,10 +78,10 @@ class Garbage:
 
     def __init__(self, record: bytes | None, *, data_bytes: int) -> None:
         """``record``: as ``next_record`` made it."""
-        self._recorded = None if record is None else int.from_bytes(record, "big")
-        self.replaced_bytes = data_bytes if self._recorded is None else self._recorded
+        self._persisted_bytes = None if record is None else int.from_bytes(record, "big")
+        self.replaced_bytes = data_bytes if self._persisted_bytes is None else self._persisted_bytes
         """All that was ever replaced, as far as this object knows."""
-        self._dropped_bytes = 0
+        self._reclaimed_bytes = 0
         """The part of it that compactions have dropped."""
         self._quiet_since_s = 0.0
         self._quiet_bytes = 0
@@ -90,49 +90,49 @@ class Garbage:
         """On a disk that is short of space: when the next one may begin, and when for nearly any garbage."""
 
     @property
-    def sum_bytes(self) -> int:
+    def garbage_bytes(self) -> int:
         """About how many bytes a compaction would free."""
-        return self.replaced_bytes - self._dropped_bytes
+        return self.replaced_bytes - self._reclaimed_bytes
 
     # -- the thread that writes
 
     def next_record(self, replaced_bytes: int) -> bytes | None:
         """What to write with a batch that replaces so much; None if the record still fits."""
-        now = self.sum_bytes + replaced_bytes
-        if self._recorded is not None and abs(now - self._recorded) < RECORD_STEP_BYTES:
+        total = self.garbage_bytes + replaced_bytes
+        if self._persisted_bytes is not None and abs(total - self._persisted_bytes) < PERSIST_STEP_BYTES:
             return None
-        return now.to_bytes(8, "big")
+        return total.to_bytes(8, "big")
 
     def handle_written(self, replaced_bytes: int, record: bytes | None) -> None:
         """The batch is durable, and ``record`` with it."""
         self.replaced_bytes += replaced_bytes
         if record is not None:
-            self._recorded = int.from_bytes(record, "big")
+            self._persisted_bytes = int.from_bytes(record, "big")
 
     # -- the thread that asks
 
-    def is_due(self, now_s: float, *, quiet_s: float, data_bytes: int, is_short: bool) -> bool:
+    def is_due(self, now_s: float, *, quiet_s: float, data_bytes: int, is_low_space: bool) -> bool:
         """True if a compaction is worth it now.
 
         ``data_bytes``: what it would write at worst. ``is_short``: True if the disk is short of space.
         """
-        garbage = self.sum_bytes
-        is_enough = garbage >= max(min(data_bytes // 10, ENOUGH_BYTES), LEAST_BYTES)
-        if is_short:
+        garbage = self.garbage_bytes
+        is_enough = garbage >= max(min(data_bytes // 10, GARBAGE_THRESHOLD_MAX), GARBAGE_THRESHOLD_MIN)
+        if is_low_space:
             return garbage >= URGENT_BYTES and now_s >= (self._next_s if is_enough else self._next_urgent_s)
-        if not 0 <= garbage - self._quiet_bytes <= self._quiet_bytes // GROWTH_PARTS:
+        if not 0 <= garbage - self._quiet_bytes <= self._quiet_bytes // QUIET_GROWTH_DIVISOR:
             self._quiet_since_s, self._quiet_bytes = now_s, garbage
         is_quiet = now_s - self._quiet_since_s >= quiet_s
         return is_quiet and is_enough
 
     # -- the thread that compacts
 
-    def handle_compacted(self, covered_bytes: int | None, *, began_s: float, now_s: float) -> None:
+    def handle_compacted(self, covered_bytes: int | None, *, started_s: float, now_s: float) -> None:
         """A compaction has ended that began when ``replaced_bytes`` was ``covered_bytes``.
 
         None if it has left garbage for want of space.
         """
         if covered_bytes is not None:
-            self._dropped_bytes = covered_bytes
-        self._next_s = 2 * now_s - began_s
-        self._next_urgent_s = now_s + max(URGENT_PAUSE_S, 10 * (now_s - began_s))
+            self._reclaimed_bytes = covered_bytes
+        self._next_s = 2 * now_s - started_s
+        self._next_urgent_s = now_s + max(URGENT_PAUSE_S, 10 * (now_s - started_s))

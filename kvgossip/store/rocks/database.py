@@ -44,16 +44,16 @@ from rocksdict import (
 )
 
 from kvgossip.errors import StoreError, StoreFullError
-from kvgossip.store.interface import TreePlace
-from kvgossip.store.rocks.compaction import COMPACTION_BYTES_MAX, Compactions, is_tight_for
+from kvgossip.store.interface import TreePosition
+from kvgossip.store.rocks.compaction import COMPACTION_BYTES_MAX, Compactor, is_low_on_space
 from kvgossip.store.rocks.directory import check_directory
-from kvgossip.store.rocks.errors import explained, is_damage, is_no_space
+from kvgossip.store.rocks.errors import is_corruption, is_no_space, open_error
 from kvgossip.store.rocks.files import LOST_LOG, log_files, manifest_files, used_bytes
 from kvgossip.store.rocks.limits import LOG_BYTES_MAX, MEMTABLE_BYTES_MAX, free_bytes
-from kvgossip.store.rocks.record_headers import mend_heads
+from kvgossip.store.rocks.record_headers import repair_headers
 from kvgossip.store.rocks.repair_swap import sync_directory
 from kvgossip.store.rocks.schema import HASH_BYTES, Family, Handles
-from kvgossip.store.rocks.wal_tail import SyncedEnd, cut_torn_record, find_lost_end
+from kvgossip.store.rocks.wal_tail import SyncMarker, find_lost_tail, truncate_torn_record
 
 CACHE_BYTES = 32 << 20
 """The block cache of offline commands, such as a repair. A node sizes its own (``block_cache_bytes``)."""
@@ -74,18 +74,24 @@ class Database:
     """
 
     def __init__(
-        self, path: Path, rdict: Rdict, *, is_read_only: bool, lost_log: str | None, is_tight: bool
+        self,
+        path: Path,
+        rdict: Rdict,
+        *,
+        is_read_only: bool,
+        data_loss_reason: str | None,
+        is_low_space: bool,
     ) -> None:
         self.path = path
         self.is_read_only = is_read_only
-        self.lost_log = lost_log
+        self.data_loss_reason = data_loss_reason
         self.is_closed = False
         self._rdict = rdict
         self._families = {family: rdict.get_column_family(family.value) for family in Family}
-        self._synced_end = SyncedEnd(path)
+        self._sync_marker = SyncMarker(path)
         self._without_slowdown = WriteOptions()
         self._without_slowdown.no_slowdown = True
-        self.compactions = Compactions(path, self._families, is_tight=is_tight)
+        self.compactor = Compactor(path, self._families, is_low_space=is_low_space)
 
     @property
     def handles(self) -> Handles:
@@ -100,13 +106,13 @@ class Database:
         values: list[bytes | None] = self._families[Family.ENTRIES].get(list(keys))  # type: ignore[assignment]
         return values
 
-    def get_places(self, places: Sequence[TreePlace]) -> list[bytes | None]:
+    def get_hash_records(self, positions: Sequence[TreePosition]) -> list[bytes | None]:
         """The values at ``places`` in *hashes*, None where there is none."""
-        names = [hash_.to_bytes(HASH_BYTES, "big") + key for hash_, key in places]  # ``place_name``
-        values: list[bytes | None] = self._families[Family.HASHES].get(names)  # type: ignore[arg-type,assignment]
+        db_keys = [hash_.to_bytes(HASH_BYTES, "big") + key for hash_, key in positions]  # ``place_name``
+        values: list[bytes | None] = self._families[Family.HASHES].get(db_keys)  # type: ignore[arg-type,assignment]
         return values
 
-    def rows(self, family: Family, end: bytes | None = None) -> RdictIter:
+    def iterator(self, family: Family, end: bytes | None = None) -> RdictIter:
         """An iterator of the rows below ``end``.
 
         It has no lower bound: rocksdict 0.3.29 would take that for an upper one.
@@ -116,7 +122,7 @@ class Database:
             options.set_iterate_upper_bound(end)
         return self._families[family].iter(options)
 
-    def rows_once(self, family: Family) -> RdictIter:
+    def uncached_iterator(self, family: Family) -> RdictIter:
         """``rows`` for a walk over all of them, which does not take the place of others in the cache."""
         options = ReadOptions()
         options.fill_cache(False)  # type: ignore[call-arg]  # the stub of rocksdict 0.3.29 lacks the argument
@@ -133,7 +139,7 @@ class Database:
         """
         self._rdict.write(batch, self._without_slowdown)
 
-    def write_patiently(self, batch: WriteBatch) -> None:
+    def write_blocking(self, batch: WriteBatch) -> None:
         """Write ``batch`` to the log, without a sync, and wait while RocksDB is in a write stall.
 
         All other threads stand still meanwhile, so this is for programs that have none, such as a repair.
@@ -142,22 +148,22 @@ class Database:
 
     def sync(self) -> None:
         """Wait until the log is on the disk. Does not hold the interpreter lock."""
-        end = self._synced_end.measure()
+        end = self._sync_marker.measure()
         self._rdict.flush_wal(True)
-        self._synced_end.note(end)
+        self._sync_marker.record(end)
 
     def compact(self) -> int:
         """Drop from the files what was replaced. Does not hold the interpreter lock.
 
         Returns what ``Compactions.run`` does. Raises ``StoreError`` if it fails or the database is closed.
         """
-        with self.compactions.lock:  # so that the database is not closed meanwhile
+        with self.compactor.lock:  # so that the database is not closed meanwhile
             self._check_open()
             failures = self.background_error_count()
 
         def check() -> None:
             self._check_open()
-            reason = self._why_stopped()
+            reason = self._stopped_reason()
             if reason is None and self.background_error_count() > failures:
                 reason = f"see LOG in {self.path}"
             if reason is not None:
@@ -166,7 +172,7 @@ class Database:
                     f" damaged, stop this node and run `kvgossip repair --data-dir {quote(str(self.path))}`"
                 )
 
-        return self.compactions.run(check)
+        return self.compactor.run(check)
 
     @property
     def sequence(self) -> int:
@@ -180,10 +186,10 @@ class Database:
         """Failed flushes and compactions since the opening."""
         return self._rdict.property_int_value("rocksdb.background-errors") or 0
 
-    def forget_lost_log(self) -> None:
+    def clear_data_loss_marker(self) -> None:
         """To be called when a batch under a new id is durable: the next start need not take another."""
-        if self.lost_log is not None:
-            self.lost_log = None
+        if self.data_loss_reason is not None:
+            self.data_loss_reason = None
             with suppress(OSError):  # then the next start takes one more id, which does no harm
                 (self.path / LOST_LOG).unlink(missing_ok=True)
 
@@ -196,21 +202,21 @@ class Database:
         (``shutting_down_`` in its ``db/db_impl/db_impl.cc``). The same ends a compaction, at any moment.
         """
         self.is_closed = True
-        if not self.is_read_only and (self.compactions.lock.locked() or not self._syncs_quickly()):
+        if not self.is_read_only and (self.compactor.lock.locked() or not self._syncs_quickly()):
             with suppress(Exception):  # closed already
                 self._rdict.cancel_all_background(False)
-        with self.compactions.lock:  # it references the database
+        with self.compactor.lock:  # it references the database
             pass
         self._families.clear()
         with suppress(Exception):  # it says that there was no flush, and closes
             self._rdict.close()
-        self._synced_end.close()
+        self._sync_marker.close()
 
     def _check_open(self) -> None:
         if self.is_closed:
             raise StoreError(f"the database in {self.path} is closed")
 
-    def _why_stopped(self) -> str | None:
+    def _stopped_reason(self) -> str | None:
         """Why RocksDB does nothing until it is opened again, as after a damaged block; None if it works."""
         try:
             self._rdict.flush()  # of the family "default", which is always empty
@@ -219,12 +225,12 @@ class Database:
         return None
 
     def _syncs_quickly(self) -> bool:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         try:
             self.sync()
         except Exception:  # of the library, without a class of its own: the disk has failed, or it is closed
             return False
-        return time.monotonic() - began_s < QUICK_SYNC_S
+        return time.monotonic() - started_s < QUICK_SYNC_S
 
 
 def open_database(path: Path, cache_bytes: int = CACHE_BYTES) -> Database:
@@ -238,7 +244,7 @@ def open_database(path: Path, cache_bytes: int = CACHE_BYTES) -> Database:
     except StoreError:
         raise
     except Exception as error:
-        raise explained(path, str(error)) from None
+        raise open_error(path, str(error)) from None
 
 
 def open_for_reading(path: Path, cache_bytes: int) -> Database:
@@ -248,10 +254,10 @@ def open_for_reading(path: Path, cache_bytes: int) -> Database:
     except StoreError:
         raise
     except Exception as error:
-        raise explained(path, str(error)) from None
+        raise open_error(path, str(error)) from None
 
 
-def open_past_damage(path: Path) -> Database:
+def open_damaged(path: Path) -> Database:
     """Open a database for a repair, although files are damaged. Reading a row that was in them raises.
 
     RocksDB may skip records of the log without an error, so the node must write under a new id. Raises
@@ -259,51 +265,51 @@ def open_past_damage(path: Path) -> Database:
     """
     try:
         damage = "files were damaged, and records of the log may have been skipped"
-        _note_lost_log(path, damage)
+        _write_data_loss_marker(path, damage)
         for file in (*manifest_files(path), *log_files(path)):
-            mend_heads(file)
-        return _open_with(path, DBRecoveryMode.point_in_time(), damage, CACHE_BYTES, is_checked=False)
+            repair_headers(file)
+        return _open_with(path, DBRecoveryMode.point_in_time(), damage, CACHE_BYTES, paranoid_checks=False)
     except Exception as error:
-        raise explained(path, str(error)) from None
+        raise open_error(path, str(error)) from None
 
 
 def _open(path: Path, cache_bytes: int) -> Database:
     marker = path / LOST_LOG
-    lost_log = (marker.read_text() or "unknown damage") if marker.exists() else None
+    data_loss_reason = (marker.read_text() or "unknown damage") if marker.exists() else None
     for log in log_files(path):
-        mend_heads(log)
-    damage, is_cut = find_lost_end(path), False
+        repair_headers(log)
+    damage, is_truncated = find_lost_tail(path), False
     while damage is None:
         try:
-            return _open_with(path, _TOLERANT, lost_log, cache_bytes)
+            return _open_with(path, _TOLERANT, data_loss_reason, cache_bytes)
         except Exception as error:
             reason = str(error)
         if is_no_space(reason):
-            return _open_read_only(path, lost_log, cache_bytes)
-        if not is_damage(reason):
-            raise explained(path, reason)
-        if is_cut or not cut_torn_record(path):
+            return _open_read_only(path, data_loss_reason, cache_bytes)
+        if not is_corruption(reason):
+            raise open_error(path, reason)
+        if is_truncated or not truncate_torn_record(path):
             damage = reason
-        is_cut = True
+        is_truncated = True
     try:
-        _note_lost_log(path, damage)
+        _write_data_loss_marker(path, damage)
     except OSError:
         return _open_read_only(path, damage, cache_bytes)
     return _open_with(path, DBRecoveryMode.point_in_time(), damage, cache_bytes)
 
 
-def _note_lost_log(path: Path, damage: str) -> None:
+def _write_data_loss_marker(path: Path, damage: str) -> None:
     (path / LOST_LOG).write_text(damage)
     sync_directory(path)
 
 
-def _open_read_only(path: Path, lost_log: str | None, cache_bytes: int) -> Database:
+def _open_read_only(path: Path, data_loss_reason: str | None, cache_bytes: int) -> Database:
     if not (path / "CURRENT").exists():
         raise StoreFullError(f"no space left to create a database in {path}: free some and start again")
     for log in log_files(path):
         _sync_file(log)
     # Point-in-time mode opens any log, damaged or not. The next opening for writing looks for damage.
-    return _open_with(path, DBRecoveryMode.point_in_time(), lost_log, cache_bytes, is_read_only=True)
+    return _open_with(path, DBRecoveryMode.point_in_time(), data_loss_reason, cache_bytes, is_read_only=True)
 
 
 def _sync_file(path: Path) -> None:
@@ -317,11 +323,11 @@ def _sync_file(path: Path) -> None:
 def _open_with(
     path: Path,
     recovery: DBRecoveryMode,
-    lost_log: str | None,
+    data_loss_reason: str | None,
     cache_bytes: int,
     *,
     is_read_only: bool = False,
-    is_checked: bool = True,
+    paranoid_checks: bool = True,
 ) -> Database:
     cache = Cache(cache_bytes)
     # Hashes and digests are random: trying to compress them costs time and gains nothing.
@@ -330,15 +336,17 @@ def _open_with(
         for family in Family
     }
     options = _options(cache, recovery, is_compressed=True)
-    options.set_paranoid_checks(is_checked)
+    options.set_paranoid_checks(paranoid_checks)
     families["default"] = options
-    is_tight = is_tight_for(used_bytes(path), free_bytes(path))
-    if is_tight:  # until the first batch finds room
-        for each in families.values():
-            each.set_disable_auto_compactions(True)
+    is_low_space = is_low_on_space(used_bytes(path), free_bytes(path))
+    if is_low_space:  # until the first batch finds room
+        for family_options in families.values():
+            family_options.set_disable_auto_compactions(True)
     access = AccessType.read_only(False) if is_read_only else AccessType.read_write()
     rdict = Rdict(str(path), options, families, access)
-    return Database(path, rdict, is_read_only=is_read_only, lost_log=lost_log, is_tight=is_tight)
+    return Database(
+        path, rdict, is_read_only=is_read_only, data_loss_reason=data_loss_reason, is_low_space=is_low_space
+    )
 
 
 def _options(cache: Cache, recovery: DBRecoveryMode, *, is_compressed: bool) -> Options:

@@ -15,9 +15,9 @@ from pathlib import Path
 from rocksdict import Rdict
 
 from kvgossip.errors import DamagedError, StoreError
-from kvgossip.store.rocks.errors import explained
-from kvgossip.store.rocks.files import LIBRARY_RECORD, find_foreign, manifest_files
-from kvgossip.store.rocks.record_headers import has_wrong_heads
+from kvgossip.store.rocks.errors import open_error
+from kvgossip.store.rocks.files import ROCKSDICT_CONFIG, find_foreign, manifest_files
+from kvgossip.store.rocks.record_headers import has_corrupt_headers
 from kvgossip.store.rocks.repair_swap import finish_swap, sync_directory
 from kvgossip.store.rocks.schema import Family
 
@@ -36,7 +36,7 @@ def check_directory(path: Path) -> None:
         finish_swap(path)
         names = os.listdir(path)
     except OSError as error:
-        raise explained(path, f"{error.strerror}") from None
+        raise open_error(path, f"{error.strerror}") from None
     if "CURRENT" in names:
         if not _is_ours(path, names):
             raise StoreError(f"{path} holds another program's database: use an empty directory")
@@ -48,14 +48,14 @@ def check_directory(path: Path) -> None:
         )
 
 
-def holds_database(path: Path) -> bool:
+def has_database(path: Path) -> bool:
     """Raises ``StoreError`` if this process may not look."""
     try:
         os.stat(path / "CURRENT")
     except (FileNotFoundError, NotADirectoryError):
         return False
     except OSError as error:
-        raise explained(path, f"{error.strerror}") from None
+        raise open_error(path, f"{error.strerror}") from None
     return True
 
 
@@ -67,7 +67,7 @@ def check_writable(path: Path) -> None:
         os.close(os.open(probe, os.O_WRONLY | os.O_CREAT, 0o600))
         probe.unlink()
     except OSError as error:
-        raise explained(path, f"{error.strerror}") from None
+        raise open_error(path, f"{error.strerror}") from None
 
 
 def _is_ours(path: Path, names: list[str]) -> bool:
@@ -75,13 +75,13 @@ def _is_ours(path: Path, names: list[str]) -> bool:
     try:
         if options and not any(_OUR_OPTION in file.read_text(errors="replace") for file in options):
             return False
-        if any(map(has_wrong_heads, manifest_files(path))):  # or RocksDB may never return
+        if any(map(has_corrupt_headers, manifest_files(path))):  # or RocksDB may never return
             raise DamagedError(str(path), "a record header in the MANIFEST is damaged")
         families = set(Rdict.list_cf(str(path)))
     except StoreError:
         raise
     except Exception as error:
-        raise explained(path, str(error)) from None
+        raise open_error(path, str(error)) from None
     # A first start makes all families before RocksDB records its options. So with neither, this is a start
     # that was cut short, or another program's database.
-    return families == _FAMILIES or (families < _FAMILIES and not options and LIBRARY_RECORD in names)
+    return families == _FAMILIES or (families < _FAMILIES and not options and ROCKSDICT_CONFIG in names)

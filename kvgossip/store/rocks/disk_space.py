@@ -24,38 +24,38 @@ from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
 
 VALUES_BYTES_MIN = RESERVE_BYTES + (64 << 20)
-ASK_PAUSE_S = 0.1
-REFUSED_S = 1.0
+RECHECK_S = 0.1
+REJECT_VALUES_S = 1.0
 """After a batch was refused, values are refused for so long. Else every large batch would be refused with its
 deletes, while there is room for small ones."""
-COMPACTION_S_MAX = 1.0
+COMPACTION_WAIT_S_MAX = 1.0
 """How long a batch waits for the space that a compaction will give back."""
-PAUSE_S = 0.005
+POLL_S = 0.005
 
 
-class Space:
+class DiskSpace:
     """The free space of one data directory, asked for before each batch."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._why_full: str | None = None
-        self._ask_again_s = 0.0
+        self._full_reason: str | None = None
+        self._recheck_at_s = 0.0
 
     @property
-    def why_full(self) -> str | None:
+    def full_reason(self) -> str | None:
         """Why there is no room for values; None if there is. Cheap, so it can be asked for each write."""
-        if self._why_full is not None and time.monotonic() >= self._ask_again_s:
+        if self._full_reason is not None and time.monotonic() >= self._recheck_at_s:
             with suppress(OSError):  # the next batch finds out what is wrong
-                self._judge(free_bytes(self._path))
-        return self._why_full
+                self._update(free_bytes(self._path))
+        return self._full_reason
 
-    def look_again(self) -> None:
+    def clear_full(self) -> None:
         """Something was given back: the next batch finds out whether that is enough."""
-        self._why_full = None
+        self._full_reason = None
 
-    def room(self) -> int:
+    def bytes_above_reserve(self) -> int:
         """How much is free above the reserve; negative if that is used up. Raises ``CommitRefusedError``."""
-        return self._free() - RESERVE_BYTES
+        return self._free_bytes() - RESERVE_BYTES
 
     def check(self, batch_bytes: int, database: Database) -> int:
         """How much is free. Raises ``StoreFullError`` if that is not enough for a batch, or
@@ -63,34 +63,34 @@ class Space:
 
         Waits a moment if ``database`` compacts, because that gives space back.
         """
-        free, needed = self._free(), RESERVE_BYTES + 2 * batch_bytes
-        until_s = time.monotonic() + COMPACTION_S_MAX
+        free, needed = self._free_bytes(), RESERVE_BYTES + 2 * batch_bytes
+        until_s = time.monotonic() + COMPACTION_WAIT_S_MAX
         while free < needed and database.is_compacting() and time.monotonic() < until_s:
-            time.sleep(PAUSE_S)
-            free = self._free()
+            time.sleep(POLL_S)
+            free = self._free_bytes()
         if free < needed:
-            raise StoreFullError(self._note_full(free, needed, pause_s=REFUSED_S))
-        if self._why_full is None:
-            self._judge(free)
+            raise StoreFullError(self._mark_full(free, needed, pause_s=REJECT_VALUES_S))
+        if self._full_reason is None:
+            self._update(free)
         return free
 
-    def _judge(self, free: int) -> None:
+    def _update(self, free: int) -> None:
         """Decide whether there is room for values, now that ``free`` bytes are."""
         if free < VALUES_BYTES_MIN:
-            self._note_full(free, VALUES_BYTES_MIN, pause_s=ASK_PAUSE_S)
+            self._mark_full(free, VALUES_BYTES_MIN, pause_s=RECHECK_S)
         else:
-            self._why_full = None
+            self._full_reason = None
 
-    def _note_full(self, free: int, needed: int, *, pause_s: float) -> str:
+    def _mark_full(self, free: int, needed: int, *, pause_s: float) -> str:
         """Take no values for ``pause_s``. Returns why."""
-        self._ask_again_s = time.monotonic() + pause_s
-        self._why_full = (
+        self._recheck_at_s = time.monotonic() + pause_s
+        self._full_reason = (
             f"the disk of {self._path} has {free:,} bytes free, but writes need a reserve of {needed:,};"
             " free some space, and writes will resume"
         )
-        return self._why_full
+        return self._full_reason
 
-    def _free(self) -> int:
+    def _free_bytes(self) -> int:
         try:
             return free_bytes(self._path)
         except OSError as error:

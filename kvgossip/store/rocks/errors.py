@@ -12,36 +12,36 @@ from pathlib import Path
 
 from kvgossip.errors import CorruptRowError, DamagedError, ReadFailedError, StoreError, StoreFullError
 
-_SYNCS = ("While fsync", "While fdatasync", "While sync_file_range", "While msync")
+_SYNC_ERRORS = ("While fsync", "While fdatasync", "While sync_file_range", "While msync")
 
 
 def is_no_space(reason: str) -> bool:
     return "No space left on device" in reason or "Disk quota exceeded" in reason
 
 
-def is_lasting(reason: str) -> bool:
+def is_fatal(reason: str) -> bool:
     """True if nothing that the disk says can be trusted until a restart."""
-    return "Input/output error" in reason or any(sync in reason for sync in _SYNCS)
+    return "Input/output error" in reason or any(sync in reason for sync in _SYNC_ERRORS)
 
 
-def is_damage(reason: str) -> bool:
+def is_corruption(reason: str) -> bool:
     """True if a file has changed since it was written, or if ``CURRENT`` names one that does not exist."""
     return reason.startswith("Corruption") or ("No such file" in reason and "MANIFEST-" in reason)
 
 
-def unreadable(what: str, reason: str) -> CorruptRowError:
+def read_error(subject: str, reason: str) -> CorruptRowError:
     """The error for a read. A file that cannot be opened now says nothing about the rows in it."""
-    is_passing = reason.startswith("IO error") and not is_lasting(reason) and "No such file" not in reason
-    return (ReadFailedError if is_passing else CorruptRowError)(f"{what} cannot be read: {reason}")
+    is_transient = reason.startswith("IO error") and not is_fatal(reason) and "No such file" not in reason
+    return (ReadFailedError if is_transient else CorruptRowError)(f"{subject} cannot be read: {reason}")
 
 
-def explained(path: Path, reason: str) -> StoreError:
+def open_error(path: Path, reason: str) -> StoreError:
     """The error for the operator: why the database in ``path`` cannot be opened."""
     if "lock hold by current process" in reason or "While lock file" in reason:
         return StoreError(f"{path} is in use by another process: stop that process, or use another directory")
     if is_no_space(reason):
         return StoreFullError(f"no space left for the database in {path}: free some and start again")
-    if is_damage(reason):
+    if is_corruption(reason):
         return DamagedError(str(path), reason)
     remedy = "; the user of this process must own it" if "Permission denied" in reason else ""
     return StoreError(f"the data directory {path} cannot be used: {reason}{remedy}")

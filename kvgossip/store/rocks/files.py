@@ -11,25 +11,25 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 LOST_LOG = "LOST-LOG"
-COPY = "REPAIRED"
+REPAIRED = "REPAIRED"
 DAMAGED = "DAMAGED"
 RESTORING = "RESTORING"
 """Lies in a directory that a restore is filling. One that was killed at once would otherwise leave what looks
 like the directory of a new node."""
 SYNCED = ".synced"
 """How much of the log was synced (``rocks/log_end.py``). Release 0.2.0 ignores a file with such a name."""
-LIBRARY_RECORD = "rocksdict-config.json"
+ROCKSDICT_CONFIG = "rocksdict-config.json"
 SECRET = "secret"
 JOINED = "joined.toml"
 INVITATIONS = "invitations"
 APPLICANT = "applicant"
-_BESIDE = (SECRET, JOINED, INVITATIONS, APPLICANT)
+_NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
 """What a node keeps beside its database: the secret of its cluster, how it joined, and whom it invites."""
 
 _LOG = re.compile(r"\d+\.log")
-_OWN = re.compile(
+_DATABASE_FILE = re.compile(
     r"LOCK|LOG(\.old\.\d+)?|IDENTITY|CURRENT|MANIFEST-\d+|OPTIONS-\d+(\.dbtmp)?|\d+\.(log|sst|dbtmp)"
-    rf"|{re.escape(LIBRARY_RECORD)}|{LOST_LOG}|{RESTORING}|{re.escape(SYNCED)}"
+    rf"|{re.escape(ROCKSDICT_CONFIG)}|{LOST_LOG}|{RESTORING}|{re.escape(SYNCED)}"
 )
 _STRAY = (
     *("lost+found", "aquota.*", "quota.*", "#snapshot", "~snapshot", "@eaDir", ".*"),
@@ -38,20 +38,20 @@ _STRAY = (
 """What file systems, crashes and people leave in a directory that is meant to be empty."""
 
 
-def is_own(name: str) -> bool:
+def is_database_file(name: str) -> bool:
     """True if ``name`` is that of a file of the database."""
-    return _OWN.fullmatch(name) is not None
+    return _DATABASE_FILE.fullmatch(name) is not None
 
 
-def own_files(path: Path) -> list[Path]:
+def database_files(path: Path) -> list[Path]:
     """The files of the database in ``path``, without folders."""
-    return [file for file in path.iterdir() if is_own(file.name) and not file.is_dir()]
+    return [file for file in path.iterdir() if is_database_file(file.name) and not file.is_dir()]
 
 
 def used_bytes(path: Path) -> int:
     """The size of all files of the database in ``path``, without space that the log has only reserved."""
     total = 0
-    for file in own_files(path):
+    for file in database_files(path):
         with suppress(FileNotFoundError):  # RocksDB removes files at any time
             total += file.stat().st_size
     return total
@@ -71,7 +71,7 @@ def manifest_files(path: Path) -> list[Path]:
 def find_foreign(names: Iterable[str]) -> str | None:
     """The first of ``names`` that shows that a directory is used for something else; None if it is not."""
     for name in sorted(names):
-        is_ours = is_own(name) or name in (COPY, DAMAGED, *_BESIDE)
+        is_ours = is_database_file(name) or name in (REPAIRED, DAMAGED, *_NODE_FILES)
         if not is_ours and not any(fnmatchcase(name, pattern) for pattern in _STRAY):
             return name
     return None

@@ -9,32 +9,37 @@ Values and tombstones have halves of their own (``model/gc/deadline.py``), and e
 
 from collections.abc import Iterable, Sequence
 
-from kvgossip.model.gc.deadline import TOMBSTONE
+from kvgossip.model.gc.deadline import TOMBSTONE_BIT
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import RowChange
-from kvgossip.store.rocks.schema import due_name
+from kvgossip.store.rocks.schema import gc_index_key
 
 
-class FirstDues:
+class GcIndexBounds:
     """For each half a name such that no committed due of the half is below it."""
 
     def __init__(self) -> None:
-        self._least = [due_name(1), due_name(TOMBSTONE)]
+        self._lower_bounds = [gc_index_key(1), gc_index_key(TOMBSTONE_BIT)]
 
-    def start_of(self, first: int) -> bytes:
+    def seek_key(self, first: int) -> bytes:
         """The name at which a scan from ``first`` on may begin."""
-        return max(due_name(first), self._least[first >= TOMBSTONE])
+        return max(gc_index_key(first), self._lower_bounds[first >= TOMBSTONE_BIT])
 
-    def note_found(self, first: int, last: int, found: Sequence[tuple[int, Key]]) -> None:
+    def record_scan(self, first: int, last: int, results: Sequence[tuple[int, Key]]) -> None:
         """Of the committed dues from ``first`` to ``last``, these are the least ones."""
-        half = first >= TOMBSTONE
-        if half is (last >= TOMBSTONE) and due_name(first) <= self._least[half]:
-            self._least[half] = due_name(*found[0]) if found else max(self._least[half], due_name(last))
+        section = first >= TOMBSTONE_BIT
+        if section is (last >= TOMBSTONE_BIT) and gc_index_key(first) <= self._lower_bounds[section]:
+            self._lower_bounds[section] = (
+                gc_index_key(*results[0]) if results else max(self._lower_bounds[section], gc_index_key(last))
+            )
 
-    def note_committed(self, changes: Iterable[RowChange]) -> None:
+    def record_commit(self, changes: Iterable[RowChange]) -> None:
         """These changes are committed, with the dues that they add."""
         for change in changes:
-            if change.due and change.due != change.old_due:
-                half, name = change.due >= TOMBSTONE, due_name(change.due, change.key)
-                if name < self._least[half]:
-                    self._least[half] = name
+            if change.gc_deadline and change.gc_deadline != change.old_gc_deadline:
+                section, index_key = (
+                    change.gc_deadline >= TOMBSTONE_BIT,
+                    gc_index_key(change.gc_deadline, change.key),
+                )
+                if index_key < self._lower_bounds[section]:
+                    self._lower_bounds[section] = index_key

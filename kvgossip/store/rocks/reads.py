@@ -25,27 +25,27 @@ from rocksdict import RdictIter
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Batch, HashRow, Row, RowSummary, TreePlace
+from kvgossip.store.interface import Batch, HashRow, RowSummary, StoredRow, TreePosition
 from kvgossip.store.rocks.database import Database
-from kvgossip.store.rocks.errors import unreadable
+from kvgossip.store.rocks.errors import read_error
 from kvgossip.store.rocks.schema import (
     DIGEST_BYTES,
     HASH_BYTES,
-    MARK,
+    SUMMARY,
     Family,
-    decode_mark,
-    due_name,
-    place_name,
+    decode_summary,
+    gc_index_key,
+    position_key,
 )
 
-Placed = TypeVar("Placed", HashRow, TreePlace)
+Placed = TypeVar("Placed", HashRow, TreePosition)
 _new = tuple.__new__
 
 
 class Scannable(Protocol):
     """Rows in order, as they were at one moment."""
 
-    def rows(self, family: Family, end: bytes | None) -> RdictIter:
+    def iterator(self, family: Family, end: bytes | None) -> RdictIter:
         """An iterator, which need not show what is at ``end`` or above.
 
         The caller must be done with it before it asks for the next one.
@@ -53,7 +53,7 @@ class Scannable(Protocol):
         ...
 
 
-class View(Scannable, Protocol):
+class ReadView(Scannable, Protocol):
     """The rows as they were at one moment."""
 
     def get(self, family: Family, key: bytes) -> bytes | None: ...
@@ -62,7 +62,7 @@ class View(Scannable, Protocol):
         """The values of ``keys`` in *entries*, None where there is none."""
         ...
 
-    def get_places(self, places: Sequence[TreePlace]) -> list[bytes | None]:
+    def get_hash_records(self, positions: Sequence[TreePosition]) -> list[bytes | None]:
         """The values at ``places`` in *hashes*, None where there is none."""
         ...
 
@@ -74,7 +74,7 @@ class PinnedView:
         self._database = database
         self._changed = {change.key for change in batch.changes}
         self._snapshots = {family: database.snapshot(family) for family in Family}
-        self._iterators = {family: database.rows(family) for family in Family}
+        self._iterators = {family: database.iterator(family) for family in Family}
 
     def get(self, family: Family, key: bytes) -> bytes | None:
         if family is Family.ENTRIES and key not in self._changed:
@@ -88,272 +88,278 @@ class PinnedView:
         return value
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
-        found = self._database.get_many(keys)
+        results = self._database.get_many(keys)
         for index, key in enumerate(keys):
             if key in self._changed:
-                found[index] = self.get(Family.ENTRIES, key)
-        return found
+                results[index] = self.get(Family.ENTRIES, key)
+        return results
 
-    def get_places(self, places: Sequence[TreePlace]) -> list[bytes | None]:
-        found = self._database.get_places(places)
-        for index, place in enumerate(places):
-            if place[1] in self._changed:
-                found[index] = self.get(Family.HASHES, place_name(place))
-        return found
+    def get_hash_records(self, positions: Sequence[TreePosition]) -> list[bytes | None]:
+        results = self._database.get_hash_records(positions)
+        for index, position in enumerate(positions):
+            if position[1] in self._changed:
+                results[index] = self.get(Family.HASHES, position_key(position))
+        return results
 
-    def rows(self, family: Family, end: bytes | None) -> RdictIter:
+    def iterator(self, family: Family, end: bytes | None) -> RdictIter:
         return self._iterators[family]
 
 
-def get(view: View, family: Family, key: bytes) -> bytes | None:
+def get(view: ReadView, family: Family, key: bytes) -> bytes | None:
     """The value of ``key``; None if there is none."""
     try:
         return view.get(family, key)
     except Exception as error:
         reason = str(error)
-    raise unreadable(f"the row {key!r}", reason)
+    raise read_error(f"the row {key!r}", reason)
 
 
-def get_many(view: View, keys: Sequence[Key]) -> list[bytes | None]:
+def get_many(view: ReadView, keys: Sequence[Key]) -> list[bytes | None]:
     """The entries of ``keys``, None where there is none."""
     try:
         return view.get_many(keys)
     except Exception as error:
         reason = str(error)
-    raise unreadable(f"one of the rows {keys[0]!r} to {keys[-1]!r}", reason)
+    raise read_error(f"one of the rows {keys[0]!r} to {keys[-1]!r}", reason)
 
 
-def get_marks(view: View, places: Sequence[TreePlace]) -> list[RowSummary | None]:
+def get_summaries(view: ReadView, positions: Sequence[TreePosition]) -> list[RowSummary | None]:
     """The marks at ``places``, None where there is no row."""
     try:
-        return [None if data is None else decode_mark(data) for data in view.get_places(places)]
+        return [None if data is None else decode_summary(data) for data in view.get_hash_records(positions)]
     except Exception as error:
         reason = str(error)
-    (_, first), (_, last) = places[0], places[-1]
-    raise unreadable(f"the summary of one of the rows {first!r} to {last!r}", reason)
+    (_, first), (_, last) = positions[0], positions[-1]
+    raise read_error(f"the summary of one of the rows {first!r} to {last!r}", reason)
 
 
 def scan(
     view: Scannable, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool
-) -> list[Row]:
-    found: list[Row] = []
+) -> list[StoredRow]:
+    results: list[StoredRow] = []
     if reverse:
         with suppress(CorruptRowError):  # the way back shows what is behind such a row
             first = scan(view, start, end, rows_max=1, bytes_max=1, reverse=False)
             if not first:
-                return found
+                return results
             start = first[0].key
 
-    def take(rows: RdictIter) -> None:
+    def collect(cursor: RdictIter) -> None:
         bytes_read = 0
         if not reverse:
-            rows.seek(start)
+            cursor.seek(start)
         elif end is None:
-            rows.seek_to_last()
+            cursor.seek_to_last()
         else:
-            rows.seek_for_prev(end)
-            if rows.valid() and rows.key() == end:
-                rows.prev()
-        step = rows.prev if reverse else rows.next
-        while rows.valid() and len(found) < rows_max and (not found or bytes_read < bytes_max):
-            key = rows.key()
+            cursor.seek_for_prev(end)
+            if cursor.valid() and cursor.key() == end:
+                cursor.prev()
+        step = cursor.prev if reverse else cursor.next
+        while cursor.valid() and len(results) < rows_max and (not results or bytes_read < bytes_max):
+            key = cursor.key()
             if key < start if reverse else end is not None and key >= end:
                 break
-            data = rows.value()
-            found.append(Row(key, data))
+            data = cursor.value()
+            results.append(StoredRow(key, data))
             bytes_read += len(data)
             if reverse and key == start:
                 break
             step()
 
-    def where() -> str:
-        return f"{'before' if reverse else 'after'} {found[-1].key!r}" if found else f"from {start!r} on"
+    def describe_position() -> str:
+        return f"{'before' if reverse else 'after'} {results[-1].key!r}" if results else f"from {start!r} on"
 
-    _walk(view, Family.ENTRIES, end, take, where)
-    return found
-
-
-def scan_hashes(view: View, first: int, last: int, *, rows_max: int, after: Key | None) -> list[HashRow]:
-    return _scan_by_hash(view, _take_hashes, first, last, rows_max, after)
+    _with_iterator(view, Family.ENTRIES, end, collect, describe_position)
+    return results
 
 
-def scan_places(view: View, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
-    return _scan_by_hash(view, _take_places, first, last, rows_max, after)
+def scan_hashes(view: ReadView, first: int, last: int, *, rows_max: int, after: Key | None) -> list[HashRow]:
+    return _scan_by_hash(view, _collect_hash_rows, first, last, rows_max, after)
+
+
+def scan_positions(
+    view: ReadView, first: int, last: int, *, rows_max: int, after: Key | None
+) -> list[TreePosition]:
+    return _scan_by_hash(view, _collect_positions, first, last, rows_max, after)
 
 
 def _scan_by_hash(
-    view: View,
-    take_rows: Callable[[RdictIter, int, int, list[Placed]], None],
+    view: ReadView,
+    collect_rows: Callable[[RdictIter, int, int, list[Placed]], None],
     first: int,
     last: int,
     rows_max: int,
     after: Key | None,
 ) -> list[Placed]:
-    found: list[Placed] = []
+    results: list[Placed] = []
     start = first.to_bytes(HASH_BYTES, "big") + (after or b"")
 
-    def take(rows: RdictIter) -> None:
-        rows.seek(start)
-        if after is not None and rows.valid() and rows.key() == start:
-            rows.next()
-        take_rows(rows, last, rows_max, found)
+    def collect(cursor: RdictIter) -> None:
+        cursor.seek(start)
+        if after is not None and cursor.valid() and cursor.key() == start:
+            cursor.next()
+        collect_rows(cursor, last, rows_max, results)
 
-    _walk(
+    _with_iterator(
         view,
         Family.HASHES,
-        _behind(last.to_bytes(HASH_BYTES, "big")),
-        take,
-        lambda: f"with the hash {found[-1][0] if found else first:#x} or above",
+        _upper_bound(last.to_bytes(HASH_BYTES, "big")),
+        collect,
+        lambda: f"with the hash {results[-1][0] if results else first:#x} or above",
     )
-    return found
+    return results
 
 
-def scan_ranges(view: View, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
+def scan_ranges(view: ReadView, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
     """The rows of each (first, last) of ``bounds``, read with one iterator.
 
     Without ``bounds`` the iterator is not touched: a pinned one may still stand at a corrupt row.
     """
-    found: list[list[HashRow]] = []
+    results: list[list[HashRow]] = []
     if not bounds:
-        return found
+        return results
 
-    def take(rows: RdictIter) -> None:
+    def collect(cursor: RdictIter) -> None:
         for first, last in bounds:
-            found.append([])
-            rows.seek(first.to_bytes(HASH_BYTES, "big"))
-            _take_hashes(rows, last, rows_max, found[-1])
-            if not rows.valid():
-                rows.status()
+            results.append([])
+            cursor.seek(first.to_bytes(HASH_BYTES, "big"))
+            _collect_hash_rows(cursor, last, rows_max, results[-1])
+            if not cursor.valid():
+                cursor.status()
 
-    _walk(
+    _with_iterator(
         view,
         Family.HASHES,
-        _behind(max(last for _, last in bounds).to_bytes(HASH_BYTES, "big")),
-        take,
-        lambda: f"with the hash {bounds[len(found) - 1][0]:#x} or above",
+        _upper_bound(max(last for _, last in bounds).to_bytes(HASH_BYTES, "big")),
+        collect,
+        lambda: f"with the hash {bounds[len(results) - 1][0]:#x} or above",
     )
-    return found
+    return results
 
 
-def _take_hashes(rows: RdictIter, last: int, rows_max: int, found: list[HashRow]) -> None:
-    end, from_bytes = _behind(last.to_bytes(HASH_BYTES)), int.from_bytes
-    for _ in range(rows_max - len(found)):
-        place = rows.key()
-        if place is None or place >= end:
+def _collect_hash_rows(cursor: RdictIter, last: int, rows_max: int, results: list[HashRow]) -> None:
+    end, from_bytes = _upper_bound(last.to_bytes(HASH_BYTES)), int.from_bytes
+    for _ in range(rows_max - len(results)):
+        position = cursor.key()
+        if position is None or position >= end:
             break
-        digest, stamp = MARK.unpack_from(rows.value())
-        row = from_bytes(place[:HASH_BYTES]), place[HASH_BYTES:], from_bytes(digest), stamp
-        found.append(_new(HashRow, row))
-        rows.next()
+        digest, stamp = SUMMARY.unpack_from(cursor.value())
+        row = from_bytes(position[:HASH_BYTES]), position[HASH_BYTES:], from_bytes(digest), stamp
+        results.append(_new(HashRow, row))
+        cursor.next()
 
 
-def _take_places(rows: RdictIter, last: int, rows_max: int, found: list[TreePlace]) -> None:
-    end, from_bytes = _behind(last.to_bytes(HASH_BYTES)), int.from_bytes
-    for _ in range(rows_max - len(found)):
-        place = rows.key()
-        if place is None or place >= end:
+def _collect_positions(cursor: RdictIter, last: int, rows_max: int, results: list[TreePosition]) -> None:
+    end, from_bytes = _upper_bound(last.to_bytes(HASH_BYTES)), int.from_bytes
+    for _ in range(rows_max - len(results)):
+        position = cursor.key()
+        if position is None or position >= end:
             break
-        found.append((from_bytes(place[:HASH_BYTES]), place[HASH_BYTES:]))
-        rows.next()
+        results.append((from_bytes(position[:HASH_BYTES]), position[HASH_BYTES:]))
+        cursor.next()
 
 
-def scan_dues(
-    view: View, start: bytes, last: int, *, rows_max: int, is_behind: bool
+def scan_gc_deadlines(
+    view: ReadView, start: bytes, last: int, *, rows_max: int, is_exclusive: bool
 ) -> list[tuple[int, Key]]:
     """From the name ``start`` on, or behind it, up to the due ``last``."""
-    found: list[tuple[int, Key]] = []
+    results: list[tuple[int, Key]] = []
 
-    def take(records: RdictIter) -> None:
-        records.seek(start)
-        if is_behind and records.valid() and records.key() == start:
-            records.next()
-        end = due_name(last)
-        while len(found) < rows_max and records.valid():
-            name = records.key()
+    def collect(cursor: RdictIter) -> None:
+        cursor.seek(start)
+        if is_exclusive and cursor.valid() and cursor.key() == start:
+            cursor.next()
+        end = gc_index_key(last)
+        while len(results) < rows_max and cursor.valid():
+            name = cursor.key()
             if name[: len(end)] > end:
                 break
-            found.append((int.from_bytes(name[1 : len(end)], "big"), Key(name[len(end) :])))
-            records.next()
+            results.append((int.from_bytes(name[1 : len(end)], "big"), Key(name[len(end) :])))
+            cursor.next()
 
-    _walk(
+    _with_iterator(
         view,
         Family.META,
-        _behind(due_name(last)),
-        take,
-        lambda: f"due at {found[-1][0] if found else start!r} or later",
+        _upper_bound(gc_index_key(last)),
+        collect,
+        lambda: f"due at {results[-1][0] if results else start!r} or later",
     )
-    return found
+    return results
 
 
-def read_digests(view: View, first: int, last: int) -> list[tuple[int, int]]:
+def read_digests(view: ReadView, first: int, last: int) -> list[tuple[int, int]]:
     """(hash, digest) of all rows with first <= hash <= last."""
-    found: list[tuple[int, int]] = []
-    start, end, from_bytes = first.to_bytes(HASH_BYTES), _behind(last.to_bytes(HASH_BYTES)), int.from_bytes
+    results: list[tuple[int, int]] = []
+    start, end, from_bytes = (
+        first.to_bytes(HASH_BYTES),
+        _upper_bound(last.to_bytes(HASH_BYTES)),
+        int.from_bytes,
+    )
 
-    def take(rows: RdictIter) -> None:
-        rows.seek(start)
-        while (place := rows.key()) is not None and place < end:
-            found.append((from_bytes(place[:HASH_BYTES]), from_bytes(rows.value()[:DIGEST_BYTES])))
-            rows.next()
+    def collect(cursor: RdictIter) -> None:
+        cursor.seek(start)
+        while (position := cursor.key()) is not None and position < end:
+            results.append((from_bytes(position[:HASH_BYTES]), from_bytes(cursor.value()[:DIGEST_BYTES])))
+            cursor.next()
 
-    _walk(
+    _with_iterator(
         view,
         Family.HASHES,
         end,
-        take,
-        lambda: f"with the hash {found[-1][0] if found else first:#x} or above",
+        collect,
+        lambda: f"with the hash {results[-1][0] if results else first:#x} or above",
     )
-    return found
+    return results
 
 
 def scan_meta(view: Scannable, prefix: bytes) -> list[tuple[bytes, bytes]]:
     """All records whose name starts with ``prefix``: the rest of the name, and the record."""
-    found: list[tuple[bytes, bytes]] = []
+    results: list[tuple[bytes, bytes]] = []
 
-    def take(records: RdictIter) -> None:
-        records.seek(prefix)
-        while records.valid():
-            name = records.key()
+    def collect(cursor: RdictIter) -> None:
+        cursor.seek(prefix)
+        while cursor.valid():
+            name = cursor.key()
             if not name.startswith(prefix):
                 break
-            found.append((name[len(prefix) :], records.value()))
-            records.next()
+            results.append((name[len(prefix) :], cursor.value()))
+            cursor.next()
 
-    _walk(
+    _with_iterator(
         view,
         Family.META,
-        _behind(prefix),
-        take,
-        lambda: f"of the record after {found[-1][0] if found else prefix!r}",
+        _upper_bound(prefix),
+        collect,
+        lambda: f"of the record after {results[-1][0] if results else prefix!r}",
     )
-    return found
+    return results
 
 
-def _behind(prefix: bytes) -> bytes:
+def _upper_bound(prefix: bytes) -> bytes:
     """A bound above every name that starts with ``prefix``: neither a key nor a text goes on with 255, and
     no page of a tree has so high a number."""
     return prefix + b"\xff"
 
 
-def _walk(
+def _with_iterator(
     view: Scannable,
     family: Family,
     end: bytes | None,
-    take: Callable[[RdictIter], None],
-    where: Callable[[], str],
+    collect: Callable[[RdictIter], None],
+    describe_position: Callable[[], str],
 ) -> None:
     """Let ``take`` use an iterator of the rows below ``end``.
 
     Raises ``CorruptRowError`` if it ended because a row cannot be read.
     """
-    rows = view.rows(family, end)
+    cursor = view.iterator(family, end)
     try:
-        take(rows)
-        rows.status()
+        collect(cursor)
+        cursor.status()
     except Exception as error:
         reason = str(error)
     else:
         return
     finally:
-        del rows
-    raise unreadable(f"the row {where()}", reason)
+        del cursor
+    raise read_error(f"the row {describe_position()}", reason)

@@ -30,101 +30,101 @@ from collections.abc import Iterator
 from pathlib import Path
 
 BLOCK_BYTES = 32 << 10
-_HEAD = struct.Struct("<IHB")
-_WHOLE, _FIRST, _MIDDLE, _LAST = _TYPES = range(1, 5)
+_HEADER = struct.Struct("<IHB")
+_FULL, _FIRST, _MIDDLE, _LAST = _TYPES = range(1, 5)
 """A whole record, or its first fragment, one in the middle, or the last one."""
-_REFUSED_TYPE = 0x7F
+_INVALID_TYPE = 0x7F
 _ALL_BITS = 0xFFFF_FFFF
 _POLYNOMIAL = 0x82F6_3B78
 """That of CRC-32C, with its bits in reverse."""
 
 
-def mend_heads(path: Path) -> None:
+def repair_headers(path: Path) -> None:
     """Put the heads in a file right, or let RocksDB see that they are not. Raises ``OSError``."""
-    for position, head in _find_wrong(path):
+    for position, header in _find_corrupt_headers(path):
         with path.open("r+b") as file:
             file.seek(position)
-            file.write(head)
+            file.write(header)
 
 
-def has_wrong_heads(path: Path) -> bool:
+def has_corrupt_headers(path: Path) -> bool:
     """True if RocksDB would overlook damage in a file. Changes nothing."""
-    return any(True for _ in _find_wrong(path))
+    return any(True for _ in _find_corrupt_headers(path))
 
 
 def find_last_record(data: bytes) -> int:
     """Where the last record in a log begins. What follows the last good head belongs to it."""
     position = begin = 0
-    is_open = False
-    while position + _HEAD.size <= len(data):
+    is_mid_record = False
+    while position + _HEADER.size <= len(data):
         left_in_block = BLOCK_BYTES - position % BLOCK_BYTES
-        if left_in_block < _HEAD.size:
+        if left_in_block < _HEADER.size:
             position += left_in_block
             continue
-        _, length, kind = _HEAD.unpack_from(data, position)
-        if not is_open:
+        _, length, kind = _HEADER.unpack_from(data, position)
+        if not is_mid_record:
             begin = position
         if kind not in _TYPES:
             break
-        is_open = kind in (_FIRST, _MIDDLE)
-        position += _HEAD.size + length
+        is_mid_record = kind in (_FIRST, _MIDDLE)
+        position += _HEADER.size + length
     return begin
 
 
-def is_whole_fragment(data: bytes, position: int) -> bool:
+def is_valid_fragment(data: bytes, position: int) -> bool:
     """True if a fragment lies at ``position``, and has the checksum that its head names."""
     left_in_block = BLOCK_BYTES - position % BLOCK_BYTES
-    if left_in_block < _HEAD.size or position + _HEAD.size > len(data):
+    if left_in_block < _HEADER.size or position + _HEADER.size > len(data):
         return False
-    checksum, length, kind = _HEAD.unpack_from(data, position)
-    begin = position + _HEAD.size
+    checksum, length, kind = _HEADER.unpack_from(data, position)
+    begin = position + _HEADER.size
     payload = data[begin : begin + length]
-    is_inside = len(payload) == length <= left_in_block - _HEAD.size
-    return is_inside and _find_checked(payload, checksum) == (length, kind)
+    is_inside = len(payload) == length <= left_in_block - _HEADER.size
+    return is_inside and _match_checksum(payload, checksum) == (length, kind)
 
 
-def _find_wrong(path: Path) -> Iterator[tuple[int, bytes]]:
+def _find_corrupt_headers(path: Path) -> Iterator[tuple[int, bytes]]:
     """The places of wrong heads, and what belongs there."""
     data, is_log, position = path.read_bytes(), path.suffix == ".log", 0
-    while position + _HEAD.size <= len(data):
+    while position + _HEADER.size <= len(data):
         left_in_block = BLOCK_BYTES - position % BLOCK_BYTES
-        if left_in_block < _HEAD.size:
+        if left_in_block < _HEADER.size:
             position += left_in_block
             continue
-        checksum, length, kind = _HEAD.unpack_from(data, position)
-        begin, end = position + _HEAD.size, min(position + left_in_block, len(data))
+        checksum, length, kind = _HEADER.unpack_from(data, position)
+        begin, end = position + _HEADER.size, min(position + left_in_block, len(data))
         if kind not in _TYPES or begin + length > end:
-            found = _find_checked(data[begin:end], checksum)
-            if found is None:
+            recovered = _match_checksum(data[begin:end], checksum)
+            if recovered is None:
                 if kind not in _TYPES and (is_log or any(data[position:])):
-                    yield position, _HEAD.pack(checksum, min(length, end - begin), _REFUSED_TYPE)
+                    yield position, _HEADER.pack(checksum, min(length, end - begin), _INVALID_TYPE)
                 return
-            length, kind = found
-            yield position, _HEAD.pack(checksum, length, kind)
+            length, kind = recovered
+            yield position, _HEADER.pack(checksum, length, kind)
         position = begin + length
 
 
-def _find_checked(rest: bytes, checksum: int) -> tuple[int, int] | None:
+def _match_checksum(rest: bytes, checksum: int) -> tuple[int, int] | None:
     """The length and the type with which a payload at the start of ``rest`` has this checksum."""
     rotated = (checksum - 0xA282_EAD8) & _ALL_BITS
-    wanted = (rotated >> 17 | rotated << 15) & _ALL_BITS ^ _ALL_BITS
-    table = _make_table()
+    expected = (rotated >> 17 | rotated << 15) & _ALL_BITS ^ _ALL_BITS
+    table = _crc_table()
     for kind in _TYPES:
-        value = _ALL_BITS >> 8 ^ table[0xFF ^ kind]
+        crc = _ALL_BITS >> 8 ^ table[0xFF ^ kind]
         for length, byte in enumerate(rest):
-            if value == wanted:
+            if crc == expected:
                 return length, kind
-            value = value >> 8 ^ table[value & 0xFF ^ byte]
-        if value == wanted:
+            crc = crc >> 8 ^ table[crc & 0xFF ^ byte]
+        if crc == expected:
             return len(rest), kind
     return None
 
 
-def _make_table() -> list[int]:
+def _crc_table() -> list[int]:
     """What each byte does to a CRC-32C."""
     table = []
-    for value in range(256):
+    for crc in range(256):
         for _ in range(8):
-            value = value >> 1 ^ (_POLYNOMIAL if value & 1 else 0)
-        table.append(value)
+            crc = crc >> 1 ^ (_POLYNOMIAL if crc & 1 else 0)
+        table.append(crc)
     return table

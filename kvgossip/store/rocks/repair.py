@@ -25,19 +25,19 @@ from pathlib import Path
 from kvgossip.errors import CorruptRowError, DamagedError, StoreError
 from kvgossip.model.ids import Key
 from kvgossip.store.rocks.bulk_writer import BulkWriter
-from kvgossip.store.rocks.database import Database, open_database, open_past_damage
-from kvgossip.store.rocks.directory import holds_database
-from kvgossip.store.rocks.errors import explained
+from kvgossip.store.rocks.database import Database, open_damaged, open_database
+from kvgossip.store.rocks.directory import has_database
+from kvgossip.store.rocks.errors import open_error
 from kvgossip.store.rocks.files import LOST_LOG
 from kvgossip.store.rocks.repair_swap import begin_copy, finish_swap, mark_complete
-from kvgossip.store.rocks.schema import DUES_END, FORMAT_NAME, HASH_BYTES, TREE_PREFIX, Family
+from kvgossip.store.rocks.schema import FORMAT_KEY, GC_INDEX_END, HASH_BYTES, TREE_PREFIX, Family
 
 STEP_ROWS = 256
-LOST_NAMED_MAX = 1_000
+LOST_KEYS_LISTED_MAX = 1_000
 
 
 @dataclass(slots=True)
-class Repaired:
+class RepairResult:
     """What a repair kept and lost. ``lost`` holds the first ``LOST_NAMED_MAX`` keys of ``lost_count``."""
 
     kept_count: int = 0
@@ -45,56 +45,58 @@ class Repaired:
     lost: list[Key] = field(default_factory=list)
     gap_count: int = 0
     """Places at which rows, or what is computed from them, could not be read."""
-    set_aside: str | None = None
+    discard_reason: str | None = None
     """Why nothing was kept and the directory no longer holds a database; else None."""
 
 
-def repair_directory(path: Path) -> Repaired:
+def repair_directory(path: Path) -> RepairResult:
     """Copy what can be read of the database in ``path``. No node may run on it meanwhile.
 
     Raises ``StoreError`` if ``path`` holds no database of kvgossip, is in use, or cannot be written. It is
     then as it was.
     """
-    if not holds_database(path):
+    if not has_database(path):
         raise StoreError(f"{path} holds no database")
     try:
         try:
-            return _copy_directory(path, _open_somehow(path))
+            return _copy_directory(path, _open_for_repair(path))
         except (DamagedError, CorruptRowError) as error:
             begin_copy(path)
             _swap(path)
-            return Repaired(set_aside=str(error.reason if isinstance(error, DamagedError) else error))
+            return RepairResult(
+                discard_reason=str(error.reason if isinstance(error, DamagedError) else error)
+            )
     except OSError as error:
-        raise explained(path, f"{error.strerror}") from None
+        raise open_error(path, f"{error.strerror}") from None
 
 
-def _open_somehow(path: Path) -> Database:
+def _open_for_repair(path: Path) -> Database:
     try:
         return open_database(path)
     except DamagedError:
-        return open_past_damage(path)
+        return open_damaged(path)
 
 
-def _copy_directory(path: Path, damaged: Database) -> Repaired:
+def _copy_directory(path: Path, damaged: Database) -> RepairResult:
     """Raises ``CorruptRowError`` if the records of the node itself cannot be read."""
     try:
         target = begin_copy(path)
         copy = open_database(target)
         try:
-            repaired = _copy(damaged, copy)
-            lost_log = damaged.lost_log
-            if lost_log is None and repaired.lost_count:
-                lost_log = (
-                    f"a repair lost {repaired.lost_count} {'row' if repaired.lost_count == 1 else 'rows'}"
+            result = _copy(damaged, copy)
+            data_loss_reason = damaged.data_loss_reason
+            if data_loss_reason is None and result.lost_count:
+                data_loss_reason = (
+                    f"a repair lost {result.lost_count} {'row' if result.lost_count == 1 else 'rows'}"
                 )
-            if lost_log is not None:
-                (target / LOST_LOG).write_text(lost_log)
+            if data_loss_reason is not None:
+                (target / LOST_LOG).write_text(data_loss_reason)
         finally:
             copy.close()
     finally:
         damaged.close()
     _swap(path)
-    return repaired
+    return result
 
 
 def _swap(path: Path) -> None:
@@ -102,36 +104,36 @@ def _swap(path: Path) -> None:
     finish_swap(path)
 
 
-def _copy(damaged: Database, copy: Database) -> Repaired:
-    repaired = Repaired()
+def _copy(damaged: Database, copy: Database) -> RepairResult:
+    result = RepairResult()
     writer = BulkWriter(copy)
-    for name, data in _read_own_records(damaged):
+    for name, data in _read_metadata(damaged):
         writer.put(Family.META, name, data)
-    for key, data in _read_past_gaps(damaged, Family.ENTRIES, repaired):
+    for key, data in _read_past_gaps(damaged, Family.ENTRIES, result):
         writer.put(Family.ENTRIES, key, data)
-        repaired.kept_count += 1
+        result.kept_count += 1
     writer.write()
-    for place, _ in _read_past_gaps(damaged, Family.HASHES, repaired):
-        _salvage(damaged, copy, writer, Key(place[HASH_BYTES:]), repaired)
+    for position, _ in _read_past_gaps(damaged, Family.HASHES, result):
+        _salvage(damaged, copy, writer, Key(position[HASH_BYTES:]), result)
     writer.write()
     copy.sync()
-    return repaired
+    return result
 
 
-def _read_own_records(damaged: Database) -> list[tuple[bytes, bytes]]:
+def _read_metadata(damaged: Database) -> list[tuple[bytes, bytes]]:
     """The records of identity, clock and members. Raises ``CorruptRowError`` unless all can be read."""
-    found = []
-    reading = Repaired()
-    for name, data in _read_past_gaps(damaged, Family.META, reading, start=DUES_END):
-        if reading.gap_count or name.startswith(TREE_PREFIX):
+    records = []
+    progress = RepairResult()
+    for name, data in _read_past_gaps(damaged, Family.META, progress, start=GC_INDEX_END):
+        if progress.gap_count or name.startswith(TREE_PREFIX):
             break
-        found.append((name, data))
-        if name == FORMAT_NAME:  # the last of them
-            return found
+        records.append((name, data))
+        if name == FORMAT_KEY:  # the last of them
+            return records
     raise CorruptRowError("the node's own metadata cannot be read")
 
 
-def _salvage(damaged: Database, copy: Database, writer: BulkWriter, key: Key, repaired: Repaired) -> None:
+def _salvage(damaged: Database, copy: Database, writer: BulkWriter, key: Key, result: RepairResult) -> None:
     """Copy the row of ``key`` if the scan has missed it, or note it as lost."""
     if copy.get(Family.ENTRIES, key) is not None:
         return
@@ -141,28 +143,28 @@ def _salvage(damaged: Database, copy: Database, writer: BulkWriter, key: Key, re
         data = None
     if data is not None:
         writer.put(Family.ENTRIES, key, data)
-        repaired.kept_count += 1
+        result.kept_count += 1
     else:
-        repaired.lost_count += 1
-        if len(repaired.lost) < LOST_NAMED_MAX:
-            repaired.lost.append(key)
+        result.lost_count += 1
+        if len(result.lost) < LOST_KEYS_LISTED_MAX:
+            result.lost.append(key)
 
 
 def _read_past_gaps(
-    database: Database, family: Family, repaired: Repaired, *, start: bytes = b""
+    database: Database, family: Family, result: RepairResult, *, start: bytes = b""
 ) -> Iterator[tuple[bytes, bytes]]:
     """The rows of a family in order of key, without those that cannot be read. Counts the gaps."""
     while True:
-        rows, is_whole = _read(database, family, start, STEP_ROWS)
+        rows, is_intact = _read(database, family, start, STEP_ROWS)
         yield from rows
         if rows:
             start = rows[-1][0] + b"\0"
-        if not is_whole:
-            repaired.gap_count += 1
-            behind = _end_of_gap(database, family, start)
-            if behind is None:
+        if not is_intact:
+            result.gap_count += 1
+            resume_key = _end_of_gap(database, family, start)
+            if resume_key is None:
                 return
-            start = behind
+            start = resume_key
         elif not rows:
             return
 
@@ -187,24 +189,24 @@ def _end_of_gap(database: Database, family: Family, start: bytes) -> bytes | Non
     return good.to_bytes(width, "big")
 
 
-def _is_readable(database: Database, family: Family, at: bytes) -> bool:
-    return _read(database, family, at, 1)[1]
+def _is_readable(database: Database, family: Family, key: bytes) -> bool:
+    return _read(database, family, key, 1)[1]
 
 
 def _read(
     database: Database, family: Family, start: bytes, rows_max: int
 ) -> tuple[list[tuple[bytes, bytes]], bool]:
     """Up to ``rows_max`` rows from ``start`` on, and whether all rows on the way could be read."""
-    found: list[tuple[bytes, bytes]] = []
-    rows = database.rows(family)
+    records: list[tuple[bytes, bytes]] = []
+    cursor = database.iterator(family)
     try:
-        rows.seek(start)
-        while rows.valid() and len(found) < rows_max:
-            found.append((rows.key(), rows.value()))
-            rows.next()
-        rows.status()
+        cursor.seek(start)
+        while cursor.valid() and len(records) < rows_max:
+            records.append((cursor.key(), cursor.value()))
+            cursor.next()
+        cursor.status()
     except Exception:  # of the library, without a class of its own: a block that cannot be read
-        return found, False
+        return records, False
     finally:
-        del rows
-    return found, True
+        del cursor
+    return records, True

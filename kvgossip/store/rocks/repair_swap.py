@@ -13,7 +13,7 @@ import os
 import shutil
 from pathlib import Path
 
-from kvgossip.store.rocks.files import COPY, DAMAGED, own_files
+from kvgossip.store.rocks.files import DAMAGED, REPAIRED, database_files
 
 _COMPLETE = "COMPLETE"
 _SWAPPING = "SWAPPING"
@@ -21,7 +21,7 @@ _SWAPPING = "SWAPPING"
 
 def begin_copy(path: Path) -> Path:
     """Make an empty directory for the copy, and return it."""
-    copy = path / COPY
+    copy = path / REPAIRED
     shutil.rmtree(copy, ignore_errors=True)
     copy.mkdir(mode=0o700)
     return copy
@@ -29,27 +29,27 @@ def begin_copy(path: Path) -> Path:
 
 def mark_complete(path: Path) -> None:
     """Mark the copy as whole. To be called when all its files are on the disk."""
-    (path / COPY / _COMPLETE).touch()
-    sync_directory(path / COPY)
+    (path / REPAIRED / _COMPLETE).touch()
+    sync_directory(path / REPAIRED)
     sync_directory(path)
 
 
 def finish_swap(path: Path) -> None:
     """Replace the old files by a whole copy. Does nothing if there is none."""
-    copy, damaged = path / COPY, path / DAMAGED
+    copy, damaged = path / REPAIRED, path / DAMAGED
     if (copy / _COMPLETE).exists():
         if not damaged.exists() or (path / "CURRENT").exists():
             shutil.rmtree(damaged, ignore_errors=True)
             damaged.mkdir(mode=0o700)
             (path / "CURRENT").rename(damaged / "CURRENT")  # from here on DAMAGED belongs to this repair
-        for file in own_files(path):
+        for file in database_files(path):
             file.rename(damaged / file.name)
         sync_directory(damaged)
         sync_directory(path)
         (copy / _COMPLETE).rename(copy / _SWAPPING)
         sync_directory(copy)
     if (copy / _SWAPPING).exists():
-        for file in own_files(copy):
+        for file in database_files(copy):
             file.rename(path / file.name)
         sync_directory(path)
         shutil.rmtree(copy)

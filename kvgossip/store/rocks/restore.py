@@ -9,29 +9,29 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvgossip.errors import StoreError
-from kvgossip.store.backup_format import SavedRow
+from kvgossip.store.backup_format import BackupRow
 from kvgossip.store.rocks.bulk_writer import BulkWriter
 from kvgossip.store.rocks.database import Database, open_database
 from kvgossip.store.rocks.directory import check_directory
-from kvgossip.store.rocks.errors import explained
-from kvgossip.store.rocks.files import RESTORING, own_files
+from kvgossip.store.rocks.errors import open_error
+from kvgossip.store.rocks.files import RESTORING, database_files
 from kvgossip.store.rocks.repair_swap import sync_directory
 from kvgossip.store.rocks.schema import (
-    FORMAT_NAME,
+    FORMAT_KEY,
     Family,
     format_after,
-    meta_name,
+    meta_key,
 )
 
 
-def restore_directory(path: Path, rows: Iterable[Sequence[SavedRow]], records: Mapping[str, bytes]) -> None:
+def restore_directory(path: Path, rows: Iterable[Sequence[BackupRow]], records: Mapping[str, bytes]) -> None:
     """Make a database in ``path``, which must be empty or missing. ``records`` are those of the replica.
 
     Raises ``StoreError``, or whatever ``rows`` raises. Then ``path`` is as it was.
     """
-    is_made = not path.exists()
+    is_new_directory = not path.exists()
     check_directory(path)
-    if own_files(path):
+    if database_files(path):
         raise StoreError(
             f"{path} holds a data directory, or an unfinished restore: delete it, or use another directory"
         )
@@ -47,22 +47,22 @@ def restore_directory(path: Path, rows: Iterable[Sequence[SavedRow]], records: M
         sync_directory(path)
     except BaseException:
         with suppress(OSError):
-            for file in own_files(path):
+            for file in database_files(path):
                 file.unlink()
-            if is_made:
+            if is_new_directory:
                 path.rmdir()
         raise
 
 
-def _fill(database: Database, rows: Iterable[Sequence[SavedRow]], records: Mapping[str, bytes]) -> None:
+def _fill(database: Database, rows: Iterable[Sequence[BackupRow]], records: Mapping[str, bytes]) -> None:
     writer = BulkWriter(database)
-    for part in rows:
-        for key, data, _ in part:
+    for block in rows:
+        for key, data, _ in block:
             writer.put(Family.ENTRIES, key, data)
     writer.write()
     for name, data in records.items():
-        writer.put(Family.META, meta_name(name), data)
-    writer.put(Family.META, FORMAT_NAME, format_after(None, records))
+        writer.put(Family.META, meta_key(name), data)
+    writer.put(Family.META, FORMAT_KEY, format_after(None, records))
     writer.write()
     _sync(database)
 
@@ -71,4 +71,4 @@ def _sync(database: Database) -> None:
     try:
         database.sync()
     except Exception as error:  # of the library, without a class of its own
-        raise explained(database.path, str(error)) from None
+        raise open_error(database.path, str(error)) from None

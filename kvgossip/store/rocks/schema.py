@@ -16,8 +16,8 @@ from rocksdict import ColumnFamily, WriteBatch
 
 from kvgossip.model.encoding.entries import peek_stamp_bytes
 from kvgossip.model.gc.deadline import NEVER
-from kvgossip.store.interface import Batch, RowChange, RowSummary, TreePlace
-from kvgossip.store.merkle_leaves import HEADER
+from kvgossip.store.interface import Batch, RowChange, RowSummary, TreePosition
+from kvgossip.store.merkle_leaves import HEADER_RECORD
 
 STORE_FORMAT = b"4"
 TYPES_FORMAT = b"5"
@@ -31,26 +31,26 @@ HISTORY_RECORD = "history"
 FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT, HISTORY_FORMAT)
 """Those that this release opens. Release 0.1.0 wrote 2. Marks have dues from 4 on. The first batch raises an
 earlier format."""
-FORMAT_NAME = b"sformat"
-GARBAGE_NAME = b"sgarbage"
-TOMBSTONES_NAME = b"stombstones"
+FORMAT_KEY = b"sformat"
+GARBAGE_KEY = b"sgarbage"
+TOMBSTONE_COUNT_KEY = b"stombstones"
 
 HASH_BYTES = 8
 DIGEST_BYTES = 16
-MARK = Struct(">16sQ")
+SUMMARY = Struct(">16sQ")
 """Digest and stamp. A due may follow."""
-_MARK_WITH_DUE = Struct(">16sQQ")
+_SUMMARY_WITH_DEADLINE = Struct(">16sQQ")
 _COUNT = Struct(">Q")
 _new = tuple.__new__
-DUE_PREFIX = b"d"
-DUES_END = b"e"
+GC_INDEX_PREFIX = b"d"
+GC_INDEX_END = b"e"
 """Dues are computed from the rows, like the tree. All other records come behind them."""
 TREE_PREFIX = b"t"
 _TREE_END = b"u"
 _META_PREFIX = b"m"
-_PLACES_END = b"\xff" * (HASH_BYTES + 1)  # no kind of key starts with 255
+_HASHES_END = b"\xff" * (HASH_BYTES + 1)  # no kind of key starts with 255
 
-ROW_BYTES_MAX = 2_600
+ROW_OVERHEAD_BYTES_MAX = 2_600
 """What a row takes besides its data: its key twice, hash, mark, page of the tree, framing."""
 
 
@@ -65,17 +65,17 @@ class Family(StrEnum):
 Handles = Mapping[Family, ColumnFamily]
 
 
-def place_name(place: TreePlace) -> bytes:
-    hash_, key = place
+def position_key(position: TreePosition) -> bytes:
+    hash_, key = position
     return hash_.to_bytes(HASH_BYTES, "big") + key
 
 
-def meta_name(name: str) -> bytes:
+def meta_key(name: str) -> bytes:
     return _META_PREFIX + name.encode()
 
 
-def due_name(due: int, key: bytes = b"") -> bytes:
-    return DUE_PREFIX + due.to_bytes(8, "big") + key
+def gc_index_key(gc_deadline: int, key: bytes = b"") -> bytes:
+    return GC_INDEX_PREFIX + gc_deadline.to_bytes(8, "big") + key
 
 
 def encode_count(count: int) -> bytes:
@@ -87,12 +87,12 @@ def decode_count(data: bytes | None) -> int:
     return count
 
 
-def decode_mark(data: bytes) -> RowSummary:
-    if len(data) == MARK.size:
-        digest, stamp = MARK.unpack(data)
+def decode_summary(data: bytes) -> RowSummary:
+    if len(data) == SUMMARY.size:
+        digest, stamp = SUMMARY.unpack(data)
         return _new(RowSummary, (int.from_bytes(digest), stamp, NEVER))
-    digest, stamp, due = _MARK_WITH_DUE.unpack(data)
-    return _new(RowSummary, (int.from_bytes(digest), stamp, due))
+    digest, stamp, gc_deadline = _SUMMARY_WITH_DEADLINE.unpack(data)
+    return _new(RowSummary, (int.from_bytes(digest), stamp, gc_deadline))
 
 
 def batch_bytes_max(batch: Batch) -> int:
@@ -101,7 +101,7 @@ def batch_bytes_max(batch: Batch) -> int:
     data_bytes = sum(
         [len(data) for change in batch.changes if (data := change.data) and not change.keeps_data]
     )
-    return meta_bytes + data_bytes + ROW_BYTES_MAX * len(batch.changes)
+    return meta_bytes + data_bytes + ROW_OVERHEAD_BYTES_MAX * len(batch.changes)
 
 
 def encode_batch(
@@ -110,42 +110,48 @@ def encode_batch(
     """``format_``: that of the database before; None for a new one. ``garbage``: the record of it, if it has
     changed."""
     entries, meta = handles[Family.ENTRIES], handles[Family.META]
-    records = encode_places(batch.changes, batch.leaves, handles)
+    records = encode_indexes(batch.changes, batch.leaves, handles)
     for change in batch.changes:
         if (data := change.data) is None:
             records.delete(change.key, entries)
         elif not change.keeps_data:
             records.put(change.key, data, entries)
-    if format_ != (after := format_after(format_, batch.meta)):
-        records.put(FORMAT_NAME, after, meta)
-    records.put(TOMBSTONES_NAME, encode_count(batch.tombstone_count), meta)
+    if format_ != (new_format := format_after(format_, batch.meta)):
+        records.put(FORMAT_KEY, new_format, meta)
+    records.put(TOMBSTONE_COUNT_KEY, encode_count(batch.tombstone_count), meta)
     if garbage is not None:
-        records.put(GARBAGE_NAME, garbage, meta)
+        records.put(GARBAGE_KEY, garbage, meta)
     for name, data in batch.meta.items():
         if data is None:
-            records.delete(meta_name(name), meta)
+            records.delete(meta_key(name), meta)
         else:
-            records.put(meta_name(name), data, meta)
+            records.put(meta_key(name), data, meta)
     return records
 
 
-def encode_places(changes: Iterable[RowChange], leaves: Mapping[int, bytes], handles: Handles) -> WriteBatch:
+def encode_indexes(changes: Iterable[RowChange], leaves: Mapping[int, bytes], handles: Handles) -> WriteBatch:
     """The records that are computed from rows: *hashes*, dues and the tree."""
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
     for change in changes:
-        key, digest, data, due, old_due = change.key, change.digest, change.data, change.due, change.old_due
-        place = change.hash.to_bytes(HASH_BYTES, "big") + key  # ``place_name``
+        key, digest, data, deadline, old_deadline = (
+            change.key,
+            change.digest,
+            change.data,
+            change.gc_deadline,
+            change.old_gc_deadline,
+        )
+        position = change.hash.to_bytes(HASH_BYTES, "big") + key  # ``place_name``
         if data is None or digest is None:
-            records.delete(place, hashes)
+            records.delete(position, hashes)
         else:
-            mark = digest.to_bytes(DIGEST_BYTES) + peek_stamp_bytes(key, data)
-            records.put(place, mark + due.to_bytes(8) if due else mark, hashes)
-        if old_due != due:
-            if old_due:
-                records.delete(due_name(old_due, key), meta)
-            if due:
-                records.put(due_name(due, key), b"", meta)
+            summary = digest.to_bytes(DIGEST_BYTES) + peek_stamp_bytes(key, data)
+            records.put(position, summary + deadline.to_bytes(8) if deadline else summary, hashes)
+        if old_deadline != deadline:
+            if old_deadline:
+                records.delete(gc_index_key(old_deadline, key), meta)
+            if deadline:
+                records.put(gc_index_key(deadline, key), b"", meta)
     for number, page in leaves.items():
         name = TREE_PREFIX + number.to_bytes(8, "big")
         if page:
@@ -155,13 +161,13 @@ def encode_places(changes: Iterable[RowChange], leaves: Mapping[int, bytes], han
     return records
 
 
-def encode_clearing(handles: Handles) -> WriteBatch:
+def encode_clear_indexes(handles: Handles) -> WriteBatch:
     """A batch that removes all records that are computed from rows."""
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
-    records.delete_range(b"", _PLACES_END, hashes)
+    records.delete_range(b"", _HASHES_END, hashes)
     records.delete_range(TREE_PREFIX, _TREE_END, meta)
-    records.delete_range(DUE_PREFIX, DUES_END, meta)
+    records.delete_range(GC_INDEX_PREFIX, GC_INDEX_END, meta)
     return records
 
 
@@ -176,7 +182,7 @@ def encode_header(
     leaves: Mapping[int, bytes], tombstone_count: int, format_: bytes, handles: Handles
 ) -> WriteBatch:
     """The header of the tree and the disk format, which make the computed records valid."""
-    records = encode_places((), {HEADER: leaves[HEADER]}, handles)
-    records.put(FORMAT_NAME, format_, handles[Family.META])
-    records.put(TOMBSTONES_NAME, encode_count(tombstone_count), handles[Family.META])
+    records = encode_indexes((), {HEADER_RECORD: leaves[HEADER_RECORD]}, handles)
+    records.put(FORMAT_KEY, format_, handles[Family.META])
+    records.put(TOMBSTONE_COUNT_KEY, encode_count(tombstone_count), handles[Family.META])
     return records

@@ -13,20 +13,22 @@ from rocksdict import RdictIter
 
 from kvgossip.errors import StoreError
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Row
-from kvgossip.store.rocks import reads as rocks_reads
+from kvgossip.store.interface import StoredRow
+from kvgossip.store.rocks import reads
 from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.reads import Scannable
-from kvgossip.store.rocks.schema import Family, meta_name
+from kvgossip.store.rocks.schema import Family, meta_key
 
 
-class FixedRows:
+class SnapshotIterators:
     """The iterators of a snapshot."""
 
     def __init__(self, database: Database) -> None:
-        self._iterators = {family: database.rows_once(family) for family in (Family.ENTRIES, Family.META)}
+        self._iterators = {
+            family: database.uncached_iterator(family) for family in (Family.ENTRIES, Family.META)
+        }
 
-    def rows(self, family: Family, end: bytes | None) -> RdictIter:
+    def iterator(self, family: Family, end: bytes | None) -> RdictIter:
         return self._iterators[family]
 
 
@@ -36,37 +38,37 @@ class RocksSnapshot:
     ``had_room``: the disk was not full when it was taken.
     """
 
-    def __init__(self, rows: Scannable, lock: Lock, *, had_room: bool) -> None:
-        self.had_room = had_room
-        self._rows: Scannable | None = rows
+    def __init__(self, source: Scannable, lock: Lock, *, had_free_space: bool) -> None:
+        self.had_free_space = had_free_space
+        self._source: Scannable | None = source
         self._lock = lock
-        self._closed_because = ""
+        self._close_reason = ""
 
     @property
     def is_closed(self) -> bool:
-        return self._rows is None
+        return self._source is None
 
-    def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[Row]:
+    def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[StoredRow]:
         with self._lock:
-            return rocks_reads.scan(
-                self._open_rows(), start, None, rows_max=rows_max, bytes_max=bytes_max, reverse=False
+            return reads.scan(
+                self._require_open(), start, None, rows_max=rows_max, bytes_max=bytes_max, reverse=False
             )
 
     def scan_meta(self) -> list[tuple[str, bytes]]:
         with self._lock:
-            records = rocks_reads.scan_meta(self._open_rows(), meta_name(""))
+            records = reads.scan_meta(self._require_open(), meta_key(""))
         return [(name.decode(), data) for name, data in records]
 
     def close(self) -> None:
         with self._lock:
-            self.drop("the snapshot is closed")
+            self.close_locked("the snapshot is closed")
 
-    def drop(self, why: str) -> None:
+    def close_locked(self, reason: str) -> None:
         """``close`` for the store, which holds the lock. Every later read says ``why``."""
-        if self._rows is not None:
-            self._rows, self._closed_because = None, why
+        if self._source is not None:
+            self._source, self._close_reason = None, reason
 
-    def _open_rows(self) -> Scannable:
-        if self._rows is None:
-            raise StoreError(self._closed_because)
-        return self._rows
+    def _require_open(self) -> Scannable:
+        if self._source is None:
+            raise StoreError(self._close_reason)
+        return self._source

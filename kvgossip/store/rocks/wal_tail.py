@@ -20,7 +20,7 @@ from pathlib import Path
 from struct import Struct, error
 
 from kvgossip.store.rocks.files import SYNCED, log_files
-from kvgossip.store.rocks.record_headers import find_last_record, is_whole_fragment
+from kvgossip.store.rocks.record_headers import find_last_record, is_valid_fragment
 
 _RECORD = Struct(">QQ")
 _FIRST_FRAGMENT = re.compile(rb"(?=[\1\2].{5}\0\0\0.{3}\0[\0-\x1f])", re.DOTALL)
@@ -29,7 +29,7 @@ the number of its rows (4), and the type of the first one."""
 _TYPE_OFFSET = 6
 
 
-class SyncedEnd:
+class SyncMarker:
     """Writes ``SYNCED``. An error of the disk is not one of the batch, which is stored already."""
 
     def __init__(self, path: Path) -> None:
@@ -55,9 +55,9 @@ class SyncedEnd:
             self._log = None
             return None
         self._size = size
-        return _RECORD.pack(_number(self._log), size)
+        return _RECORD.pack(_log_number(self._log), size)
 
-    def note(self, end: bytes | None) -> None:
+    def record(self, end: bytes | None) -> None:
         """The log is synced up to ``end``, as ``measure`` found it."""
         if end is None:
             return
@@ -75,7 +75,7 @@ class SyncedEnd:
         self.close()
 
 
-def find_lost_end(path: Path) -> str | None:
+def find_lost_tail(path: Path) -> str | None:
     """Why the log in ``path`` is shorter than what was synced; None if it is not, or if nobody knows."""
     for log in log_files(path):
         synced, size = _synced_bytes(log), log.stat().st_size
@@ -84,7 +84,7 @@ def find_lost_end(path: Path) -> str | None:
     return None
 
 
-def cut_torn_record(path: Path) -> bool:
+def truncate_torn_record(path: Path) -> bool:
     """Cut the last record off the log if damage in it loses nothing. True if that was done.
 
     Whoever calls this knows that there is damage. It may also be in an earlier record.
@@ -94,7 +94,7 @@ def cut_torn_record(path: Path) -> bool:
         return False
     data = log.read_bytes()
     begin = find_last_record(data)
-    if begin < _synced_bytes(log) or _begins_record(data, begin + 1):
+    if begin < _synced_bytes(log) or _has_record_after(data, begin + 1):
         return False
     os.truncate(log, begin)
     return True
@@ -106,16 +106,16 @@ def _synced_bytes(log: Path) -> int:
         number, size = _RECORD.unpack((log.parent / SYNCED).read_bytes())
     except (OSError, error):  # there is none, or it is not whole
         return 0
-    if number == _number(log):
+    if number == _log_number(log):
         return int(size)
-    return log.stat().st_size if number > _number(log) else 0
+    return log.stat().st_size if number > _log_number(log) else 0
 
 
-def _begins_record(data: bytes, start: int) -> bool:
+def _has_record_after(data: bytes, start: int) -> bool:
     """True if a whole first fragment lies anywhere from ``start`` on."""
-    found = _FIRST_FRAGMENT.finditer(data, start + _TYPE_OFFSET)
-    return any(is_whole_fragment(data, match.start() - _TYPE_OFFSET) for match in found)
+    candidates = _FIRST_FRAGMENT.finditer(data, start + _TYPE_OFFSET)
+    return any(is_valid_fragment(data, match.start() - _TYPE_OFFSET) for match in candidates)
 
 
-def _number(log: Path) -> int:
+def _log_number(log: Path) -> int:
     return int(log.stem)

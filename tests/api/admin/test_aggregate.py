@@ -4,45 +4,50 @@ import time
 
 import pytest
 
-from kvgossip.cli.data import aggregate as command
+from kvgossip.cli.data import aggregate
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.aggregate import METRICS
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
 PATH = "/v1/cluster/aggregate"
-FIRST_S_MAX = 15.0
+FIRST_EPOCH_TIMEOUT_S = 15.0
 
 
-def wait_for_first(served: Served) -> None:
-    deadline = time.monotonic() + FIRST_S_MAX
-    while (answer := served.get(f"{PATH}?metric=keys")).status != 200:
-        assert (answer.status, answer.problem) == (503, "not-ready")
-        assert answer.headers["retry-after"] == "1"
+def wait_for_first_epoch(server: RunningServer) -> None:
+    deadline = time.monotonic() + FIRST_EPOCH_TIMEOUT_S
+    while (response := server.get(f"{PATH}?metric=keys")).status != 200:
+        assert (response.status, response.problem) == (503, "not-ready")
+        assert response.headers["retry-after"] == "1"
         assert time.monotonic() < deadline, "no epoch has ended"
         time.sleep(0.05)
 
 
-def test_every_metric_is_answered_and_others_are_refused_with_those_that_are(served: Served) -> None:
-    wait_for_first(served)
+def test_every_metric_is_served_and_unknown_metric_error_lists_valid_ones(server: RunningServer) -> None:
+    wait_for_first_epoch(server)
     for metric in METRICS:
-        found = served.get(f"{PATH}?metric={metric}").json()
-        assert (found["metric"], found["count"], found["error"], found["epoch"]) == (metric, 1.0, 0.0, 1)
-        assert found["sum"] == found["average"] == found["minimum"] == found["maximum"]
-        assert isinstance(found["age_ms"], int)
+        estimate = server.get(f"{PATH}?metric={metric}").json()
+        assert (estimate["metric"], estimate["count"], estimate["error"], estimate["epoch"]) == (
+            metric,
+            1.0,
+            0.0,
+            1,
+        )
+        assert estimate["sum"] == estimate["average"] == estimate["minimum"] == estimate["maximum"]
+        assert isinstance(estimate["age_ms"], int)
     for query in ("", "?metric=", "?metric=spoons"):
-        answer = served.get(f"{PATH}{query}")
-        assert (answer.status, answer.problem) == (400, "bad-parameter")
-        assert ", ".join(METRICS) in str(answer.json()["detail"])
-    unknown = served.get(f"{PATH}?metrics=keys")
+        response = server.get(f"{PATH}{query}")
+        assert (response.status, response.problem) == (400, "bad-parameter")
+        assert ", ".join(METRICS) in str(response.json()["detail"])
+    unknown = server.get(f"{PATH}?metrics=keys")
     assert (unknown.status, unknown.problem) == (400, "unknown-parameter")
-    posted = served.call("POST", f"{PATH}?metric=keys", b"")
+    posted = server.call("POST", f"{PATH}?metric=keys", b"")
     assert (posted.status, posted.headers["allow"]) == (405, "GET, HEAD")
 
 
-def test_the_command_prints_it(served: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    wait_for_first(served)
-    url = f"http://127.0.0.1:{served.port}"
+def test_cli_prints_aggregate(server: RunningServer, capsys: pytest.CaptureFixture[str]) -> None:
+    wait_for_first_epoch(server)
+    url = f"http://127.0.0.1:{server.port}"
     assert main(["aggregate", "keys", "--url", url]) == ExitCode.OK
     header, row = capsys.readouterr().out.splitlines()
     assert header.split() == ["METRIC", "NODES", "SUM", "AVERAGE", "MIN", "MAX", "ERROR", "AGE"]
@@ -53,4 +58,4 @@ def test_the_command_prints_it(served: Served, capsys: pytest.CaptureFixture[str
 
 
 def test_the_command_line_knows_every_metric() -> None:
-    assert command.METRICS == METRICS
+    assert aggregate.METRICS == METRICS

@@ -12,70 +12,70 @@ import pytest
 
 from kvgossip.api.admin import backup
 from kvgossip.api.http_server import connection
-from kvgossip.api.streaming_response import Stream
+from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.errors import BackupError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.node.write_path.clock_record import read_clock
 from kvgossip.store.backup_format import BackupReader
-from kvgossip.store.rocks import disk_space as rocks_space
-from tests.api.server import TIMEOUT_S, Served, disk_node, memory_node, read_to_end, serving
+from kvgossip.store.rocks import disk_space
+from tests.api.server import TIMEOUT_S, RunningServer, disk_node, memory_node, read_to_end, serving
 
 VALUE = b"x" * 500_000
 REQUEST = b"GET /v1/backup HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def until(claim: Callable[[], bool], timeout_s: float = 20.0) -> None:
+def until(condition: Callable[[], bool], timeout_s: float = 20.0) -> None:
     deadline_s = time.monotonic() + timeout_s
-    while not claim():
+    while not condition():
         assert time.monotonic() < deadline_s
         time.sleep(0.005)
 
 
-def fill(served: Served) -> None:
+def fill(server: RunningServer) -> None:
     """More than the buffers between a node and its client hold."""
     for number in range(40):
-        served.put(f"/v1/kv/large/{number:02}", VALUE)
+        server.put(f"/v1/kv/large/{number:02}", VALUE)
 
 
-def stalled(served: Served) -> socket.socket:
+def stalled_backup_client(server: RunningServer) -> socket.socket:
     """A client that asks for a backup and reads only its start."""
-    raw = socket.socket()
-    raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-    raw.settimeout(20)
-    raw.connect(("127.0.0.1", served.port))
-    raw.sendall(REQUEST)
-    assert raw.recv(12) == b"HTTP/1.1 200"
-    return raw
+    sock = socket.socket()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    sock.settimeout(20)
+    sock.connect(("127.0.0.1", server.port))
+    sock.sendall(REQUEST)
+    assert sock.recv(12) == b"HTTP/1.1 200"
+    return sock
 
 
 @pytest.mark.long
-def test_the_node_goes_on_and_the_backup_shows_its_moment() -> None:
-    with serving(memory_node()) as served:
-        fill(served)
-        raw = stalled(served)
+def test_backup_is_point_in_time_while_node_keeps_serving() -> None:
+    with serving(memory_node()) as server:
+        fill(server)
+        sock = stalled_backup_client(server)
         for number in range(40):
-            served.put(f"/v1/kv/large/{number:02}", b"later")
-        served.put("/v1/kv/new", b"later")
-        assert served.get("/v1/kv/new").body == b"later"
-        body = _unchunked(read_to_end_of_answer(raw))
-        raw.close()
+            server.put(f"/v1/kv/large/{number:02}", b"later")
+        server.put("/v1/kv/new", b"later")
+        assert server.get("/v1/kv/new").body == b"later"
+        body = _decode_chunked(read_chunked_response(sock))
+        sock.close()
     reader = BackupReader(io.BytesIO(body).read)
     entries = [entry for rows in reader.rows() for _, _, entry in rows]
     assert len(entries) == 40
     assert all(entry.value.body == VALUE for entry in entries)
 
 
-def read_to_end_of_answer(raw: socket.socket) -> bytes:
+def read_chunked_response(sock: socket.socket) -> bytes:
     parts = []
     while not (parts and parts[-1].endswith(b"0\r\n\r\n")):
-        parts.append(raw.recv(1 << 20))
+        parts.append(sock.recv(1 << 20))
         assert parts[-1]
     return b"".join(parts)
 
 
-def _unchunked(answer: bytes) -> bytes:
+def _decode_chunked(response: bytes) -> bytes:
     """The body of an answer whose first bytes were read already."""
-    _, _, rest = answer.partition(b"\r\n\r\n")
+    _, _, rest = response.partition(b"\r\n\r\n")
     parts = []
     while rest:
         length, _, rest = rest.partition(b"\r\n")
@@ -86,60 +86,60 @@ def _unchunked(answer: bytes) -> bytes:
 
 
 @pytest.mark.long
-def test_a_client_that_goes_away_gives_the_snapshot_up() -> None:
-    with serving(memory_node()) as served:
-        fill(served)
-        stalled(served).close()
-        until(lambda: served.node.backups.open_count == 0)
-        assert not served.node._store._snapshots
+def test_disconnect_releases_snapshot() -> None:
+    with serving(memory_node()) as server:
+        fill(server)
+        stalled_backup_client(server).close()
+        until(lambda: server.node.backups.open_count == 0)
+        assert not server.node._store._snapshots
 
 
 @pytest.mark.long
 def test_a_client_that_stops_reading_loses_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "ANSWER_TIMEOUT_S", 0.2)
-    with serving(memory_node()) as served:
-        fill(served)
-        raw = stalled(served)
-        until(lambda: served.node.backups.open_count == 0)
-        raw.close()
+    monkeypatch.setattr(connection, "WRITE_TIMEOUT_S", 0.2)
+    with serving(memory_node()) as server:
+        fill(server)
+        sock = stalled_backup_client(server)
+        until(lambda: server.node.backups.open_count == 0)
+        sock.close()
 
 
 @pytest.mark.long
-def test_a_client_that_trickles_loses_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_below_minimum_rate_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backup, "GRACE_S", 0.2)
     monkeypatch.setattr(backup, "BODY_BYTES_PER_S_MIN", 1 << 40)
-    with serving(memory_node()) as served:
-        fill(served)
-        raw = stalled(served)
-        until(lambda: served.node.backups.open_count == 0)
-        raw.close()
+    with serving(memory_node()) as server:
+        fill(server)
+        sock = stalled_backup_client(server)
+        until(lambda: server.node.backups.open_count == 0)
+        sock.close()
 
 
 @pytest.mark.long
-def test_no_more_than_two_are_taken_at_a_time() -> None:
-    with serving(memory_node()) as served:
-        fill(served)
-        open_ = [stalled(served) for _ in range(backup.BACKUPS_MAX)]
-        refused = served.get("/v1/backup")
-        assert (refused.status, refused.problem) == (503, "too-many-backups")
-        assert "retry-after" in refused.headers
-        for raw in open_:
-            raw.close()
-        until(lambda: served.node.backups.open_count == 0)
-        assert served.get("/v1/backup").status == 200
+def test_concurrent_backups_are_limited() -> None:
+    with serving(memory_node()) as server:
+        fill(server)
+        open_ = [stalled_backup_client(server) for _ in range(backup.BACKUPS_MAX)]
+        rejected = server.get("/v1/backup")
+        assert (rejected.status, rejected.problem) == (503, "too-many-backups")
+        assert "retry-after" in rejected.headers
+        for sock in open_:
+            sock.close()
+        until(lambda: server.node.backups.open_count == 0)
+        assert server.get("/v1/backup").status == 200
 
 
 @pytest.mark.long
-def test_a_node_that_stops_says_so_in_the_backup() -> None:
-    with serving(memory_node()) as served:
-        fill(served)
-        raw = stalled(served)
-        served.node._is_stopping = True
-        rest = read_to_end(raw)
-        served.node._is_stopping = False
-        raw.close()
+def test_backup_records_that_node_was_stopped() -> None:
+    with serving(memory_node()) as server:
+        fill(server)
+        sock = stalled_backup_client(server)
+        server.node._is_stopping = True
+        rest = read_to_end(sock)
+        server.node._is_stopping = False
+        sock.close()
     assert rest.endswith(b"the node was stopped\r\n")  # and the last chunk, which is empty, is missing
-    body = _unchunked(rest + b"0\r\n\r\n")
+    body = _decode_chunked(rest + b"0\r\n\r\n")
     with pytest.raises(BackupError, match="the node was stopped"):
         for _ in BackupReader(io.BytesIO(body).read).rows():
             pass
@@ -147,13 +147,13 @@ def test_a_node_that_stops_says_so_in_the_backup() -> None:
 
 @pytest.mark.long
 def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(tmp_path: Path) -> None:
-    with serving(disk_node(tmp_path)) as served:
+    with serving(disk_node(tmp_path)) as server:
         has_ended = threading.Event()
 
         def write(worker: int) -> None:
             number = 0
             while not has_ended.is_set():
-                served.put(f"/v1/{('kv', 'mv')[number % 2]}/{worker}/{number // 2}", b"x")
+                server.put(f"/v1/{('kv', 'mv')[number % 2]}/{worker}/{number // 2}", b"x")
                 number += 1
 
         workers = [threading.Thread(target=write, args=(worker,)) for worker in range(4)]
@@ -161,9 +161,9 @@ def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(
             worker.start()
         counts = []
         for _ in range(20):
-            reader = BackupReader(io.BytesIO(served.get("/v1/backup").body).read)
+            reader = BackupReader(io.BytesIO(server.get("/v1/backup").body).read)
             entries = [row.entry for rows in reader.rows() for row in rows]
-            clock = read_clock(reader.own.get) if entries else NodeClock()
+            clock = read_clock(reader.meta.get) if entries else NodeClock()
             assert all(clock.covers_all(entry.dots()) for entry in entries)
             counts.append(len(entries))
         has_ended.set()
@@ -174,59 +174,59 @@ def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(
 
 
 @pytest.mark.long
-def test_a_disk_that_fills_ends_a_slow_backup_and_takes_writes_again(
+def test_filling_disk_aborts_slow_backup_to_accept_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with serving(disk_node(tmp_path)) as served:
-        fill(served)
-        raw = stalled(served)
-        store = served.node._store
-        monkeypatch.setattr(rocks_space, "free_bytes", lambda path: 0 if store._snapshots else 1 << 40)
-        assert served.put("/v1/kv/new", b"x").status == 201
-        rest = read_to_end(raw)
-        raw.close()
+    with serving(disk_node(tmp_path)) as server:
+        fill(server)
+        sock = stalled_backup_client(server)
+        store = server.node._store
+        monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0 if store._snapshots else 1 << 40)
+        assert server.put("/v1/kv/new", b"x").status == 201
+        rest = read_to_end(sock)
+        sock.close()
     assert b"the disk is full" in rest[-200:]
 
 
 @pytest.mark.long
-def test_a_backup_of_a_full_disk_is_whole_although_keys_are_deleted(
+def test_backup_of_full_disk_completes_despite_deletes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An operator wants it before he makes room."""
-    with serving(disk_node(tmp_path)) as served:
-        fill(served)
-        monkeypatch.setattr(rocks_space, "free_bytes", lambda path: rocks_space.VALUES_BYTES_MIN - 1)
-        served.put("/v1/kv/last", b"x")
-        until(lambda: served.put("/v1/kv/more", b"x").status == 507)
-        raw = stalled(served)
-        assert served.call("DELETE", "/v1/kv/last").status == 204
-        assert served.put("/v1/kv/more", b"x").status == 507
-        body = _unchunked(read_to_end_of_answer(raw))
-        raw.close()
+    with serving(disk_node(tmp_path)) as server:
+        fill(server)
+        monkeypatch.setattr(disk_space, "free_bytes", lambda path: disk_space.VALUES_BYTES_MIN - 1)
+        server.put("/v1/kv/last", b"x")
+        until(lambda: server.put("/v1/kv/more", b"x").status == 507)
+        sock = stalled_backup_client(server)
+        assert server.call("DELETE", "/v1/kv/last").status == 204
+        assert server.put("/v1/kv/more", b"x").status == 507
+        body = _decode_chunked(read_chunked_response(sock))
+        sock.close()
     assert sum(map(len, BackupReader(io.BytesIO(body).read).rows())) == 41
 
 
 def test_a_large_entry_is_sent_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each has its own time, or a slow client would lose the connection in the middle of it."""
     sizes: list[int] = []
-    write = Stream.write
+    write = StreamingResponse.write
 
-    async def noted(stream: Stream, data: bytes) -> None:
+    async def recording_write(stream: StreamingResponse, data: bytes) -> None:
         sizes.append(len(data))
         await write(stream, data)
 
-    with serving(memory_node()) as served:
+    with serving(memory_node()) as server:
         for number in range(3):
-            served.put("/v1/mv/large", b"%d" % number * 1_000_000)
-        monkeypatch.setattr(Stream, "write", noted)
-        body = served.get("/v1/backup").body
+            server.put("/v1/mv/large", b"%d" % number * 1_000_000)
+        monkeypatch.setattr(StreamingResponse, "write", recording_write)
+        body = server.get("/v1/backup").body
     [[row]] = BackupReader(io.BytesIO(body).read).rows()
     assert len(row.data) > 3_000_000
     assert max(sizes) == backup.WRITE_BYTES
     assert sum(sizes) == len(body)
 
 
-def test_a_put_of_a_batch_can_name_the_moment_of_its_expiry(served: Served) -> None:
+def test_batch_put_accepts_absolute_expiry(server: RunningServer) -> None:
     soon = int(time.time() * 1_000) + 60_000
     lines = [
         {"op": "put", "key": "expiry", "value": "x", "expires_ms": soon},
@@ -238,7 +238,7 @@ def test_a_put_of_a_batch_can_name_the_moment_of_its_expiry(served: Served) -> N
         {"op": "put", "key": "expiry", "value": "x", "expires_ms": "1"},
         {"op": "put", "key": "expiry", "value": "x", "expires_ms": 1 << 60},
     ]
-    answer = served.call("POST", "/v1/batch", "\n".join(map(json.dumps, lines)).encode())
-    answers = [json.loads(line) for line in answer.body.splitlines()]
-    assert [answer["status"] for answer in answers] == [201, 200, 204, 404, 400, 400, 400, 400]
-    assert answers[1]["expires_ms"] == soon
+    response = server.call("POST", "/v1/batch", "\n".join(map(json.dumps, lines)).encode())
+    responses = [json.loads(line) for line in response.body.splitlines()]
+    assert [response["status"] for response in responses] == [201, 200, 204, 404, 400, 400, 400, 400]
+    assert responses[1]["expires_ms"] == soon

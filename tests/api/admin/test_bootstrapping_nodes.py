@@ -14,76 +14,76 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.node.lifecycle.bootstrap import Bootstrap
 from tests.api.admin.test_backup import until
-from tests.api.server import Served, disk_node, memory_node, serving
+from tests.api.server import RunningServer, disk_node, memory_node, serving
 
 Captured = pytest.CaptureFixture[str]
 
 
-def run(served: Served, *argv: object) -> int:
-    return main([*map(str, argv), "--url", f"http://127.0.0.1:{served.port}"])
+def run(server: RunningServer, *argv: object) -> int:
+    return main([*map(str, argv), "--url", f"http://127.0.0.1:{server.port}"])
 
 
 @contextmanager
-def copying(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Served, Callable[[], None]]]:
+def bootstrapping_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[RunningServer, Callable[[], None]]]:
     """An empty node beside one with data, and what lets its copy become complete."""
-    handle_equal, is_held = Bootstrap.handle_equal, [True]
+    handle_equal, is_paused = Bootstrap.handle_synced, [True]
 
-    def held(catching_up: Bootstrap, peer: Address, at_ms: int) -> None:
-        if not is_held:
-            handle_equal(catching_up, peer, at_ms)
+    def handle_equal_unless_paused(bootstrap: Bootstrap, peer: Address, at_ms: int) -> None:
+        if not is_paused:
+            handle_equal(bootstrap, peer, at_ms)
 
-    monkeypatch.setattr(Bootstrap, "handle_equal", held)
-    with serving(memory_node("n1")) as one:
-        one.put("/v1/kv/k", b"real")
-        seed = one.node.replica.members(one.node.now())[0].member.peer
-        with serving(memory_node("n2", seeds=(seed,), tuning=Tuning(exchange_interval_ms=200))) as two:
-            yield two, is_held.clear
+    monkeypatch.setattr(Bootstrap, "handle_synced", handle_equal_unless_paused)
+    with serving(memory_node("n1")) as source:
+        source.put("/v1/kv/k", b"real")
+        seed = source.node.replica.members(source.node.now())[0].member.peer
+        with serving(memory_node("n2", seeds=(seed,), tuning=Tuning(exchange_interval_ms=200))) as joiner:
+            yield joiner, is_paused.clear
 
 
-def test_a_node_that_copies_serves_nobody_and_says_why(
+def test_bootstrapping_node_rejects_requests_with_reason(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
-    with copying(monkeypatch) as (two, finish):
-        for answer in (
-            two.get("/readyz"),
-            two.get("/v1/kv/k"),
-            two.put("/v1/kv/k", b"default", If_None_Match="*"),
-            two.get("/v1/backup"),
+    with bootstrapping_node(monkeypatch) as (joiner, finish):
+        for response in (
+            joiner.get("/readyz"),
+            joiner.get("/v1/kv/k"),
+            joiner.put("/v1/kv/k", b"default", If_None_Match="*"),
+            joiner.get("/v1/backup"),
         ):
-            assert (answer.status, answer.problem) == (503, "not-ready")
-            assert b"is still bootstrapping" in answer.body
-        shown = two.get("/v1/status").json()
-        assert (shown["is_ready"], shown["troubles"]) == (False, ["data-incomplete"])
-        assert "no complete copy" in str(shown["incomplete_because"])
-        assert run(two, "status") == run(two, "status", "--local") == ExitCode.UNHEALTHY
+            assert (response.status, response.problem) == (503, "not-ready")
+            assert b"is still bootstrapping" in response.body
+        status = joiner.get("/v1/status").json()
+        assert (status["is_ready"], status["troubles"]) == (False, ["data-incomplete"])
+        assert "no complete copy" in str(status["incomplete_because"])
+        assert run(joiner, "status") == run(joiner, "status", "--local") == ExitCode.UNHEALTHY
         assert "it is still bootstrapping" in capsys.readouterr().out
         finish()
-        until(lambda: two.get("/readyz").status == 200)
-        assert two.put("/v1/kv/k", b"default", If_None_Match="*").status == 412
-        assert two.get("/v1/kv/k").body == b"real"
-        assert two.get("/v1/status").json()["incomplete_because"] is None
-        assert run(two, "status") == ExitCode.OK
+        until(lambda: joiner.get("/readyz").status == 200)
+        assert joiner.put("/v1/kv/k", b"default", If_None_Match="*").status == 412
+        assert joiner.get("/v1/kv/k").body == b"real"
+        assert joiner.get("/v1/status").json()["incomplete_because"] is None
+        assert run(joiner, "status") == ExitCode.OK
 
 
 @pytest.mark.parametrize("command", [("backup",), ("export", "--to")], ids=["backup", "export"])
-def test_what_a_node_that_is_not_whole_would_save_leaves_the_old_file(
+def test_failed_backup_of_incomplete_node_keeps_old_file(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured, tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     latest = tmp_path / "latest"
     latest.write_bytes(b"the good one")
-    with copying(monkeypatch) as (two, finish):
-        assert run(two, *command, latest) == ExitCode.UNHEALTHY
+    with bootstrapping_node(monkeypatch) as (joiner, finish):
+        assert run(joiner, *command, latest) == ExitCode.UNHEALTHY
         assert "no complete copy" in capsys.readouterr().err
         assert latest.read_bytes() == b"the good one"
         finish()
-        until(lambda: two.get("/readyz").status == 200)
-        assert run(two, *command, latest) == ExitCode.OK
+        until(lambda: joiner.get("/readyz").status == 200)
+        assert run(joiner, *command, latest) == ExitCode.OK
         assert latest.read_bytes() != b"the good one"
     assert [path.name for path in tmp_path.iterdir()] == ["latest"]
 
 
 @pytest.mark.parametrize("command", [("backup",), ("export", "--to")], ids=["backup", "export"])
-def test_a_node_that_has_not_joined_serves_and_saves_nothing(
+def test_unjoined_node_serves_but_rejects_backups(
     capsys: Captured, tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     latest = tmp_path / "latest"
@@ -102,23 +102,25 @@ def check_alone(seed: str, capsys: Captured, latest: Path, command: tuple[str, .
             b"this node may lack data: it has not yet reached any of its seeds" in alone.get("/readyz").body
         )
         assert run(alone, *command, latest) == ExitCode.UNHEALTHY
-        said = capsys.readouterr().err
-        assert "any of its seeds" in said
-        assert "--allow-partial" in said
+        output = capsys.readouterr().err
+        assert "any of its seeds" in output
+        assert "--allow-partial" in output
         assert run(alone, "status", "--local") == ExitCode.OK
 
 
 @pytest.fixture
-def alone() -> Iterator[Served]:
+def alone() -> Iterator[RunningServer]:
     """A node with one key that has reached none of its seeds."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
-        with serving(memory_node(seeds=(f"127.0.0.1:{silent.getsockname()[1]}",))) as served:
-            assert served.put("/v1/kv/k", b"1").status == 201
-            yield served
+        with serving(memory_node(seeds=(f"127.0.0.1:{silent.getsockname()[1]}",))) as server:
+            assert server.put("/v1/kv/k", b"1").status == 201
+            yield server
 
 
-def test_allow_partial_exports_what_the_node_has(alone: Served, capsys: Captured, tmp_path: Path) -> None:
+def test_allow_partial_exports_what_the_node_has(
+    alone: RunningServer, capsys: Captured, tmp_path: Path
+) -> None:
     assert run(alone, "export", "--allow-partial", "--to", tmp_path / "keys") == ExitCode.OK
     assert "may be partial" in capsys.readouterr().err
     with serving(memory_node()) as other:
@@ -126,8 +128,8 @@ def test_allow_partial_exports_what_the_node_has(alone: Served, capsys: Captured
         assert other.get("/v1/kv/k").body == b"1"
 
 
-def test_a_partial_backup_says_so_and_a_rewind_to_it_needs_consent(
-    alone: Served, capsys: Captured, tmp_path: Path
+def test_partial_backup_is_marked_and_rewind_requires_allow_partial(
+    alone: RunningServer, capsys: Captured, tmp_path: Path
 ) -> None:
     file = tmp_path / "partial"
     assert run(alone, "backup", "--allow-partial", file) == ExitCode.OK
@@ -144,41 +146,39 @@ def test_a_partial_backup_says_so_and_a_rewind_to_it_needs_consent(
     assert (alone.get("/v1/kv/k").body, alone.get("/v1/kv/lacking").status) == (b"1", 404)
 
 
-def test_allow_partial_does_not_mark_the_backup_of_a_whole_node(capsys: Captured, tmp_path: Path) -> None:
-    with serving(memory_node()) as served:
-        assert run(served, "backup", "--allow-partial", tmp_path / "whole") == ExitCode.OK
-        assert run(served, "restore", tmp_path / "whole", "--rewind") == ExitCode.OK
+def test_allow_partial_does_not_mark_backup_of_complete_node(capsys: Captured, tmp_path: Path) -> None:
+    with serving(memory_node()) as server:
+        assert run(server, "backup", "--allow-partial", tmp_path / "whole") == ExitCode.OK
+        assert run(server, "restore", tmp_path / "whole", "--rewind") == ExitCode.OK
     assert not capsys.readouterr().err
 
 
-def test_an_export_that_ends_at_a_node_that_is_not_whole_any_more_is_not_whole(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_export_fails_if_node_becomes_incomplete(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     latest = tmp_path / "latest"
     latest.write_bytes(b"the good one")
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/k", b"1")
-        said = chain([None], repeat("has no complete copy"))
-        monkeypatch.setattr(Bootstrap, "why_incomplete", property(lambda _: next(said)))
-        assert run(served, "export", "--to", latest) == ExitCode.UNHEALTHY
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/k", b"1")
+        reasons = chain([None], repeat("has no complete copy"))
+        monkeypatch.setattr(Bootstrap, "incomplete_reason", property(lambda _: next(reasons)))
+        assert run(server, "export", "--to", latest) == ExitCode.UNHEALTHY
     assert latest.read_bytes() == b"the good one"
 
 
-def test_a_metric_tells_of_the_last_good_backup_also_after_a_restart(tmp_path: Path) -> None:
-    def told(served: Served) -> float:
+def test_last_backup_metric_survives_restart(tmp_path: Path) -> None:
+    def last_backup_s(server: RunningServer) -> float:
         (line,) = [
             line
-            for line in served.get("/metrics").body.decode().splitlines()
+            for line in server.get("/metrics").body.decode().splitlines()
             if line.startswith("kvgossip_last_backup_timestamp_seconds ")
         ]
         return float(line.split()[1])
 
-    with serving(disk_node(tmp_path / "data")) as served:
-        assert told(served) == 0
-        assert run(served, "backup", tmp_path / "one") == ExitCode.OK
-        until(lambda: told(served) > 0)
-        taken_s = told(served)
-        assert abs(taken_s - served.node.now().wall_ms / 1_000) < 60
-        served.put("/v1/kv/k", b"1")  # its commit brings the record to the disk
-    with serving(disk_node(tmp_path / "data")) as served:
-        assert told(served) == taken_s
+    with serving(disk_node(tmp_path / "data")) as server:
+        assert last_backup_s(server) == 0
+        assert run(server, "backup", tmp_path / "one") == ExitCode.OK
+        until(lambda: last_backup_s(server) > 0)
+        taken_s = last_backup_s(server)
+        assert abs(taken_s - server.node.now().wall_ms / 1_000) < 60
+        server.put("/v1/kv/k", b"1")  # its commit brings the record to the disk
+    with serving(disk_node(tmp_path / "data")) as server:
+        assert last_backup_s(server) == taken_s

@@ -4,49 +4,49 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from kvgossip.model.ids import ReplicaId
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
 HOUR_MS = 3_600_000
-READING_MS = 5
+TOLERANCE_MS = 5
 """The two clocks of a machine are not read at the same moment."""
 
 
-def vote(served: Served, offset_ms: int) -> None:
+def vote(server: RunningServer, offset_ms: int) -> None:
     """Two other nodes vote with their clocks. They are not members, so no later message changes that."""
-    now, clock = served.node.now(), served.node.replica._clock
+    now, clock = server.node.now(), server.node.replica._clock
     others = [ReplicaId(1), ReplicaId(2)]
     for other in others:
-        clock.note(other, now.wall_ms + offset_ms, now)
+        clock.record_peer_time(other, now.wall_ms + offset_ms, now)
     clock.vote(others, now)
 
 
 @contextmanager
-def wrong_clock(served: Served) -> Iterator[None]:
+def wrong_clock(server: RunningServer) -> Iterator[None]:
     """The node's clock is an hour ahead."""
-    vote(served, -HOUR_MS)
+    vote(server, -HOUR_MS)
     try:
         yield
     finally:
-        vote(served, 0)
+        vote(server, 0)
 
 
 def is_an_hour(correction_ms: str) -> bool:
-    return abs(int(correction_ms) + HOUR_MS) <= READING_MS
+    return abs(int(correction_ms) + HOUR_MS) <= TOLERANCE_MS
 
 
-def test_a_corrected_clock_is_told_in_a_header_in_health_and_in_the_status(served: Served) -> None:
-    with wrong_clock(served):
+def test_clock_correction_is_reported_in_header_readiness_and_status(server: RunningServer) -> None:
+    with wrong_clock(server):
         for path in ("/v1/kv/missing", "/v1/status", "/readyz", "/no-such-path"):
-            assert is_an_hour(served.get(path).headers["kv-clock-correction"])
+            assert is_an_hour(server.get(path).headers["kv-clock-correction"])
         for _ in range(2):
-            served.put("/v1/mv/clock", b"x")
-        for streamed in (served.get("/v1/mv/clock"), served.call("POST", "/v1/batch", b"")):
+            server.put("/v1/mv/clock", b"x")
+        for streamed in (server.get("/v1/mv/clock"), server.call("POST", "/v1/batch", b"")):
             assert is_an_hour(streamed.headers["kv-clock-correction"])
-        assert b"this node's clock is wrong" in served.get("/readyz").body
-        assert is_an_hour(str(served.get("/v1/status").json()["clock_correction_ms"]))
+        assert b"this node's clock is wrong" in server.get("/readyz").body
+        assert is_an_hour(str(server.get("/v1/status").json()["clock_correction_ms"]))
 
 
-def test_a_right_clock_is_not_mentioned(served: Served) -> None:
-    answer = served.get("/readyz")
-    assert "kv-clock-correction" not in answer.headers
-    assert answer.body == b"ok\n"
+def test_accurate_clock_reports_no_correction(server: RunningServer) -> None:
+    response = server.get("/readyz")
+    assert "kv-clock-correction" not in response.headers
+    assert response.body == b"ok\n"

@@ -7,34 +7,34 @@ from collections.abc import Iterator
 import pytest
 
 from kvgossip.api.admin import faults
-from tests.api.server import Answer, Served, memory_node, serving
+from tests.api.server import HttpResult, RunningServer, memory_node, serving
 
 PEER = "127.0.0.1:9"
 
 
 @pytest.fixture(scope="module")
-def served(short_or_long: None) -> Iterator[Served]:
-    with serving(memory_node(allow_faults=True)) as served:
-        yield served
+def server(request_path_mode: None) -> Iterator[RunningServer]:
+    with serving(memory_node(allow_faults=True)) as server:
+        yield server
 
 
 @pytest.mark.parametrize("path", ["/livez", "/readyz"])
-def test_health_is_one_word(served: Served, path: str) -> None:
-    answer = served.get(path)
-    assert (answer.status, answer.body, answer.headers["content-type"]) == (200, b"ok\n", "text/plain")
-    assert served.call("HEAD", path).body == b""
+def test_health_endpoints_return_ok(server: RunningServer, path: str) -> None:
+    response = server.get(path)
+    assert (response.status, response.body, response.headers["content-type"]) == (200, b"ok\n", "text/plain")
+    assert server.call("HEAD", path).body == b""
 
 
-def members_of(answer: Answer) -> list[dict[str, object]]:
-    members = answer.json()["members"]
+def members_of(response: HttpResult) -> list[dict[str, object]]:
+    members = response.json()["members"]
     assert isinstance(members, list)
     return members
 
 
-def test_status_tells_root_counts_clock_and_generation(served: Served) -> None:
-    before = served.get("/v1/status").json()
-    dot = served.put("/v1/kv/status", b"x").headers["kv-dot"]
-    after = served.get("/v1/status").json()
+def test_status_reports_root_counts_clock_and_generation(server: RunningServer) -> None:
+    before = server.get("/v1/status").json()
+    dot = server.put("/v1/kv/status", b"x").headers["kv-dot"]
+    after = server.get("/v1/status").json()
     replica, _, counter = dot.partition("-")
     assert (after["node"], after["cluster"], after["replica"]) == ("n1", "kvgossip", replica)
     assert (after["generation"], after["is_ready"], after["read_only_because"]) == (1, True, None)
@@ -46,49 +46,49 @@ def test_status_tells_root_counts_clock_and_generation(served: Served) -> None:
     assert isinstance(after["counters"], dict)
 
 
-def test_members_begin_with_the_node_itself(served: Served) -> None:
-    (member,) = members_of(served.get("/v1/cluster/members"))
+def test_members_begin_with_the_node_itself(server: RunningServer) -> None:
+    (member,) = members_of(server.get("/v1/cluster/members"))
     assert (member["name"], member["state"], member["is_self"]) == ("n1", "alive", True)
     assert str(member["peer"]).startswith("127.0.0.1:")
 
 
-def test_check_tells_the_roots(served: Served) -> None:
-    checked = served.get("/v1/cluster/check")
+def test_check_reports_merkle_roots(server: RunningServer) -> None:
+    checked = server.get("/v1/cluster/check")
     assert checked.json()["converged"] is True
     (member,) = members_of(checked)
-    assert member["root"] == served.get("/v1/status").json()["root"]
+    assert member["root"] == server.get("/v1/status").json()["root"]
 
 
 @pytest.mark.parametrize(
     "path", ["/livez", "/readyz", "/v1/status", "/v1/cluster/members", "/v1/cluster/check"]
 )
-def test_what_is_only_read_is_405_for_the_rest(served: Served, path: str) -> None:
+def test_read_only_endpoints_reject_writes_with_405(server: RunningServer, path: str) -> None:
     for method in ("PUT", "POST", "DELETE"):
-        answer = served.call(method, path, b"")
-        assert (answer.status, answer.problem, answer.headers["allow"]) == (
+        response = server.call(method, path, b"")
+        assert (response.status, response.problem, response.headers["allow"]) == (
             405,
             "method-not-allowed",
             "GET, HEAD",
         )
 
 
-def post(served: Served, document: object) -> Answer:
-    return served.call("POST", "/v1/faults", json.dumps(document).encode())
+def post(server: RunningServer, document: object) -> HttpResult:
+    return server.call("POST", "/v1/faults", json.dumps(document).encode())
 
 
-def test_fault_rules_are_replaced_shown_and_cleared(served: Served) -> None:
-    shown = post(served, {"drop_to": [PEER], "drop_from": [PEER, "127.0.0.1:8"]}).json()
-    assert (shown["drop_to"], shown["drop_from"]) == ([PEER], ["127.0.0.1:8", PEER])
-    assert served.get("/v1/faults").json()["drop_to"] == [PEER]
-    assert post(served, {"drop_to": ["127.0.0.1:7"]}).json()["drop_from"] == []
-    cleared = served.call("DELETE", "/v1/faults").json()
+def test_fault_rules_are_replaced_shown_and_cleared(server: RunningServer) -> None:
+    rules = post(server, {"drop_to": [PEER], "drop_from": [PEER, "127.0.0.1:8"]}).json()
+    assert (rules["drop_to"], rules["drop_from"]) == ([PEER], ["127.0.0.1:8", PEER])
+    assert server.get("/v1/faults").json()["drop_to"] == [PEER]
+    assert post(server, {"drop_to": ["127.0.0.1:7"]}).json()["drop_from"] == []
+    cleared = server.call("DELETE", "/v1/faults").json()
     assert (cleared["drop_to"], cleared["drop_from"]) == ([], [])
 
 
-def test_a_peer_can_be_named(served: Served) -> None:
-    (me,) = members_of(served.get("/v1/cluster/members"))
-    assert post(served, {"drop_to": ["n1"]}).json()["drop_to"] == [me["peer"]]
-    served.call("DELETE", "/v1/faults")
+def test_a_peer_can_be_named(server: RunningServer) -> None:
+    (local,) = members_of(server.get("/v1/cluster/members"))
+    assert post(server, {"drop_to": ["n1"]}).json()["drop_to"] == [local["peer"]]
+    server.call("DELETE", "/v1/faults")
 
 
 @pytest.mark.parametrize(
@@ -104,44 +104,47 @@ def test_a_peer_can_be_named(served: Served) -> None:
         {"drop_to": ["nobody"]},
     ],
 )
-def test_malformed_fault_rules_are_400_and_change_nothing(served: Served, document: object) -> None:
-    post(served, {"drop_to": [PEER]})
-    answer = post(served, document)
-    assert (answer.status, answer.problem) == (400, "bad-faults")
-    assert served.get("/v1/faults").json()["drop_to"] == [PEER]
-    served.call("DELETE", "/v1/faults")
+def test_malformed_fault_rules_are_400_and_change_nothing(server: RunningServer, document: object) -> None:
+    post(server, {"drop_to": [PEER]})
+    response = post(server, document)
+    assert (response.status, response.problem) == (400, "bad-faults")
+    assert server.get("/v1/faults").json()["drop_to"] == [PEER]
+    server.call("DELETE", "/v1/faults")
 
 
 @pytest.mark.parametrize("body", [b"", b"{", b"\xff", b"[" * 60_000, b" " * (faults.RULES_BYTES_MAX + 1)])
-def test_fault_rules_that_are_no_json_are_400(served: Served, body: bytes) -> None:
-    answer = served.call("POST", "/v1/faults", body)
-    assert (answer.status, answer.problem) == (400, "bad-faults")
+def test_fault_rules_with_invalid_json_are_400(server: RunningServer, body: bytes) -> None:
+    response = server.call("POST", "/v1/faults", body)
+    assert (response.status, response.problem) == (400, "bad-faults")
 
 
-def test_without_allow_faults_there_are_none() -> None:
-    with serving(memory_node()) as served:
+def test_faults_endpoint_is_404_without_allow_faults() -> None:
+    with serving(memory_node()) as server:
         for method in ("GET", "POST", "DELETE"):
-            answer = served.call(method, "/v1/faults", b"{}")
-            assert (answer.status, answer.problem) == (404, "unknown-path")
+            response = server.call(method, "/v1/faults", b"{}")
+            assert (response.status, response.problem) == (404, "unknown-path")
 
 
-def test_the_laboratory_is_told_how_writes_came() -> None:
-    with serving(memory_node(allow_faults=True)) as served:
-        first = served.get("/v1/faults?after=0").json()
-        served.put("/v1/kv/a", b"1")
-        served.put("/v1/set/admins?member=ada", b"")
-        served.call("POST", "/v1/kv/n?add=1", headers={"Idempotency-Key": "order-7"})
-        told = served.get("/v1/faults?after=0").json()
-        shown = [{name: one[name] for name in ("kind", "key", "by", "from")} for one in told["arrivals"]]
-        assert shown == [
+def test_faults_endpoint_reports_how_writes_arrived() -> None:
+    with serving(memory_node(allow_faults=True)) as server:
+        first = server.get("/v1/faults?after=0").json()
+        server.put("/v1/kv/a", b"1")
+        server.put("/v1/set/admins?member=ada", b"")
+        server.call("POST", "/v1/kv/n?add=1", headers={"Idempotency-Key": "order-7"})
+        reported = server.get("/v1/faults?after=0").json()
+        arrivals = [
+            {name: arrival[name] for name in ("kind", "key", "by", "from")}
+            for arrival in reported["arrivals"]
+        ]
+        assert arrivals == [
             {"kind": kind, "key": key, "by": "client", "from": None}
             for kind, key in (("kv", "a"), ("set", "admins"), ("kv", "n"))
         ]
-        assert told["arrivals"][1]["member"] == "ada"
-        last = told["arrivals"][-1]["number"]
-        assert served.get(f"/v1/faults?after={last}").json()["arrivals"] == []
-        assert first["peer"] == served.node.replica.members(served.node.now())[0].member.peer
-        assert served.get("/v1/faults?after=x").problem == "bad-parameter"
+        assert reported["arrivals"][1]["member"] == "ada"
+        last = reported["arrivals"][-1]["number"]
+        assert server.get(f"/v1/faults?after={last}").json()["arrivals"] == []
+        assert first["peer"] == server.node.replica.members(server.node.now())[0].member.peer
+        assert server.get("/v1/faults?after=x").problem == "bad-parameter"
 
 
 def test_faults_report_when_their_rules_last_changed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -149,7 +152,7 @@ def test_faults_report_when_their_rules_last_changed(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr("kvgossip.runtime.transport.fault_injection.monotonic", lambda: clock["s"])
     monkeypatch.setattr("kvgossip.runtime.transport.fault_injection.time", lambda: 1_000 + clock["s"])
     rules = b'{"drop_to": ["127.0.0.1:1"], "for_s": 60}'
-    with serving(memory_node(allow_faults=True)) as served:
+    with serving(memory_node(allow_faults=True)) as server:
         for now_s, method, changed_at_ms in (
             (0, "DELETE", None),
             (1, "POST", 1_001_000),
@@ -160,27 +163,27 @@ def test_faults_report_when_their_rules_last_changed(monkeypatch: pytest.MonkeyP
             (501, "GET", 1_064_000),
         ):
             clock["s"] = now_s
-            answer = served.call(method, "/v1/faults", rules if method == "POST" else None)
-            assert answer.json()["changed_at_ms"] == changed_at_ms, now_s
+            response = server.call(method, "/v1/faults", rules if method == "POST" else None)
+            assert response.json()["changed_at_ms"] == changed_at_ms, now_s
 
 
-def test_a_cut_can_heal_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    with serving(memory_node(allow_faults=True)) as served:
-        cut = served.call("POST", "/v1/faults", b'{"drop_to": ["127.0.0.1:1"], "for_s": 60}').json()
-        assert cut["drop_to"] == ["127.0.0.1:1"]
-        assert 59 < cut["heals_in_s"] <= 60
+def test_partition_heals_after_its_duration(monkeypatch: pytest.MonkeyPatch) -> None:
+    with serving(memory_node(allow_faults=True)) as server:
+        rules = server.call("POST", "/v1/faults", b'{"drop_to": ["127.0.0.1:1"], "for_s": 60}').json()
+        assert rules["drop_to"] == ["127.0.0.1:1"]
+        assert 59 < rules["heals_in_s"] <= 60
         later = time.monotonic() + 60
         monkeypatch.setattr("kvgossip.runtime.transport.fault_injection.monotonic", lambda: later)
-        healed = served.get("/v1/faults").json()
+        healed = server.get("/v1/faults").json()
         assert (healed["drop_to"], healed["heals_in_s"]) == ([], None)
         for wrong in (b'{"for_s": 0}', b'{"for_s": true}', b'{"for_s": 1e9}'):
-            assert served.call("POST", "/v1/faults", wrong).problem == "bad-faults"
+            assert server.call("POST", "/v1/faults", wrong).problem == "bad-faults"
 
 
-def test_the_status_counts_requests_for_data_and_not_those_of_monitoring() -> None:
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/a", b"x")
+def test_status_counts_data_requests_but_not_monitoring() -> None:
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/a", b"x")
         for target in ("/v1/kv/a", "/v1/set/s", "/v1/keys", "/metrics", "/v1/status"):
-            served.get(target)
-        served.node.measures.requests["/v1/mv/", "PUT", 503] += 1
-        assert served.get("/v1/status").json()["requests"] == {"reads": 3, "writes": 2, "errors": 1}
+            server.get(target)
+        server.node.measures.requests["/v1/mv/", "PUT", 503] += 1
+        assert server.get("/v1/status").json()["requests"] == {"reads": 3, "writes": 2, "errors": 1}

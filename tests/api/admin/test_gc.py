@@ -2,12 +2,12 @@
 
 import pytest
 
-from kvgossip.cli.cluster.retirement import lines
+from kvgossip.cli.cluster.retirement import describe_gc_status
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
-NOTHING = {
+EMPTY_BACKLOG = {
     "has_begun": True,
     "begins_in_ms": None,
     "waiting": 0,
@@ -17,17 +17,19 @@ NOTHING = {
 }
 
 
-def test_a_deleted_key_waits_to_be_forgotten(served: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    served.put("/v1/kv/retired", b"x")
-    served.call("DELETE", "/v1/kv/retired")
-    found = served.get("/v1/cluster/retirement").json()
-    assert served.call("POST", "/v1/cluster/retirement").json().keys() == found.keys()
-    assert (found["has_begun"], found["begins_in_ms"], found["waiting"]) == (True, None, 1)
-    assert 0 <= found["oldest_ms_ago"] < 60_000
-    assert served.get("/v1/status").json()["retirement"]["waiting"] == 1
-    assert served.get("/v1/cluster/check").json()["retirement"]["held_up_by"] == []
-    assert b"kvgossip_tombstones_waiting 1.0" in served.get("/metrics").body
-    assert main(["retirement", "--url", f"http://127.0.0.1:{served.port}"]) == ExitCode.OK
+def test_tombstone_is_reported_as_awaiting_gc(
+    server: RunningServer, capsys: pytest.CaptureFixture[str]
+) -> None:
+    server.put("/v1/kv/retired", b"x")
+    server.call("DELETE", "/v1/kv/retired")
+    status = server.get("/v1/cluster/retirement").json()
+    assert server.call("POST", "/v1/cluster/retirement").json().keys() == status.keys()
+    assert (status["has_begun"], status["begins_in_ms"], status["waiting"]) == (True, None, 1)
+    assert 0 <= status["oldest_ms_ago"] < 60_000
+    assert server.get("/v1/status").json()["retirement"]["waiting"] == 1
+    assert server.get("/v1/cluster/check").json()["retirement"]["held_up_by"] == []
+    assert b"kvgossip_tombstones_waiting 1.0" in server.get("/metrics").body
+    assert main(["retirement", "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.OK
     assert "1 tombstone awaiting garbage collection (the oldest for" in capsys.readouterr().out
 
 
@@ -35,15 +37,15 @@ def member(name: str, reason: str, state: str = "down") -> dict[str, str]:
     return {"name": name, "replica": "7", "state": state, "reason": reason}
 
 
-def test_the_remedy_is_named() -> None:
-    held = [
+def test_cli_suggests_remedy_for_each_blocking_node() -> None:
+    blockers = [
         member("n 2", "not-reached"),
         member("n4", "not-reached", "suspect"),
         member("n5", "disk", "alive"),
         member("n6", "not-reached", "alive"),
     ]
-    found = {**NOTHING, "waiting": 3, "oldest_ms_ago": 7_300_000, "held_up_by": held}
-    assert list(lines(found)) == [
+    status = {**EMPTY_BACKLOG, "waiting": 3, "oldest_ms_ago": 7_300_000, "held_up_by": blockers}
+    assert list(describe_gc_status(status)) == [
         "3 tombstones awaiting garbage collection (the oldest for 2 hours)",
         "n5 cannot write to its disk; free some space there, or see its log",
         "waiting for n 2, which is down; only if it will never return, run `kvgossip forget 'n 2'`",
@@ -52,6 +54,8 @@ def test_the_remedy_is_named() -> None:
     ]
 
 
-def test_a_clock_that_was_ahead_is_told() -> None:
-    ahead = lines({**NOTHING, "waiting": 1, "oldest_ms_ago": 0, "oldest_ms_ahead": 7_200_000})
+def test_cli_explains_tombstone_with_future_timestamp() -> None:
+    ahead = describe_gc_status(
+        {**EMPTY_BACKLOG, "waiting": 1, "oldest_ms_ago": 0, "oldest_ms_ahead": 7_200_000}
+    )
     assert "the first can be removed in 2 hours, because it was deleted while a clock was ahead" in ahead

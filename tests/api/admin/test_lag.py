@@ -10,32 +10,32 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.replica import Replica
 from tests.api.admin.test_backup import until
-from tests.api.admin.test_bootstrapping_nodes import Captured, copying, run
-from tests.api.server import Served, memory_node, serving
+from tests.api.admin.test_bootstrapping_nodes import Captured, bootstrapping_node, run
+from tests.api.server import RunningServer, memory_node, serving
 
 BEHIND = Lag(LagReason.REPLICATION, 14_237, 3_900_000, 5_000, 1_400_000, 447.3, 124_000.0, 31_450, 0)
 UNKNOWN = replace(BEHIND, missing_entries=None, missing_bytes=None, remaining_ms=None)
 STALLED = replace(BEHIND, entries_per_s=0.0, bytes_per_s=0.0, remaining_ms=None, stalled_ms=42_000)
 
 
-def gauges(served: Served) -> dict[str, str]:
-    lines = served.get("/metrics").body.decode().splitlines()
-    wanted = (line.split() for line in lines if line.startswith(("kvgossip_behind", "kvgossip_catch_up_")))
-    return {name.removeprefix("kvgossip_").removeprefix("catch_up_"): value for name, value in wanted}
+def gauges(server: RunningServer) -> dict[str, str]:
+    lines = server.get("/metrics").body.decode().splitlines()
+    samples = (line.split() for line in lines if line.startswith(("kvgossip_behind", "kvgossip_catch_up_")))
+    return {name.removeprefix("kvgossip_").removeprefix("catch_up_"): value for name, value in samples}
 
 
 def test_a_node_reports_lag_while_it_bootstraps_and_none_afterwards(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
-    with copying(monkeypatch) as (two, finish):
-        lag = two.get("/v1/status").json()["lag"]
+    with bootstrapping_node(monkeypatch) as (joiner, finish):
+        lag = joiner.get("/v1/status").json()["lag"]
         assert isinstance(lag, dict)
-        assert (lag["reason"], gauges(two)["behind"]) == ("bootstrap", "1.0")
+        assert (lag["reason"], gauges(joiner)["behind"]) == ("bootstrap", "1.0")
         finish()
-        until(lambda: two.get("/readyz").status == 200)
-        assert two.get("/v1/status").json()["lag"] is None
-        assert set(gauges(two).values()) == {"0.0"}
-        assert run(two, "status") == ExitCode.OK
+        until(lambda: joiner.get("/readyz").status == 200)
+        assert joiner.get("/v1/status").json()["lag"] is None
+        assert set(gauges(joiner).values()) == {"0.0"}
+        assert run(joiner, "status") == ExitCode.OK
         assert "lag:" not in capsys.readouterr().out
 
 
@@ -44,8 +44,8 @@ def test_the_estimate_reaches_the_metrics_and_the_command(
 ) -> None:
     lags = [BEHIND]
     monkeypatch.setattr(Replica, "lag", lambda replica, now: lags[-1])
-    with serving(memory_node("n1")) as served:
-        assert gauges(served) == {
+    with serving(memory_node("n1")) as server:
+        assert gauges(server) == {
             "behind": "1.0",
             "missing_entries": "14237.0",
             "missing_bytes": "3.9e+06",
@@ -54,14 +54,14 @@ def test_the_estimate_reaches_the_metrics_and_the_command(
             "remaining_seconds": "31.45",
             "stalled_seconds": "0.0",
         }
-        assert run(served, "status") == ExitCode.OK
-        shown = " ".join(capsys.readouterr().out.split())
-        assert "lag: catching up, about 14,200 entries (3.9 MB) behind" in shown
-        assert "progress: 447 entries/s (124 kB/s), about 31 seconds left" in shown
-        assert run(served, "status", "--wide") == ExitCode.OK
+        assert run(server, "status") == ExitCode.OK
+        output = " ".join(capsys.readouterr().out.split())
+        assert "lag: catching up, about 14,200 entries (3.9 MB) behind" in output
+        assert "progress: 447 entries/s (124 kB/s), about 31 seconds left" in output
+        assert run(server, "status", "--wide") == ExitCode.OK
         assert "lag missing_entries: 14237" in " ".join(capsys.readouterr().out.split())
         lags.append(UNKNOWN)
-        unknown = [name for name, value in gauges(served).items() if value == "NaN"]
+        unknown = [name for name, value in gauges(server).items() if value == "NaN"]
         assert unknown == ["missing_entries", "missing_bytes", "remaining_seconds"]
 
 
@@ -86,7 +86,7 @@ def test_the_estimate_reaches_the_metrics_and_the_command(
         ),
     ],
 )
-def test_the_words_for_each_state(lag: Lag, amount: str, progress: str) -> None:
-    shown = lag_json(lag)
-    assert isinstance(shown, dict)
-    assert dict(describe_lag(shown)) == {"lag": amount, "progress": progress}
+def test_cli_describes_each_lag_state(lag: Lag, amount: str, progress: str) -> None:
+    result = lag_json(lag)
+    assert isinstance(result, dict)
+    assert dict(describe_lag(result)) == {"lag": amount, "progress": progress}

@@ -18,29 +18,29 @@ from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.runtime import member_feed
 from kvgossip.runtime.member_feed import MemberEventKind
-from kvgossip.runtime.telemetry.resource_usage import VitalsMeter
-from tests.api.server import TIMEOUT_S, Served, memory_node, serving
+from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
 
 QUICK = Tuning(probe_interval_ms=200, probe_timeout_ms=80, seed_interval_ms=300, vitals_interval_ms=100)
 
 Member = dict[str, object]
 
 
-class Events:
+class EventStreamClient:
     """A client of a stream of events."""
 
-    def __init__(self, served: Served, path: str = "/v1/cluster/events") -> None:
-        self._connection = HTTPConnection("127.0.0.1", served.port, timeout=TIMEOUT_S)
+    def __init__(self, server: RunningServer, path: str = "/v1/cluster/events") -> None:
+        self._connection = HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_S)
         self._connection.request("GET", path)
-        self.answer: HTTPResponse = self._connection.getresponse()
+        self.response: HTTPResponse = self._connection.getresponse()
         assert self.line() == ": listening", "a client knows at once that it is connected"
 
     def line(self) -> str:
-        return self.answer.readline().decode().rstrip("\n")
+        return self.response.readline().decode().rstrip("\n")
 
     def next(self) -> Member:
         while not (line := self.line()).startswith("event: "):
-            assert self.answer.fp is not None, "the stream has ended"
+            assert self.response.fp is not None, "the stream has ended"
         event = json.loads(self.line().removeprefix("data: "))
         assert event["kind"] == line.removeprefix("event: ")
         return cast(Member, event)
@@ -55,199 +55,212 @@ class Events:
 
 
 @contextmanager
-def listening(served: Served, path: str = "/v1/cluster/events") -> Iterator[Events]:
-    events = Events(served, path)
+def listening(server: RunningServer, path: str = "/v1/cluster/events") -> Iterator[EventStreamClient]:
+    events = EventStreamClient(server, path)
     try:
         yield events
     finally:
         events.close()
 
 
-def members_of(served: Served, path: str = "/v1/cluster/members") -> dict[str, Member]:
+def members_of(server: RunningServer, path: str = "/v1/cluster/members") -> dict[str, Member]:
     """The members by name. If two have the same name, the one that is alive."""
-    members = served.get(path).json()["members"]
+    members = server.get(path).json()["members"]
     assert isinstance(members, list)
     members.sort(key=lambda member: member["state"] == "alive")
     return {str(member["name"]): member for member in members}
 
 
-def until(claim: Callable[[], bool]) -> None:
+def until(condition: Callable[[], bool]) -> None:
     deadline_s = time.monotonic() + TIMEOUT_S
-    while not claim():
+    while not condition():
         assert time.monotonic() < deadline_s
         time.sleep(0.02)
 
 
 @contextmanager
 def joined(
-    served: Served, name: str = "n2", *, zone: str = "", tag: tuple[str, ...] = ()
-) -> Iterator[Served]:
+    server: RunningServer, name: str = "n2", *, zone: str = "", tag: tuple[str, ...] = ()
+) -> Iterator[RunningServer]:
     """Another node that knows ``served``, and is known to it as one that can serve."""
-    peer = str(members_of(served)[served.node.settings.node]["peer"])
+    peer = str(members_of(server)[server.node.settings.node]["peer"])
     with serving(memory_node(name, seeds=(peer,), zone=zone, tag=tag, tuning=QUICK)) as other:
-        until(lambda: members_of(served).get(name, {}).get("state") == "alive")
-        until(lambda: members_of(served)[name]["is_fit"])
-        until(lambda: served.node.settings.node in members_of(other))
+        until(lambda: members_of(server).get(name, {}).get("state") == "alive")
+        until(lambda: members_of(server)[name]["is_fit"])
+        until(lambda: server.node.settings.node in members_of(other))
         yield other
 
 
 @pytest.fixture
-def one() -> Iterator[Served]:
-    with serving(memory_node("n1", tuning=QUICK)) as served:
-        yield served
+def n1() -> Iterator[RunningServer]:
+    with serving(memory_node("n1", tuning=QUICK)) as server:
+        yield server
 
 
 @pytest.mark.linux
-def test_a_member_is_shown_with_all_that_is_known_of_it(one: Served) -> None:
-    with joined(one, zone="east", tag=("rack=a",)):
-        until(lambda: members_of(one)["n2"]["round_trip_ms"] is not None)
-        until(lambda: cast(Member, members_of(one)["n2"]["load"])["memory_bytes"] != 0)
-        shown = members_of(one)["n2"]
-        assert (shown["zone"], shown["tags"], shown["is_fit"], shown["troubles"]) == (
+def test_member_listing_includes_metadata_and_measurements(n1: RunningServer) -> None:
+    with joined(n1, zone="east", tag=("rack=a",)):
+        until(lambda: members_of(n1)["n2"]["round_trip_ms"] is not None)
+        until(lambda: cast(Member, members_of(n1)["n2"]["load"])["memory_bytes"] != 0)
+        member_info = members_of(n1)["n2"]
+        assert (member_info["zone"], member_info["tags"], member_info["is_fit"], member_info["troubles"]) == (
             "east",
             {"rack": "a"},
             True,
             [],
         )
-        assert (shown["state"], shown["is_self"], shown["incarnation"], shown["generation"]) == (
+        assert (
+            member_info["state"],
+            member_info["is_self"],
+            member_info["incarnation"],
+            member_info["generation"],
+        ) == (
             "alive",
             False,
             0,
             1,
         )
-        assert 0 <= cast(float, shown["link_round_trip_ms"]) < 1_000
-        assert 0 <= cast(float, shown["phi"]) < 300
-        assert cast(int, shown["heard_ms_ago"]) < TIMEOUT_S * 1_000
-        assert shown["wire_version"] == FEATURES
+        assert 0 <= cast(float, member_info["link_round_trip_ms"]) < 1_000
+        assert 0 <= cast(float, member_info["phi"]) < 300
+        assert cast(int, member_info["heard_ms_ago"]) < TIMEOUT_S * 1_000
+        assert member_info["wire_version"] == FEATURES
 
 
-def test_events_tell_a_join_a_change_and_a_leave_and_each_path_its_own_kind(one: Served) -> None:
+def test_event_streams_report_join_change_and_leave_by_kind(n1: RunningServer) -> None:
     with (
-        listening(one) as every,
-        listening(one, "/gossip/on-change") as changes,
-        listening(one, "/gossip/on-join") as joins,
+        listening(n1) as all_events,
+        listening(n1, "/gossip/on-change") as changes,
+        listening(n1, "/gossip/on-join") as joins,
     ):
-        with joined(one) as two:
-            assert every.until("join", "n2")["kind"] == "join"
-            assert every.until("alive", "n2")["state"] == "alive"
+        with joined(n1) as n2:
+            assert all_events.until("join", "n2")["kind"] == "join"
+            assert all_events.until("alive", "n2")["state"] == "alive"
             assert joins.next()["name"] == "n2"
-            answer = two.call("PUT", "/v1/cluster/tags", b'{"role": "canary"}')
-            assert (answer.status, answer.json()) == (200, {"tags": {"role": "canary"}})
-            for events in (every, changes):
+            response = n2.call("PUT", "/v1/cluster/tags", b'{"role": "canary"}')
+            assert (response.status, response.json()) == (200, {"tags": {"role": "canary"}})
+            for events in (all_events, changes):
                 while (change := events.until("change", "n2"))["tags"] != {"role": "canary"}:
                     assert change["troubles"] == [], "it only had started"
-        assert every.until("leave", "n2")["state"] == "left"
-        assert members_of(one)["n2"]["state"] == "left"
+        assert all_events.until("leave", "n2")["state"] == "left"
+        assert members_of(n1)["n2"]["state"] == "left"
 
 
-def test_a_quiet_stream_shows_that_it_lives_and_a_stop_ends_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_stream_sends_heartbeats_and_ends_on_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member_events, "KEEP_ALIVE_S", 0.05)
-    with serving(memory_node(tuning=QUICK)) as served:
-        events = Events(served)
-        assert events.answer.getheader("Content-Type") == "text/event-stream"
-        assert events.answer.getheader("Cache-Control") == "no-store"
+    with serving(memory_node(tuning=QUICK)) as server:
+        events = EventStreamClient(server)
+        assert events.response.getheader("Content-Type") == "text/event-stream"
+        assert events.response.getheader("Cache-Control") == "no-store"
         while events.line() != ": nothing new":
             pass
     end = events.until("end", "")
     assert end["reason"] == "stopping"
-    assert events.answer.read() == b"\n", "and nothing behind it"
+    assert events.response.read() == b"\n", "and nothing behind it"
     events.close()
 
 
 def test_a_client_that_does_not_keep_up_is_dropped_with_a_last_event(
-    one: Served, monkeypatch: pytest.MonkeyPatch
+    n1: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen: list[MemberEvent] = []
-    one.node.on_member(MemberEventKind.ALIVE, seen.append)
-    with joined(one):
+    n1.node.on_member(MemberEventKind.ALIVE, seen.append)
+    with joined(n1):
         until(lambda: bool(seen))
-    monkeypatch.setattr(member_feed, "EVENTS_WAITING_MAX", 2)
+    monkeypatch.setattr(member_feed, "QUEUED_EVENTS_MAX", 2)
 
     def publish_at_once() -> None:
         for _ in range(5):
-            one.node.member_feed.publish(seen[0])
+            n1.node.member_feed.publish(seen[0])
 
-    with listening(one) as events:
-        until(lambda: len(one.node.member_feed._listeners) == 1)
-        one.node._running()._loop.call_soon_threadsafe(publish_at_once)
+    with listening(n1) as events:
+        until(lambda: len(n1.node.member_feed._subscriptions) == 1)
+        n1.node._require_engine()._loop.call_soon_threadsafe(publish_at_once)
         assert [events.next()["kind"] for _ in range(3)] == ["alive", "alive", "end"]
-    until(lambda: not one.node.member_feed._listeners)
+    until(lambda: not n1.node.member_feed._subscriptions)
 
 
-def test_a_head_of_a_stream_ends(one: Served) -> None:
-    answer = one.call("HEAD", "/gossip/on-dead")
-    assert (answer.status, answer.headers["content-type"], answer.body) == (200, "text/event-stream", b"")
+def test_head_request_on_event_stream_returns_no_body(n1: RunningServer) -> None:
+    response = n1.call("HEAD", "/gossip/on-dead")
+    assert (response.status, response.headers["content-type"], response.body) == (
+        200,
+        "text/event-stream",
+        b"",
+    )
 
 
-def test_a_peer_is_sampled_only_if_it_is_there_and_can_serve(one: Served) -> None:
-    assert one.get("/gossip/get-peer").problem == "no-peer"
-    with joined(one):
-        peer = cast(Member, one.get("/gossip/get-peer").json()["peer"])
+def test_only_live_healthy_peers_are_sampled(n1: RunningServer) -> None:
+    assert n1.get("/gossip/get-peer").problem == "no-peer"
+    with joined(n1):
+        peer = cast(Member, n1.get("/gossip/get-peer").json()["peer"])
         assert (peer["name"], peer["is_self"]) == ("n2", False)
-    until(lambda: one.get("/gossip/get-peer").status == 404)
+    until(lambda: n1.get("/gossip/get-peer").status == 404)
 
 
 @pytest.mark.long
-def test_samples_are_independent_and_of_all_peers(one: Served) -> None:
-    with joined(one, "n2"), joined(one, "n3"):
-        names = [cast(Member, one.get("/gossip/get-peer").json()["peer"])["name"] for _ in range(40)]
+def test_samples_are_independent_and_cover_all_peers(n1: RunningServer) -> None:
+    with joined(n1, "n2"), joined(n1, "n3"):
+        names = [cast(Member, n1.get("/gossip/get-peer").json()["peer"])["name"] for _ in range(40)]
     assert set(names) == {"n2", "n3"}, "by chance once in 2^39 runs"
     assert any(first == second for first, second in pairwise(names)), "no round-robin"
 
 
 @pytest.mark.long
-def test_init_tells_whom_the_node_knew_when_it_started(one: Served) -> None:
-    with joined(one):
-        assert set(members_of(one, "/gossip/init")) == {"n1"}
-        assert set(members_of(one)) == {"n1", "n2"}
+def test_init_lists_members_known_at_startup(n1: RunningServer) -> None:
+    with joined(n1):
+        assert set(members_of(n1, "/gossip/init")) == {"n1"}
+        assert set(members_of(n1)) == {"n1", "n2"}
 
 
-def test_a_zombie_is_seen_as_such_by_all_and_sampled_by_nobody(
-    one: Served, monkeypatch: pytest.MonkeyPatch
+def test_unhealthy_member_is_reported_everywhere_and_not_sampled(
+    n1: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with joined(one) as two:
-        read = VitalsMeter.read
+    with joined(n1) as n2:
+        read = ResourceMeter.read
 
-        def full(meter: VitalsMeter) -> Vitals:
+        def full(meter: ResourceMeter) -> Vitals:
             measured = read(meter)
             return (
                 Vitals(measured.cpu_permille, measured.memory_bytes, 0, ("disk-full",))
-                if is_of(meter, two)
+                if belongs_to(meter, n2)
                 else measured
             )
 
-        with listening(one, "/gossip/on-change") as changes, monkeypatch.context() as patch:
-            patch.setattr(VitalsMeter, "read", full)
+        with listening(n1, "/gossip/on-change") as changes, monkeypatch.context() as patch:
+            patch.setattr(ResourceMeter, "read", full)
             assert changes.next()["troubles"] == ["disk-full"]
-            shown = members_of(one)["n2"]
-            assert (shown["state"], shown["is_fit"], shown["troubles"]) == ("alive", False, ["disk-full"])
-            assert one.get("/gossip/get-peer").problem == "no-peer"
-            assert "kvgossip_members_unfit 1.0" in one.get("/metrics").body.decode()
-            assert b"disk-full" in two.get("/readyz").body
-            assert two.get("/v1/status").json()["troubles"] == ["disk-full"]
-            checked = cast(list[Member], one.get("/v1/cluster/check").json()["members"])
+            member_info = members_of(n1)["n2"]
+            assert (member_info["state"], member_info["is_fit"], member_info["troubles"]) == (
+                "alive",
+                False,
+                ["disk-full"],
+            )
+            assert n1.get("/gossip/get-peer").problem == "no-peer"
+            assert "kvgossip_members_unfit 1.0" in n1.get("/metrics").body.decode()
+            assert b"disk-full" in n2.get("/readyz").body
+            assert n2.get("/v1/status").json()["troubles"] == ["disk-full"]
+            checked = cast(list[Member], n1.get("/v1/cluster/check").json()["members"])
             assert [member["troubles"] for member in checked] == [[], ["disk-full"]]
-        until(lambda: members_of(one)["n2"]["is_fit"] is True)
+        until(lambda: members_of(n1)["n2"]["is_fit"] is True)
 
 
 @pytest.mark.long
-def test_check_reports_for_how_long_a_member_that_does_not_answer_has_been_silent(
-    one: Served, monkeypatch: pytest.MonkeyPatch
+def test_check_reports_silence_of_unresponsive_member(
+    n1: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hour_ms = 3_600_000
 
     def silences() -> list[int]:
-        checked = cast(list[Member], one.get("/v1/cluster/check").json()["members"])
+        checked = cast(list[Member], n1.get("/v1/cluster/check").json()["members"])
         return [cast(int, member["silent_ms"]) for member in checked]
 
-    with joined(one):
+    with joined(n1):
         until(lambda: silences() == [0, 0])
-        monkeypatch.setattr(one.node, "created_ms", one.node.created_ms - hour_ms)
-        monkeypatch.setattr(ConvergenceChecks, "handle_answer", lambda *_: None)
+        monkeypatch.setattr(n1.node, "created_ms", n1.node.created_ms - hour_ms)
+        monkeypatch.setattr(ConvergenceChecks, "handle_response", lambda *_: None)
         assert silences()[1] < hour_ms, "counted from its last message"
-        members = one.node.replica.members
+        members = n1.node.replica.members
         monkeypatch.setattr(
-            type(one.node.replica),
+            type(n1.node.replica),
             "members",
             lambda _, now: [replace(s, heard_ms_ago=None) for s in members(now)],
         )
@@ -256,39 +269,39 @@ def test_check_reports_for_how_long_a_member_that_does_not_answer_has_been_silen
         assert unheard >= hour_ms, "counted from the start of this node"
 
 
-def is_of(meter: VitalsMeter, served: Served) -> bool:
-    return served.node._vitals is meter
+def belongs_to(meter: ResourceMeter, server: RunningServer) -> bool:
+    return server.node._resource_meter is meter
 
 
-def test_only_who_is_gone_can_be_forgotten_and_by_name_or_replica_id(one: Served) -> None:
-    with joined(one) as two:
-        replica = str(members_of(two)["n2"]["replica"])
+def test_only_departed_member_can_be_forgotten(n1: RunningServer) -> None:
+    with joined(n1) as n2:
+        replica = str(members_of(n2)["n2"]["replica"])
         for name in ("n2", replica, "n1"):
-            assert one.call("POST", f"/v1/cluster/forget/{name}").problem == "member-present"
-    until(lambda: members_of(one)["n2"]["state"] == "left")
-    assert one.call("POST", "/v1/cluster/forget/n3").problem == "unknown-member"
-    with listening(one) as events:
-        answer = one.call("POST", f"/v1/cluster/forget/{replica}")
-        assert answer.json() == {"forgotten": [{"name": "n2", "replica": replica}]}
+            assert n1.call("POST", f"/v1/cluster/forget/{name}").problem == "member-present"
+    until(lambda: members_of(n1)["n2"]["state"] == "left")
+    assert n1.call("POST", "/v1/cluster/forget/n3").problem == "unknown-member"
+    with listening(n1) as events:
+        response = n1.call("POST", f"/v1/cluster/forget/{replica}")
+        assert response.json() == {"forgotten": [{"name": "n2", "replica": replica}]}
         assert events.until("forget", "n2")["replica"] == replica
-    assert set(members_of(one)) == {"n1"}
-    assert one.call("POST", "/v1/cluster/forget/n2").problem == "unknown-member"
+    assert set(members_of(n1)) == {"n1"}
+    assert n1.call("POST", "/v1/cluster/forget/n2").problem == "unknown-member"
 
 
 @pytest.mark.long
-def test_of_two_members_with_one_name_the_one_that_is_gone_is_forgotten(one: Served) -> None:
-    with joined(one, "same") as first:
+def test_forget_by_shared_name_removes_only_departed_member(n1: RunningServer) -> None:
+    with joined(n1, "same") as first:
         gone = members_of(first)["same"]["replica"]
-    until(lambda: members_of(one)["same"]["state"] == "left")
-    with joined(one, "same"):
-        forgotten = one.call("POST", "/v1/cluster/forget/same").json()["forgotten"]
+    until(lambda: members_of(n1)["same"]["state"] == "left")
+    with joined(n1, "same"):
+        forgotten = n1.call("POST", "/v1/cluster/forget/same").json()["forgotten"]
         assert forgotten == [{"name": "same", "replica": gone}]
-        assert members_of(one)["same"]["state"] == "alive"
+        assert members_of(n1)["same"]["state"] == "alive"
 
 
 @pytest.mark.parametrize("address", ["127.0.0.0%2F8:7701", "0.0.0.0:7701", "127.0.0.1:0", "127.0.0.1:"])
-def test_what_nobody_can_connect_to_cannot_be_joined(one: Served, address: str) -> None:
-    assert one.call("POST", f"/v1/cluster/join/{address}").problem == "bad-parameter"
+def test_join_rejects_unconnectable_address(n1: RunningServer, address: str) -> None:
+    assert n1.call("POST", f"/v1/cluster/join/{address}").problem == "bad-parameter"
 
 
 @pytest.mark.parametrize(
@@ -304,20 +317,20 @@ def test_what_nobody_can_connect_to_cannot_be_joined(one: Served, address: str) 
         b" " * 20_000,
     ],
 )
-def test_tags_that_are_not_allowed_are_400_and_change_nothing(one: Served, body: bytes) -> None:
-    one.call("PUT", "/v1/cluster/tags", b'{"kept": "yes"}')
-    assert one.call("PUT", "/v1/cluster/tags", body).problem == "bad-tags"
-    assert members_of(one)["n1"]["tags"] == {"kept": "yes"}
+def test_tags_that_are_not_allowed_are_400_and_change_nothing(n1: RunningServer, body: bytes) -> None:
+    n1.call("PUT", "/v1/cluster/tags", b'{"kept": "yes"}')
+    assert n1.call("PUT", "/v1/cluster/tags", body).problem == "bad-tags"
+    assert members_of(n1)["n1"]["tags"] == {"kept": "yes"}
 
 
 @pytest.mark.long
-def test_bytes_between_zones_are_counted_and_those_within_are_not(one: Served) -> None:
+def test_bytes_between_zones_are_counted_and_those_within_are_not(n1: RunningServer) -> None:
     def crossed() -> bool:
-        text = one.get("/metrics").body.decode()
+        text = n1.get("/metrics").body.decode()
         return 'kvgossip_cross_zone_bytes_total{direction="sent"} 0.0' not in text
 
-    with joined(one, "near"):
-        until(lambda: "round_trip_ms" in members_of(one)["near"])
+    with joined(n1, "near"):
+        until(lambda: "round_trip_ms" in members_of(n1)["near"])
         assert not crossed()
-        with joined(one, "far", zone="west"):
+        with joined(n1, "far", zone="west"):
             until(crossed)

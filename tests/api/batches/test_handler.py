@@ -13,30 +13,30 @@ from typing import cast
 import pytest
 from msgspec import UNSET
 
-from kvgossip.api.batches import handler as batch
-from kvgossip.api.batches.line_parser import UNREADABLE, read_operation
+from kvgossip.api.batches import handler
+from kvgossip.api.batches.line_parser import PARSE_ERRORS, parse_operation
 from kvgossip.api.batches.operation import Put
-from kvgossip.api.http import body_lines as lines
+from kvgossip.api.http import body_lines
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.engine import Reply
 from kvgossip.service import pipeline
-from tests.api.server import Answer, Served, memory_node, read_to_end, serving
+from tests.api.server import HttpResult, RunningServer, memory_node, read_to_end, serving
 
 Line = dict[str, object]
 
 
-def send(served: Served, *documents: object) -> list[Line]:
+def send(server: RunningServer, *documents: object) -> list[Line]:
     """Every element is a line: bytes as they are, anything else as JSON."""
     raw = [line if isinstance(line, bytes) else json.dumps(line).encode() for line in documents]
-    return answers(served.call("POST", "/v1/batch", b"\n".join(raw)))
+    return result_lines(server.call("POST", "/v1/batch", b"\n".join(raw)))
 
 
-def answers(answer: Answer) -> list[Line]:
-    assert (answer.status, answer.headers["content-type"]) == (200, "application/x-ndjson")
-    assert "server" not in answer.headers
-    return [cast(Line, json.loads(line)) for line in answer.body.splitlines()]
+def result_lines(response: HttpResult) -> list[Line]:
+    assert (response.status, response.headers["content-type"]) == (200, "application/x-ndjson")
+    assert "server" not in response.headers
+    return [cast(Line, json.loads(line)) for line in response.body.splitlines()]
 
 
 def problem(line: Line) -> tuple[object, str]:
@@ -45,9 +45,9 @@ def problem(line: Line) -> tuple[object, str]:
     return line["status"], str(document["type"]).removeprefix("/problems/")
 
 
-def test_lines_are_answered_in_order_with_their_keys(served: Served) -> None:
+def test_results_are_in_request_order_with_keys(server: RunningServer) -> None:
     put, got, deleted, gone = send(
-        served,
+        server,
         {"op": "put", "kind": "kv", "key": "b/1", "value": "grüße", "type": "text/plain"},
         {"op": "get", "kind": "kv", "key": "b/1"},
         {"op": "delete", "key": "b/1"},
@@ -63,40 +63,40 @@ def test_lines_are_answered_in_order_with_their_keys(served: Served) -> None:
     assert gone["deleted"] is True
 
 
-def test_what_a_batch_wrote_is_what_a_get_shows(served: Served) -> None:
-    (put,) = send(served, {"op": "put", "key": "b/bytes", "value_base64": "AP8=", "ttl": 60.5})
-    answer = served.get("/v1/kv/b/bytes")
-    assert (answer.status, answer.body, answer.headers["etag"]) == (200, b"\x00\xff", put["etag"])
-    assert abs(int(answer.headers["kv-expires"]) - time.time() * 1_000 - 60_500) < 10_000
-    (got,) = send(served, {"op": "get", "key": "b/bytes"})
-    assert got["expires_ms"] == int(answer.headers["kv-expires"])
+def test_batch_write_is_visible_to_single_get(server: RunningServer) -> None:
+    (put,) = send(server, {"op": "put", "key": "b/bytes", "value_base64": "AP8=", "ttl": 60.5})
+    response = server.get("/v1/kv/b/bytes")
+    assert (response.status, response.body, response.headers["etag"]) == (200, b"\x00\xff", put["etag"])
+    assert abs(int(response.headers["kv-expires"]) - time.time() * 1_000 - 60_500) < 10_000
+    (got,) = send(server, {"op": "get", "key": "b/bytes"})
+    assert got["expires_ms"] == int(response.headers["kv-expires"])
 
 
-def test_siblings_and_contexts_work_as_they_do_alone(served: Served) -> None:
+def test_siblings_and_contexts_behave_as_in_single_requests(server: RunningServer) -> None:
     put = {"op": "put", "kind": "mv", "key": "b/mv"}
     get = {"op": "get", "kind": "mv", "key": "b/mv"}
-    first, second, both = send(served, {**put, "value": "1"}, {**put, "value": "2"}, get)
+    first, second, both = send(server, {**put, "value": "1"}, {**put, "value": "2"}, get)
     assert [line["status"] for line in (first, second, both)] == [201, 204, 300]
     siblings = cast(list[Line], both["siblings"])
     assert [sibling["value"] for sibling in siblings] == ["MQ==", "Mg=="]
     assert [sibling["dot"] for sibling in siblings] == [first["dot"], second["dot"]]
-    _, one = send(served, {**put, "value": "3", "context": both["context"]}, get)
-    assert (one["status"], len(cast(list[Line], one["siblings"]))) == (200, 1)
-    deleted, gone = send(served, {**put, "op": "delete", "context": one["context"]}, get)
+    _, resolved = send(server, {**put, "value": "3", "context": both["context"]}, get)
+    assert (resolved["status"], len(cast(list[Line], resolved["siblings"]))) == (200, 1)
+    deleted, gone = send(server, {**put, "op": "delete", "context": resolved["context"]}, get)
     assert (deleted["status"], gone["status"], gone["deleted"]) == (204, 404, True)
     assert gone["context"] == deleted["context"]
 
 
 @pytest.mark.long
-def test_a_get_sees_the_writes_before_it_and_none_behind_it(served: Served) -> None:
+def test_get_sees_earlier_writes_but_not_later_ones(server: RunningServer) -> None:
     documents: list[object] = []
     for number in range(200):
         documents.append({"op": "put", "key": "b/order", "value": str(number)})
         documents.append({"op": "get", "key": "b/order"})
         documents.append({"op": "put", "key": "b/order", "value": "later"})
-    answered = send(served, *documents)
-    shown = [line["value_base64"] for line in answered[1::3]]
-    assert shown == [b64encode(str(number).encode()).decode() for number in range(200)]
+    results = send(server, *documents)
+    values = [line["value_base64"] for line in results[1::3]]
+    assert values == [b64encode(str(number).encode()).decode() for number in range(200)]
 
 
 BAD_LINES: list[tuple[object, int, str]] = [
@@ -131,22 +131,22 @@ BAD_LINES: list[tuple[object, int, str]] = [
     ({"op": "put", "kind": "mv", "key": "x", "value": "1", "context": "AAAA"}, 400, "bad-context"),
     ({"op": "put", "key": "x", "value": "1", "type": "text"}, 415, "bad-content-type"),
     ({"op": "put", "key": "x", "value": "v" * (VALUE_BYTES_MAX + 1)}, 413, "value-too-large"),
-    (b" " * (batch.LINE_BYTES_MAX + 1), 413, "line-too-long"),
+    (b" " * (handler.LINE_BYTES_MAX + 1), 413, "line-too-long"),
 ]
 
 
 @pytest.mark.sampled(12)
 @pytest.mark.parametrize(("line", "status", "name"), BAD_LINES, ids=lambda value: str(value)[:40])
-def test_a_bad_line_is_answered_as_such_and_stops_no_other(
-    served: Served, line: object, status: int, name: str
+def test_invalid_line_fails_without_affecting_others(
+    server: RunningServer, line: object, status: int, name: str
 ) -> None:
     good = {"op": "put", "key": "b/good", "value": "1"}
-    before, bad, after = send(served, good, line, good)
+    before, bad, after = send(server, good, line, good)
     assert problem(bad) == (status, name)
     assert bad["line"] == 2
     assert before["status"] in (201, 204)
     assert after["status"] == 204
-    assert served.get("/v1/kv/x").status == served.get("/v1/mv/x").status == 404
+    assert server.get("/v1/kv/x").status == server.get("/v1/mv/x").status == 404
 
 
 @pytest.mark.parametrize(
@@ -168,23 +168,23 @@ def test_a_bad_line_is_answered_as_such_and_stops_no_other(
         (b'{"op": "get", "key": "x"', "the line is not a UTF-8 encoded JSON object"),
     ],
 )
-def test_a_line_that_is_no_operation_is_told_why(served: Served, line: object, detail: str) -> None:
-    (answer,) = send(served, line)
-    assert cast(Line, answer["problem"])["detail"] == detail
+def test_invalid_line_error_gives_reason(server: RunningServer, line: object, detail: str) -> None:
+    (response,) = send(server, line)
+    assert cast(Line, response["problem"])["detail"] == detail
 
 
 def test_lines_are_read_as_the_standard_library_reads_json() -> None:
     rng = Random(seed := randrange(1 << 32))
     print(f"seed {seed}")
-    whole = rb'{"op":"put","key":"k\u00e9\n","value_base64":"AAE=","ttl":1.5e1,"type":"a/b"}'
+    valid_line = rb'{"op":"put","key":"k\u00e9\n","value_base64":"AAE=","ttl":1.5e1,"type":"a/b"}'
     for _ in range(20_000):
-        raw = bytearray(whole)
+        raw = bytearray(valid_line)
         for _ in range(rng.randrange(3)):
             at = rng.randrange(len(raw))
             raw[at : at + rng.randrange(2)] = rng.choice([b"", b" ", b'"', b"\\", b"=", b"0", b"\xc3", b","])
         try:
-            operation = read_operation(bytes(raw))
-        except UNREADABLE:
+            operation = parse_operation(bytes(raw))
+        except PARSE_ERRORS:
             continue
         fields = json.loads(raw.decode())
         assert isinstance(operation, Put)
@@ -194,33 +194,33 @@ def test_lines_are_read_as_the_standard_library_reads_json() -> None:
         assert operation.ttl == fields.get("ttl", UNSET)
 
 
-def test_an_unknown_field_is_told_what_was_meant(served: Served) -> None:
-    (line,) = send(served, {"op": "put", "key": "x", "valeu": "1"})
+def test_unknown_field_error_suggests_close_match(server: RunningServer) -> None:
+    (line,) = send(server, {"op": "put", "key": "x", "valeu": "1"})
     assert "did you mean 'value'?" in str(cast(Line, line["problem"])["detail"])
 
 
-def test_empty_lines_and_an_empty_body_are_nothing(served: Served) -> None:
-    assert send(served) == []
-    assert [line["line"] for line in send(served, b"", b"", {"op": "get", "key": "none"}, b"")] == [3]
+def test_blank_lines_and_empty_body_yield_no_results(server: RunningServer) -> None:
+    assert send(server) == []
+    assert [line["line"] for line in send(server, b"", b"", {"op": "get", "key": "none"}, b"")] == [3]
 
 
-def test_the_largest_value_fits_a_line_both_ways(served: Served) -> None:
+def test_the_largest_value_fits_a_line_both_ways(server: RunningServer) -> None:
     encoded = b64encode(b"\xff" * VALUE_BYTES_MAX).decode()
     put, got = send(
-        served, {"op": "put", "key": "b/big", "value_base64": encoded}, {"op": "get", "key": "b/big"}
+        server, {"op": "put", "key": "b/big", "value_base64": encoded}, {"op": "get", "key": "b/big"}
     )
     assert put["status"] == 201
     assert got["value_base64"] == encoded
 
 
-def test_a_row_that_cannot_be_read_stops_no_other_line(
-    served: Served, monkeypatch: pytest.MonkeyPatch
+def test_read_error_does_not_affect_other_lines(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(keys: Sequence[Key]) -> None:
         raise RuntimeError("a bug")
 
-    monkeypatch.setattr(served.node.replica, "read_many", fail)
-    bug, put = send(served, {"op": "get", "key": "a"}, {"op": "put", "key": "b/after", "value": "1"})
+    monkeypatch.setattr(server.node.replica, "read_many", fail)
+    bug, put = send(server, {"op": "get", "key": "a"}, {"op": "put", "key": "b/after", "value": "1"})
     assert problem(bug) == (500, "internal-error")
     assert put["status"] in (201, 204)
 
@@ -232,17 +232,17 @@ def chunk(data: bytes) -> bytes:
     return b"%x\r\n%b\r\n" % (len(data), data)
 
 
-def receive_until(raw: socket.socket, mark: bytes) -> bytes:
+def receive_until(raw: socket.socket, marker: bytes) -> bytes:
     received = b""
-    while mark not in received:
+    while marker not in received:
         part = raw.recv(65_536)
         assert part, received
         received += part
     return received
 
 
-def test_each_line_is_answered_before_the_next_is_sent(served: Served) -> None:
-    with socket.create_connection(("127.0.0.1", served.port), timeout=10) as raw:
+def test_result_is_streamed_before_next_line_arrives(server: RunningServer) -> None:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as raw:
         raw.sendall(HEAD + b"Expect: 100-continue\r\n\r\n")
         receive_until(raw, b"HTTP/1.1 200 OK\r\n")
         for number in range(1, 4):
@@ -252,37 +252,37 @@ def test_each_line_is_answered_before_the_next_is_sent(served: Served) -> None:
         assert read_to_end(raw).endswith(b"ok\n")
 
 
-def test_a_client_that_stalls_within_a_line_is_told_and_closed(
-    served: Served, monkeypatch: pytest.MonkeyPatch
+def test_stall_within_line_times_out_and_closes_connection(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lines, "BODY_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(body_lines, "BODY_TIMEOUT_S", 0.2)
     line = b'{"op":"put","key":"b/stall","value":"1"}\n'
-    answer = served.send_raw(HEAD + b"\r\n" + chunk(line) + chunk(b'{"op"'))
-    assert answer.startswith(b"HTTP/1.1 200 OK\r\n")
-    assert b'"status":201' in answer
-    assert b"/problems/request-timeout" in answer
+    response = server.send_raw(HEAD + b"\r\n" + chunk(line) + chunk(b'{"op"'))
+    assert response.startswith(b"HTTP/1.1 200 OK\r\n")
+    assert b'"status":201' in response
+    assert b"/problems/request-timeout" in response
 
 
-def test_a_garbled_body_ends_the_batch_with_a_problem(served: Served) -> None:
+def test_a_garbled_body_ends_the_batch_with_a_problem(server: RunningServer) -> None:
     line = b'{"op":"put","key":"b/garbled","value":"1"}\n'
-    answer = served.send_raw(HEAD + b"\r\n" + chunk(line) + b"zz\r\n")
-    assert b"/problems/bad-request" in answer or answer.startswith(b"HTTP/1.1 400 ")
+    response = server.send_raw(HEAD + b"\r\n" + chunk(line) + b"zz\r\n")
+    assert b"/problems/bad-request" in response or response.startswith(b"HTTP/1.1 400 ")
 
 
 @pytest.mark.long
-def test_lines_in_flight_are_bounded_and_answers_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lines_in_flight_are_bounded_and_results_stay_ordered(monkeypatch: pytest.MonkeyPatch) -> None:
     node = memory_node()
-    under_way = most = 0
+    in_flight = peak = 0
     begin_writes = node.begin_writes
 
     def begin_slowly(writes: Sequence[Write], reply: Reply) -> None:
-        nonlocal under_way, most
-        under_way += len(writes)
-        most = max(most, under_way)
+        nonlocal in_flight, peak
+        in_flight += len(writes)
+        peak = max(peak, in_flight)
 
         def end() -> None:
-            nonlocal under_way
-            under_way -= len(writes)
+            nonlocal in_flight
+            in_flight -= len(writes)
             begin_writes(writes, reply)
 
         asyncio.get_running_loop().call_later(0.001 * (len(writes[0].key) % 3), end)
@@ -290,63 +290,67 @@ def test_lines_in_flight_are_bounded_and_answers_keep_their_order(monkeypatch: p
     monkeypatch.setattr(node, "begin_writes", begin_slowly)
     monkeypatch.setattr(pipeline, "IN_FLIGHT_MAX", 7)
     puts = [{"op": "put", "key": "k" * (1 + i % 50), "value": "1"} for i in range(300)]
-    with serving(node) as served:
-        found = send(served, *(line for put in puts for line in (put, {"op": "get", "key": "none"})))
-    assert [line["line"] for line in found] == list(range(1, 601))
-    assert [line["status"] for line in found[1::2]] == [404] * 300
-    assert 1 < most <= 7
+    with serving(node) as server:
+        results = send(server, *(line for put in puts for line in (put, {"op": "get", "key": "none"})))
+    assert [line["line"] for line in results] == list(range(1, 601))
+    assert [line["status"] for line in results[1::2]] == [404] * 300
+    assert 1 < peak <= 7
 
 
 @pytest.mark.long
-def test_a_client_that_reads_nothing_is_not_read_from(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_does_not_read_causes_backpressure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline, "BYTES_IN_FLIGHT_MAX", 1 << 20)
-    begun = 0
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/big", b"x" * (1 << 20))
-        read_many = served.node.replica.read_many
+    read_count = 0
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/big", b"x" * (1 << 20))
+        read_many = server.node.replica.read_many
 
         def count(keys: Sequence[Key]) -> object:
-            nonlocal begun
-            begun += len(keys)
+            nonlocal read_count
+            read_count += len(keys)
             return read_many(keys)
 
-        monkeypatch.setattr(served.node.replica, "read_many", count)
-        with socket.create_connection(("127.0.0.1", served.port), timeout=10) as raw:
+        monkeypatch.setattr(server.node.replica, "read_many", count)
+        with socket.create_connection(("127.0.0.1", server.port), timeout=10) as raw:
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             raw.sendall(HEAD + b"\r\n" + chunk(b'{"op":"get","key":"big"}\n' * 500))
             deadline_s = time.monotonic() + 10
-            while not begun:
+            while not read_count:
                 assert time.monotonic() < deadline_s
             settled_s, seen = time.monotonic(), -1
             while time.monotonic() < settled_s + 0.3:
-                if begun != seen:
-                    settled_s, seen = time.monotonic(), begun
-        assert 0 < begun < 30
+                if read_count != seen:
+                    settled_s, seen = time.monotonic(), read_count
+        assert 0 < read_count < 30
 
 
-def test_a_client_that_goes_away_leaves_nothing_behind(caplog: pytest.LogCaptureFixture) -> None:
+def test_disconnect_leaks_no_connection_and_logs_no_error(caplog: pytest.LogCaptureFixture) -> None:
     lines_sent = b'{"op":"put","key":"a","value":"1"}\n' * 300 + b'{"op"'
-    with serving(memory_node()) as served:
+    with serving(memory_node()) as server:
         for number in range(4):
-            with socket.create_connection(("127.0.0.1", served.port), timeout=10) as raw:
+            with socket.create_connection(("127.0.0.1", server.port), timeout=10) as raw:
                 raw.sendall(HEAD + b"\r\n" + chunk(lines_sent))
                 if number % 2:
                     receive_until(raw, b'"line":1,')
                 if number >= 2:  # a reset instead of an end
                     raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         deadline_s = time.monotonic() + 10
-        while served.api.connection_count:
+        while server.api.connection_count:
             assert time.monotonic() < deadline_s
-        assert served.get("/v1/kv/a").status == 200
+        assert server.get("/v1/kv/a").status == 200
     assert not caplog.records
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-def test_other_methods_are_405_with_allow(served: Served, method: str) -> None:
-    answer = served.call(method, "/v1/batch", b"")
-    assert (answer.status, answer.problem, answer.headers["allow"]) == (405, "method-not-allowed", "POST")
+def test_other_methods_are_405_with_allow(server: RunningServer, method: str) -> None:
+    response = server.call(method, "/v1/batch", b"")
+    assert (response.status, response.problem, response.headers["allow"]) == (
+        405,
+        "method-not-allowed",
+        "POST",
+    )
 
 
-def test_a_compressed_batch_is_415(served: Served) -> None:
-    answer = served.call("POST", "/v1/batch", b"x", {"Content-Encoding": "gzip"})
-    assert (answer.status, answer.problem) == (415, "content-encoding")
+def test_a_compressed_batch_is_415(server: RunningServer) -> None:
+    response = server.call("POST", "/v1/batch", b"x", {"Content-Encoding": "gzip"})
+    assert (response.status, response.problem) == (415, "content-encoding")

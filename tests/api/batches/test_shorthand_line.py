@@ -5,72 +5,72 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.server import Answer, Served
+from tests.api.server import HttpResult, RunningServer
 
 
-def lines(answer: Answer) -> list[dict[str, Any]]:
-    return [cast(dict[str, Any], json.loads(line)) for line in answer.body.splitlines()]
+def lines(response: HttpResult) -> list[dict[str, Any]]:
+    return [cast(dict[str, Any], json.loads(line)) for line in response.body.splitlines()]
 
 
-def send(served: Served, *documents: object) -> list[dict[str, Any]]:
+def send(server: RunningServer, *documents: object) -> list[dict[str, Any]]:
     return lines(
-        served.call("POST", "/v1/batch", b"\n".join(json.dumps(line).encode() for line in documents))
+        server.call("POST", "/v1/batch", b"\n".join(json.dumps(line).encode() for line in documents))
     )
 
 
-def shown(served: Served, kind: str, name: str) -> tuple[bytes, str, str | None]:
-    answer = served.get(f"/v1/{kind}/{name}")
-    assert answer.status == 200
-    return answer.body, answer.headers["content-type"], answer.headers.get("kv-expires")
+def stored_value(server: RunningServer, kind: str, name: str) -> tuple[bytes, str, str | None]:
+    response = server.get(f"/v1/{kind}/{name}")
+    assert response.status == 200
+    return response.body, response.headers["content-type"], response.headers.get("kv-expires")
 
 
 @pytest.mark.parametrize("kind", ["kv", "mv"])
 @pytest.mark.parametrize("source", ["get", "page", "stream"])
-def test_what_was_read_is_stored_again(served: Served, kind: str, source: str) -> None:
+def test_read_output_round_trips_through_batch(server: RunningServer, kind: str, source: str) -> None:
     names = ["back/text", "back/bytes"]
-    served.put(f"/v1/{kind}/back/text", "grün".encode(), Content_Type="text/plain")
-    served.put(f"/v1/{kind}/back/bytes?ttl=600", b"\xff\0")
-    before = [shown(served, kind, name) for name in names]
+    server.put(f"/v1/{kind}/back/text", "grün".encode(), Content_Type="text/plain")
+    server.put(f"/v1/{kind}/back/bytes?ttl=600", b"\xff\0")
+    before = [stored_value(server, kind, name) for name in names]
     listed = f"/v1/{kind}?prefix=back/&values"
     match source:
         case "get":
-            read = send(served, *({"op": "get", "kind": kind, "key": name} for name in names))
+            read = send(server, *({"op": "get", "kind": kind, "key": name} for name in names))
         case "page":
-            read = cast(list[dict[str, Any]], served.get(listed).json()["items"])
+            read = cast(list[dict[str, Any]], server.get(listed).json()["items"])
         case _:
-            read = lines(served.call("GET", listed, headers={"Accept": "application/x-ndjson"}))
+            read = lines(server.call("GET", listed, headers={"Accept": "application/x-ndjson"}))
     for name in names:
-        served.call("DELETE", f"/v1/{kind}/{name}")
-    assert [line["status"] for line in send(served, *read)] == [201, 201]
-    assert [shown(served, kind, name) for name in names] == before
+        server.call("DELETE", f"/v1/{kind}/{name}")
+    assert [line["status"] for line in send(server, *read)] == [201, 201]
+    assert [stored_value(server, kind, name) for name in names] == before
 
 
-def test_a_line_without_op_that_has_a_value_is_a_put(served: Served) -> None:
-    assert send(served, {"key": "back/short", "value": "x", "ttl": 60})[0]["status"] == 201
-    assert shown(served, "kv", "back/short")[0] == b"x"
+def test_a_line_without_op_that_has_a_value_is_a_put(server: RunningServer) -> None:
+    assert send(server, {"key": "back/short", "value": "x", "ttl": 60})[0]["status"] == 201
+    assert stored_value(server, "kv", "back/short")[0] == b"x"
 
 
-def test_several_values_in_one_line_are_told_what_to_do(served: Served) -> None:
+def test_line_with_several_siblings_is_rejected_with_hint(server: RunningServer) -> None:
     for value in (b"eggs", b"milk"):
-        served.put("/v1/mv/back/both", value)
-    (got,) = send(served, {"op": "get", "kind": "mv", "key": "back/both"})
-    (item,) = cast(list[dict[str, Any]], served.get("/v1/mv?prefix=back/both&values").json()["items"])
+        server.put("/v1/mv/back/both", value)
+    (got,) = send(server, {"op": "get", "kind": "mv", "key": "back/both"})
+    (item,) = cast(list[dict[str, Any]], server.get("/v1/mv?prefix=back/both&values").json()["items"])
     for line in (got, item):
-        (answer,) = send(served, line)
-        assert (answer["status"], answer["key"]) == (400, "back/both")
-        assert "the key has 2 values, but a put stores only one" in answer["problem"]["detail"]
-    assert send(served, {"key": "back/both", "kind": "mv", "value": "both", "context": item["context"]})
-    assert shown(served, "mv", "back/both")[0] == b"both"
+        (response,) = send(server, line)
+        assert (response["status"], response["key"]) == (400, "back/both")
+        assert "the key has 2 values, but a put stores only one" in response["problem"]["detail"]
+    assert send(server, {"key": "back/both", "kind": "mv", "value": "both", "context": item["context"]})
+    assert stored_value(server, "mv", "back/both")[0] == b"both"
 
 
-def test_a_line_of_another_cluster_is_told_to_leave_its_context_out(served: Served) -> None:
-    foreign = served.put("/v1/mv/back/elsewhere", b"x").headers["kv-context"]
+def test_foreign_context_error_suggests_omitting_it(server: RunningServer) -> None:
+    foreign = server.put("/v1/mv/back/elsewhere", b"x").headers["kv-context"]
     line = {"key": "back/here", "values": [{"value": "x"}], "context": foreign}
-    (answer,) = send(served, line)
-    assert answer["problem"]["type"] == "/problems/bad-context"
-    assert answer["problem"]["detail"].endswith("omit the context")
+    (response,) = send(server, line)
+    assert response["problem"]["type"] == "/problems/bad-context"
+    assert response["problem"]["detail"].endswith("omit the context")
     del line["context"]
-    assert send(served, line)[0]["status"] == 201
+    assert send(server, line)[0]["status"] == 201
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_a_line_of_another_cluster_is_told_to_leave_its_context_out(served: Serv
         ({"key": "x", "kind": "mv", "values": []}, "op is missing"),
     ],
 )
-def test_a_line_without_op_that_is_no_put_is_told_why(served: Served, line: object, detail: str) -> None:
-    (answer,) = send(served, line)
-    assert answer["problem"]["type"] == "/problems/bad-line"
-    assert detail in answer["problem"]["detail"]
+def test_invalid_shorthand_line_error_gives_reason(server: RunningServer, line: object, detail: str) -> None:
+    (response,) = send(server, line)
+    assert response["problem"]["type"] == "/problems/bad-line"
+    assert detail in response["problem"]["detail"]

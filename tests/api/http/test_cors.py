@@ -7,26 +7,26 @@ from collections.abc import Iterator
 import pytest
 from multidict import CIMultiDict
 
-from kvgossip.api.http import cors as web_pages
-from kvgossip.api.http.cors import check_page, page_headers
+from kvgossip.api.http import cors
+from kvgossip.api.http.cors import check_origin, cors_headers
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.routes.openapi_components import HEADERS
 from kvgossip.api.routes.table import METHODS
 from kvgossip.runtime.addresses.origin import Origin
-from tests.api.server import TIMEOUT_S, Served, memory_node, serving
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
 
 EVIL = "http://evil.example"
 APP = "https://app.example"
 ALLOWED = frozenset({Origin.parse(APP)})
-SEEN_BY_EVERY_PAGE = {"Cache-Control"}
+SAFELISTED_HEADERS = {"Cache-Control"}
 """Headers of ours that every page may see, by the Fetch Standard."""
 
 
-def refusal(*fields: str, method: str = "POST", target: str = "/v1/batch") -> str:
+def rejection_reason(*fields: str, method: str = "POST", target: str = "/v1/batch") -> str:
     """Why a request with these fields is refused; empty if it is not."""
     headers = CIMultiDict((name, text) for name, _, text in (field.partition(": ") for field in fields))
     try:
-        check_page(method, target, headers, ALLOWED)
+        check_origin(method, target, headers, ALLOWED)
     except ProblemError as error:
         return str(error)
     return ""
@@ -70,8 +70,8 @@ LOCAL = "Host: 127.0.0.1:7700"
         (f"Origin: {APP}",),
     ],
 )
-def test_programs_own_pages_and_allowed_ones_pass(fields: tuple[str, ...]) -> None:
-    assert refusal(*fields) == ""
+def test_non_browser_same_origin_and_allowed_origin_requests_pass(fields: tuple[str, ...]) -> None:
+    assert rejection_reason(*fields) == ""
 
 
 @pytest.mark.parametrize(
@@ -105,45 +105,45 @@ def test_programs_own_pages_and_allowed_ones_pass(fields: tuple[str, ...]) -> No
         ("Host: 127.0.0.1:77000", "Origin: http://127.0.0.1:7700"),
     ],
 )
-def test_a_foreign_page_is_refused(fields: tuple[str, ...]) -> None:
-    assert "--allow-origin" in refusal(*fields)
+def test_cross_origin_write_is_rejected(fields: tuple[str, ...]) -> None:
+    assert "--allow-origin" in rejection_reason(*fields)
 
 
 @pytest.mark.parametrize(
     "host", ["evil.example", "evil.example.", "evil.example:7700", "127.0.0.1.evil.example"]
 )
-@pytest.mark.parametrize("more", [(), ("Sec-Fetch-Site: same-origin",)])
-def test_a_page_that_lets_its_name_point_here_is_refused(host: str, more: tuple[str, ...]) -> None:
-    said = refusal(f"Host: {host}", f"Origin: http://{host}", *more)
-    assert "DNS rebinding" in said
+@pytest.mark.parametrize("extra_headers", [(), ("Sec-Fetch-Site: same-origin",)])
+def test_dns_rebinding_is_rejected(host: str, extra_headers: tuple[str, ...]) -> None:
+    reason = rejection_reason(f"Host: {host}", f"Origin: http://{host}", *extra_headers)
+    assert "DNS rebinding" in reason
 
 
-def test_the_host_of_a_whole_url_counts_and_the_header_does_not() -> None:
-    own = "Origin: http://127.0.0.1:7700"
-    assert not refusal("Host: other", own, target="http://127.0.0.1:7700/v1/batch")
-    assert refusal(LOCAL, own, target="http://other/v1/batch")
-    assert not refusal(own, target="http://127.0.0.1:7700")
+def test_absolute_form_target_overrides_host_header() -> None:
+    same_origin = "Origin: http://127.0.0.1:7700"
+    assert not rejection_reason("Host: other", same_origin, target="http://127.0.0.1:7700/v1/batch")
+    assert rejection_reason(LOCAL, same_origin, target="http://other/v1/batch")
+    assert not rejection_reason(same_origin, target="http://127.0.0.1:7700")
 
 
-def test_a_request_that_reads_is_never_refused() -> None:
+def test_safe_methods_are_never_rejected() -> None:
     for method in ("GET", "HEAD", "OPTIONS"):
-        assert not refusal(LOCAL, f"Origin: {EVIL}", "Sec-Fetch-Site: cross-site", method=method)
+        assert not rejection_reason(LOCAL, f"Origin: {EVIL}", "Sec-Fetch-Site: cross-site", method=method)
     for method in ("PUT", "DELETE", "PATCH", "get"):
-        assert refusal(LOCAL, f"Origin: {EVIL}", method=method)
+        assert rejection_reason(LOCAL, f"Origin: {EVIL}", method=method)
 
 
-def test_the_refusal_says_what_was_seen_and_how_to_allow_it() -> None:
-    said = refusal(LOCAL, "Sec-Fetch-Site: cross-site", f"Origin: {EVIL}:80")
-    assert said == (
+def test_rejection_quotes_headers_and_suggests_allow_origin() -> None:
+    reason = rejection_reason(LOCAL, "Sec-Fetch-Site: cross-site", f"Origin: {EVIL}:80")
+    assert reason == (
         "the request comes from a web page of another origin"
         " (Sec-Fetch-Site: cross-site, Origin: http://evil.example:80, Host: 127.0.0.1:7700);"
         " to allow it, start the node with --allow-origin http://evil.example"
     )
-    assert len(refusal(LOCAL, "Origin: " + "x" * 60_000)) < 500
+    assert len(rejection_reason(LOCAL, "Origin: " + "x" * 60_000)) < 500
 
 
-def test_pages_may_do_what_the_api_can_and_see_what_it_says() -> None:
-    assert set(web_pages.METHODS) == METHODS
+def test_cors_lists_cover_all_api_methods_and_headers() -> None:
+    assert set(cors.METHODS) == METHODS
     hidden = {
         "Vary",
         "X-Content-Type-Options",
@@ -152,26 +152,26 @@ def test_pages_may_do_what_the_api_can_and_see_what_it_says() -> None:
         "Set-Cookie",
         *("Location", "Referrer-Policy"),
     } | {name for name in HEADERS if name.startswith("Access-")}
-    assert {*web_pages.ANSWER_HEADERS} == {*HEADERS} - hidden - SEEN_BY_EVERY_PAGE
+    assert {*cors.EXPOSED_HEADERS} == {*HEADERS} - hidden - SAFELISTED_HEADERS
 
 
-def test_without_allowed_pages_no_answer_has_a_header_more() -> None:
-    assert page_headers(CIMultiDict(Origin=APP), frozenset()) == {}
+def test_no_cors_headers_without_allowed_origins() -> None:
+    assert cors_headers(CIMultiDict(Origin=APP), frozenset()) == {}
 
 
 # -- a node
 
 
 @pytest.fixture(scope="module")
-def strict(short_or_long: None) -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def strict(request_path_mode: None) -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
-def open_to_app(short_or_long: None) -> Iterator[Served]:
-    with serving(memory_node(allow_faults=True, allow_origin=(APP,))) as served:
-        yield served
+def open_to_app(request_path_mode: None) -> Iterator[RunningServer]:
+    with serving(memory_node(allow_faults=True, allow_origin=(APP,))) as server:
+        yield server
 
 
 LINE = b'{"op": "put", "key": "planted", "value": "x"}\n'
@@ -179,7 +179,7 @@ FOREIGN = {"Origin": EVIL, "Sec-Fetch-Site": "cross-site", "Content-Type": "text
 
 
 @pytest.mark.parametrize("headers", [FOREIGN, {"Origin": EVIL}, {"Sec-Fetch-Site": "cross-site"}])
-def test_a_foreign_page_stores_nothing_and_stops_no_node(strict: Served, headers: dict[str, str]) -> None:
+def test_cross_origin_request_has_no_side_effects(strict: RunningServer, headers: dict[str, str]) -> None:
     for method, target, body in (
         ("POST", "/v1/batch", LINE),
         ("PUT", "/v1/kv/planted", b"x"),
@@ -194,34 +194,36 @@ def test_a_foreign_page_stores_nothing_and_stops_no_node(strict: Served, headers
         ("POST", "/nowhere", b""),
     ):
         strict.put("/v1/kv/kept", b"x")
-        answer = strict.call(method, target, body, headers)
-        assert (answer.status, answer.problem) == (403, "foreign-page"), target
-        assert answer.headers["connection"] == "close"
+        response = strict.call(method, target, body, headers)
+        assert (response.status, response.problem) == (403, "foreign-page"), target
+        assert response.headers["connection"] == "close"
     assert strict.get("/v1/kv/planted").status == 404
     assert strict.get("/v1/mv/planted").status == 404
     assert strict.get("/v1/kv/kept").body == b"x"
-    assert not strict.node._asked_to_stop.is_set()
+    assert not strict.node._stop_requested.is_set()
 
 
-def test_a_page_that_rebinds_its_name_stores_nothing(strict: Served) -> None:
-    answer = strict.put("/v1/kv/rebound", b"x", Host="evil.example", Origin=EVIL)
-    assert (answer.status, answer.problem) == (403, "foreign-page")
+def test_dns_rebinding_write_stores_nothing(strict: RunningServer) -> None:
+    response = strict.put("/v1/kv/rebound", b"x", Host="evil.example", Origin=EVIL)
+    assert (response.status, response.problem) == (403, "foreign-page")
     assert strict.get("/v1/kv/rebound").status == 404
 
 
-def test_a_page_of_the_same_origin_writes(strict: Served) -> None:
-    own = {"Origin": f"http://127.0.0.1:{strict.port}"}
-    assert strict.call("PUT", "/v1/kv/own", b"x", own).status == 201
-    assert strict.call("PUT", "/v1/kv/own", b"x", {**own, "Sec-Fetch-Site": "same-origin"}).status == 204
+def test_a_page_of_the_same_origin_writes(strict: RunningServer) -> None:
+    same_origin = {"Origin": f"http://127.0.0.1:{strict.port}"}
+    assert strict.call("PUT", "/v1/kv/own", b"x", same_origin).status == 201
+    assert (
+        strict.call("PUT", "/v1/kv/own", b"x", {**same_origin, "Sec-Fetch-Site": "same-origin"}).status == 204
+    )
 
 
-def test_the_body_of_a_refused_request_need_not_come(strict: Served) -> None:
+def test_rejection_does_not_wait_for_body(strict: RunningServer) -> None:
     head = f"PUT /v1/kv/a HTTP/1.1\r\nHost: n\r\nOrigin: {EVIL}\r\nContent-Length: 9\r\n"
-    answer = strict.send_raw(f"{head}Expect: 100-continue\r\n\r\n".encode())
-    assert answer.startswith(b"HTTP/1.1 403 ")
+    response = strict.send_raw(f"{head}Expect: 100-continue\r\n\r\n".encode())
+    assert response.startswith(b"HTTP/1.1 403 ")
 
 
-def test_a_connection_that_was_plain_so_far_does_not_let_a_page_through(strict: Served) -> None:
+def test_origin_is_checked_after_fast_path_request_on_same_connection(strict: RunningServer) -> None:
     with socket.create_connection(("127.0.0.1", strict.port), timeout=TIMEOUT_S) as raw:
         for field, status in (("Accept: */*", b"20"), (f"Origin: {EVIL}", b"403")):
             head = f"PUT /v1/kv/plain HTTP/1.1\r\nHost: n\r\n{field}\r\nContent-Length: 1\r\n\r\nx"
@@ -229,62 +231,67 @@ def test_a_connection_that_was_plain_so_far_does_not_let_a_page_through(strict: 
             assert raw.recv(4_096).startswith(b"HTTP/1.1 " + status)
 
 
-def test_nothing_is_said_to_pages_that_nobody_allowed(strict: Served) -> None:
-    for answer in (
+def test_unlisted_origin_gets_no_cors_headers(strict: RunningServer) -> None:
+    for response in (
         strict.call("GET", "/v1/kv/a", headers={"Origin": APP}),
         strict.call("OPTIONS", "/v1/kv/a", headers={"Origin": APP, "Access-Control-Request-Method": "PUT"}),
     ):
-        assert answer.status in (404, 405)
-        assert not [name for name in answer.headers if name.startswith("access-control") or name == "vary"]
+        assert response.status in (404, 405)
+        assert not [name for name in response.headers if name.startswith("access-control") or name == "vary"]
 
 
-def test_an_allowed_page_is_told_what_it_may_send(open_to_app: Served) -> None:
-    asked = {"Access-Control-Request-Method": "PUT", "Access-Control-Request-Headers": "kv-context"}
-    answer = open_to_app.call("OPTIONS", "/v1/kv/a", headers={"Origin": APP, **asked})
-    assert (answer.status, answer.body) == (204, b"")
-    assert answer.headers["access-control-allow-origin"] == APP
-    assert answer.headers["access-control-allow-methods"] == "GET, HEAD, PUT, POST, PATCH, DELETE"
-    assert "Kv-Context" in answer.headers["access-control-allow-headers"]
-    assert int(answer.headers["access-control-max-age"]) > 0
-    other = open_to_app.call("OPTIONS", "/v1/kv/a", headers={"Origin": EVIL, **asked})
+def test_preflight_succeeds_only_for_allowed_origin(open_to_app: RunningServer) -> None:
+    preflight_headers = {
+        "Access-Control-Request-Method": "PUT",
+        "Access-Control-Request-Headers": "kv-context",
+    }
+    response = open_to_app.call("OPTIONS", "/v1/kv/a", headers={"Origin": APP, **preflight_headers})
+    assert (response.status, response.body) == (204, b"")
+    assert response.headers["access-control-allow-origin"] == APP
+    assert response.headers["access-control-allow-methods"] == "GET, HEAD, PUT, POST, PATCH, DELETE"
+    assert "Kv-Context" in response.headers["access-control-allow-headers"]
+    assert int(response.headers["access-control-max-age"]) > 0
+    other = open_to_app.call("OPTIONS", "/v1/kv/a", headers={"Origin": EVIL, **preflight_headers})
     assert other.status == 405
     assert "access-control-allow-origin" not in other.headers
 
 
-def test_an_allowed_page_may_read_every_answer(open_to_app: Served, monkeypatch: pytest.MonkeyPatch) -> None:
-    def ask(method: str, target: str, body: bytes | None = None, field: str = "Accept: */*") -> int:
+def test_every_response_to_allowed_origin_has_cors_headers(
+    open_to_app: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def status_of(method: str, target: str, body: bytes | None = None, field: str = "Accept: */*") -> int:
         name, _, text = field.partition(": ")
-        answer = open_to_app.call(method, target, body, {"Origin": APP, name: text})
-        assert answer.headers["access-control-allow-origin"] == APP
-        assert "Kv-Context" in answer.headers["access-control-expose-headers"]
-        assert answer.headers["vary"] == "Origin"
-        return answer.status
+        response = open_to_app.call(method, target, body, {"Origin": APP, name: text})
+        assert response.headers["access-control-allow-origin"] == APP
+        assert "Kv-Context" in response.headers["access-control-expose-headers"]
+        assert response.headers["vary"] == "Origin"
+        return response.status
 
-    assert ask("PUT", "/v1/kv/a", b"x") == 201
-    assert ask("PUT", "/v1/kv/a", b"x") == 204
-    assert ask("GET", "/v1/kv/a") == 200
-    assert ask("GET", "/v1/kv/a", None, "If-None-Match: *") == 304
-    assert ask("GET", "/v1/kv/none") == 404
-    assert ask("PUT", "/v1/kv/a", b"x", "Content-Type: x") == 415
-    assert ask("POST", "/v1/batch", LINE) == 200
-    assert ask("HEAD", "/v1/cluster/events") == 200
-    assert ask("PUT", "/v1/mv/a", b"x") == 201
-    assert ask("PUT", "/v1/mv/a", b"y") == 204
-    assert ask("GET", "/v1/mv/a") == 300
+    assert status_of("PUT", "/v1/kv/a", b"x") == 201
+    assert status_of("PUT", "/v1/kv/a", b"x") == 204
+    assert status_of("GET", "/v1/kv/a") == 200
+    assert status_of("GET", "/v1/kv/a", None, "If-None-Match: *") == 304
+    assert status_of("GET", "/v1/kv/none") == 404
+    assert status_of("PUT", "/v1/kv/a", b"x", "Content-Type: x") == 415
+    assert status_of("POST", "/v1/batch", LINE) == 200
+    assert status_of("HEAD", "/v1/cluster/events") == 200
+    assert status_of("PUT", "/v1/mv/a", b"x") == 201
+    assert status_of("PUT", "/v1/mv/a", b"y") == 204
+    assert status_of("GET", "/v1/mv/a") == 300
     monkeypatch.setattr(open_to_app.node, "replica", None)
-    assert ask("GET", "/v1/kv/a") == 500
+    assert status_of("GET", "/v1/kv/a") == 500
 
 
-def test_a_cache_is_told_that_answers_differ_by_page(open_to_app: Served) -> None:
+def test_responses_vary_by_origin(open_to_app: RunningServer) -> None:
     open_to_app.put("/v1/kv/cached", b"x")
-    answer = open_to_app.get("/v1/kv/cached")
-    assert answer.headers["vary"] == "Origin"
-    assert "access-control-allow-origin" not in answer.headers
+    response = open_to_app.get("/v1/kv/cached")
+    assert response.headers["vary"] == "Origin"
+    assert "access-control-allow-origin" not in response.headers
 
 
-def test_an_allowed_page_behind_a_proxy_writes_by_its_own_name(open_to_app: Served) -> None:
+def test_allowed_origin_can_write_through_proxy(open_to_app: RunningServer) -> None:
     for host in ("app.example", "127.0.0.1", "kvgossip:7700"):
         assert open_to_app.put("/v1/kv/proxied", b"x", Host=host, Origin=APP).status in (201, 204)
-    answer = open_to_app.put("/v1/kv/proxied", b"x", Origin=EVIL)
-    assert (answer.status, answer.problem) == (403, "foreign-page")
-    assert json.loads(answer.body)["detail"].endswith(f"--allow-origin {EVIL}")
+    response = open_to_app.put("/v1/kv/proxied", b"x", Origin=EVIL)
+    assert (response.status, response.problem) == (403, "foreign-page")
+    assert json.loads(response.body)["detail"].endswith(f"--allow-origin {EVIL}")

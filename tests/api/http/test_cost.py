@@ -17,7 +17,7 @@ import pytest
 from kvgossip.api.connections import Connections
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from tests.api.fast_path_fuzzing import Wire
+from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.server import memory_node
 from tests.security.accounts import basic, password, token, write_accounts
 
@@ -29,7 +29,7 @@ REQUESTS = {"GET": (GET, 61), "PUT": (PUT, 104)}
 """Each with its bound, about 5 % above what it takes. For a PUT, the calls until its commit count."""
 ACCOUNT_CALLS_MAX = 8
 """How many more a request may take that names an account which is known."""
-OTHERS = {
+VARIANTS = {
     "GET if-match": (GET, b"If-Match: *", 3),
     "GET if-none-match": (GET, b"If-None-Match: *", 3),
     "GET session": (GET, b"Kv-Session: new", 28),
@@ -45,25 +45,25 @@ _TOKEN = re.compile(rb"(?<=Kv-Session: )[^\r]+")
 
 
 @pytest.fixture(scope="module", autouse=True)
-def short_or_long() -> None:
+def request_path_mode() -> None:
     """Only the short path is counted."""
 
 
-def count_calls(act: Callable[[], None]) -> int:
+def count_calls(action: Callable[[], None]) -> int:
     """Functions called while ``act`` runs, in Python and in C, by this thread.
 
     The garbage collector is off: else what it calls for objects of other tests would count, too.
     """
     count = 0
 
-    def note(frame: FrameType, event: str, argument: object) -> None:
+    def on_profile_event(frame: FrameType, event: str, argument: object) -> None:
         nonlocal count
         count += event in ("call", "c_call")
 
     gc.disable()
-    sys.setprofile(note)
+    sys.setprofile(on_profile_event)
     try:
-        act()
+        action()
     finally:
         sys.setprofile(None)
         gc.enable()
@@ -71,7 +71,7 @@ def count_calls(act: Callable[[], None]) -> int:
 
 
 @pytest.mark.parametrize("method", REQUESTS)
-def test_a_plain_request_makes_no_more_calls_than_it_did(method: str) -> None:
+def test_simple_request_stays_within_call_budget(method: str) -> None:
     request, calls_max = REQUESTS[method]
     calls = asyncio.run(count_request(request % 1))
     print(f"{method}: {calls} calls")
@@ -80,7 +80,7 @@ def test_a_plain_request_makes_no_more_calls_than_it_did(method: str) -> None:
 
 @pytest.mark.parametrize("secret", ["password", "token"])
 @pytest.mark.parametrize("method", REQUESTS)
-def test_an_account_that_is_known_costs_little(tmp_path: Path, method: str, secret: str) -> None:
+def test_cached_credentials_add_few_calls(tmp_path: Path, method: str, secret: str) -> None:
     lines = [password("sesame"), token("sesame"), "write k/"]
     accounts = write_accounts(tmp_path / "accounts", ada=lines)
     authorization = basic("ada", "sesame") if secret == "password" else "Bearer sesame"
@@ -92,14 +92,14 @@ def test_an_account_that_is_known_costs_little(tmp_path: Path, method: str, secr
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.parametrize("kind", OTHERS)
+@pytest.mark.parametrize("kind", VARIANTS)
 def test_a_condition_a_session_or_an_mv_key_costs_little(kind: str) -> None:
-    request, header, more_max = OTHERS[kind]
+    request, header, extra_calls_max = VARIANTS[kind]
     request = (request % 1).replace(b"Host: n", b"Host: n\r\n" + header)
     calls = asyncio.run(count_request(request))
     _, calls_max = REQUESTS[kind.partition(" ")[0]]
     print(f"{kind}: {calls} calls")
-    assert calls <= calls_max + more_max
+    assert calls <= calls_max + extra_calls_max
 
 
 async def count_request(request: bytes, accounts: Path | None = None, authorization: str = "") -> float:
@@ -110,29 +110,29 @@ async def count_request(request: bytes, accounts: Path | None = None, authorizat
     node = memory_node(accounts=accounts)
     node.read_cache.admit = lambda keys: ()  # these are the costs of a miss
     if node.guard is not None:
-        await node.guard.identify(authorization, "127.0.0.1")
+        await node.guard.authenticate(authorization, "127.0.0.1")
     await node.start()
     try:
         for kind in Kind:
             await node.put(make_key(kind, b"k/%018d" % 1), Value(b"v" * 100))
-        wires, connections = [Wire() for _ in range(CONNECTIONS)], Connections(node)
-        opened = [connections() for _ in wires]
-        for wire, connection in zip(wires, opened, strict=True):
-            connection.connection_made(wire)
+        transports, connections = [FakeTransport() for _ in range(CONNECTIONS)], Connections(node)
+        opened = [connections() for _ in transports]
+        for transport, connection in zip(transports, opened, strict=True):
+            connection.connection_made(transport)
         await asyncio.sleep(0)
         calls = 0
         for _ in range(3):
             calls = sum(count_calls(partial(c.data_received, request)) for c in opened)
-            calls += count_calls(connections.short_path._answer_asked)
-            if node._engine is not None and node._engine._gathered:
-                calls += count_calls(node._engine._stage_gathered)
-            for wire in wires:
-                while not wire.said:
+            calls += count_calls(connections.fast_path._serve_pending_reads)
+            if node._engine is not None and node._engine._queue:
+                calls += count_calls(node._engine._stage_queued)
+            for transport in transports:
+                while not transport.output:
                     await asyncio.sleep(0)
-                assert wire.said.startswith((b"HTTP/1.1 200 ", b"HTTP/1.1 204 ", b"HTTP/1.1 304 "))
-                for session in _TOKEN.findall(wire.said):
+                assert transport.output.startswith((b"HTTP/1.1 200 ", b"HTTP/1.1 204 ", b"HTTP/1.1 304 "))
+                for session in _TOKEN.findall(transport.output):
                     request = _TOKEN.sub(session, request)
-                wire.said.clear()
+                transport.output.clear()
         for connection in opened:
             connection.connection_lost(None)
         return calls / CONNECTIONS

@@ -3,11 +3,11 @@
 import pytest
 
 from kvgossip.service.duration import parse_duration_ms
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
 
 @pytest.mark.parametrize(
-    ("text", "found_ms"),
+    ("text", "expected_ms"),
     [
         ("90", 90_000),
         ("0.5", 500),
@@ -21,18 +21,18 @@ from tests.api.server import Served
         ("0", 0),
     ],
 )
-def test_a_duration_is_read(text: str, found_ms: int) -> None:
-    assert parse_duration_ms(text) == found_ms
+def test_valid_duration_is_parsed(text: str, expected_ms: int) -> None:
+    assert parse_duration_ms(text) == expected_ms
 
 
 @pytest.mark.parametrize("text", ["", "h", "1h30", "-1", "+1", "1 h", "1w", "1.", ".5", "1e3", "٣s", "1H"])
-def test_anything_else_is_none(text: str) -> None:
+def test_invalid_duration_returns_none(text: str) -> None:
     assert parse_duration_ms(text) is None
 
 
-def test_parameters_take_units(served: Served) -> None:
-    headers = served.put("/v1/kv/duration?ttl=1h30m&copies=1&max-wait=1m", b"x").headers
+def test_parameters_take_units(server: RunningServer) -> None:
+    headers = server.put("/v1/kv/duration?ttl=1h30m&copies=1&max-wait=1m", b"x").headers
     assert headers["kv-copies"] == "1/1"
-    headers = served.get("/v1/kv/duration").headers
-    left_ms = int(headers["kv-expires"]) - int(headers["kv-stamp"].partition(".")[0])
-    assert abs(left_ms - 5_400_000) < 1_000
+    headers = server.get("/v1/kv/duration").headers
+    ttl_ms = int(headers["kv-expires"]) - int(headers["kv-stamp"].partition(".")[0])
+    assert abs(ttl_ms - 5_400_000) < 1_000

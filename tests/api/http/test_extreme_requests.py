@@ -8,20 +8,20 @@ from urllib.parse import quote
 import pytest
 
 from kvgossip.api.fast_path import FastPath
-from kvgossip.api.http_server.request_reader import Reader
+from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.api.routes.route import Route
-from kvgossip.api.routes.table import TABLE
-from tests.api.server import TIMEOUT_S, Served, memory_node, serving
+from kvgossip.api.routes.table import ROUTES
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
 from tests.security.accounts import token, write_accounts
 
 DIGITS = "9" * 5_000
 """More than ``int`` converts."""
-ABSURD = (
+EXTREME_VALUES = (
     *("", "0", "-1", "1e999", "nan", "9" * 19, "9" * 20, "9" * 400, DIGITS, f"-{DIGITS}", f"0.{DIGITS}"),
     *("0" * 5_000, "0" * 5_000 + "1", "1d" * 2_000, "9" * 20 + "d", "²", "٣", "é" * 300, "A" * 4_000),
     *("Fri, 31 Dec 99999 23:59:59 GMT", "," * 2_000, "[" * 2_000, '"a",' * 1_500 + '"b"', f'W/"{DIGITS}"'),
 )
-SHAPES = {
+HEADER_TEMPLATES = {
     "Host": ("localhost:{}", "[{}]", "{}.1.1.1"),
     "Origin": ("http://localhost:{}", "http://[{}]", "http://{}"),
     "Accept": ("application/json;q={}", "{}/{}"),
@@ -31,12 +31,12 @@ SHAPES = {
     **dict.fromkeys(("Content-Length", "Content-Encoding", "Content-Range", "Transfer-Encoding"), ()),
     **dict.fromkeys(("Connection", "Expect", "Sec-Fetch-Site", "Access-Control-Request-Method"), ()),
     **dict.fromkeys(
-        ("Last-Event-ID", "Upgrade", *sorted({n for r in TABLE for n in r.headers} - {"Accept"})), ()
+        ("Last-Event-ID", "Upgrade", *sorted({n for r in ROUTES for n in r.headers} - {"Accept"})), ()
     ),
 }
 """Every header that a node reads, with the forms in which it has a text besides the bare one."""
-USUAL = {"Host": "localhost", "Authorization": "Bearer sesame"}
-ENDING = ("/v1/cluster/leave", "/v1/cluster/join/{node}")
+DEFAULT_HEADERS = {"Host": "localhost", "Authorization": "Bearer sesame"}
+EXCLUDED_PATHS = ("/v1/cluster/leave", "/v1/cluster/join/{node}")
 """One would stop the node, and the other would make it connect to the absurd address."""
 COMPANIONS = {
     **dict.fromkeys(("wait", "token", "only-new"), "watch&"),
@@ -46,37 +46,39 @@ COMPANIONS = {
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["open", "accounts"])
-def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     accounts = None
     if request.param:
         accounts = write_accounts(
             tmp_path_factory.mktemp("node") / "accounts", ada=[token("sesame"), "write *"]
         )
-    with serving(memory_node(accounts=accounts, allow_origin=("http://localhost:1",))) as served:
-        yield served
+    with serving(memory_node(accounts=accounts, allow_origin=("http://localhost:1",))) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
-def laboratory() -> Iterator[Served]:
-    with serving(memory_node(allow_faults=True)) as served:
-        yield served
+def faults_server() -> Iterator[RunningServer]:
+    with serving(memory_node(allow_faults=True)) as server:
+        yield server
 
 
-def status_of(served: Served, method: str, target: str, headers: dict[str, str]) -> int:
+def status_of(server: RunningServer, method: str, target: str, headers: dict[str, str]) -> int:
     """The status of the response; 0 if the node closes the connection without one."""
-    lines = "".join(f"{name}: {text}\r\n" for name, text in (USUAL | headers).items())
-    with socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S) as client:
+    lines = "".join(f"{name}: {text}\r\n" for name, text in (DEFAULT_HEADERS | headers).items())
+    with socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S) as client:
         client.sendall(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("utf-8", "surrogateescape"))
         if "Content-Length" in headers:
             client.shutdown(socket.SHUT_WR)  # the body never comes
         return int(client.makefile("rb").read(12)[9:] or 0)
 
 
-def check(served: Served, caplog: pytest.LogCaptureFixture, method: str, target: str, **headers: str) -> None:
-    status = status_of(served, method, target, headers)
-    asked = f"{method} {target[:80]} { ({name: text[:60] for name, text in headers.items()}) }"
-    assert status not in (0, 500), asked
-    assert not [record for record in caplog.records if record.levelno >= logging.ERROR], asked
+def check(
+    server: RunningServer, caplog: pytest.LogCaptureFixture, method: str, target: str, **headers: str
+) -> None:
+    status = status_of(server, method, target, headers)
+    description = f"{method} {target[:80]} { ({name: text[:60] for name, text in headers.items()}) }"
+    assert status not in (0, 500), description
+    assert not [record for record in caplog.records if record.levelno >= logging.ERROR], description
 
 
 def path_of(route: Route, name: str = "a") -> str:
@@ -84,28 +86,34 @@ def path_of(route: Route, name: str = "a") -> str:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", SHAPES)
-def test_an_absurd_header_gets_a_response(node: Served, caplog: pytest.LogCaptureFixture, name: str) -> None:
+@pytest.mark.parametrize("name", HEADER_TEMPLATES)
+def test_an_absurd_header_gets_a_response(
+    node: RunningServer, caplog: pytest.LogCaptureFixture, name: str
+) -> None:
     requests = ("GET /v1/mv/a", "PUT /v1/mv/a", "POST /v1/kv/n?add=1", "GET /v1/kv?watch", "POST /v1/batch")
-    for shape in ("{}", *SHAPES[name]):
-        for text in (*ABSURD, "\udcff"):
+    for template in ("{}", *HEADER_TEMPLATES[name]):
+        for text in (*EXTREME_VALUES, "\udcff"):
             for line in (*requests, "OPTIONS /v1/kv/a"):
-                check(node, caplog, *line.split(), **{name: shape.replace("{}", text)})
+                check(node, caplog, *line.split(), **{name: template.replace("{}", text)})
 
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "route",
-    [r for r in TABLE if r.method != "HEAD" and r.path not in ENDING and (r.query or r.path != r.prefix)],
+    [
+        r
+        for r in ROUTES
+        if r.method != "HEAD" and r.path not in EXCLUDED_PATHS and (r.query or r.path != r.prefix)
+    ],
     ids=lambda route: f"{route.method} {route.path}",
 )
 def test_an_absurd_parameter_or_name_gets_a_response(
-    laboratory: Served, caplog: pytest.LogCaptureFixture, route: Route
+    faults_server: RunningServer, caplog: pytest.LogCaptureFixture, route: Route
 ) -> None:
-    served = laboratory
-    for text in map(quote, ABSURD):
-        check(served, caplog, route.method, path_of(route, text))
-        check(served, caplog, route.method, path_of(route, f"0123456789abcdef-{text}"))
+    server = faults_server
+    for text in map(quote, EXTREME_VALUES):
+        check(server, caplog, route.method, path_of(route, text))
+        check(server, caplog, route.method, path_of(route, f"0123456789abcdef-{text}"))
         for name in route.query:
             companion = COMPANIONS.get(name, "")
             if companion.rstrip("&").partition("=")[0] not in route.query:
@@ -113,18 +121,18 @@ def test_an_absurd_parameter_or_name_gets_a_response(
             if route.method == "PUT" and route.query[0] in ("member", "field") and name != route.query[0]:
                 companion = f"{route.query[0]}=a&"
             if name != "copies":  # a large number is legal, and waits for max-wait
-                check(served, caplog, route.method, f"{path_of(route)}?{companion}{name}={text}")
+                check(server, caplog, route.method, f"{path_of(route)}?{companion}{name}={text}")
             else:
-                check(served, caplog, route.method, f"{path_of(route)}?{companion}max-wait=0&copies={text}")
+                check(server, caplog, route.method, f"{path_of(route)}?{companion}max-wait=0&copies={text}")
 
 
-def test_a_length_with_thousands_of_leading_zeros_is_understood(served: Served) -> None:
-    assert served.put("/v1/kv/zeros", b"x", Content_Length="0" * 5_000 + "1").status == 201
+def test_a_length_with_thousands_of_leading_zeros_is_understood(server: RunningServer) -> None:
+    assert server.put("/v1/kv/zeros", b"x", Content_Length="0" * 5_000 + "1").status == 201
 
 
-@pytest.mark.parametrize(("owner", "name"), [(Reader, "next"), (FastPath, "begin")])
+@pytest.mark.parametrize(("owner", "name"), [(RequestReader, "next"), (FastPath, "begin")])
 def test_a_bug_before_the_router_is_a_500(
-    served: Served, monkeypatch: pytest.MonkeyPatch, owner: type, name: str
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch, owner: type, name: str
 ) -> None:
     monkeypatch.setattr(owner, name, lambda *_: 1 / 0)
-    assert served.get("/v1/kv/a").problem == "internal-error"
+    assert server.get("/v1/kv/a").problem == "internal-error"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvgossip.api.http.host import is_host
-from tests.api.server import Served
+from kvgossip.api.http.host import is_valid_host
+from tests.api.server import RunningServer
 
 VALID = [
     *("", "n1", "n1:7700", "localhost:", "127.0.0.1:7700", "[::1]", "[::1]:7700", "[fe80::1%25eth0]:7700"),
@@ -29,18 +29,18 @@ INVALID = [
 
 
 def test_names_and_addresses_are_hosts() -> None:
-    assert [text for text in VALID if not is_host(text)] == []
-    assert [text for text in INVALID if is_host(text)] == []
+    assert [text for text in VALID if not is_valid_host(text)] == []
+    assert [text for text in INVALID if is_valid_host(text)] == []
 
 
 @pytest.mark.sampled(16)
 @pytest.mark.parametrize("request_line", [b"GET /v1/kv/a", b"PUT /v1/kv/host", b"GET /livez"])
 @pytest.mark.parametrize("host", INVALID)
-def test_an_invalid_host_is_400(served: Served, request_line: bytes, host: str) -> None:
+def test_an_invalid_host_is_400(server: RunningServer, request_line: bytes, host: str) -> None:
     head = b"%b HTTP/1.1\r\nHost: %b\r\nContent-Length: 0\r\n\r\n" % (request_line, host.encode())
     if request_line.startswith(b"GET"):
         head = head.replace(b"Content-Length: 0\r\n", b"")
-    answer = served.send_raw(head)
-    assert answer.startswith(b"HTTP/1.1 400 ")
-    assert b"the Host header '" in answer
-    assert served.get("/v1/kv/host").status == 404
+    response = server.send_raw(head)
+    assert response.startswith(b"HTTP/1.1 400 ")
+    assert b"the Host header '" in response
+    assert server.get("/v1/kv/host").status == 404

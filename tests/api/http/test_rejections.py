@@ -9,78 +9,78 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.node.interface.results import Refusal, Refused
+from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.runtime.engine import Reply
 from kvgossip.store.memory import MemoryStore
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 EXPECTED = {
-    Refusal.TOO_MANY_SIBLINGS: (409, "too-many-siblings"),
-    Refusal.ENTRY_TOO_LARGE: (413, "entry-too-large"),
-    Refusal.DISK_FULL: (507, "disk-full"),
-    Refusal.DISK_FAILED: (503, "disk-failed"),
-    Refusal.OUTCOME_UNKNOWN: (503, "outcome-unknown"),
-    Refusal.READ_ONLY: (503, "read-only"),
-    Refusal.OVERLOADED: (503, "overloaded"),
-    Refusal.STAMPS_EXHAUSTED: (409, "stamps-exhausted"),
-    Refusal.PRECONDITION_FAILED: (412, "precondition-failed"),
-    Refusal.NOT_A_NUMBER: (409, "not-a-number"),
-    Refusal.OUT_OF_RANGE: (409, "out-of-range"),
-    Refusal.KEY_REUSED: (422, "key-reused"),
-    Refusal.OLD_MEMBER: (409, "old-member"),
+    RejectReason.TOO_MANY_SIBLINGS: (409, "too-many-siblings"),
+    RejectReason.ENTRY_TOO_LARGE: (413, "entry-too-large"),
+    RejectReason.DISK_FULL: (507, "disk-full"),
+    RejectReason.DISK_FAILED: (503, "disk-failed"),
+    RejectReason.OUTCOME_UNKNOWN: (503, "outcome-unknown"),
+    RejectReason.READ_ONLY: (503, "read-only"),
+    RejectReason.OVERLOADED: (503, "overloaded"),
+    RejectReason.STAMPS_EXHAUSTED: (409, "stamps-exhausted"),
+    RejectReason.PRECONDITION_FAILED: (412, "precondition-failed"),
+    RejectReason.NOT_A_NUMBER: (409, "not-a-number"),
+    RejectReason.OUT_OF_RANGE: (409, "out-of-range"),
+    RejectReason.KEY_REUSED: (422, "key-reused"),
+    RejectReason.OLD_MEMBER: (409, "old-member"),
 }
 
 
 @pytest.fixture(scope="module")
-def served(short_or_long: None) -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server(request_path_mode: None) -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
-@pytest.mark.parametrize("reason", Refusal)
-def test_every_refusal_has_its_problem(
-    served: Served, monkeypatch: pytest.MonkeyPatch, reason: Refusal
+@pytest.mark.parametrize("reason", RejectReason)
+def test_every_rejection_maps_to_a_problem(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch, reason: RejectReason
 ) -> None:
     context = VersionVector.up_to([Dot(ReplicaId(1), 1)])
 
-    def refuse_put(key: Key, value: Value, reply: Reply, *more: object) -> None:
-        reply(Refused(reason, "why it was", context))
+    def reject_put(key: Key, value: Value, reply: Reply, *more: object) -> None:
+        reply(Rejected(reason, "why it was", context))
 
-    monkeypatch.setattr(served.node, "begin_put", refuse_put)
+    monkeypatch.setattr(server.node, "begin_put", reject_put)
     monkeypatch.setattr(
-        served.node, "begin_writes", lambda _, reply: reply(Refused(reason, "why it was", context))
+        server.node, "begin_writes", lambda _, reply: reply(Rejected(reason, "why it was", context))
     )
     for method in ("PUT", "DELETE"):
-        answer = served.call(method, "/v1/mv/refused", b"x")
-        assert (answer.status, answer.problem) == EXPECTED[reason]
-        if reason is not Refusal.PRECONDITION_FAILED:  # test_why_preconditions_fail.py is about its detail
-            assert answer.json()["detail"] == "why it was"
-        assert "kv-context" in answer.headers
-        assert ("retry-after" in answer.headers) == (reason is Refusal.OVERLOADED)
+        response = server.call(method, "/v1/mv/refused", b"x")
+        assert (response.status, response.problem) == EXPECTED[reason]
+        if (
+            reason is not RejectReason.PRECONDITION_FAILED
+        ):  # test_why_preconditions_fail.py is about its detail
+            assert response.json()["detail"] == "why it was"
+        assert "kv-context" in response.headers
+        assert ("retry-after" in response.headers) == (reason is RejectReason.OVERLOADED)
 
 
-def test_a_row_that_cannot_be_read_is_503(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(store: MemoryStore, asked: Key | list[Key]) -> None:
+def test_a_row_that_cannot_be_read_is_503(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(store: MemoryStore, keys: Key | list[Key]) -> None:
         raise CorruptRowError("the row of key 'a' is corrupt")
 
     monkeypatch.setattr(MemoryStore, "get", fail)
     monkeypatch.setattr(MemoryStore, "get_many", fail)
-    answer = served.get("/v1/kv/a")
-    assert (answer.status, answer.problem) == (503, "row-unreadable")
-    assert "corrupt" in str(answer.json()["detail"])
+    response = server.get("/v1/kv/a")
+    assert (response.status, response.problem) == (503, "row-unreadable")
+    assert "corrupt" in str(response.json()["detail"])
 
 
-def test_a_node_that_stops_serves_nothing_but_its_health(
-    served: Served, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(served.node, "_is_stopping", True)
+def test_stopping_node_serves_only_liveness(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server.node, "_is_stopping", True)
     for method, target in (
         ("GET", "/readyz"),
         ("GET", "/v1/kv/a"),
         ("PUT", "/v1/mv/a"),
         ("DELETE", "/v1/kv/a"),
     ):
-        answer = served.call(method, target, b"")
-        assert (answer.status, answer.problem) == (503, "not-ready")
-        assert "retry-after" in answer.headers
-    assert served.get("/livez").status == 200
+        response = server.call(method, target, b"")
+        assert (response.status, response.problem) == (503, "not-ready")
+        assert "retry-after" in response.headers
+    assert server.get("/livez").status == 200

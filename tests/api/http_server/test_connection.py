@@ -11,15 +11,15 @@ from typing import ClassVar
 import pytest
 
 from kvgossip.api.connections import Connections
-from kvgossip.api.http.body_stream import UNREAD_BYTES_MAX, Content
+from kvgossip.api.http.body_stream import UNREAD_BYTES_MAX, BodyStream
 from kvgossip.api.http_server import connection
-from kvgossip.api.http_server.connection import HEAD_TIMEOUT_S, WAITING_BYTES_MAX
+from kvgossip.api.http_server.connection import HEAD_TIMEOUT_S, PIPELINED_BYTES_MAX
 from kvgossip.api.http_server.head_parser import HEAD_BYTES_MAX, TARGET_BYTES_MAX
-from kvgossip.api.http_server.states import NEXT, State
+from kvgossip.api.http_server.states import TRANSITIONS, ConnectionState
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.runtime.transport.websocket import BACKLOG
-from tests.api.fast_path_fuzzing import QUIET_TURNS, Wire
-from tests.api.server import TIMEOUT_S, Served, memory_node, serving
+from tests.api.fast_path_fuzzing import IDLE_ITERATIONS, FakeTransport
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
 
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
 GET = b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -29,47 +29,47 @@ class Client:
     """One connection to a node without a network."""
 
     def __init__(self, connections: Connections) -> None:
-        self.wire = Wire()
+        self.transport = FakeTransport()
         self.connection = connections()
-        self.connection.connection_made(self.wire)
+        self.connection.connection_made(self.transport)
 
     async def send(self, *pieces: bytes) -> bytes:
         """What comes back within some turns of the event loop."""
         for piece in pieces:
             self.connection.data_received(piece)
-        for _ in range(QUIET_TURNS):
+        for _ in range(IDLE_ITERATIONS):
             await asyncio.sleep(0)
-        return self._take()
+        return self._take_output()
 
-    async def ask(self, *pieces: bytes) -> bytes:
+    async def request(self, *pieces: bytes) -> bytes:
         """What comes back as soon as something does."""
         for piece in pieces:
             self.connection.data_received(piece)
         async with asyncio.timeout(TIMEOUT_S):
-            while not self.wire.said:
+            while not self.transport.output:
                 await asyncio.sleep(0)
         await asyncio.sleep(0)  # the connection looks for the next request
-        return self._take()
+        return self._take_output()
 
-    def _take(self) -> bytes:
-        said = bytes(self.wire.said)
-        self.wire.said.clear()
-        return said
+    def _take_output(self) -> bytes:
+        output = bytes(self.transport.output)
+        self.transport.output.clear()
+        return output
 
     @property
-    def state(self) -> State:
+    def state(self) -> ConnectionState:
         return self.connection._state
 
-    def due_in_s(self) -> float:
+    def deadline_in_s(self) -> float:
         return self.connection._deadline_s - asyncio.get_running_loop().time()
 
 
-def with_node(act: Callable[[Connections], Coroutine[object, object, None]]) -> None:
+def with_node(scenario: Callable[[Connections], Coroutine[object, object, None]]) -> None:
     async def run() -> None:
         node = memory_node()
         await node.start()
         try:
-            await act(Connections(node))
+            await scenario(Connections(node))
         finally:
             await node.stop()
 
@@ -77,67 +77,69 @@ def with_node(act: Callable[[Connections], Coroutine[object, object, None]]) -> 
 
 
 def test_each_state_has_its_deadline() -> None:
-    async def act(connections: Connections) -> None:
+    async def scenario(connections: Connections) -> None:
         client = Client(connections)
-        assert client.state is State.IDLE
-        assert client.due_in_s() > HEAD_TIMEOUT_S
+        assert client.state is ConnectionState.IDLE
+        assert client.deadline_in_s() > HEAD_TIMEOUT_S
         assert await client.send(b"PUT /v1/kv/a?ttl=9 HTTP/1.1\r\n") == b""
-        assert client.state is State.HEAD
-        assert 0 < client.due_in_s() <= HEAD_TIMEOUT_S
+        assert client.state is ConnectionState.HEAD
+        assert 0 < client.deadline_in_s() <= HEAD_TIMEOUT_S
         assert await client.send(b"Host: n\r\nContent-Length: 2\r\n\r\n") == b""
-        assert client.state is State.ANSWER
-        assert (await client.ask(b"ok" + GET[:9])).startswith(b"HTTP/1.1 201 ")
-        assert client.state is State.HEAD
-        assert 0 < client.due_in_s() <= HEAD_TIMEOUT_S
-        assert (await client.ask(GET[9:])).startswith(b"HTTP/1.1 200 ")
-        assert client.state is State.IDLE
+        assert client.state is ConnectionState.RESPONDING
+        assert (await client.request(b"ok" + GET[:9])).startswith(b"HTTP/1.1 201 ")
+        assert client.state is ConnectionState.HEAD
+        assert 0 < client.deadline_in_s() <= HEAD_TIMEOUT_S
+        assert (await client.request(GET[9:])).startswith(b"HTTP/1.1 200 ")
+        assert client.state is ConnectionState.IDLE
         half = b"DELETE /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 2\r\n\r\nx"
-        assert (await client.ask(half)).startswith(b"HTTP/1.1 204 ")
-        assert client.state is State.DROPPING
-        assert 0 < client.due_in_s() <= connection.LINGER_S
-        assert (await client.ask(b"x" + GET)).startswith(b"HTTP/1.1 404 ")
-        assert (await client.ask(GET.replace(b"Host: n", b"Host: n\r\nConnection: close"))) != b""
-        assert client.state is State.CLOSING
+        assert (await client.request(half)).startswith(b"HTTP/1.1 204 ")
+        assert client.state is ConnectionState.DISCARDING
+        assert 0 < client.deadline_in_s() <= connection.LINGER_S
+        assert (await client.request(b"x" + GET)).startswith(b"HTTP/1.1 404 ")
+        assert (await client.request(GET.replace(b"Host: n", b"Host: n\r\nConnection: close"))) != b""
+        assert client.state is ConnectionState.CLOSING
         client.connection.connection_lost(None)
-        assert client.state is State.LOST
+        assert client.state is ConnectionState.LOST
         assert not connections.opened
 
-    with_node(act)
+    with_node(scenario)
 
 
-def test_a_watch_is_a_state_of_its_own_and_ends_with_its_client() -> None:
-    async def act(connections: Connections) -> None:
+def test_watch_enters_stream_state_and_ends_on_client_eof() -> None:
+    async def scenario(connections: Connections) -> None:
         client = Client(connections)
-        assert b'"event": "present"' in await client.ask(b"GET /v1/kv?watch HTTP/1.1\r\nHost: n\r\n\r\n")
-        assert client.state is State.STREAM
+        assert b'"event": "present"' in await client.request(b"GET /v1/kv?watch HTTP/1.1\r\nHost: n\r\n\r\n")
+        assert client.state is ConnectionState.STREAM
         assert connections.count == 0, "it takes the place of no other client"
         assert not client.connection.eof_received()
         client.connection.connection_lost(None)
         await asyncio.sleep(0)
 
-    with_node(act)
+    with_node(scenario)
 
 
-def test_every_state_can_be_left_and_a_lost_connection_stays_lost() -> None:
-    assert set(NEXT) == set(State)
-    assert [state for state, following in NEXT.items() if State.LOST not in following] == [State.LOST]
+def test_every_state_can_reach_lost_which_is_final() -> None:
+    assert set(TRANSITIONS) == set(ConnectionState)
+    assert [state for state, following in TRANSITIONS.items() if ConnectionState.LOST not in following] == [
+        ConnectionState.LOST
+    ]
 
 
-def test_half_a_request_that_comes_with_the_connection_has_a_deadline() -> None:
+def test_partial_first_request_has_deadline() -> None:
     """Before any task runs: nothing but the connection itself knows of it."""
 
-    async def act(connections: Connections) -> None:
+    async def scenario(connections: Connections) -> None:
         client = Client(connections)
         client.connection.data_received(b"GET /livez HT")
-        assert client.state is State.HEAD
-        assert client.due_in_s() <= HEAD_TIMEOUT_S
+        assert client.state is ConnectionState.HEAD
+        assert client.deadline_in_s() <= HEAD_TIMEOUT_S
         client.connection._deadline_s = 0.0
-        client.connection._look()
-        assert client.wire.is_closed
-        assert client.wire.said == b""
+        client.connection._on_timer()
+        assert client.transport.is_closed
+        assert client.transport.output == b""
         client.connection.connection_lost(None)
 
-    with_node(act)
+    with_node(scenario)
 
 
 @pytest.mark.parametrize("part_bytes", [16 << 10, 250_000])
@@ -147,42 +149,42 @@ def test_a_body_never_counts_as_headers(target: bytes, part_bytes: int) -> None:
     head = b"PUT %b HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % (target, VALUE_BYTES_MAX)
     assert VALUE_BYTES_MAX > HEAD_BYTES_MAX
 
-    async def act(connections: Connections) -> None:
+    async def scenario(connections: Connections) -> None:
         client = Client(connections)
         body = b"v" * VALUE_BYTES_MAX
         parts = [body[at : at + part_bytes] for at in range(0, len(body), part_bytes)]
-        assert (await client.ask(head, *parts)).startswith(b"HTTP/1.1 201 ")
+        assert (await client.request(head, *parts)).startswith(b"HTTP/1.1 201 ")
         client.connection.connection_lost(None)
 
-    with_node(act)
+    with_node(scenario)
 
 
-def test_a_client_that_asks_for_too_much_at_once_is_read_no_further(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_excess_pipelining_pauses_reading(monkeypatch: pytest.MonkeyPatch) -> None:
     """Until its requests are answered; and then it is read again, however large the last one was."""
     reading = [True]
-    monkeypatch.setattr(Wire, "pause_reading", lambda _: reading.append(False))
-    monkeypatch.setattr(Wire, "resume_reading", lambda _: reading.append(True))
+    monkeypatch.setattr(FakeTransport, "pause_reading", lambda _: reading.append(False))
+    monkeypatch.setattr(FakeTransport, "resume_reading", lambda _: reading.append(True))
     put = b"PUT /v1/kv/b?ttl=9 HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n%b"
-    large = put % (2 * WAITING_BYTES_MAX, b"v" * 2 * WAITING_BYTES_MAX)
-    half = b"GET /livez HTTP/1.1\r\nHost: n\r\nKv-Context: " + b"a" * (WAITING_BYTES_MAX - 1)
+    large = put % (2 * PIPELINED_BYTES_MAX, b"v" * 2 * PIPELINED_BYTES_MAX)
+    half = b"GET /livez HTTP/1.1\r\nHost: n\r\nKv-Context: " + b"a" * (PIPELINED_BYTES_MAX - 1)
 
-    async def act(connections: Connections) -> None:
+    async def scenario(connections: Connections) -> None:
         client = Client(connections)
         client.connection.data_received(GET)
         client.connection.data_received(GET * 10 + large + half)
         assert reading == [True, False]
-        answers = 0
-        while answers < 12:
-            answers += (await client.ask()).count(b"HTTP/1.1 ")
-        assert client.state is State.HEAD
+        response_count = 0
+        while response_count < 12:
+            response_count += (await client.request()).count(b"HTTP/1.1 ")
+        assert client.state is ConnectionState.HEAD
         assert reading[-1]
-        assert (await client.ask(b"\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
+        assert (await client.request(b"\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
         client.connection.connection_lost(None)
 
-    with_node(act)
+    with_node(scenario)
 
 
-def test_a_body_that_nobody_reads_is_read_no_further() -> None:
+def test_unconsumed_body_pauses_reading() -> None:
     class Source:
         calls: ClassVar[list[str]] = []
 
@@ -193,7 +195,7 @@ def test_a_body_that_nobody_reads_is_read_no_further() -> None:
             self.calls.append("resume")
 
     async def read() -> None:
-        content = Content(Source())
+        content = BodyStream(Source())
         content.feed(b"v" * UNREAD_BYTES_MAX)
         assert Source.calls == []
         content.feed(b"v")
@@ -205,10 +207,10 @@ def test_a_body_that_nobody_reads_is_read_no_further() -> None:
 
 
 def test_a_lost_connection_is_freed_without_the_collector() -> None:
-    async def act(connections: Connections) -> None:
+    async def scenario(connections: Connections) -> None:
         client = Client(connections)
-        assert await client.ask(LIVEZ)
-        assert await client.ask(GET)
+        assert await client.request(LIVEZ)
+        assert await client.request(GET)
         client.connection.connection_lost(None)
         lost = weakref.ref(client.connection)
         del client
@@ -217,7 +219,7 @@ def test_a_lost_connection_is_freed_without_the_collector() -> None:
 
     gc.disable()
     try:
-        with_node(act)
+        with_node(scenario)
     finally:
         gc.enable()
 
@@ -234,20 +236,20 @@ def test_a_lost_connection_is_freed_without_the_collector() -> None:
         (b"LIST /v1/kv HTTP/1.1\r\nHost: n\r\n\r\n", 501),
     ],
 )
-def test_what_is_no_request_is_answered_if_web_pages_are_allowed_too(
+def test_parse_error_response_has_cors_headers(
     caplog: pytest.LogCaptureFixture, sent: bytes, status: int
 ) -> None:
-    with serving(memory_node(allow_origin=("https://app.example",))) as served:
-        answer = served.send_raw(sent)
-    assert answer.startswith(b"HTTP/1.1 %d " % status)
-    assert b"\r\nVary: Origin\r\n" in answer
+    with serving(memory_node(allow_origin=("https://app.example",))) as server:
+        response = server.send_raw(sent)
+    assert response.startswith(b"HTTP/1.1 %d " % status)
+    assert b"\r\nVary: Origin\r\n" in response
     assert not caplog.records
 
 
 @pytest.mark.linux
-def test_many_clients_may_connect_at_once(served: Served) -> None:
+def test_listen_backlog_is_configured(server: RunningServer) -> None:
     """Linux tells the length of the queue of a listening socket where others have the selective ACKs."""
-    listening = served.api._listening
+    listening = server.api._listen_socket
     info = listening.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
     with open("/proc/sys/net/core/somaxconn") as file:
         assert struct.unpack_from("=I", info, 28)[0] == min(BACKLOG, int(file.read()))

@@ -2,18 +2,18 @@
 
 import pytest
 
-from kvgossip.api.http.head import HTTP_1_1, Head, PlainHead, Version
+from kvgossip.api.http.head import HTTP_1_1, HttpVersion, RequestHead, SimpleHeaders
 from kvgossip.api.http.problem import ProblemError
-from kvgossip.api.http_server.header_validation import read_head
+from kvgossip.api.http_server.header_validation import parse_headers
 from kvgossip.node.write_path.operations import Condition
 
 
-def head_of(*lines: str, version: Version = HTTP_1_1, method: str = "GET") -> Head:
-    return read_head("\r\n".join(lines).encode("latin-1"), version, method)
+def head_of(*lines: str, version: HttpVersion = HTTP_1_1, method: str = "GET") -> RequestHead:
+    return parse_headers("\r\n".join(lines).encode("latin-1"), version, method)
 
 
-def test_a_head_is_plain_if_it_says_who_asks_whom_for_what() -> None:
-    assert head_of("Host: n").plain == PlainHead("n")
+def test_common_headers_are_eligible_for_fast_path() -> None:
+    assert head_of("Host: n").simple == SimpleHeaders("n")
     usual = (
         "host: n:1",
         "User-Agent: a (b) c",
@@ -21,12 +21,12 @@ def test_a_head_is_plain_if_it_says_who_asks_whom_for_what() -> None:
         "Connection: Keep-Alive",
         "Content-Length: 12",
     )
-    assert head_of(*usual).plain == PlainHead("n:1")
-    assert head_of(*usual, "Content-Type: a/b; c=d").plain == PlainHead("n:1", "a/b; c=d")
+    assert head_of(*usual).simple == SimpleHeaders("n:1")
+    assert head_of(*usual, "Content-Type: a/b; c=d").simple == SimpleHeaders("n:1", "a/b; c=d")
     named = head_of("Host: n", "Authorization: x", "Kv-Session: new", 'If-None-Match: "a"')
-    assert named.plain == PlainHead("n", "", "x", "new", Condition(if_none_match=("a",)))
+    assert named.simple == SimpleHeaders("n", "", "x", "new", Condition(if_none_match=("a",)))
     seen = head_of("Host: n", 'If-Match: "a", "b"', "Kv-Context: AA")
-    assert seen.plain == PlainHead("n", condition=Condition(if_match=("a", "b")), context="AA")
+    assert seen.simple == SimpleHeaders("n", condition=Condition(if_match=("a", "b")), context="AA")
 
 
 @pytest.mark.parametrize(
@@ -48,18 +48,18 @@ def test_a_head_is_plain_if_it_says_who_asks_whom_for_what() -> None:
         *("Authorization: ", "Accept: \xff", "Upgrade: h2c", "Content-Range: bytes 0-0/2"),
     ],
 )
-def test_a_head_with_anything_else_is_not(line: str) -> None:
-    assert head_of("Host: n", line).plain is None
+def test_other_headers_are_not_eligible_for_fast_path(line: str) -> None:
+    assert head_of("Host: n", line).simple is None
 
 
-def test_a_head_with_a_header_twice_is_not_plain() -> None:
-    assert head_of("Host: n", "Accept: a", "accept: b").plain is None
+def test_repeated_header_is_not_eligible_for_fast_path() -> None:
+    assert head_of("Host: n", "Accept: a", "accept: b").simple is None
 
 
 @pytest.mark.parametrize(
     "name", ["Host", "Content-Type", "User-Agent", "Content-Range", "Max-Forwards", "content-location"]
 )
-def test_a_header_that_has_one_value_comes_once(name: str) -> None:
+def test_repeated_singleton_header_is_rejected(name: str) -> None:
     with pytest.raises(ProblemError, match=r"one Host header|send only one"):
         head_of("Host: n", f"{name}: n", f"{name.lower()}: n")
 
@@ -70,12 +70,12 @@ def test_a_header_that_has_one_value_comes_once(name: str) -> None:
         (HTTP_1_1, "keep-alive", True),
         (HTTP_1_1, "upgrade", True),
         (HTTP_1_1, "Keep-Alive, Close", False),
-        (Version(1, 0), "upgrade", False),
-        (Version(1, 0), "Keep-Alive", True),
+        (HttpVersion(1, 0), "upgrade", False),
+        (HttpVersion(1, 0), "Keep-Alive", True),
     ],
 )
-def test_a_connection_persists_as_its_version_says(
-    version: Version, connection: str, *, keeps_alive: bool
+def test_keep_alive_depends_on_version_and_connection_header(
+    version: HttpVersion, connection: str, *, keeps_alive: bool
 ) -> None:
     assert head_of("Host: n", f"Connection: {connection}", version=version).keep_alive == keeps_alive
     assert not head_of("Host: n", f"Connection: {connection}", version=version, method="CONNECT").keep_alive

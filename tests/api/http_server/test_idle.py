@@ -16,7 +16,7 @@ from kvgossip.api.http_server.connection import Connection
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.runtime.event_loop import _loop_factory
 from kvgossip.runtime.listeners.listener import SHUTDOWN_TIMEOUT_S
-from tests.api.server import TIMEOUT_S, Served, memory_node, read_to_end, serving
+from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
 
 GET = b"GET /v1/kv/missing HTTP/1.1\r\nHost: n\r\n\r\n"
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -25,34 +25,34 @@ LOAD_BALANCER_S = 75
 
 
 @pytest.fixture(scope="module", autouse=True)
-def loop_of_a_real_node() -> Iterator[None]:
+def production_event_loop() -> Iterator[None]:
     """The other tests run on asyncio's own loop, which closes connections a little differently."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(asyncio, "new_event_loop", _loop_factory())
         yield
 
 
-def dial(served: Served) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S)
+def dial(server: RunningServer) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
 
 
-def ask(raw: socket.socket, request: bytes = GET) -> bytes:
-    raw.sendall(request)
-    return raw.recv(65_536)
+def round_trip(sock: socket.socket, request: bytes = GET) -> bytes:
+    sock.sendall(request)
+    return sock.recv(65_536)
 
 
-def in_loop(served: Served, step: Callable[[], object]) -> None:
+def in_loop(server: RunningServer, step: Callable[[], object]) -> None:
     """Do something while the node reads nothing."""
 
     async def do() -> None:
         step()
 
-    asyncio.run_coroutine_threadsafe(do(), served.api._listener.get_loop()).result(TIMEOUT_S)
+    asyncio.run_coroutine_threadsafe(do(), server.api._acceptor.get_loop()).result(TIMEOUT_S)
 
 
-def only_connection(served: Served) -> Connection:
+def only_connection(server: RunningServer) -> Connection:
     """Once the node has noticed that earlier clients are gone."""
-    open_now = served.api._connections._served
+    open_now = server.api._connections._served
     deadline_s = time.monotonic() + TIMEOUT_S
     while len(open_now) != 1:
         assert time.monotonic() < deadline_s
@@ -65,101 +65,101 @@ def only_connection(served: Served) -> Connection:
 @pytest.mark.parametrize(
     "request_line", [b"GET /v1/kv/a", b"PUT /v1/kv/a", b"GET /livez", b"GET /nowhere", b"GET /v1/backup"]
 )
-def test_every_answer_announces_more_time_than_load_balancers_take(
-    served: Served, request_line: bytes
+def test_advertised_idle_timeout_exceeds_load_balancer_timeout(
+    server: RunningServer, request_line: bytes
 ) -> None:
     length = b"Content-Length: 0\r\n" if request_line.startswith(b"PUT") else b""
-    with dial(served) as raw:
-        answer = ask(raw, request_line + b" HTTP/1.1\r\nHost: n\r\n" + length + b"\r\n")
-    found = re.search(rb"\r\nConnection: keep-alive\r\nKeep-Alive: timeout=(\d+)\r\n", answer)
-    assert found is not None
-    assert int(found[1]) == Tuning().connection_idle_ms // 1_000 > LOAD_BALANCER_S
+    with dial(server) as sock:
+        response = round_trip(sock, request_line + b" HTTP/1.1\r\nHost: n\r\n" + length + b"\r\n")
+    match = re.search(rb"\r\nConnection: keep-alive\r\nKeep-Alive: timeout=(\d+)\r\n", response)
+    assert match is not None
+    assert int(match[1]) == Tuning().connection_idle_ms // 1_000 > LOAD_BALANCER_S
 
 
-def test_a_last_answer_announces_nothing(served: Served) -> None:
+def test_final_response_has_no_keep_alive(server: RunningServer) -> None:
     for target in (b"/v1/kv/a", b"/v1/backup"):
-        answer = served.send_raw(b"GET " + target + b" HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n")
-        assert b"\r\nConnection: close\r\n" in answer
-        assert b"Keep-Alive" not in answer
+        response = server.send_raw(b"GET " + target + b" HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n")
+        assert b"\r\nConnection: close\r\n" in response
+        assert b"Keep-Alive" not in response
 
 
-def test_a_stream_without_chunks_ends_with_its_connection(served: Served) -> None:
+def test_a_stream_without_chunks_ends_with_its_connection(server: RunningServer) -> None:
     request = b"GET /v1/backup HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"
-    assert b"Keep-Alive" not in served.send_raw(request)
+    assert b"Keep-Alive" not in server.send_raw(request)
 
 
 # -- when they are closed
 
 
 @pytest.fixture
-def short_lived(monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
+def short_lived(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     monkeypatch.setattr(keep_alive, "GRACE_S", 0.2)
-    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as served:
-        yield served
+    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as server:
+        yield server
 
 
 @pytest.mark.parametrize("before", [b"", GET, LIVEZ, PUT % b"a" + b"ok"])
-def test_an_idle_connection_is_closed_after_its_time(short_lived: Served, before: bytes) -> None:
-    with dial(short_lived) as raw:
-        raw.sendall(before)
-        assert read_to_end(raw).count(b"HTTP/1.1 ") == bool(before)
+def test_idle_connection_is_closed_after_timeout(short_lived: RunningServer, before: bytes) -> None:
+    with dial(short_lived) as sock:
+        sock.sendall(before)
+        assert read_to_end(sock).count(b"HTTP/1.1 ") == bool(before)
 
 
-def test_an_idle_connection_outlives_the_time_for_headers(
-    served: Served, monkeypatch: pytest.MonkeyPatch
+def test_header_timeout_does_not_apply_to_idle_connection(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "HEAD_TIMEOUT_S", 0.1)
-    with dial(served) as unused, dial(served) as used:
-        assert ask(used).startswith(b"HTTP/1.1 ")
-        assert served.send_raw(GET + b"GET /v1/kv/a HT").count(b"HTTP/1.1 ") == 1  # made later, and closed
-        assert ask(unused).startswith(b"HTTP/1.1 ")
-        assert ask(used).startswith(b"HTTP/1.1 ")
+    with dial(server) as unused, dial(server) as used:
+        assert round_trip(used).startswith(b"HTTP/1.1 ")
+        assert server.send_raw(GET + b"GET /v1/kv/a HT").count(b"HTTP/1.1 ") == 1  # made later, and closed
+        assert round_trip(unused).startswith(b"HTTP/1.1 ")
+        assert round_trip(used).startswith(b"HTTP/1.1 ")
 
 
-def test_a_request_that_has_come_when_the_time_is_over_is_answered(served: Served) -> None:
-    with dial(served) as raw:
-        ask(raw)
+def test_request_received_at_idle_deadline_is_served(server: RunningServer) -> None:
+    with dial(server) as sock:
+        round_trip(sock)
 
         def expire() -> None:
-            opened = only_connection(served)
+            opened = only_connection(server)
             opened._deadline_s = 0.0
-            raw.sendall(GET)
-            opened._look()
+            sock.sendall(GET)
+            opened._on_timer()
 
-        in_loop(served, expire)
-        assert raw.recv(12).startswith(b"HTTP/1.1 ")
+        in_loop(server, expire)
+        assert sock.recv(12).startswith(b"HTTP/1.1 ")
 
 
-def test_a_request_that_crosses_the_end_of_a_connection_is_not_reset(served: Served) -> None:
-    with dial(served) as raw:
-        ask(raw)
+def test_request_racing_with_close_causes_no_reset(server: RunningServer) -> None:
+    with dial(server) as sock:
+        round_trip(sock)
 
         def close() -> None:
-            raw.sendall(GET)
-            only_connection(served).force_close()
+            sock.sendall(GET)
+            only_connection(server).force_close()
 
-        in_loop(served, close)
-        assert raw.recv(1) == b""
-        raw.sendall(GET)
-        assert raw.recv(1) == b""
+        in_loop(server, close)
+        assert sock.recv(1) == b""
+        sock.sendall(GET)
+        assert sock.recv(1) == b""
 
 
 # -- when connections run short
 
 
-def test_the_longest_idle_connection_makes_room_for_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_longest_idle_connection_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "CONNECTIONS_MAX", 3)
     monkeypatch.setattr(connections, "RECLAIM_AFTER_S", 0.0)
-    with serving(memory_node()) as served, dial(served) as busy, dial(served) as old, dial(served) as young:
+    with serving(memory_node()) as server, dial(server) as busy, dial(server) as old, dial(server) as young:
         busy.sendall(PUT % b"a" + b"o")
-        assert ask(old).startswith(b"HTTP/1.1 404 ")
+        assert round_trip(old).startswith(b"HTTP/1.1 404 ")
         used_s = time.monotonic()
         while time.monotonic() < used_s + 0.002:  # the clock of the loop counts milliseconds
-            assert ask(young).startswith(b"HTTP/1.1 404 ")
-        with dial(served) as new:
-            assert ask(new).startswith(b"HTTP/1.1 404 ")
+            assert round_trip(young).startswith(b"HTTP/1.1 404 ")
+        with dial(server) as new:
+            assert round_trip(new).startswith(b"HTTP/1.1 404 ")
             assert old.recv(1) == b""
-            assert ask(young).startswith(b"HTTP/1.1 404 ")
+            assert round_trip(young).startswith(b"HTTP/1.1 404 ")
             busy.sendall(b"k")
             assert busy.recv(12) == b"HTTP/1.1 201"
 
@@ -167,45 +167,45 @@ def test_the_longest_idle_connection_makes_room_for_a_new_one(monkeypatch: pytes
 # -- when the node stops
 
 
-def test_what_has_come_when_the_node_stops_is_answered_and_the_rest_of_a_body_awaited() -> None:
+def test_shutdown_serves_received_requests_and_awaits_partial_body() -> None:
     with (
-        serving(memory_node()) as served,
-        dial(served) as idle,
-        dial(served) as asking,
-        dial(served) as sending,
+        serving(memory_node()) as server,
+        dial(server) as idle,
+        dial(server) as requesting,
+        dial(server) as sending,
     ):
-        for raw in (idle, asking, sending):
-            ask(raw, LIVEZ)
+        for sock in (idle, requesting, sending):
+            round_trip(sock, LIVEZ)
         sending.sendall(PUT % b"a" + b"o")
-        while served.node.measures.requests["/livez", "GET", 200] < 3:
+        while server.node.measures.requests["/livez", "GET", 200] < 3:
             pass
-        loop = served.api._listener.get_loop()
+        loop = server.api._acceptor.get_loop()
 
         async def stop() -> None:
-            asking.sendall(LIVEZ)
-            closing = asyncio.create_task(served.api.close())
+            requesting.sendall(LIVEZ)
+            closing = asyncio.create_task(server.api.close())
             await asyncio.sleep(0)
             sending.sendall(b"k")
             await closing
 
         asyncio.run_coroutine_threadsafe(stop(), loop).result(TIMEOUT_S)
         assert idle.recv(1) == b""
-        for raw, status in ((asking, b"200"), (sending, b"201")):
-            answer = read_to_end(raw)
-            assert answer.startswith(b"HTTP/1.1 " + status)
-            assert b"\r\nConnection: close\r\n" in answer
+        for sock, status in ((requesting, b"200"), (sending, b"201")):
+            response = read_to_end(sock)
+            assert response.startswith(b"HTTP/1.1 " + status)
+            assert b"\r\nConnection: close\r\n" in response
 
 
-def test_an_answer_that_a_client_still_reads_when_the_node_stops_comes_whole(
+def test_shutdown_lets_slow_reader_finish_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connections, "LAST_LINGER_S", 0.0)
-    with serving(memory_node()) as served, dial(served) as slow:
-        served.put("/v1/kv/big", b"x" * VALUE_BYTES_MAX)
+    monkeypatch.setattr(connections, "SHUTDOWN_LINGER_S", 0.0)
+    with serving(memory_node()) as server, dial(server) as slow:
+        server.put("/v1/kv/big", b"x" * VALUE_BYTES_MAX)
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
-        ask(slow, LIVEZ)
-        opened = only_connection(served)
-        requests, count, loop = served.node.measures.requests, 0, served.api._listener.get_loop()
+        round_trip(slow, LIVEZ)
+        opened = only_connection(server)
+        requests, count, loop = server.node.measures.requests, 0, server.api._acceptor.get_loop()
 
         async def read_unsent() -> bool:
             return opened.has_unsent
@@ -219,28 +219,28 @@ def test_an_answer_that_a_client_still_reads_when_the_node_stops_comes_whole(
             count += 1
             while requests["/v1/kv/", "GET", 200] < count and not has_unsent():
                 pass
-        stopping = asyncio.run_coroutine_threadsafe(served.api.close(), loop)
-        began_s = time.monotonic()
-        while time.monotonic() < began_s + 0.1:  # the client is slow, and the node must not lose patience
+        stopping = asyncio.run_coroutine_threadsafe(server.api.close(), loop)
+        started_s = time.monotonic()
+        while time.monotonic() < started_s + 0.1:  # the client is slow, and the node must not lose patience
             assert not stopping.done()
-        said = read_to_end(slow)
-        began_s = time.monotonic()
+        output = read_to_end(slow)
+        started_s = time.monotonic()
         stopping.result(TIMEOUT_S)
-        assert time.monotonic() < began_s + SHUTDOWN_TIMEOUT_S / 2
-    answers = said.split(b"HTTP/1.1 200 ")[1:]
-    assert answers
-    assert all(answer.endswith(b"\r\n\r\n" + b"x" * VALUE_BYTES_MAX) for answer in answers)
+        assert time.monotonic() < started_s + SHUTDOWN_TIMEOUT_S / 2
+    responses = output.split(b"HTTP/1.1 200 ")[1:]
+    assert responses
+    assert all(response.endswith(b"\r\n\r\n" + b"x" * VALUE_BYTES_MAX) for response in responses)
 
 
 # -- clients that close their sending side
 
 
-def send_all(served: Served, data: bytes) -> bytes:
+def send_and_half_close(server: RunningServer, data: bytes) -> bytes:
     """What comes back if the client closes its sending side at once."""
-    with dial(served) as raw:
-        raw.sendall(data)
-        raw.shutdown(socket.SHUT_WR)
-        return read_to_end(raw)
+    with dial(server) as sock:
+        sock.sendall(data)
+        sock.shutdown(socket.SHUT_WR)
+        return read_to_end(sock)
 
 
 @pytest.mark.parametrize(
@@ -255,36 +255,40 @@ def send_all(served: Served, data: bytes) -> bytes:
         (b"GET /livez HT", []),
     ],
 )
-def test_a_client_that_closes_its_sending_side_gets_all_its_answers(
-    served: Served, sent: bytes, statuses: list[str]
+def test_half_closed_client_receives_all_responses(
+    server: RunningServer, sent: bytes, statuses: list[str]
 ) -> None:
-    served.call("DELETE", "/v1/kv/half-closed")
-    said = send_all(served, sent).decode()
-    assert re.findall(r"HTTP/1.1 (\d+)", said) == statuses
+    server.call("DELETE", "/v1/kv/half-closed")
+    output = send_and_half_close(server, sent).decode()
+    assert re.findall(r"HTTP/1.1 (\d+)", output) == statuses
 
 
-def test_a_batch_is_answered_to_its_end_behind_a_closed_sending_side(served: Served) -> None:
+def test_half_closed_client_receives_complete_batch_response(server: RunningServer) -> None:
     lines = b"".join(json.dumps({"op": "get", "key": f"k{number}"}).encode() + b"\n" for number in range(500))
-    said = send_all(
-        served, b"POST /v1/batch HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n%b" % (len(lines), lines)
+    output = send_and_half_close(
+        server, b"POST /v1/batch HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n%b" % (len(lines), lines)
     )
-    assert said.count(b'"status":404') >= 500
+    assert output.count(b'"status":404') >= 500
 
 
-def test_a_body_that_ends_too_early_is_400_and_stores_nothing(served: Served) -> None:
-    said = send_all(served, PUT % b"cut-off" + b"o")
-    assert said.startswith(b"HTTP/1.1 400 ")
-    assert b"before its body was complete" in said
-    assert served.get("/v1/kv/cut-off").status == 404
+def test_a_body_that_ends_too_early_is_400_and_stores_nothing(server: RunningServer) -> None:
+    output = send_and_half_close(server, PUT % b"cut-off" + b"o")
+    assert output.startswith(b"HTTP/1.1 400 ")
+    assert b"before its body was complete" in output
+    assert server.get("/v1/kv/cut-off").status == 404
 
 
-def test_a_body_that_nobody_reads_may_end_too_early(served: Served, caplog: pytest.LogCaptureFixture) -> None:
-    said = send_all(served, (PUT % b"cut-off" + b"o").replace(b"PUT", b"DELETE"))
-    assert said.startswith(b"HTTP/1.1 204 ")
+def test_truncation_of_unused_body_is_harmless(
+    server: RunningServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    output = send_and_half_close(server, (PUT % b"cut-off" + b"o").replace(b"PUT", b"DELETE"))
+    assert output.startswith(b"HTTP/1.1 204 ")
     assert not caplog.records
 
 
-def test_a_stream_of_events_ends_when_its_client_has_gone(served: Served) -> None:
-    assert b"text/event-stream" in send_all(served, b"GET /v1/cluster/events HTTP/1.1\r\nHost: n\r\n\r\n")
-    while served.api.connection_count:
+def test_event_stream_ends_on_disconnect(server: RunningServer) -> None:
+    assert b"text/event-stream" in send_and_half_close(
+        server, b"GET /v1/cluster/events HTTP/1.1\r\nHost: n\r\n\r\n"
+    )
+    while server.api.connection_count:
         pass

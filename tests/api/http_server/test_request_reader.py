@@ -10,59 +10,59 @@ import pytest
 
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.http_server.chunked_body import BESIDES_BYTES_MAX
+from kvgossip.api.http_server.chunked_body import OVERHEAD_BYTES_MAX
 from kvgossip.api.http_server.head_parser import (
     HEAD_BYTES_MAX,
     HEADER_BYTES_MAX,
     HEADERS_MAX,
     TARGET_BYTES_MAX,
 )
-from kvgossip.api.http_server.header_validation import HEADS_KEPT_MAX, Heads
-from kvgossip.api.http_server.request_reader import Reader
+from kvgossip.api.http_server.header_validation import CACHED_HEADS_MAX, HeadCache
+from kvgossip.api.http_server.request_reader import RequestReader
 
-HIDDEN = b"GET /hidden HTTP/1.1\r\nHost: n\r\n\r\n"
+SMUGGLED = b"GET /hidden HTTP/1.1\r\nHost: n\r\n\r\n"
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
-FOUND_LIVEZ = ("GET", b"/livez", b"")
+PARSED_LIVEZ = ("GET", b"/livez", b"")
 CHUNKED = b"PUT /a HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n\r\n"
 
-Found = tuple[str, bytes, bytes]
+ParsedRequest = tuple[str, bytes, bytes]
 
 
-class NoConnection:
+class StubConnection:
     """What a reader needs of a connection."""
 
     client = ""
-    closes_after_s = 1.0
+    idle_timeout_s = 1.0
 
     def pause_reading(self) -> None: ...
 
     def resume_reading(self) -> None: ...
 
 
-def read(*pieces: bytes, heads: Heads | None = None) -> list[Found | int]:
+def read(*pieces: bytes, head_cache: HeadCache | None = None) -> list[ParsedRequest | int]:
     """The method, target and body of each request, and the status of what is none."""
-    reader = Reader(Heads() if heads is None else heads)
-    found: list[Found | int] = []
+    reader = RequestReader(HeadCache() if head_cache is None else head_cache)
+    parsed: list[ParsedRequest | int] = []
     requests = []
     for piece in pieces:
         reader.receive(piece)
-        while not reader.is_in_body and not (found and isinstance(found[-1], int)):
+        while not reader.is_in_body and not (parsed and isinstance(parsed[-1], int)):
             try:
-                request = reader.next(NoConnection())
+                request = reader.next(StubConnection())
             except ProblemError as error:
-                found.append(error.problem.status)
+                parsed.append(error.problem.status)
                 break
             if request is None:
                 break
             requests.append(request)
-            found.append((request.method, request.target, b""))
+            parsed.append((request.method, request.target, b""))
     for number, request in enumerate(requests):
         if request.content.is_eof():
-            found[number] = (request.method, request.target, whole_body(request))
-    return found
+            parsed[number] = (request.method, request.target, complete_body(request))
+    return parsed
 
 
-def whole_body(request: Request) -> bytes:
+def complete_body(request: Request) -> bytes:
     """The body, which has come: nothing needs to be waited for."""
     if request.content.at_eof():
         return b""
@@ -83,28 +83,30 @@ STREAMS = {
 
 
 @pytest.mark.parametrize("name", STREAMS)
-def test_the_same_is_found_wherever_the_bytes_are_cut(name: str) -> None:
+def test_parsing_is_independent_of_fragmentation(name: str) -> None:
     stream = STREAMS[name]
-    whole, heads = read(stream), Heads()
-    assert whole[0] != 400
-    assert whole[-1] in (400, FOUND_LIVEZ)
-    assert read(*(stream[at : at + 1] for at in range(len(stream)))) == whole
+    expected, head_cache = read(stream), HeadCache()
+    assert expected[0] != 400
+    assert expected[-1] in (400, PARSED_LIVEZ)
+    assert read(*(stream[at : at + 1] for at in range(len(stream)))) == expected
     for at in range(len(stream)):
-        assert read(stream[:at], stream[at:], heads=heads) == whole, "with the memory of other requests"
+        assert read(stream[:at], stream[at:], head_cache=head_cache) == expected, (
+            "with the memory of other requests"
+        )
 
 
-def test_bodies_are_whole_and_trailers_set_no_header() -> None:
-    assert read(STREAMS["chunks"]) == [("PUT", b"/a", b"abc" + b"\r\n" * 4), FOUND_LIVEZ]
-    reader = Reader(Heads())
+def test_chunked_body_is_reassembled_and_trailers_are_ignored() -> None:
+    assert read(STREAMS["chunks"]) == [("PUT", b"/a", b"abc" + b"\r\n" * 4), PARSED_LIVEZ]
+    reader = RequestReader(HeadCache())
     reader.receive(STREAMS["chunks and trailers"])
-    request = reader.next(NoConnection())
+    request = reader.next(StubConnection())
     assert request is not None
     assert dict(request.headers) == {"Host": "n", "Transfer-Encoding": "chunked"}
 
 
 # -- request smuggling
 
-UNCLEAR = {
+AMBIGUOUS_FRAMING = {
     "CL.TE": b"Content-Length: 5\r\nTransfer-Encoding: chunked",
     "TE.CL": b"Transfer-Encoding: chunked\r\nContent-Length: 5",
     "two lengths": b"Content-Length: 0\r\nContent-Length: 5",
@@ -130,10 +132,10 @@ UNCLEAR = {
 }
 
 
-@pytest.mark.parametrize("name", UNCLEAR)
-def test_a_body_without_a_clear_length_is_refused_with_all_behind_it(name: str) -> None:
-    head = b"PUT /a HTTP/1.1\r\nHost: n\r\n" + UNCLEAR[name]
-    assert read(head + b"\r\n\r\n0\r\n\r\n" + HIDDEN) == [400]
+@pytest.mark.parametrize("name", AMBIGUOUS_FRAMING)
+def test_ambiguous_framing_is_rejected_with_all_later_input(name: str) -> None:
+    head = b"PUT /a HTTP/1.1\r\nHost: n\r\n" + AMBIGUOUS_FRAMING[name]
+    assert read(head + b"\r\n\r\n0\r\n\r\n" + SMUGGLED) == [400]
 
 
 @pytest.mark.parametrize(
@@ -158,29 +160,29 @@ def test_a_body_without_a_clear_length_is_refused_with_all_behind_it(name: str) 
     ],
 )
 def test_garbled_chunks_end_the_connection(body: bytes) -> None:
-    reader = Reader(Heads())
-    reader.receive(CHUNKED + body + HIDDEN)
-    request = reader.next(NoConnection())
+    reader = RequestReader(HeadCache())
+    reader.receive(CHUNKED + body + SMUGGLED)
+    request = reader.next(StubConnection())
     assert request is not None
     assert reader.has_failed
-    reader.receive(HIDDEN)
+    reader.receive(SMUGGLED)
     assert reader.is_in_body, "nothing can be found behind it"
     assert not request.content.is_eof()
 
 
 @pytest.mark.parametrize("framing", ["Content-Length: %d", "Transfer-Encoding: chunked"])
-def test_the_body_of_a_request_for_another_protocol_is_a_body(framing: str) -> None:
+def test_upgrade_request_body_is_not_parsed_as_request(framing: str) -> None:
     """``Upgrade: h2c``, as Java's client sends it with its first request."""
     is_chunked = "%" not in framing
-    body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(HIDDEN), HIDDEN) if is_chunked else HIDDEN
+    body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(SMUGGLED), SMUGGLED) if is_chunked else SMUGGLED
     head = (
         "PUT /a HTTP/1.1\r\nHost: n\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n"
         f"HTTP2-Settings: AAEAAEAAAAIAAAABAAMAAABkAAQBAAAAAAUAAEAA\r\n"
-        f"{framing if is_chunked else framing % len(HIDDEN)}\r\n\r\n"
+        f"{framing if is_chunked else framing % len(SMUGGLED)}\r\n\r\n"
     ).encode()
-    heads = Heads()
+    head_cache = HeadCache()
     for _ in range(2):  # the second time the head is known
-        assert read(head + body + LIVEZ, heads=heads) == [("PUT", b"/a", HIDDEN), FOUND_LIVEZ]
+        assert read(head + body + LIVEZ, head_cache=head_cache) == [("PUT", b"/a", SMUGGLED), PARSED_LIVEZ]
 
 
 @pytest.mark.parametrize(
@@ -191,7 +193,7 @@ def test_a_request_line_has_three_parts_and_single_spaces(line: bytes) -> None:
     assert read(line + b"\r\nHost: n\r\n\r\n") == [400]
 
 
-def test_chunks_are_for_http_1_1() -> None:
+def test_chunked_encoding_requires_http_1_1() -> None:
     """A server of HTTP/1.0 knows none: it would take what follows for another request."""
     assert read(CHUNKED.replace(b"1.1", b"1.0") + b"0\r\n\r\n") == [400]
 
@@ -199,11 +201,11 @@ def test_chunks_are_for_http_1_1() -> None:
 # -- limits
 
 
-def test_what_waits_behind_a_request_waits_as_bytes() -> None:
-    reader = Reader(Heads())
+def test_pipelined_requests_stay_unparsed() -> None:
+    reader = RequestReader(HeadCache())
     reader.receive(LIVEZ * 10_000)
-    assert reader.next(NoConnection()) is not None
-    assert reader.waiting_bytes == len(LIVEZ) * 9_999
+    assert reader.next(StubConnection()) is not None
+    assert reader.buffered_bytes == len(LIVEZ) * 9_999
 
 
 @pytest.mark.parametrize("part_bytes", [1_000, 1 << 20])
@@ -219,42 +221,44 @@ def test_what_waits_behind_a_request_waits_as_bytes() -> None:
         (b"GET / HTTP/1.1\r\n" + (b"A: " + b"a" * 50_000 + b"\r\n") * (HEAD_BYTES_MAX // 50_000 + 1), 431),
     ],
 )
-def test_half_a_head_is_refused_once_it_is_too_long(head: bytes, status: int | None, part_bytes: int) -> None:
+def test_partial_head_is_rejected_once_too_long(head: bytes, status: int | None, part_bytes: int) -> None:
     pieces = [head[at : at + part_bytes] for at in range(0, len(head), part_bytes)]
     assert read(*pieces) == ([] if status is None else [status])
 
 
 @pytest.mark.parametrize("endless", [b"1;", b"0\r\nA: ", b"1;" + b"a" * 1_000 + b"\r\nx\r\n"])
-def test_extensions_and_trailers_are_not_endless(endless: bytes) -> None:
-    reader = Reader(Heads())
+def test_chunk_extensions_and_trailers_are_limited(endless: bytes) -> None:
+    reader = RequestReader(HeadCache())
     reader.receive(CHUNKED + endless)
-    assert reader.next(NoConnection()) is not None
+    assert reader.next(StubConnection()) is not None
     more = endless if endless.endswith(b"\n") else b"a" * 1_000
-    for _ in range(BESIDES_BYTES_MAX // 900):
+    for _ in range(OVERHEAD_BYTES_MAX // 900):
         reader.receive(more)
     assert reader.has_failed
 
 
-def test_chunks_of_one_byte_are_a_body() -> None:
+def test_one_byte_chunks_are_accepted() -> None:
     assert read(CHUNKED + b"1\r\na\r\n" * 30_000 + b"0\r\n\r\n") == [("PUT", b"/a", b"a" * 30_000)]
 
 
 # -- the memory
 
 
-def test_the_memory_is_bounded_and_keeps_no_refused_head() -> None:
-    heads = Heads()
-    for number in range(2 * HEADS_KEPT_MAX):
-        assert read(b"GET /a HTTP/1.1\r\nHost: n%d\r\n\r\n" % number, heads=heads) == [("GET", b"/a", b"")]
-        assert len(heads) <= HEADS_KEPT_MAX
-    heads = Heads()
-    read(b"GET /a HTTP/1.1\r\nHost: n\r\nHost: n\r\n\r\n", heads=heads)
-    read(b"GET /a HTTP/1.0\r\nA: b\r\n\r\n", heads=heads)
-    assert len(heads) == 0
+def test_head_cache_is_bounded_and_omits_rejected_heads() -> None:
+    head_cache = HeadCache()
+    for number in range(2 * CACHED_HEADS_MAX):
+        assert read(b"GET /a HTTP/1.1\r\nHost: n%d\r\n\r\n" % number, head_cache=head_cache) == [
+            ("GET", b"/a", b"")
+        ]
+        assert len(head_cache) <= CACHED_HEADS_MAX
+    head_cache = HeadCache()
+    read(b"GET /a HTTP/1.1\r\nHost: n\r\nHost: n\r\n\r\n", head_cache=head_cache)
+    read(b"GET /a HTTP/1.0\r\nA: b\r\n\r\n", head_cache=head_cache)
+    assert len(head_cache) == 0
 
 
-def test_half_a_head_that_begins_like_a_known_one_is_not_whole() -> None:
-    heads = Heads()
-    read(LIVEZ, heads=heads)
+def test_prefix_of_cached_head_is_incomplete() -> None:
+    head_cache = HeadCache()
+    read(LIVEZ, head_cache=head_cache)
     for end in range(len(LIVEZ)):
-        assert read(LIVEZ[:end], heads=heads) == []
+        assert read(LIVEZ[:end], head_cache=head_cache) == []

@@ -10,35 +10,35 @@ from tests.api.server import TIMEOUT_S, memory_node, read_to_end, serving
 REQUEST = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
 
 
-def test_a_draining_node_is_not_ready_refuses_requests_and_is_alive() -> None:
-    with serving(memory_node()) as served:
-        assert served.get("/readyz").status == 200
-        loop = served.api._listener.get_loop()
-        asyncio.run_coroutine_threadsafe(served.node.drain(), loop).result(TIMEOUT_S)
-        assert served.get("/readyz").status == 503
-        assert served.get("/readyz").problem == "not-ready"
-        assert served.put("/v1/kv/a", b"1").status == 503
-        assert served.get("/v1/kv/a").status == 503
-        assert served.get("/livez").status == 200
+def test_draining_node_is_live_but_rejects_requests() -> None:
+    with serving(memory_node()) as server:
+        assert server.get("/readyz").status == 200
+        loop = server.api._acceptor.get_loop()
+        asyncio.run_coroutine_threadsafe(server.node.drain(), loop).result(TIMEOUT_S)
+        assert server.get("/readyz").status == 503
+        assert server.get("/readyz").problem == "not-ready"
+        assert server.put("/v1/kv/a", b"1").status == 503
+        assert server.get("/v1/kv/a").status == 503
+        assert server.get("/livez").status == 200
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["before", "after"])
-def test_a_request_that_comes_before_or_after_the_listener_closes_is_answered(is_late: bool) -> None:
+def test_request_racing_with_listener_close_gets_response(is_late: bool) -> None:
     """Its client was connected before, and cannot tell whether a request that is reset was carried out."""
 
     async def connect_and_stop() -> socket.socket:
-        client = socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S)
+        client = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
         if not is_late:
             client.sendall(REQUEST)
-        stopping = asyncio.create_task(served.api.close())  # the loop was held: nobody has accepted it yet
-        while is_late and not served.api._connections.is_ending:
+        stopping = asyncio.create_task(server.api.close())  # the loop was held: nobody has accepted it yet
+        while is_late and not server.api._connections.is_shutting_down:
             await asyncio.sleep(0)
         if is_late:
             client.sendall(REQUEST)
         await stopping
         return client
 
-    with serving(memory_node()) as served:
-        loop = served.api._listener.get_loop()
+    with serving(memory_node()) as server:
+        loop = server.api._acceptor.get_loop()
         with asyncio.run_coroutine_threadsafe(connect_and_stop(), loop).result(TIMEOUT_S) as client:
             assert read_to_end(client).startswith(b"HTTP/1.1 200 ")

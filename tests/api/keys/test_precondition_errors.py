@@ -2,60 +2,62 @@
 
 import pytest
 
-from tests.api.server import Answer, Served
+from tests.api.server import HttpResult, RunningServer
 
 KINDS = ("kv", "mv")
 
 
-def why(answer: Answer) -> str:
-    assert (answer.status, answer.problem) == (412, "precondition-failed")
-    return str(answer.json()["detail"])
+def failure_detail(response: HttpResult) -> str:
+    assert (response.status, response.problem) == (412, "precondition-failed")
+    return str(response.json()["detail"])
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_deleted_key_is_named_as_such(served: Served, kind: str) -> None:
+def test_error_reports_deleted_key(server: RunningServer, kind: str) -> None:
     target = f"/v1/{kind}/why/deleted"
-    served.put(target, b"1")
-    etag = served.call("DELETE", target).headers["etag"]
-    assert why(served.put(target, b"2", If_Match=etag)) == (
+    server.put(target, b"1")
+    etag = server.call("DELETE", target).headers["etag"]
+    assert failure_detail(server.put(target, b"2", If_Match=etag)) == (
         "the key was deleted, so no ETag matches; to create the key, send If-None-Match: *"
     )
-    assert why(served.call("DELETE", target, headers={"If-Match": "*"})) == (
+    assert failure_detail(server.call("DELETE", target, headers={"If-Match": "*"})) == (
         "the key was deleted, so no ETag matches"
     )
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_expired_value_is_named_as_such(served: Served, kind: str) -> None:
+def test_error_reports_expired_value(server: RunningServer, kind: str) -> None:
     target = f"/v1/{kind}/why/expired"
-    etag = served.put(f"{target}?ttl=0.001", b"1").headers["etag"]
-    while served.get(target).status == 200:
+    etag = server.put(f"{target}?ttl=0.001", b"1").headers["etag"]
+    while server.get(target).status == 200:
         pass
-    assert "the value has expired" in why(served.put(target, b"2", If_Match=etag))
+    assert "the value has expired" in failure_detail(server.put(target, b"2", If_Match=etag))
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_key_that_never_was_is_named_as_such(served: Served, kind: str) -> None:
-    assert "the key has no value on this node" in why(served.put(f"/v1/{kind}/why/none", b"2", If_Match="*"))
+def test_error_reports_missing_key(server: RunningServer, kind: str) -> None:
+    assert "the key has no value on this node" in failure_detail(
+        server.put(f"/v1/{kind}/why/none", b"2", If_Match="*")
+    )
 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-def test_a_weak_etag_is_named_with_who_made_it_weak(served: Served, kind: str, method: str) -> None:
+def test_error_explains_weak_etag(server: RunningServer, kind: str, method: str) -> None:
     target = f"/v1/{kind}/why/weak"
-    etag = served.put(target, b"1").headers["etag"]
-    answer = served.call(method, target, b"2", {"If-Match": f"W/{etag}"})
-    detail = why(answer)
+    etag = server.put(target, b"1").headers["etag"]
+    response = server.call(method, target, b"2", {"If-Match": f"W/{etag}"})
+    detail = failure_detail(response)
     assert "weak ETag" in detail
     assert "set gzip off for kvgossip" in detail
-    assert served.call("PUT", target, b"2", {"If-Match": etag}).status == 204
+    assert server.call("PUT", target, b"2", {"If-Match": etag}).status == 204
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_another_version_is_named(served: Served, kind: str) -> None:
+def test_error_reports_current_version(server: RunningServer, kind: str) -> None:
     target = f"/v1/{kind}/why/other"
-    old = served.put(target, b"1").headers["etag"]
-    new = served.put(target, b"2").headers["etag"]
+    old = server.put(target, b"1").headers["etag"]
+    new = server.put(target, b"2").headers["etag"]
     for headers in ({"If-Match": old}, {"If-None-Match": "*"}):
-        assert new.strip('"') in why(served.call("PUT", target, b"3", headers))
-    assert "without the quotes" in why(served.put(target, b"3", If_Match='"*"'))
+        assert new.strip('"') in failure_detail(server.call("PUT", target, b"3", headers))
+    assert "without the quotes" in failure_detail(server.put(target, b"3", If_Match='"*"'))

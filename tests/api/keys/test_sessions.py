@@ -10,29 +10,29 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 import pytest
 
 from kvgossip.model.causality.dot import parse_dot
-from kvgossip.model.gc.horizon import FIRST
+from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import decode_session
-from kvgossip.node.gc import coordinator as retirement
+from kvgossip.node.gc import coordinator
 from tests.api.server import memory_node, serving
 from tests.faults.calls import until
 
 
-def session_of(answer):
-    return answer.headers["kv-session"]
+def session_of(response):
+    return response.headers["kv-session"]
 
 
 @pytest.fixture(scope="module")
-def pair(short_or_long):
+def pair(request_path_mode):
     """Two nodes that know each other."""
-    with serving(memory_node("a")) as one:
-        peer = one.node.replica.members(one.node.now())[0].member.peer
+    with serving(memory_node("a")) as node_a:
+        peer = node_a.node.replica.members(node_a.node.now())[0].member.peer
         with serving(memory_node("b", seeds=(peer,))) as other:
             until(lambda: len(other.node.replica.members(other.node.now())) == 2, "they know each other")
-            yield one, other
+            yield node_a, other
 
 
 @pytest.mark.long
-def test_each_read_finds_the_write_before_it_whichever_node_is_asked(pair):
+def test_read_your_writes_holds_across_nodes(pair):
     session = "new"
     for number in range(100):
         writer, reader = pair if number % 2 else pair[::-1]
@@ -44,115 +44,115 @@ def test_each_read_finds_the_write_before_it_whichever_node_is_asked(pair):
         assert len(session) <= 2_048
 
 
-def test_the_tokens_of_requests_that_overlapped_are_sent_together(pair):
+def test_tokens_of_concurrent_requests_are_merged(pair):
     """Each answer knows only what its own request knew."""
-    one, other = pair
-    tokens = [session_of(one.put(f"/v1/kv/together/{name}", b"1", Kv_Session="new")) for name in "ab"]
+    node_a, other = pair
+    tokens = [session_of(node_a.put(f"/v1/kv/together/{name}", b"1", Kv_Session="new")) for name in "ab"]
     read = other.call("GET", "/v1/kv/together/a", headers={"Kv-Session": ", ".join(tokens)})
     assert read.body == b"1"
-    found = [decode_session(one.node.secret, token).shown for token in (*tokens, session_of(read))]
-    assert found[2].includes(found[0].join(found[1]))
-    refused = other.call("GET", "/v1/kv/together/a", headers={"Kv-Session": f"{tokens[0]}, x"})
-    assert refused.problem == "bad-token"
+    clocks = [decode_session(node_a.node.secret, token).observed for token in (*tokens, session_of(read))]
+    assert clocks[2].includes(clocks[0].join(clocks[1]))
+    rejected = other.call("GET", "/v1/kv/together/a", headers={"Kv-Session": f"{tokens[0]}, x"})
+    assert rejected.problem == "bad-token"
 
 
-def test_siblings_and_deletes_count_too(pair):
-    one, other = pair
-    written = one.put("/v1/mv/m", b"1", Kv_Session="new")
+def test_session_covers_mv_writes_and_deletes(pair):
+    node_a, other = pair
+    written = node_a.put("/v1/mv/m", b"1", Kv_Session="new")
     read = other.call("GET", "/v1/mv/m", headers={"Kv-Session": session_of(written)})
     assert read.body == b"1"
     context = {"Kv-Session": session_of(read), "Kv-Context": read.headers["kv-context"]}
     deleted = other.call("DELETE", "/v1/mv/m", headers=context)
-    assert one.call("GET", "/v1/mv/m", headers={"Kv-Session": session_of(deleted)}).status == 404
+    assert node_a.call("GET", "/v1/mv/m", headers={"Kv-Session": session_of(deleted)}).status == 404
 
 
-def test_a_node_that_does_not_catch_up_says_so(served):
+def test_node_behind_session_returns_503_after_max_wait(server):
     with serving(memory_node("alone")) as other:
         written = other.put("/v1/kv/a", b"1", Kv_Session="new")
         headers = {"Kv-Session": session_of(written)}
-        began_s = time.monotonic()
-        refused = served.call("GET", "/v1/kv/a?max-wait=0.2", headers=headers)
-        assert 0.2 <= time.monotonic() - began_s < 5
-        assert (refused.status, refused.problem) == (503, "behind")
-        assert "missing 1 of the writes" in str(refused.json()["detail"])
-        assert served.get("/v1/kv/a").status in (200, 404), "without a session nothing changes"
+        started_s = time.monotonic()
+        rejected = server.call("GET", "/v1/kv/a?max-wait=0.2", headers=headers)
+        assert 0.2 <= time.monotonic() - started_s < 5
+        assert (rejected.status, rejected.problem) == (503, "behind")
+        assert "missing 1 of the writes" in str(rejected.json()["detail"])
+        assert server.get("/v1/kv/a").status in (200, 404), "without a session nothing changes"
 
 
-def test_browsers_keep_a_session_as_a_cookie(served):
+def test_browsers_keep_a_session_as_a_cookie(server):
     opener = build_opener(HTTPCookieProcessor(jar := CookieJar()))
-    url = f"http://127.0.0.1:{served.port}/v1/kv/cookie"
+    url = f"http://127.0.0.1:{server.port}/v1/kv/cookie"
     first = Request(url, b"1", {"Cookie": "theme=dark; kv-session=new"}, method="PUT")
     assert "HttpOnly" in opener.open(first).headers["Set-Cookie"]
     assert [cookie.name for cookie in jar] == ["kv-session"]
-    answer = opener.open(url)
-    assert (answer.read(), "Kv-Session" in answer.headers) == (b"1", False)
+    response = opener.open(url)
+    assert (response.read(), "Kv-Session" in response.headers) == (b"1", False)
 
 
 @pytest.mark.parametrize(
     ("target", "session", "problem"),
     [("/v1/kv/a", "abc", "bad-token"), ("/v1/kv/a?max-wait=100", "new", "bad-parameter")],
 )
-def test_what_makes_no_sense_is_refused(served, target, session, problem):
-    answer = served.call("GET", target, headers={"Kv-Session": session})
-    assert (answer.status, answer.problem) == (400, problem)
+def test_invalid_token_or_max_wait_is_400(server, target, session, problem):
+    response = server.call("GET", target, headers={"Kv-Session": session})
+    assert (response.status, response.problem) == (400, problem)
 
 
-def test_a_read_of_what_was_seen_before_leaves_the_session_as_it_is(pair):
-    one, other = pair
-    session = session_of(one.put("/v1/kv/same", b"1", Kv_Session="new"))
-    for served in (one, other, one):
-        read = served.call("GET", "/v1/kv/same", headers={"Kv-Session": session})
+def test_rereading_known_write_leaves_token_unchanged(pair):
+    node_a, other = pair
+    session = session_of(node_a.put("/v1/kv/same", b"1", Kv_Session="new"))
+    for server in (node_a, other, node_a):
+        read = server.call("GET", "/v1/kv/same", headers={"Kv-Session": session})
         assert session_of(read) == session
-    changed = session_of(one.put("/v1/kv/same", b"2", Kv_Session=session))
+    changed = session_of(node_a.put("/v1/kv/same", b"2", Kv_Session=session))
     assert changed != session
 
 
 @pytest.mark.parametrize("accept", ["*/*", "application/json", "multipart/mixed"])
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-def test_siblings_are_named_by_the_session_in_whatever_form_they_are_shown(served, accept, method):
+def test_session_covers_siblings_in_every_format(server, accept, method):
     key = f"/v1/mv/forms-{method}-{accept[:5]}"
-    dots = {served.put(key, body).headers["kv-dot"] for body in (b"1", b"2")}
-    read = served.call(method, key, headers={"Kv-Session": "new", "Accept": accept})
+    dots = {server.put(key, body).headers["kv-dot"] for body in (b"1", b"2")}
+    read = server.call(method, key, headers={"Kv-Session": "new", "Accept": accept})
     assert read.status == 300
-    session = decode_session(served.node.secret, session_of(read))
-    assert session.shown.covers_all(map(parse_dot, dots))
+    session = decode_session(server.node.secret, session_of(read))
+    assert session.observed.covers_all(map(parse_dot, dots))
 
 
-def test_a_refused_write_that_tells_the_version_names_it(served):
-    there = served.put("/v1/kv/there", b"1").headers["kv-dot"]
-    refused = served.put("/v1/kv/there", b"2", If_None_Match="*", Kv_Session="new")
-    assert refused.status == 412
-    assert decode_session(served.node.secret, session_of(refused)).shown.covers(parse_dot(there))
+def test_failed_precondition_adds_revealed_version_to_session(server):
+    existing_dot = server.put("/v1/kv/there", b"1").headers["kv-dot"]
+    rejected = server.put("/v1/kv/there", b"2", If_None_Match="*", Kv_Session="new")
+    assert rejected.status == 412
+    assert decode_session(server.node.secret, session_of(rejected)).observed.covers(parse_dot(existing_dot))
 
 
-def test_a_cookie_of_another_cluster_begins_a_new_session(served):
-    answer = served.call("GET", "/v1/kv/a", headers={"Cookie": "kv-session=AAAA"})
-    assert answer.status in (200, 404)
-    assert answer.headers["set-cookie"].startswith("kv-session=")
+def test_a_cookie_of_another_cluster_begins_a_new_session(server):
+    response = server.call("GET", "/v1/kv/a", headers={"Cookie": "kv-session=AAAA"})
+    assert response.status in (200, 404)
+    assert response.headers["set-cookie"].startswith("kv-session=")
 
 
-def test_who_waits_for_a_session_is_answered_when_the_node_stops():
+def test_request_waiting_for_session_fails_on_shutdown():
     with serving(memory_node("other")) as other:
         session = session_of(other.put("/v1/kv/a", b"1", Kv_Session="new"))
     with ThreadPoolExecutor() as pool:
-        with serving(memory_node("stopping")) as served:
-            asked = [
-                pool.submit(served.call, "GET", f"/v1/kv/a?max-wait=30&{more}", None, {"Kv-Session": session})
+        with serving(memory_node("stopping")) as server:
+            pending = [
+                pool.submit(server.call, "GET", f"/v1/kv/a?max-wait=30&{more}", None, {"Kv-Session": session})
                 for more in ("", "max-staleness=1")
             ]
-            until(lambda: served.node.key_feed.count == 2, "both wait")
-            began_s = time.monotonic()
-        assert [answer.result().problem for answer in asked] == ["not-ready"] * 2
-        assert time.monotonic() - began_s < 8
+            until(lambda: server.node.key_feed.count == 2, "both wait")
+            started_s = time.monotonic()
+        assert [response.result().problem for response in pending] == ["not-ready"] * 2
+        assert time.monotonic() - started_s < 8
 
 
-def last_line(answer):
+def trailing_token(response):
     """The session at the end of JSON lines."""
-    return loads(answer.body.splitlines()[-1])["session"]
+    return loads(response.body.splitlines()[-1])["session"]
 
 
 @pytest.mark.long
-def test_who_lists_keys_finds_its_own_write_on_any_node(pair):
+def test_listing_reads_your_writes_on_any_node(pair):
     session = "new"
     for number in range(50):
         writer, reader = pair if number % 2 else pair[::-1]
@@ -167,38 +167,38 @@ def test_who_lists_keys_finds_its_own_write_on_any_node(pair):
 
 
 @pytest.mark.parametrize("accept", ["application/json", "application/x-ndjson"])
-def test_a_list_adds_what_it_shows(served, accept):
-    dots = [served.put(f"/v1/kv/shown/{number}", b"1").headers["kv-dot"] for number in range(3)]
-    dots.append(served.call("DELETE", "/v1/kv/shown/1").headers["kv-dot"])
+def test_listing_adds_values_and_tombstones_to_session(server, accept):
+    dots = [server.put(f"/v1/kv/shown/{number}", b"1").headers["kv-dot"] for number in range(3)]
+    dots.append(server.call("DELETE", "/v1/kv/shown/1").headers["kv-dot"])
     headers = {"Kv-Session": "new", "Accept": accept}
-    listed = served.call("GET", "/v1/kv?prefix=shown/", headers=headers)
-    token = session_of(listed) if accept == "application/json" else last_line(listed)
-    shown = decode_session(served.node.secret, token).shown
-    assert [shown.covers(parse_dot(dot)) for dot in dots] == [True, False, True, True]
+    listed = server.call("GET", "/v1/kv?prefix=shown/", headers=headers)
+    token = session_of(listed) if accept == "application/json" else trailing_token(listed)
+    observed = decode_session(server.node.secret, token).observed
+    assert [observed.covers(parse_dot(dot)) for dot in dots] == [True, False, True, True]
 
 
 def test_a_batch_ends_with_the_session(pair):
-    one, other = pair
+    node_a, other = pair
     puts = b"".join(b'{"op": "put", "key": "batch/%d", "value": "1"}\n' % number for number in range(300))
-    written = one.call("POST", "/v1/batch", puts, {"Kv-Session": "new"})
+    written = node_a.call("POST", "/v1/batch", puts, {"Kv-Session": "new"})
     assert len(written.body.splitlines()) == 301
     gets = b"".join(b'{"op": "get", "key": "batch/%d"}\n' % number for number in range(300))
-    read = other.call("POST", "/v1/batch?max-wait=5", gets, {"Kv-Session": last_line(written)})
+    read = other.call("POST", "/v1/batch?max-wait=5", gets, {"Kv-Session": trailing_token(written)})
     assert [loads(line).get("status") for line in read.body.splitlines()] == [200] * 300 + [None]
-    assert last_line(read) == last_line(written)
+    assert trailing_token(read) == trailing_token(written)
 
 
 @pytest.fixture(scope="module")
-def collected(short_or_long):
+def server_after_gc(request_path_mode):
     """A node that has advanced its frontier once. It will not do so again for two minutes."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(retirement, "LOOKS", 1_000)  # the first round begins sooner
-        with serving(memory_node()) as served:
-            served.put("/v1/kv/forgotten", b"1")
-            served.call("DELETE", "/v1/kv/forgotten")
-            until(lambda: served.node.replica.frontier != FIRST, "it forgets")
+        patch.setattr(coordinator, "POLLS_PER_INTERVAL", 1_000)  # the first round begins sooner
+        with serving(memory_node()) as server:
+            server.put("/v1/kv/forgotten", b"1")
+            server.call("DELETE", "/v1/kv/forgotten")
+            until(lambda: server.node.replica.frontier != INITIAL_HORIZON, "it forgets")
             patch.undo()
-            yield served
+            yield server
 
 
 @pytest.mark.parametrize(
@@ -214,108 +214,108 @@ def collected(short_or_long):
         ("POST", "/v1/batch", "", b'{"op": "get", "key": "never"}\n'),
     ],
 )
-def test_an_answer_that_shows_nothing_names_the_frontier_of_its_node(collected, method, target, accept, body):
+def test_empty_result_records_gc_horizon_in_session(server_after_gc, method, target, accept, body):
     """The key may have been deleted and forgotten. A node with an earlier frontier may still have it."""
-    served = collected
-    served.put("/v1/kv/forgotten", b"1")
-    served.call("DELETE", "/v1/kv/forgotten")
-    answer = served.call(method, target, body, {"Kv-Session": "new", "Accept": accept or "*/*"})
-    token = last_line(answer) if accept or body else session_of(answer)
-    session = decode_session(served.node.secret, token)
-    assert session.frontier == served.node.replica.frontier.name
-    assert not session.is_held(served.node.replica.clock, FIRST)
+    server = server_after_gc
+    server.put("/v1/kv/forgotten", b"1")
+    server.call("DELETE", "/v1/kv/forgotten")
+    response = server.call(method, target, body, {"Kv-Session": "new", "Accept": accept or "*/*"})
+    token = trailing_token(response) if accept or body else session_of(response)
+    session = decode_session(server.node.secret, token)
+    assert session.gc_horizon_id == server.node.replica.frontier.id
+    assert not session.is_satisfied_by(server.node.replica.clock, INITIAL_HORIZON)
 
 
 def test_a_delete_by_prefix_belongs_to_the_session(pair):
-    one, other = pair
+    node_a, other = pair
     session = "new"
     for number in range(5):
-        session = session_of(one.put(f"/v1/mv/gone/{number}", b"1", Kv_Session=session))
+        session = session_of(node_a.put(f"/v1/mv/gone/{number}", b"1", Kv_Session=session))
     deleted = other.call("DELETE", "/v1/mv?prefix=gone/", headers={"Kv-Session": session})
     assert deleted.json() == {"deleted": 5, "kept": 0}
-    listed = one.call("GET", "/v1/mv?prefix=gone/&count", headers={"Kv-Session": session_of(deleted)})
+    listed = node_a.call("GET", "/v1/mv?prefix=gone/&count", headers={"Kv-Session": session_of(deleted)})
     assert listed.json() == {"count": 0}
 
 
 @pytest.mark.parametrize("target", ["/v1/kv", "/v1/kv?count", "/v1/batch"])
-def test_many_keys_are_refused_too_on_a_node_that_lacks_a_write(served, target):
+def test_listings_and_batches_are_rejected_on_node_behind_session(server, target):
     with serving(memory_node("alone")) as other:
         session = session_of(other.put("/v1/kv/a", b"1", Kv_Session="new"))
     more = "&" if "?" in target else "?"
     method, body = ("POST", b'{"op": "put", "key": "never"}') if "batch" in target else ("GET", None)
-    answer = served.call(method, f"{target}{more}max-wait=0.1", body, {"Kv-Session": session})
-    assert (answer.status, answer.problem) == (503, "behind")
+    response = server.call(method, f"{target}{more}max-wait=0.1", body, {"Kv-Session": session})
+    assert (response.status, response.problem) == (503, "behind")
 
 
-def test_a_watch_needs_no_session(served):
+def test_a_watch_needs_no_session(server):
     with serving(memory_node("alone")) as other:
         session = session_of(other.put("/v1/kv/a", b"1", Kv_Session="new"))
     for target in ("/v1/kv?watch&wait=0", "/v1/kv/a?watch&wait=0"):
-        assert served.call("GET", target, headers={"Kv-Session": session}).status == 200
+        assert server.call("GET", target, headers={"Kv-Session": session}).status == 200
 
 
-def cookie_of(answer):
-    return answer.headers["set-cookie"].removeprefix("kv-session=").partition(";")[0]
+def cookie_of(response):
+    return response.headers["set-cookie"].removeprefix("kv-session=").partition(";")[0]
 
 
-def test_a_short_stream_has_the_session_in_its_headers_too(served):
+def test_a_short_stream_has_the_session_in_its_headers_too(server):
     lines = {"Accept": "application/x-ndjson"}
     batch = b"".join(b'{"op": "put", "key": "lines/%d", "value": "1"}\n' % number for number in range(100))
-    written = served.call("POST", "/v1/batch", batch, {"Cookie": "kv-session=new"})
+    written = server.call("POST", "/v1/batch", batch, {"Cookie": "kv-session=new"})
     assert len(written.body.splitlines()) == 100, "only headers can set a cookie"
     dots = [parse_dot(loads(line)["dot"]) for line in written.body.splitlines()]
-    assert decode_session(served.node.secret, cookie_of(written)).shown.covers_all(dots)
-    listed = served.call("GET", "/v1/kv?prefix=lines/", headers={"Kv-Session": "new"} | lines)
-    assert session_of(listed) == last_line(listed)
-    assert decode_session(served.node.secret, session_of(listed)).shown.covers_all(dots)
+    assert decode_session(server.node.secret, cookie_of(written)).observed.covers_all(dots)
+    listed = server.call("GET", "/v1/kv?prefix=lines/", headers={"Kv-Session": "new"} | lines)
+    assert session_of(listed) == trailing_token(listed)
+    assert decode_session(server.node.secret, session_of(listed)).observed.covers_all(dots)
 
 
-def test_a_batch_that_waits_for_its_answers_gets_them(served):
+def test_interactive_batch_with_session_does_not_deadlock(server):
     """The client sends the second line when it has the first answer."""
-    with socket.create_connection(("127.0.0.1", served.port), timeout=10) as client:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as client:
         head = "POST /v1/batch HTTP/1.1\r\nHost: a\r\nKv-Session: new\r\nTransfer-Encoding: chunked\r\n\r\n"
         line = b'{"op": "put", "key": "slow", "value": "1"}\n'
         client.sendall(head.encode())
         for _ in range(2):
             client.sendall(b"%x\r\n%b\r\n" % (len(line), line))
-            answer = b""
-            while b'"status":201' not in answer and b'"status":204' not in answer:
-                answer += client.recv(65_536)
+            response = b""
+            while b'"status":201' not in response and b'"status":204' not in response:
+                response += client.recv(65_536)
         client.sendall(b"0\r\n\r\n")
-        while b'{"session"' not in answer:
-            answer += client.recv(65_536)
+        while b'{"session"' not in response:
+            response += client.recv(65_536)
 
 
-def test_what_was_listed_in_a_session_can_be_sent_back(served):
-    served.put("/v1/kv/back/1", b"1")
+def test_listing_with_session_line_can_be_resubmitted(server):
+    server.put("/v1/kv/back/1", b"1")
     headers = {"Kv-Session": "new", "Accept": "application/x-ndjson"}
-    listed = served.call("GET", "/v1/kv?prefix=back/&values", headers=headers)
-    stored = served.call("POST", "/v1/batch", listed.body)
+    listed = server.call("GET", "/v1/kv?prefix=back/&values", headers=headers)
+    stored = server.call("POST", "/v1/batch", listed.body)
     assert [loads(line)["status"] for line in stored.body.splitlines()] == [204]
 
 
-def test_a_browser_whose_session_cannot_be_served_begins_a_new_one(served):
+def test_unsatisfiable_cookie_session_is_reset(server):
     with serving(memory_node("alone")) as other:
         lost = other.put("/v1/kv/a", b"1", Kv_Session="new")
     cookie = {"Cookie": f"kv-session={session_of(lost)}"}
-    refused = served.call("GET", "/v1/kv/a?max-wait=0.1", headers=cookie)
-    assert (refused.status, cookie_of(refused)) == (503, "new")
-    anew = served.call("GET", "/v1/kv/a", headers=cookie | {"Kv-Session": "new"})
-    assert anew.status in (200, 404)
-    assert cookie_of(anew) == session_of(anew) != session_of(lost)
+    rejected = server.call("GET", "/v1/kv/a?max-wait=0.1", headers=cookie)
+    assert (rejected.status, cookie_of(rejected)) == (503, "new")
+    restarted = server.call("GET", "/v1/kv/a", headers=cookie | {"Kv-Session": "new"})
+    assert restarted.status in (200, 404)
+    assert cookie_of(restarted) == session_of(restarted) != session_of(lost)
 
 
 @pytest.mark.long
-def test_the_time_to_wait_is_kept_while_others_write(served):
+def test_wait_timeouts_hold_under_concurrent_writes(server):
     with serving(memory_node("alone")) as other:
         session = session_of(other.put("/v1/kv/a", b"1", Kv_Session="new"))
     with ThreadPoolExecutor() as pool:
         headers = {"Kv-Session": session}
-        asked = pool.submit(served.call, "GET", "/v1/kv/a?max-wait=0.3", None, headers)
-        polled = pool.submit(served.call, "GET", "/v1/kv/none?watch&wait=0.3")
+        pending = pool.submit(server.call, "GET", "/v1/kv/a?max-wait=0.3", None, headers)
+        polled = pool.submit(server.call, "GET", "/v1/kv/none?watch&wait=0.3")
         writes = 0
-        while not (asked.done() and polled.done()):
-            served.put(f"/v1/kv/other/{writes % 10}", b"1")
+        while not (pending.done() and polled.done()):
+            server.put(f"/v1/kv/other/{writes % 10}", b"1")
             writes += 1
             assert writes < 20_000
-        assert (asked.result().status, polled.result().status) == (503, 200)
+        assert (pending.result().status, polled.result().status) == (503, 200)

@@ -2,10 +2,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cli.bench.nodes import Running, running
+from tests.cli.bench.nodes import RunningCluster, running_cluster
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Running]:
-    with running(3, allow_faults=True) as started:
+def cluster() -> Iterator[RunningCluster]:
+    with running_cluster(3, allow_faults=True) as started:
         yield started

@@ -8,21 +8,21 @@ from typing import Any
 
 import uvloop
 
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 TIMEOUT_S = 60.0
 SMALL = ("--keys", "120", "--differences", "40", "--duration", "100ms")
 
 
 @dataclass(frozen=True)
-class Running:
-    nodes: list[Served]
+class RunningCluster:
+    nodes: list[RunningServer]
 
     @property
     def urls(self) -> list[str]:
         return [f"http://127.0.0.1:{node.port}" for node in self.nodes]
 
-    def words(self, *flags: str) -> list[str]:
+    def argv(self, *flags: str) -> list[str]:
         return ["bench", "partition", "--url", ",".join(self.urls), *SMALL, *flags]
 
     def dropped(self) -> list[object]:
@@ -34,7 +34,7 @@ class Running:
 
 
 @contextmanager
-def running(count: int, **settings: Any) -> Iterator[Running]:
+def running_cluster(count: int, **settings: Any) -> Iterator[RunningCluster]:
     with ExitStack() as stack:
         first = stack.enter_context(serving(memory_node("n1", **settings), uvloop.new_event_loop))
         seeds = (str(first.node.peer_bound),)
@@ -45,9 +45,11 @@ def running(count: int, **settings: Any) -> Iterator[Running]:
             for number in range(2, count + 1)
         ]
         nodes = [first, *others]
-        wait_until(lambda: all(len(one.node.replica.members(one.node.now())) == count for one in nodes))
-        wait_until(lambda: all(one.node.is_ready for one in nodes))
-        yield Running(nodes)
+        wait_until(
+            lambda: all(len(server.node.replica.members(server.node.now())) == count for server in nodes)
+        )
+        wait_until(lambda: all(server.node.is_ready for server in nodes))
+        yield RunningCluster(nodes)
 
 
 def wait_until(is_true: Callable[[], bool]) -> None:

@@ -13,21 +13,21 @@ from kvgossip.cli.bench.workload import Workload, json_record
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Kind
-from tests.cli.bench.nodes import Running, running, wait_until
-from tests.cli.processes import command, end
+from tests.cli.bench.nodes import RunningCluster, running_cluster, wait_until
+from tests.cli.processes import command, signal_and_wait
 
 Captured = pytest.CaptureFixture[str]
 
 
-def policies(cluster: Running) -> list[Any]:
+def policies(cluster: RunningCluster) -> list[Any]:
     return [policy for node in cluster.nodes for policy in node.get("/v1/history").json()["policies"]]
 
 
 def test_it_reports_the_lost_writes_and_removes_its_policy(
-    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+    cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(conflicts, "BATCH_LINES", 3)
-    assert main(cluster.words("--conflicts", "-o", "json")) == ExitCode.OK
+    assert main(cluster.argv("--conflicts", "-o", "json")) == ExitCode.OK
     result = json.loads(capsys.readouterr().out)
     (run,) = result["runs"]
     assert (result["is_correct"], run["lost_writes"], run["wrong_histories"]) == (True, 8, 0)
@@ -43,7 +43,7 @@ def test_it_reports_the_lost_writes_and_removes_its_policy(
 
 @pytest.mark.long
 def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
-    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+    cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request = NodeClient.json
 
@@ -63,7 +63,7 @@ def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
         return page
 
     monkeypatch.setattr(NodeClient, "json", falsify)
-    assert main(cluster.words("--conflicts", "--runs", "2")) == ExitCode.FAILURE
+    assert main(cluster.argv("--conflicts", "--runs", "2")) == ExitCode.FAILURE
     out, err = capsys.readouterr()
     assert max(map(len, out.splitlines())) <= 80
     for text in ("Lost writes according to the history, 3 of 8", "include its records", "FAILED: for 4 keys"):
@@ -74,28 +74,30 @@ def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
 
 
 @pytest.mark.long
-def test_an_interrupted_run_removes_its_policy(cluster: Running) -> None:
+def test_an_interrupted_run_removes_its_policy(cluster: RunningCluster) -> None:
     wait_until(lambda: not policies(cluster))
-    with command(*cluster.words("--conflicts", "--duration", "1h")) as process:
+    with command(*cluster.argv("--conflicts", "--duration", "1h")) as process:
         wait_until(lambda: all(cluster.dropped()))
         assert [policy["keep_ms"] // 60_000 for policy in policies(cluster)] == [65, 65, 65]
-        assert end(process, signal.SIGINT) == ExitCode.INTERRUPTED
+        assert signal_and_wait(process, signal.SIGINT) == ExitCode.INTERRUPTED
     wait_until(lambda: not policies(cluster) and not cluster.count_keys())
 
 
-def test_a_node_without_history_is_named_before_anything_is_written(
-    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+def test_node_without_history_support_is_reported_before_any_write(
+    cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request = NodeClient.json
 
-    async def ask_old_release(node: NodeClient, method: str, target: str, document: object = None) -> Any:
+    async def request_as_old_release(
+        node: NodeClient, method: str, target: str, document: object = None
+    ) -> Any:
         is_old = node.url.endswith(cluster.urls[1][-6:])
         return await request(
             node, method, target.replace("history", "unknown") if is_old else target, document
         )
 
-    monkeypatch.setattr(NodeClient, "json", ask_old_release)
-    assert main(cluster.words("--conflicts")) == ExitCode.USAGE
+    monkeypatch.setattr(NodeClient, "json", request_as_old_release)
+    assert main(cluster.argv("--conflicts")) == ExitCode.USAGE
     err = capsys.readouterr().err
     assert f"{cluster.urls[1]} runs a release without history" in err
     assert "Loading" not in err
@@ -103,17 +105,17 @@ def test_a_node_without_history_is_named_before_anything_is_written(
 
 @pytest.mark.long
 def test_a_policy_of_the_user_is_used_if_it_keeps_enough_and_is_never_changed(capsys: Captured) -> None:
-    with running(2, allow_faults=True) as cluster:
+    with running_cluster(2, allow_faults=True) as cluster:
         for keep, code in (("10s", ExitCode.CONFLICT), ("1h", ExitCode.OK)):
             assert cluster.nodes[0].put(f"/v1/history/kv?prefix=&keep={keep}", b"").status == 200
-            assert main(cluster.words("--conflicts")) == code
+            assert main(cluster.argv("--conflicts")) == code
         assert "needs it to keep 3 versions for at least" in capsys.readouterr().err
-        assert [(one["prefix"], one["keep_ms"]) for one in policies(cluster)] == [("", 3_600_000)] * 2
+        assert [(item["prefix"], item["keep_ms"]) for item in policies(cluster)] == [("", 3_600_000)] * 2
 
 
 @pytest.mark.parametrize("count", range(1, 12))
 def test_some_key_is_put_on_both_sides_however_few_differ(count: int) -> None:
     operations = Workload("p/", 20, Random(1), json_record).draw_operations(count, must_conflict=True)
-    puts = [{one.name for one in operations if one.side == side and one.body} for side in (0, 1)]
+    puts = [{item.name for item in operations if item.side == side and item.body} for side in (0, 1)]
     assert any(name.kind is Kind.KV for name in puts[0] & puts[1])
-    assert len({one.name for one in operations}) == count
+    assert len({item.name for item in operations}) == count

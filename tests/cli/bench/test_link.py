@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.bench.link import SEGMENT_BYTES, SOURCE_HOSTS, EmulatedLink, Lane, LinkShape
 
 
-def test_bytes_wait_for_those_before_them_and_idle_time_is_not_saved_up() -> None:
+def test_lane_queues_bytes_in_order_and_does_not_bank_idle_time() -> None:
     lane = Lane(delay_s=0.075)
     lane.bytes_per_s = 1_000
     arrivals = [lane.send(500, now_s) for now_s in (10.0, 10.0, 10.2, 60.0)]
@@ -67,8 +67,8 @@ def test_each_loss_of_a_segment_costs_its_bandwidth_and_a_round_trip() -> None:
     lane.bytes_per_s, lane.loss = SEGMENT_BYTES * 100, 0.1
     for now_s in range(5_000):
         before = lane.lost_segment_count
-        took_s = lane.send(SEGMENT_BYTES, now_s) - now_s
+        elapsed_s = lane.send(SEGMENT_BYTES, now_s) - now_s
         lost = lane.lost_segment_count - before
-        assert took_s == pytest.approx(0.085 + lost * 0.16)
+        assert elapsed_s == pytest.approx(0.085 + lost * 0.16)
         assert lane.busy_until_s - now_s == pytest.approx(0.01 * (1 + lost)), "other connections do not stall"
     assert lane.lost_segment_count / (lane.sent_bytes / SEGMENT_BYTES) == pytest.approx(0.1, abs=0.01)

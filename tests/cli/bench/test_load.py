@@ -4,7 +4,7 @@ import asyncio
 from math import inf
 from time import monotonic
 
-from kvgossip.cli.bench.load import Requests
+from kvgossip.cli.bench.load import RequestStats
 from kvgossip.cli.terminal.exit_code import CommandError
 
 
@@ -13,7 +13,7 @@ def test_latencies_can_be_selected_by_the_start_of_their_requests() -> None:
         if fails:
             raise CommandError("refused")
 
-    requests = Requests()
+    requests = RequestStats()
     asyncio.run(requests.send([False, True, False], 1e6, request))
     between_s = monotonic()
     asyncio.run(requests.send([True, False], 1e6, request))

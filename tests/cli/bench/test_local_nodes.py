@@ -9,7 +9,7 @@ import pytest
 from kvgossip.cli.bench import partition
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.cli.processes import command, end
+from tests.cli.processes import command, signal_and_wait
 from tests.cli.test_demo import check_nothing_is_left
 
 RUN_TIMEOUT_S = 300
@@ -36,13 +36,13 @@ def test_the_differences_cross_the_emulated_link_compressed(tmp_path: Path) -> N
 
 @pytest.mark.linux
 @pytest.mark.long
-@pytest.mark.parametrize(("number", "step"), [(signal.SIGINT, "Starting"), (signal.SIGTERM, "Changing")])
-def test_an_interrupted_run_leaves_nothing(tmp_path: Path, number: signal.Signals, step: str) -> None:
+@pytest.mark.parametrize(("signum", "step"), [(signal.SIGINT, "Starting"), (signal.SIGTERM, "Changing")])
+def test_an_interrupted_run_leaves_nothing(tmp_path: Path, signum: signal.Signals, step: str) -> None:
     flags = ("--nodes", 2, "--keys", 10, "--duration", "1h", "--rtt", "10ms")
     with command("bench", "partition", *flags, env={"TMPDIR": str(tmp_path)}) as process:
         assert process.stderr is not None
         assert any(line.startswith(step) for line in process.stderr)
-        assert end(process, number) == ExitCode.INTERRUPTED
+        assert signal_and_wait(process, signum) == ExitCode.INTERRUPTED
         assert process.stderr.read() == ""
     check_nothing_is_left(tmp_path)
 
@@ -53,7 +53,7 @@ def test_only_the_flag_selects_a_running_cluster(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv("KVGOSSIP_URL", "http://127.0.0.1:1")
     monkeypatch.setattr(partition, "run_partition", lambda target, *_, **__: targets.append(target))
     main(["bench", "partition"])
-    assert targets == [partition.Local(5, None, 30.0)]
+    assert targets == [partition.LocalTarget(5, None, 30.0)]
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_bad_flags_are_rejected_before_anything_starts(
 ) -> None:
     try:
         code: object = main(["bench", "partition", *flags.split()])
-    except SystemExit as ended:
-        code = ended.code
+    except SystemExit as outcome:
+        code = outcome.code
     assert code == ExitCode.USAGE
     assert message in capsys.readouterr().err

@@ -21,12 +21,12 @@ import trustme
 from kvgossip.cli.bench import experiment, faults, tasks
 from kvgossip.cli.bench.existing_cluster import choose_side
 from kvgossip.cli.bench.node_client import NodeClient
-from kvgossip.cli.bench.workload import Operation
+from kvgossip.cli.bench.workload import PlannedWrite
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.model.ids import Kind
-from tests.cli.bench.nodes import SMALL, TIMEOUT_S, Running, running, wait_until
-from tests.cli.processes import ROOT, command, end
+from tests.cli.bench.nodes import SMALL, TIMEOUT_S, RunningCluster, running_cluster, wait_until
+from tests.cli.processes import ROOT, command, signal_and_wait
 
 Captured = pytest.CaptureFixture[str]
 FOREIGN = json.dumps({"drop_to": ["127.0.0.1:1"]}).encode()
@@ -34,9 +34,11 @@ HEALED = [[], [], []]
 
 
 @pytest.mark.long
-def test_it_reports_every_run_and_leaves_only_the_keys_of_others(cluster: Running, capsys: Captured) -> None:
+def test_it_reports_every_run_and_leaves_only_the_keys_of_others(
+    cluster: RunningCluster, capsys: Captured
+) -> None:
     cluster.nodes[0].put("/v1/kv/kvgossip-bench/not-yours", b"kept")
-    assert main(cluster.words("--runs", "2", "-o", "json")) == ExitCode.OK
+    assert main(cluster.argv("--runs", "2", "-o", "json")) == ExitCode.OK
     out, err = capsys.readouterr()
     result = json.loads(out)
     assert (result["is_correct"], len(result["runs"]), result["parameters"]["nodes"]) == (True, 2, 3)
@@ -56,10 +58,10 @@ def test_it_reports_every_run_and_leaves_only_the_keys_of_others(cluster: Runnin
 
 @pytest.mark.long
 def test_the_table_and_the_plot_work_while_other_clients_write(
-    cluster: Running, capsys: Captured, tmp_path: Path
+    cluster: RunningCluster, capsys: Captured, tmp_path: Path
 ) -> None:
     with other_client(cluster):
-        assert main(cluster.words("--plot", str(tmp_path / "heal.svg"))) == ExitCode.OK
+        assert main(cluster.argv("--plot", str(tmp_path / "heal.svg"))) == ExitCode.OK
     out = capsys.readouterr().out
     assert max(map(len, out.splitlines())) <= 80
     for text in ("Time to converge", "100% ", "OK: every key is correct on all 3 nodes"):
@@ -68,7 +70,7 @@ def test_the_table_and_the_plot_work_while_other_clients_write(
 
 
 @contextmanager
-def other_client(cluster: Running) -> Iterator[None]:
+def other_client(cluster: RunningCluster) -> Iterator[None]:
     stopped = Event()
 
     def write() -> None:
@@ -88,7 +90,7 @@ def other_client(cluster: Running) -> Iterator[None]:
 
 @pytest.mark.long
 def test_the_verification_finds_changed_lost_and_resurrected_keys(
-    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+    cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     verify = experiment.verify
 
@@ -99,11 +101,11 @@ def test_the_verification_finds_changed_lost_and_resurrected_keys(
         deleted = next(name for name in names if not workload.expected(name))
         siblings = next(name for name in names if name.kind is Kind.MV)
         for name, body in ((untouched[0], b"x"), (untouched[1], None), (deleted, b"x"), (siblings, b"x")):
-            await nodes[-1].write(Operation(1, name, body))
+            await nodes[-1].write(PlannedWrite(1, name, body))
         return await verify(nodes, workload, on_progress)
 
     monkeypatch.setattr(experiment, "verify", damage_then_verify)
-    assert main(cluster.words("--runs", "3")) == ExitCode.FAILURE
+    assert main(cluster.argv("--runs", "3")) == ExitCode.FAILURE
     out, err = capsys.readouterr()
     assert out.endswith("FAILED: 4 keys are wrong on at least one node.\n")
     for problem in ("has the wrong value", "is missing", "was deleted, but", "has the wrong siblings"):
@@ -112,31 +114,33 @@ def test_the_verification_finds_changed_lost_and_resurrected_keys(
 
 
 @pytest.mark.long
-def test_a_write_whose_response_was_lost_is_a_client_error_and_no_wrong_key(
-    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+def test_lost_response_counts_as_a_client_error_and_not_as_a_wrong_key(
+    cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write, numbers = NodeClient.write, count()
 
-    async def lose_some(node: NodeClient, operation: Operation) -> Any:
+    async def lose_some(node: NodeClient, operation: PlannedWrite) -> Any:
         acknowledged = await write(node, operation)
         if next(numbers) < 5:
             raise CommandError("the response was lost")
         return acknowledged
 
     monkeypatch.setattr(NodeClient, "write", lose_some)
-    assert main(cluster.words()) == ExitCode.OK
+    assert main(cluster.argv()) == ExitCode.OK
     assert "5 requests failed: the response was lost" in capsys.readouterr().out
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_run_heals_and_deletes_its_keys(cluster: Running, number: signal.Signals) -> None:
-    with command(*cluster.words()[:-2], "--duration", "1h") as process:
+def test_an_interrupted_run_heals_and_deletes_its_keys(
+    cluster: RunningCluster, number: signal.Signals
+) -> None:
+    with command(*cluster.argv()[:-2], "--duration", "1h") as process:
         wait_until(lambda: all(cluster.dropped()))
         assert cluster.count_keys()
         for node in cluster.nodes:
             assert node.get("/v1/faults").json()["heals_in_s"] <= faults.LEASE_S, "in case of SIGKILL"
-        assert end(process, number) == ExitCode.INTERRUPTED
+        assert signal_and_wait(process, number) == ExitCode.INTERRUPTED
     assert cluster.dropped() == HEALED
     wait_until(lambda: not cluster.count_keys())
 
@@ -157,7 +161,7 @@ def test_one_interrupt_that_arrives_twice_does_not_skip_the_cleanup(monkeypatch:
             signal.raise_signal(signal.SIGINT)
             await asyncio.Event().wait()
         finally:
-            await tasks.finish(clean_up())
+            await tasks.run_shielded(clean_up())
 
     inherited = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
@@ -184,9 +188,9 @@ def test_the_partition_follows_the_zones(zones: str, side: list[int]) -> None:
     assert asyncio.run(choose_side(nodes)) == side
 
 
-def test_existing_fault_rules_are_left_alone(cluster: Running, capsys: Captured) -> None:
+def test_existing_fault_rules_are_left_alone(cluster: RunningCluster, capsys: Captured) -> None:
     cluster.nodes[1].call("POST", "/v1/faults", FOREIGN)
-    assert main(cluster.words()) == ExitCode.CONFLICT
+    assert main(cluster.argv()) == ExitCode.CONFLICT
     assert f"{cluster.urls[1]} already has fault rules" in capsys.readouterr().err
     assert cluster.dropped() == [[], ["127.0.0.1:1"], []]
     cluster.nodes[1].call("DELETE", "/v1/faults")
@@ -194,8 +198,8 @@ def test_existing_fault_rules_are_left_alone(cluster: Running, capsys: Captured)
 
 @pytest.mark.long
 @pytest.mark.parametrize("duration", ["100ms", "1h"], ids=["at the heal", "at a renewal"])
-def test_rules_that_someone_sets_during_the_run_end_it_and_stay(
-    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch, duration: str
+def test_fault_rules_set_during_a_run_abort_it_and_are_preserved(
+    cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch, duration: str
 ) -> None:
     cut = faults.InjectedPartition.cut
 
@@ -205,14 +209,14 @@ def test_rules_that_someone_sets_during_the_run_end_it_and_stay(
 
     monkeypatch.setattr(faults.InjectedPartition, "cut", cut_and_be_replaced)
     monkeypatch.setattr(faults, "RENEW_S", 0.01 if duration == "1h" else 3_600)
-    assert main([*cluster.words()[:-2], "--duration", duration]) == ExitCode.CONFLICT
+    assert main([*cluster.argv()[:-2], "--duration", duration]) == ExitCode.CONFLICT
     assert "the partition did not hold" in capsys.readouterr().err
     assert cluster.dropped() == [["127.0.0.1:1"], [], []]
     wait_until(lambda: not cluster.count_keys())
     cluster.nodes[0].call("DELETE", "/v1/faults")
 
 
-def test_the_urls_must_name_every_node_once(cluster: Running, capsys: Captured) -> None:
+def test_the_urls_must_name_every_node_once(cluster: RunningCluster, capsys: Captured) -> None:
     first, second, _ = cluster.urls
     assert main(["bench", "partition", "--url", f"{first},{second}"]) == ExitCode.USAGE
     assert "--url must list every node of the cluster, separated by commas; add n3" in capsys.readouterr().err
@@ -221,8 +225,8 @@ def test_the_urls_must_name_every_node_once(cluster: Running, capsys: Captured) 
 
 
 def test_nodes_must_allow_faults(capsys: Captured) -> None:
-    with running(2) as closed:
-        assert main(closed.words()) == ExitCode.USAGE
+    with running_cluster(2) as closed:
+        assert main(closed.argv()) == ExitCode.USAGE
         assert "start every node with --allow-faults" in capsys.readouterr().err
         assert closed.nodes[0].get("/v1/status").json()["entries"] == 0
 
@@ -242,19 +246,19 @@ def test_it_uses_tls_and_needs_only_its_own_prefix_and_the_operate_permission(
     for name, flags in permissions.items():
         assert main(["account", "add", name, *flags, "--token", "--accounts", str(accounts)]) == ExitCode.OK
         (tmp_path / name).write_text(capsys.readouterr().out)
-    with running(2, allow_faults=True, accounts=accounts, tls_cert=tmp_path / "node.pem") as secured:
+    with running_cluster(2, allow_faults=True, accounts=accounts, tls_cert=tmp_path / "node.pem") as secured:
         urls = ",".join(secured.urls).replace("http:", "https:")
-        words = ["bench", "partition", "--url", urls, "--ca-file", str(tmp_path / "ca.pem"), *SMALL]
+        argv = ["bench", "partition", "--url", urls, "--ca-file", str(tmp_path / "ca.pem"), *SMALL]
         for name in ("writer", "operator"):
-            assert main([*words, "--token-file", str(tmp_path / name)]) != ExitCode.OK
+            assert main([*argv, "--token-file", str(tmp_path / name)]) != ExitCode.OK
             (line,) = capsys.readouterr().err.splitlines()
             assert "permission" in line
         monkeypatch.setenv("KVGOSSIP_TOKEN_FILE", str(tmp_path / "bench"))
-        assert main(words) == ExitCode.OK
+        assert main(argv) == ExitCode.OK
 
 
 @pytest.mark.long
-def test_the_chaos_script_runs_its_rounds_even_beside_a_node_that_it_was_not_given(cluster: Running) -> None:
+def test_chaos_script_works_with_a_subset_of_the_nodes(cluster: RunningCluster) -> None:
     script = [sys.executable, str(ROOT / "docker" / "chaos.py"), "--rounds", "2", "--cut-s", "0.1"]
     done = subprocess.run(
         [*script, "--rng-seed", "7", *cluster.urls[:2]],

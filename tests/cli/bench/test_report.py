@@ -9,15 +9,15 @@ from types import SimpleNamespace
 import pytest
 
 from kvgossip.cli.bench import host_load
-from kvgossip.cli.bench.experiment import Outcome, Plan
+from kvgossip.cli.bench.experiment import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.host_load import HostLoad, HostLoadMeter
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.report import report_lines
-from kvgossip.cli.bench.result import Result
+from kvgossip.cli.bench.result import BenchmarkResult
 from kvgossip.cli.bench.workload import Workload, json_record
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.cli.bench.nodes import Running
+from tests.cli.bench.nodes import RunningCluster
 
 QUIET, BUSY = HostLoad(2, 1.0, 0.1), HostLoad(2, 20.0, 0.8)
 
@@ -25,7 +25,7 @@ QUIET, BUSY = HostLoad(2, 1.0, 0.1), HostLoad(2, 20.0, 0.8)
 def report(shape: LinkShape | None, *loads: HostLoad) -> str:
     workload = Workload("bench/", 1, Random(0), json_record)
     outcomes = [
-        Outcome(workload, ([0], [1]), ["n1", "n2"], missing=[(0, 1), (1, 0)], host_load=load)
+        RunMeasurements(workload, ([0], [1]), ["n1", "n2"], missing=[(0, 1), (1, 0)], host_load=load)
         for load in loads
     ]
     figures = {
@@ -35,7 +35,7 @@ def report(shape: LinkShape | None, *loads: HostLoad) -> str:
         "lacked_bytes": 3e3,
         "sent_bytes": 4e3,
     }
-    result = Result(Plan(1, 1, 1.0), shape, True, outcomes, [figures] * len(loads))
+    result = BenchmarkResult(ExperimentPlan(1, 1, 1.0), shape, True, outcomes, [figures] * len(loads))
     return " ".join(report_lines(result, None, is_ascii=True))
 
 
@@ -90,10 +90,13 @@ def test_the_table_has_two_comparable_byte_rows(shape: LinkShape | None, sizes: 
 
 @pytest.mark.long
 def test_the_json_and_the_plot_record_saturation(
-    cluster: Running, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    cluster: RunningCluster,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
 ) -> None:
     monkeypatch.setattr(os, "getloadavg", lambda: (9_999.0, 0.0, 0.0))
-    assert main(cluster.words("-o", "json", "--plot", str(tmp_path / "heal.svg"))) == ExitCode.OK
+    assert main(cluster.argv("-o", "json", "--plot", str(tmp_path / "heal.svg"))) == ExitCode.OK
     out, err = capsys.readouterr()
     result, plot = json.loads(out), (tmp_path / "heal.svg").read_text()
     (run,) = result["runs"]

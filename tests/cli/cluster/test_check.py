@@ -14,7 +14,7 @@ JOINED = {"has_joined": True, "refused_because": None, "seeds": [], "retirement"
 """What a member says besides."""
 
 
-def test_a_live_member_without_a_link_is_named_although_all_hold_the_same(
+def test_missing_link_is_reported_even_when_converged(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     member = {"state": "alive", "troubles": [], "entries": 1, "root": "ab", "link_trouble": ""}
@@ -23,8 +23,8 @@ def test_a_live_member_without_a_link_is_named_although_all_hold_the_same(
         {**member, "name": "n2", "is_linked": False, "link_trouble": "no answer in time"},
         {**member, "name": "n3", "is_linked": True, "link_trouble": ""},
     ]
-    answer = {"converged": True, "members": members, **JOINED}
-    monkeypatch.setattr(Client, "expect", lambda *asked: answer)
+    response = {"converged": True, "members": members, **JOINED}
+    monkeypatch.setattr(Client, "request_json", lambda *args: response)
     assert main(["check"]) == ExitCode.OK
     out = capsys.readouterr().out
     assert "converged: all 3 nodes hold the same data" in out
@@ -32,37 +32,37 @@ def test_a_live_member_without_a_link_is_named_although_all_hold_the_same(
     assert "this node has no link to n2: no answer in time" in out
 
 
-def test_with_wait_it_asks_until_all_hold_the_same(
+def test_wait_polls_until_converged(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     member = {"name": "n1", "state": "alive", "troubles": [], "entries": 1, "root": "ab", "link_trouble": ""}
-    later = {"converged": False, "members": [member, {**member, "name": "n2", "root": "cd"}], **JOINED}
+    diverged = {"converged": False, "members": [member, {**member, "name": "n2", "root": "cd"}], **JOINED}
     last = {"converged": True, "members": [member, {**member, "name": "n2"}], **JOINED}
-    said: list[object] = [
+    responses: list[object] = [
         CommandError("it starts", ExitCode.UNREACHABLE),
         CommandError("not ready", ExitCode.UNHEALTHY),
-        later,
+        diverged,
         last,
         CommandError("who is it", ExitCode.USAGE),
     ]
 
-    def answer(*_: object) -> object:
-        now = said.pop(0)
-        if isinstance(now, CommandError):
-            raise now
-        return now
+    def respond(*_: object) -> object:
+        response = responses.pop(0)
+        if isinstance(response, CommandError):
+            raise response
+        return response
 
-    monkeypatch.setattr(Client, "expect", answer)
-    monkeypatch.setattr(check, "ASK_AGAIN_S", 0.0)
+    monkeypatch.setattr(Client, "request_json", respond)
+    monkeypatch.setattr(check, "POLL_INTERVAL_S", 0.0)
     assert main(["check"]) == ExitCode.UNREACHABLE
     assert main(["check", "--wait", "1m"]) == ExitCode.OK
     assert "converged: all 2 nodes hold the same data" in capsys.readouterr().out
     assert main(["check", "--wait", "1m"]) == ExitCode.USAGE, "waiting mends no wrong account"
-    said[:] = [later] * 1_000_000
+    responses[:] = [diverged] * 1_000_000
     assert main(["check", "--wait", "10ms"]) == ExitCode.UNHEALTHY
 
 
-def test_live_members_of_one_name_are_told_apart(
+def test_duplicate_names_of_live_members_are_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Two containers may have the same host name. One that was replaced keeps its name, and is down."""
@@ -71,33 +71,33 @@ def test_live_members_of_one_name_are_told_apart(
         {"name": name, "state": state, "troubles": [], "entries": 1, "root": "ab", "link_trouble": ""}
         for name, state in states
     ]
-    answer = {"converged": True, "members": members, **JOINED}
-    monkeypatch.setattr(Client, "expect", lambda *asked: answer)
+    response = {"converged": True, "members": members, **JOINED}
+    monkeypatch.setattr(Client, "request_json", lambda *args: response)
     main(["check"])
     out = capsys.readouterr().out
     assert "2 members are named web: give each a unique name with --node\n" in out
     assert out.count(" are named ") == 1
 
 
-@pytest.mark.parametrize("trouble", ["its address leads to this node itself: …", "refused by the peer: …"])
-def test_nobody_is_told_to_forget_a_member_that_may_be_healthy(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], trouble: str
+@pytest.mark.parametrize("problem", ["its address leads to this node itself: …", "refused by the peer: …"])
+def test_forget_is_not_advised_for_a_member_that_may_be_healthy(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], problem: str
 ) -> None:
     """As members that advertise loopback, which this node can neither reach nor judge."""
-    me = {"name": "n1", "state": "alive", "troubles": [], "entries": 1, "root": "ab", "link_trouble": ""}
+    local = {"name": "n1", "state": "alive", "troubles": [], "entries": 1, "root": "ab", "link_trouble": ""}
     other = {
         "name": "n2",
         "state": "down",
         "troubles": [],
         "entries": 1,
         "root": None,
-        "link_trouble": trouble,
+        "link_trouble": problem,
     }
-    answer = {"converged": False, "members": [me, other], **JOINED}
-    monkeypatch.setattr(Client, "expect", lambda *asked: answer)
+    response = {"converged": False, "members": [local, other], **JOINED}
+    monkeypatch.setattr(Client, "request_json", lambda *args: response)
     main(["check"])
     out = capsys.readouterr().out
-    assert f"this node has no link to n2: {trouble}" in out
+    assert f"this node has no link to n2: {problem}" in out
     assert "forget" not in out
     assert "not converged: only one node responded\n" in out
 
@@ -111,7 +111,7 @@ def converged(count: int) -> dict[str, object]:
 
 
 @pytest.mark.parametrize(
-    ("expected", "code", "said"),
+    ("expected", "code", "message"),
     [
         ("4", ExitCode.OK, "converged: all 4 nodes hold the same data\n"),
         ("5", ExitCode.UNHEALTHY, "not converged: this node knows 4 members, but --members is 5; wait for"),
@@ -119,28 +119,32 @@ def converged(count: int) -> dict[str, object]:
     ],
 )
 def test_members_requires_a_cluster_of_exactly_that_size(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], expected: str, code: int, said: str
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    expected: str,
+    code: int,
+    message: str,
 ) -> None:
-    monkeypatch.setattr(Client, "expect", lambda *asked: converged(4))
+    monkeypatch.setattr(Client, "request_json", lambda *args: converged(4))
     assert main(["check", "--members", expected]) == code
-    assert said in capsys.readouterr().out
+    assert message in capsys.readouterr().out
     assert main(["check", "--members", expected, "-o", "json"]) == code
     assert json.loads(capsys.readouterr().out)["converged"] is (code == ExitCode.OK)
 
 
-def test_with_wait_it_asks_until_the_last_member_has_joined(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_polls_until_the_last_member_has_joined(monkeypatch: pytest.MonkeyPatch) -> None:
     responses = [converged(1), converged(4), converged(5)]
-    monkeypatch.setattr(Client, "expect", lambda *asked: responses.pop(0))
-    monkeypatch.setattr(check, "ASK_AGAIN_S", 0.0)
+    monkeypatch.setattr(Client, "request_json", lambda *args: responses.pop(0))
+    monkeypatch.setattr(check, "POLL_INTERVAL_S", 0.0)
     assert main(["check", "--members", "5", "--wait", "1m"]) == ExitCode.OK
     assert not responses
 
 
 @pytest.mark.parametrize("count", ["0", "-1", "five", ""])
 def test_members_takes_only_a_positive_number(capsys: pytest.CaptureFixture[str], count: str) -> None:
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as exit_info:
         main(["check", f"--members={count}"])
-    assert ended.value.code == ExitCode.USAGE
+    assert exit_info.value.code == ExitCode.USAGE
     assert "is not a positive integer" in capsys.readouterr().err
 
 
@@ -156,7 +160,9 @@ def test_forgetting_is_advised_only_for_a_member_that_has_been_silent_for_long(
     is_advised: bool,
 ) -> None:
     members = [alive("n1"), {**alive("n2"), "state": "down", "root": None, **silence}]
-    monkeypatch.setattr(Client, "expect", lambda *asked: {"converged": False, "members": members, **JOINED})
+    monkeypatch.setattr(
+        Client, "request_json", lambda *args: {"converged": False, "members": members, **JOINED}
+    )
     assert main(["check"]) == ExitCode.UNHEALTHY
     out = capsys.readouterr().out
     assert ("n2 is down" if is_advised else "n2 has been down") in out
@@ -167,14 +173,16 @@ def test_a_node_that_does_not_respond_shows_no_stale_figures(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     members = [alive("n1"), {**alive("n2"), "root": None, "entries": 0}]
-    monkeypatch.setattr(Client, "expect", lambda *asked: {"converged": False, "members": members, **JOINED})
+    monkeypatch.setattr(
+        Client, "request_json", lambda *args: {"converged": False, "members": members, **JOINED}
+    )
     assert main(["check"]) == ExitCode.UNHEALTHY
     assert capsys.readouterr().out.splitlines()[2].split() == ["n2", "alive", "–", "–", "no", "response"]
     assert main(["check", "-o", "plain"]) == ExitCode.UNHEALTHY
     assert capsys.readouterr().out.splitlines()[1] == "n2\talive\tok\t0\tno answer", "scripts parse this"
 
 
-def test_with_wait_it_says_how_long_it_waited(
+def test_wait_reports_the_elapsed_time(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     now_s = 0.0
@@ -189,17 +197,17 @@ def test_with_wait_it_says_how_long_it_waited(
         return responses.pop(0)
 
     monkeypatch.setattr(check, "time", SimpleNamespace(monotonic=lambda: now_s, sleep=sleep))
-    monkeypatch.setattr(Client, "expect", respond)
+    monkeypatch.setattr(Client, "request_json", respond)
     responses = [converged(1), converged(1), converged(2)] * 3 + [converged(2)]
-    words = ["check", "--members", "2", "--wait", "5s"]
-    assert main(words) == ExitCode.OK
+    argv = ["check", "--members", "2", "--wait", "5s"]
+    assert main(argv) == ExitCode.OK
     assert capsys.readouterr().out.endswith("waited 2.5 s\nconverged: all 2 nodes hold the same data\n")
-    assert main([*words, "-o", "json"]) == ExitCode.OK
+    assert main([*argv, "-o", "json"]) == ExitCode.OK
     assert json.loads(capsys.readouterr().out)["waited_ms"] == 2_500
-    assert main([*words, "-o", "plain"]) == ExitCode.OK
+    assert main([*argv, "-o", "plain"]) == ExitCode.OK
     out, err = capsys.readouterr()
     assert (len(out.splitlines()), err) == (2, "waited 2.5 s\n")
     assert main(["check"]) == ExitCode.OK
     assert "waited" not in capsys.readouterr().out
-    assert main(words) == ExitCode.UNREACHABLE
+    assert main(argv) == ExitCode.UNREACHABLE
     assert capsys.readouterr().err == "kvgossip: no connection; gave up after 5.0 s\n"

@@ -14,9 +14,9 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.store.rocks import directory as rocks_directory
+from kvgossip.store.rocks import directory
 from kvgossip.store.rocks.files import LOST_LOG
-from tests.cli.processes import command, end, read_until
+from tests.cli.processes import command, read_until, signal_and_wait
 from tests.faults.calls import until
 
 pytestmark = pytest.mark.long
@@ -24,14 +24,14 @@ pytestmark = pytest.mark.long
 ANY = "127.0.0.1:0"
 
 
-def test_a_directory_of_another_cluster_is_refused_until_it_is_renamed(
+def test_data_directory_of_another_cluster_is_rejected_until_renamed(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     arguments = ("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", tmp_path / "data")
     with command(*arguments, "--cluster", "staging") as process:
         url = url_of(process)
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
-        assert end(process, signal.SIGTERM) == 0
+        assert signal_and_wait(process, signal.SIGTERM) == 0
     with command(*arguments, "--cluster", "prod") as process:
         _, err = process.communicate(timeout=60)
         assert process.returncode == ExitCode.FAILURE
@@ -49,9 +49,9 @@ def test_a_directory_of_another_cluster_is_refused_until_it_is_renamed(
 
 def test_a_node_takes_the_name_of_its_cluster_from_its_directory(tmp_path: Path) -> None:
     arguments = ("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", tmp_path / "data")
-    for given in (("--cluster", "staging"), ()):
-        with command(*arguments, *given) as process:
-            assert ask(url_of(process), "/v1/status")["cluster"] == "staging"
+    for flags in (("--cluster", "staging"), ()):
+        with command(*arguments, *flags) as process:
+            assert get_json(url_of(process), "/v1/status")["cluster"] == "staging"
             process.send_signal(signal.SIGTERM)
             _, err = process.communicate(timeout=60)
         lines = [json.loads(line) for line in err.splitlines()]
@@ -68,36 +68,36 @@ def test_a_name_with_a_space_is_quoted_in_the_command_that_is_proposed(tmp_path:
     arguments = ("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", data)
     with command(*arguments) as process:
         url_of(process)
-        assert end(process, signal.SIGTERM) == 0
+        assert signal_and_wait(process, signal.SIGTERM) == 0
     with command(*arguments, "--cluster", "my shop") as process:
         _, err = process.communicate(timeout=60)
         assert f"kvgossip rename 'my shop' --data-dir '{data}'" in err
 
 
-def test_a_directory_that_may_not_be_read_is_named(
+def test_unreadable_data_directory_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def refuse(path: Path) -> None:
+    def deny(path: Path) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
-    monkeypatch.setattr(rocks_directory.os, "stat", refuse)
-    for asked in (["rename", "prod"], ["repair"]):
-        assert main([*asked, "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
+    monkeypatch.setattr(directory.os, "stat", deny)
+    for argv in (["rename", "prod"], ["repair"]):
+        assert main([*argv, "--data-dir", str(tmp_path)]) == ExitCode.FAILURE
         assert f"{tmp_path} cannot be used: Permission denied" in capsys.readouterr().err
 
 
-def test_another_name_does_not_hide_lost_rows_from_the_next_start(tmp_path: Path) -> None:
+def test_rename_preserves_the_data_loss_marker(tmp_path: Path) -> None:
     """The node must write under a new id then (``node/write_path/writer_id.py``)."""
     data = tmp_path / "data"
     with command("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", data) as process:
         url_of(process)
-        assert end(process, signal.SIGTERM) == 0
+        assert signal_and_wait(process, signal.SIGTERM) == 0
     (data / LOST_LOG).write_text("a repair lost 1 rows")
     assert main(["rename", "prod", "--data-dir", str(data)]) == ExitCode.OK
     assert (data / LOST_LOG).exists()
 
 
-def test_a_changed_secret_changes_no_root_and_no_etag(tmp_path: Path) -> None:
+def test_changing_the_secret_preserves_merkle_root_and_etags(tmp_path: Path) -> None:
     found = set()
     for number in (1, 2):
         secret = tmp_path / f"secret {number}"
@@ -107,29 +107,29 @@ def test_a_changed_secret_changes_no_root_and_no_etag(tmp_path: Path) -> None:
             url = url_of(process)
             if number == 1:
                 put(url, "k")
-            with urlopen(f"{url}/v1/kv/k", timeout=20) as answer:
-                found.add((answer.headers["ETag"], str(ask(url, "/v1/status")["root"])))
-            assert end(process, signal.SIGTERM) == 0
+            with urlopen(f"{url}/v1/kv/k", timeout=20) as response:
+                found.add((response.headers["ETag"], str(get_json(url, "/v1/status")["root"])))
+            assert signal_and_wait(process, signal.SIGTERM) == 0
     assert len(found) == 1
 
 
-def test_status_shows_why_a_join_does_not_happen() -> None:
-    [nobody] = free_addresses(1)
+def test_status_explains_a_failed_join() -> None:
+    [unused_address] = free_addresses(1)
     with command("serve", "--listen", ANY, "--peer-listen", ANY) as process:
         url = url_of(process)
-        assert main(["join", nobody, "--url", url]) == ExitCode.OK
+        assert main(["join", unused_address, "--url", url]) == ExitCode.OK
 
         def seed() -> dict[str, str]:
-            (found,) = ask(url, "/v1/status")["seeds"]
+            (found,) = get_json(url, "/v1/status")["seeds"]
             return found
 
         until(lambda: seed()["state"] == "unreachable", "the address was tried")
-        assert seed()["seed"] == nobody
+        assert seed()["seed"] == unused_address
         assert "nothing listens there" in seed()["reason"]
         assert main(["status", "--url", url]) == ExitCode.OK, "it has no seeds, so it is healthy"
 
 
-def test_the_address_of_a_dead_node_does_not_join_two_clusters_until_somebody_asks() -> None:
+def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> None:
     """Both have the default name and no secret, and take writes all the time."""
     addresses = free_addresses(3)
     with ExitStack() as running:
@@ -141,48 +141,57 @@ def test_the_address_of_a_dead_node_does_not_join_two_clusters_until_somebody_as
             process = running.enter_context(command(*arguments))
             return process, url_of(process)
 
-        _, one = start("n1", addresses[0])
-        _, two = start("n2", addresses[1], addresses[0])
-        gone, _ = start("n3", addresses[2], addresses[0])
-        until(lambda: len(members(one)) == len(members(two)) == 3, "three members")
-        gone.kill()
-        gone.wait()
-        _, other = start("theirs", addresses[2])
-        ours, theirs = [], []
-        refused = 0
-        while refused < 3:  # at each try of a cluster to reach the address that it remembers
-            ours.append(put(one, f"ours-{len(ours)}"))
-            theirs.append(put(other, f"theirs-{len(theirs)}"))
-            refused = strangers_met(one) + strangers_met(two)
-        assert keys(other) == set(theirs)
-        until(lambda: keys(one) == keys(two) == set(ours), "both nodes hold all of ours, and nothing else")
-        assert len(members(other)) == 1
-
-        assert main(["join", addresses[2], "--url", two]) == ExitCode.OK
+        _, first_url = start("n1", addresses[0])
+        _, second_url = start("n2", addresses[1], addresses[0])
+        killed, _ = start("n3", addresses[2], addresses[0])
+        until(lambda: len(members(first_url)) == len(members(second_url)) == 3, "three members")
+        killed.kill()
+        killed.wait()
+        _, foreign_url = start("theirs", addresses[2])
+        local_keys, foreign_keys = [], []
+        rejection_count = 0
+        while rejection_count < 3:  # at each try of a cluster to reach the address that it remembers
+            local_keys.append(put(first_url, f"ours-{len(local_keys)}"))
+            foreign_keys.append(put(foreign_url, f"theirs-{len(foreign_keys)}"))
+            rejection_count = foreign_node_count(first_url) + foreign_node_count(second_url)
+        assert keys(foreign_url) == set(foreign_keys)
         until(
-            lambda: len(members(other)) > 1 and ask(other, "/v1/status")["is_ready"], "it has copied all", 60
+            lambda: keys(first_url) == keys(second_url) == set(local_keys),
+            "both nodes hold all of ours, and nothing else",
         )
-        until(lambda: keys(one) == keys(two) == keys(other) == {*ours, *theirs}, "one cluster", 60)
+        assert len(members(foreign_url)) == 1
+
+        assert main(["join", addresses[2], "--url", second_url]) == ExitCode.OK
+        until(
+            lambda: len(members(foreign_url)) > 1 and get_json(foreign_url, "/v1/status")["is_ready"],
+            "it has copied all",
+            60,
+        )
+        until(
+            lambda: keys(first_url) == keys(second_url) == keys(foreign_url) == {*local_keys, *foreign_keys},
+            "one cluster",
+            60,
+        )
 
 
 def url_of(process: Popen[str]) -> str:
     return read_until(process, "is ready").partition("API ")[2].partition(",")[0]
 
 
-def ask(url: str, path: str) -> dict[str, object]:
-    with urlopen(url + path, timeout=20) as answer:
-        found: dict[str, object] = json.load(answer)
+def get_json(url: str, path: str) -> dict[str, object]:
+    with urlopen(url + path, timeout=20) as response:
+        found: dict[str, object] = json.load(response)
         return found
 
 
 def members(url: str) -> list[object]:
-    found = ask(url, "/v1/cluster/members")["members"]
+    found = get_json(url, "/v1/cluster/members")["members"]
     assert isinstance(found, list)
     return found
 
 
-def strangers_met(url: str) -> int:
-    counters = ask(url, "/v1/status")["counters"]
+def foreign_node_count(url: str) -> int:
+    counters = get_json(url, "/v1/status")["counters"]
     assert isinstance(counters, dict)
     return int(counters.get("strangers_met", 0))
 
@@ -193,6 +202,6 @@ def put(url: str, name: str) -> str:
 
 
 def keys(url: str) -> set[str]:
-    found = ask(url, "/v1/kv?keys&limit=1000")["keys"]
+    found = get_json(url, "/v1/kv?keys&limit=1000")["keys"]
     assert isinstance(found, list)
     return set(found)

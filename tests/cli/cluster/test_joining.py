@@ -8,13 +8,13 @@ from threading import Thread
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster
-from tests.cli.host.test_serve import ANYWHERE
+from tests.cli.host.test_serve import EPHEMERAL_PORTS
 from tests.cli.processes import command, read_until
-from tests.faults.calls import Load, check_kept, converged, members, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, until
 
 
 @contextmanager
-def answering(answer: bytes) -> Iterator[tuple[str, list[bytes]]]:
+def canned_server(response: bytes) -> Iterator[tuple[str, list[bytes]]]:
     """A server that gives every request the same answer: its address, and the requests that came."""
     requests: list[bytes] = []
 
@@ -24,7 +24,7 @@ def answering(answer: bytes) -> Iterator[tuple[str, list[bytes]]]:
                 client, _ = listening.accept()
                 with client:
                     requests.append(client.recv(4_096))
-                    client.sendall(answer)
+                    client.sendall(response)
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
         Thread(target=serve, daemon=True).start()
@@ -36,19 +36,22 @@ def answering(answer: bytes) -> Iterator[tuple[str, list[bytes]]]:
 
 @pytest.mark.long
 def test_a_seed_that_redirects_is_not_followed() -> None:
-    with answering(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n") as (elsewhere, followed):
-        redirect = f"HTTP/1.1 302 Found\r\nLocation: http://{elsewhere}/\r\nContent-Length: 0\r\n\r\n"
+    with canned_server(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n") as (
+        redirect_target,
+        followed,
+    ):
+        redirect = f"HTTP/1.1 302 Found\r\nLocation: http://{redirect_target}/\r\nContent-Length: 0\r\n\r\n"
         with (
-            answering(redirect.encode()) as (seed, asked),
-            command("serve", *ANYWHERE, "--seeds", seed) as process,
+            canned_server(redirect.encode()) as (seed, seed_requests),
+            command("serve", *EPHEMERAL_PORTS, "--seeds", seed) as process,
         ):
             read_until(process, "is ready")
-            until(lambda: len(asked) >= 2, "the seed is tried again")
+            until(lambda: len(seed_requests) >= 2, "the seed is tried again")
     assert not followed
 
 
 @pytest.mark.long
-def test_nodes_with_msgpack_in_pure_python_and_in_c_are_one_cluster() -> None:
+def test_pure_python_and_c_msgpack_interoperate() -> None:
     """As on a platform for which msgpack has no wheel."""
     with LocalCluster(2) as cluster:
         pure, other = cluster.nodes
@@ -56,8 +59,11 @@ def test_nodes_with_msgpack_in_pure_python_and_in_c_are_one_cluster() -> None:
         cluster.start()
         cluster.wait_ready()
         until(lambda: len(members(pure)) == len(members(other)) == 2, "they know each other")
-        with Load(pure, "pure", 2, pause_s=0.002) as one, Load(other, "other", 2, pause_s=0.002) as two:
-            until(lambda: min(len(one.acknowledged), len(two.acknowledged)) >= 100, "writes run")
+        with (
+            WriteLoad(pure, "pure", 2, pause_s=0.002) as pure_load,
+            WriteLoad(other, "other", 2, pause_s=0.002) as other_load,
+        ):
+            until(lambda: min(len(pure_load.acknowledged), len(other_load.acknowledged)) >= 100, "writes run")
         until(lambda: converged(cluster.nodes), "both hold the same")
         for node in cluster.nodes:
-            check_kept(node, one.acknowledged | two.acknowledged)
+            check_writes_survive(node, pure_load.acknowledged | other_load.acknowledged)

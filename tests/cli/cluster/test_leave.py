@@ -13,7 +13,7 @@ from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from tests.api.server import memory_node, serving
-from tests.cli.processes import TIMEOUT_S, command, end, read_until
+from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
 
 
 def state_at(url: str, name: str) -> str | None:
@@ -35,15 +35,15 @@ def test_a_terminated_node_has_left_a_killed_one_is_down_and_both_come_back(tmp_
     peer, address = free_addresses(2)
     first_arguments = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1")
     second_arguments = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", address, "--node", "n2")
-    kept = ("--seeds", peer, "--data-dir", tmp_path / "data")
+    restart_flags = ("--seeds", peer, "--data-dir", tmp_path / "data")
     with command(*first_arguments) as first:
         url = read_until(first, "is ready").split("API ")[1].split(",")[0]
         for number, state in ((signal.SIGTERM, "left"), (signal.SIGKILL, "down")):
-            with command(*second_arguments, *kept) as second:
+            with command(*second_arguments, *restart_flags) as second:
                 read_until(second, "is ready")
                 wait_for(url, "n2", "alive")
                 started_s = time.monotonic()
-                assert end(second, number) == (0 if number is signal.SIGTERM else -number)
+                assert signal_and_wait(second, number) == (0 if number is signal.SIGTERM else -number)
                 assert time.monotonic() - started_s < 10
             wait_for(url, "n2", state)
 
@@ -69,7 +69,7 @@ def test_a_single_node_leaves_after_a_failed_join(
 
 
 @pytest.mark.long
-def test_wait_stays_during_a_partition_and_then_drains_a_limited_link(
+def test_leave_wait_times_out_in_a_partition_and_then_drains_over_a_slow_link(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The backlog takes eight seconds at the limit, which is more than a plain leave allows."""

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.cli.cluster import member_format as cells
-from kvgossip.cli.cluster.member_format import health, short_health, short_heard
+from kvgossip.cli.cluster import member_format
+from kvgossip.cli.cluster.member_format import health, short_health, short_last_heard
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
@@ -20,22 +20,22 @@ from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.wire.messages import Record
 from tests.api.admin.test_members import QUICK, joined, members_of, until
-from tests.api.server import Served, memory_node, serving
-from tests.cli.processes import TIMEOUT_S, command, end, read_until
+from tests.api.server import RunningServer, memory_node, serving
+from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
 
 Captured = pytest.CaptureFixture[str]
 
 
 @pytest.fixture
-def one(monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
+def n1(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     """The node that commands talk to."""
-    with serving(memory_node("n1", tuning=QUICK)) as served:
-        monkeypatch.setenv("KVGOSSIP_URL", url_of(served))
-        yield served
+    with serving(memory_node("n1", tuning=QUICK)) as server:
+        monkeypatch.setenv("KVGOSSIP_URL", url_of(server))
+        yield server
 
 
-def url_of(served: Served) -> str:
-    return f"http://127.0.0.1:{served.port}"
+def url_of(server: RunningServer) -> str:
+    return f"http://127.0.0.1:{server.port}"
 
 
 def columns(text: str) -> list[dict[str, str]]:
@@ -51,12 +51,17 @@ def columns(text: str) -> list[dict[str, str]]:
     ]
 
 
-def test_members_have_their_zone_tags_health_and_round_trip(one: Served, capfd: Captured) -> None:
-    with joined(one, zone="east", tag=("rack=a", "disk=ssd")):
-        until(lambda: members_of(one)["n2"]["round_trip_ms"] is not None)
+def test_members_have_their_zone_tags_health_and_round_trip(n1: RunningServer, capfd: Captured) -> None:
+    with joined(n1, zone="east", tag=("rack=a", "disk=ssd")):
+        until(lambda: members_of(n1)["n2"]["round_trip_ms"] is not None)
         assert main(["members", "--wide"]) == ExitCode.OK
-    mine, other = columns(capfd.readouterr().out)
-    assert (mine["NODE"], mine["HEARD"], mine["ZONE"], mine["TAGS"]) == ("n1", "itself", "–", "–")
+    local_row, other = columns(capfd.readouterr().out)
+    assert (local_row["NODE"], local_row["HEARD"], local_row["ZONE"], local_row["TAGS"]) == (
+        "n1",
+        "itself",
+        "–",
+        "–",
+    )
     assert (other["NODE"], other["STATE"], other["HEALTH"], other["ZONE"]) == ("n2", "alive", "ok", "east")
     assert other["TAGS"] == "disk=ssd,rack=a"
     assert re.fullmatch(r"\d+ ms", other["ROUND TRIP"])
@@ -65,7 +70,7 @@ def test_members_have_their_zone_tags_health_and_round_trip(one: Served, capfd: 
 
 
 @pytest.mark.parametrize(
-    ("is_self", "peer", "api", "shown"),
+    ("is_self", "peer", "api", "expected"),
     [
         (False, "n2:7701", "127.0.0.1:7700", "loopback only"),
         (True, "n2:7701", "127.0.0.1:7700", "127.0.0.1:7700"),
@@ -73,41 +78,41 @@ def test_members_have_their_zone_tags_health_and_round_trip(one: Served, capfd: 
         (False, "n2:7701", "n2:7700", "n2:7700"),
     ],
 )
-def test_an_address_for_clients_that_leads_elsewhere_from_here_is_not_shown(
-    is_self: bool, peer: str, api: str, shown: str
+def test_loopback_api_address_of_a_remote_member_is_not_shown(
+    is_self: bool, peer: str, api: str, expected: str
 ) -> None:
-    assert cells.api({"is_self": is_self, "peer": peer, "api": api}) == shown
+    assert member_format.api_address({"is_self": is_self, "peer": peer, "api": api}) == expected
 
 
-def test_members_without_wide_have_what_matters(one: Served, capfd: Captured) -> None:
-    with joined(one, zone="east") as two:
+def test_default_members_table_has_only_the_main_columns(n1: RunningServer, capfd: Captured) -> None:
+    with joined(n1, zone="east") as n2:
         assert main(["members"]) == ExitCode.OK
-        api = members_of(two)["n2"]["api"]
-    mine, other = columns(capfd.readouterr().out)
-    assert (mine["NODE"], mine["HEARD"], mine["HEALTH"]) == ("n1", "itself", "ok")
+        api = members_of(n2)["n2"]["api"]
+    local_row, other = columns(capfd.readouterr().out)
+    assert (local_row["NODE"], local_row["HEARD"], local_row["HEALTH"]) == ("n1", "itself", "ok")
     assert list(other) == ["NODE", "STATE", "HEARD", "ZONE", "API", "HEALTH"]
     assert (other["ZONE"], other["API"]) == ("east", api)
 
 
 @pytest.mark.parametrize(
-    ("heard_ms_ago", "shown"),
+    ("heard_ms_ago", "expected"),
     [(None, "never"), (999, "999 ms ago"), (9_999, "9 s ago"), (86_400_000, "24 h ago")],
 )
-def test_people_need_no_milliseconds_of_a_day(heard_ms_ago: int | None, shown: str) -> None:
-    assert short_heard({"is_self": False, "heard_ms_ago": heard_ms_ago}) == shown
+def test_last_heard_is_rounded_to_a_readable_unit(heard_ms_ago: int | None, expected: str) -> None:
+    assert short_last_heard({"is_self": False, "heard_ms_ago": heard_ms_ago}) == expected
 
 
-def test_a_member_in_trouble_fits_as_well() -> None:
+def test_short_health_omits_the_prefix() -> None:
     member = {"state": "alive", "troubles": ["disk-full", "clock-wrong"]}
     assert short_health(member) == "disk-full, clock-wrong"
     assert health(member) == "cannot serve: disk-full, clock-wrong"
 
 
-def test_rtt_has_a_row_for_each_other_member(one: Served, capfd: Captured) -> None:
+def test_rtt_has_a_row_for_each_other_member(n1: RunningServer, capfd: Captured) -> None:
     assert main(["rtt", "-o", "plain"]) == ExitCode.OK
     assert capfd.readouterr().out == ""
-    with joined(one):
-        until(lambda: members_of(one)["n2"]["round_trip_ms"] is not None)
+    with joined(n1):
+        until(lambda: members_of(n1)["n2"]["round_trip_ms"] is not None)
         assert main(["rtt"]) == ExitCode.OK
         (row,) = columns(capfd.readouterr().out)
         assert main(["rtt", "-o", "json"]) == ExitCode.OK
@@ -118,39 +123,41 @@ def test_rtt_has_a_row_for_each_other_member(one: Served, capfd: Captured) -> No
     assert 0 < member["link_round_trip_ms"] < 1_000
 
 
-def test_forget_takes_one_that_is_gone_and_refuses_the_others(one: Served, capfd: Captured) -> None:
-    with joined(one):
+def test_forget_accepts_only_members_that_are_gone(n1: RunningServer, capfd: Captured) -> None:
+    with joined(n1):
         assert main(["forget", "n2"]) == ExitCode.CONFLICT
         assert "only a node that is down or has left" in capfd.readouterr().err
-    until(lambda: members_of(one)["n2"]["state"] == "left")
+    until(lambda: members_of(n1)["n2"]["state"] == "left")
     assert main(["forget", "n2"]) == ExitCode.OK
     assert capfd.readouterr().out.startswith("forgotten: n2, replica ")
     assert main(["forget", "n2"]) == ExitCode.NOT_FOUND
     assert main(["forget", "a/b c"]) == ExitCode.NOT_FOUND, "whatever its name is"
 
 
-def hears_of(served: Served, *gone: tuple[str, MemberState]) -> None:
+def inject_members(server: RunningServer, *members: tuple[str, MemberState]) -> None:
     """The node learns from a peer of members that are gone."""
-    table = served.node.replica._peers.membership.table
-    for number, ((name, state), address) in enumerate(zip(gone, free_addresses(len(gone)), strict=True), 1):
-        peer = table.me.peer if name == table.me.name else Address(address)
-        member = replace(table.me, replica=ReplicaId(number), name=name, peer=peer)
-        told = Record(member, MemberClaim(member.generation, 0, state))
-        served.loop.call_soon_threadsafe(table.take_record, told, 0)
-    until(lambda: len(table.peers) == len(gone))
+    table = server.node.replica._peers.membership.table
+    for number, ((name, state), address) in enumerate(
+        zip(members, free_addresses(len(members)), strict=True), 1
+    ):
+        peer = table.local_member.peer if name == table.local_member.name else Address(address)
+        member = replace(table.local_member, replica=ReplicaId(number), name=name, peer=peer)
+        record = Record(member, MemberClaim(member.generation, 0, state))
+        server.loop.call_soon_threadsafe(table.merge_record, record, 0)
+    until(lambda: len(table.peers) == len(members))
 
 
-def test_status_says_who_is_down_and_forget_all_down_restores_the_majority(
-    one: Served, capfd: Captured
+def test_status_lists_down_members_and_forget_all_down_restores_the_majority(
+    n1: RunningServer, capfd: Captured
 ) -> None:
-    hears_of(one, ("alpha", MemberState.DOWN), ("beta", MemberState.DOWN), ("gamma", MemberState.LEFT))
+    inject_members(n1, ("alpha", MemberState.DOWN), ("beta", MemberState.DOWN), ("gamma", MemberState.LEFT))
     assert main(["status"]) == ExitCode.OK
     out = capfd.readouterr().out
     assert re.search(r"members: +1 of 3 alive \(alpha, beta down\)\n", out)
     assert re.search(r"warning: +automatic removal.*blocked.*forget\s+--all-down", out, re.DOTALL)
     assert main(["forget", "--all-down"]) == ExitCode.OK
     assert re.findall(r"forgotten: (\w+)", capfd.readouterr().out) == ["alpha", "beta"]
-    assert set(members_of(one)) == {"n1", "gamma"}
+    assert set(members_of(n1)) == {"n1", "gamma"}
     assert main(["forget", "--all-down"]) == main(["status"]) == ExitCode.OK
     out = capfd.readouterr().out
     assert re.search(r"^no member is down\n.*members: +1 of 1 alive\n", out, re.DOTALL)
@@ -160,15 +167,15 @@ def test_status_says_who_is_down_and_forget_all_down_restores_the_majority(
 def test_forget_names_the_members_that_it_could_not_forget_yet(capfd: Captured) -> None:
     with serving(memory_node(tuning=Tuning(suspicion_mult=60))) as node:
         url = f"http://127.0.0.1:{node.port}"
-        hears_of(node, ("alpha", MemberState.LEFT), ("alpha", MemberState.SUSPECT))
+        inject_members(node, ("alpha", MemberState.LEFT), ("alpha", MemberState.SUSPECT))
         assert main(["forget", "alpha", "--url", url]) == ExitCode.OK
         assert "another node named alpha is suspect and remains a member" in capfd.readouterr().err
         assert main(["forget", "--all-down", "--url", url]) == ExitCode.OK
         assert "not forgotten, because only suspect: alpha" in capfd.readouterr().err
 
 
-def test_a_replaced_member_is_shown_as_an_earlier_instance(one: Served, capfd: Captured) -> None:
-    hears_of(one, ("n1", MemberState.DOWN))
+def test_a_replaced_member_is_shown_as_an_earlier_instance(n1: RunningServer, capfd: Captured) -> None:
+    inject_members(n1, ("n1", MemberState.DOWN))
     assert main(["members"]) == main(["status"]) == ExitCode.OK
     out = capfd.readouterr().out
     assert re.search(r"n1 +down .* earlier instance\n", out)
@@ -177,16 +184,16 @@ def test_a_replaced_member_is_shown_as_an_earlier_instance(one: Served, capfd: C
 
 @pytest.mark.long
 @pytest.mark.parametrize("output", ["plain", "json", "table"])
-def test_events_come_a_line_each_until_the_node_stops(output: str) -> None:
+def test_events_prints_one_line_per_event_until_the_node_stops(output: str) -> None:
     with (
-        serving(memory_node("n1", tuning=QUICK)) as one,
-        command("events", "-o", output, "--url", url_of(one)) as events,
+        serving(memory_node("n1", tuning=QUICK)) as n1,
+        command("events", "-o", output, "--url", url_of(n1)) as events,
     ):
-        until(lambda: bool(one.node.member_feed._listeners))
-        with joined(one) as two:
-            replica = str(members_of(two)["n2"]["replica"])
+        until(lambda: bool(n1.node.member_feed._subscriptions))
+        with joined(n1) as n2:
+            replica = str(members_of(n2)["n2"]["replica"])
         line = read_until(events, "leave")
-        one.node._running()._loop.call_soon_threadsafe(one.node.member_feed.close)
+        n1.node._require_engine()._loop.call_soon_threadsafe(n1.node.member_feed.close)
         assert events.wait(TIMEOUT_S) == ExitCode.UNREACHABLE
         assert events.stderr is not None
         assert events.stderr.read() == "kvgossip: the node is stopping\n"
@@ -194,18 +201,18 @@ def test_events_come_a_line_each_until_the_node_stops(output: str) -> None:
         event = json.loads(line)
         assert (event["kind"], event["name"], event["replica"]) == ("leave", "n2", replica)
     elif output == "plain":
-        kind, name, _, shown, health = line.rstrip("\n").split("\t")
-        assert (kind, name, shown, health) == ("leave", "n2", replica, "–")
+        kind, name, _, printed_replica, health = line.rstrip("\n").split("\t")
+        assert (kind, name, printed_replica, health) == ("leave", "n2", replica, "–")
     else:
         assert re.match(r"\d\d:\d\d:\d\d  leave    n2  127\.0\.0\.1:\d+  [0-9a-f]{16}  ", line)
 
 
 @pytest.mark.long
-def test_events_end_with_the_right_to_see_them() -> None:
-    with serving(memory_node()) as served, command("events", "--url", url_of(served)) as events:
-        until(lambda: bool(served.node.member_feed._listeners))
-        (listener,) = served.node.member_feed._listeners
-        served.node._running()._loop.call_soon_threadsafe(listener.end, EndReason.FORBIDDEN)
+def test_events_exits_when_the_observe_permission_is_revoked() -> None:
+    with serving(memory_node()) as server, command("events", "--url", url_of(server)) as events:
+        until(lambda: bool(server.node.member_feed._subscriptions))
+        (listener,) = server.node.member_feed._subscriptions
+        server.node._require_engine()._loop.call_soon_threadsafe(listener.end, EndReason.FORBIDDEN)
         assert events.wait(TIMEOUT_S) == ExitCode.FAILURE
         assert events.stderr is not None
         assert (
@@ -215,39 +222,39 @@ def test_events_end_with_the_right_to_see_them() -> None:
 
 
 @pytest.mark.long
-def test_a_watch_prints_again_when_something_changed_and_ends_when_it_is_interrupted() -> None:
+def test_members_watch_reprints_on_changes_until_interrupted() -> None:
     with (
-        serving(memory_node("n1", tuning=QUICK)) as one,
-        command("members", "--watch", "-o", "plain", "--url", url_of(one)) as watching,
+        serving(memory_node("n1", tuning=QUICK)) as n1,
+        command("members", "--watch", "-o", "plain", "--url", url_of(n1)) as watching,
     ):
         assert read_until(watching, "n1").split("\t")[1] == "alive"
-        with joined(one):
+        with joined(n1):
             assert read_until(watching, "n2").split("\t")[1] == "alive"
         assert read_until(watching, "left").split("\t")[0] == "n2"
-        assert end(watching, signal.SIGINT) == ExitCode.INTERRUPTED
+        assert signal_and_wait(watching, signal.SIGINT) == ExitCode.INTERRUPTED
         assert watching.stdout is not None
         assert watching.stdout.read() == "", "nothing has changed since"
 
 
 @pytest.mark.long
-def test_a_node_that_was_told_to_leave_does_and_its_process_ends(capfd: Captured) -> None:
+def test_leave_makes_the_node_leave_and_exit(capfd: Captured) -> None:
     [peer] = free_addresses(1)
     arguments = ("serve", "--listen", "127.0.0.1:0", "--node")
     with (
         command(*arguments, "n1", "--peer-listen", peer, "--tag", "a=b", "--zone", "z") as first,
         command(*arguments, "n2", "--peer-listen", free_addresses(1)[0], "--seeds", peer) as second,
     ):
-        one, two = (read_until(node, "is ready").split("API ")[1].split(",")[0] for node in (first, second))
-        until(lambda: shown(two, capfd, "n1") == ["alive", "z", {"a": "b"}])
-        until(lambda: shown(one, capfd, "n2") == ["alive", "", {}])
-        began_s = time.monotonic()
-        assert main(["leave", "--url", two]) == ExitCode.OK
+        n1, n2 = (read_until(node, "is ready").split("API ")[1].split(",")[0] for node in (first, second))
+        until(lambda: member_summary(n2, capfd, "n1") == ["alive", "z", {"a": "b"}])
+        until(lambda: member_summary(n1, capfd, "n2") == ["alive", "", {}])
+        started_s = time.monotonic()
+        assert main(["leave", "--url", n2]) == ExitCode.OK
         assert capfd.readouterr() == ("n2 is leaving\n", "")
         assert second.wait(TIMEOUT_S) == 0
-        assert time.monotonic() - began_s < 10
-        until(lambda: shown(one, capfd, "n2")[0] == "left")
-        assert main(["leave", "--url", two]) == ExitCode.UNREACHABLE
-        assert main(["leave", "--url", one]) == ExitCode.OK
+        assert time.monotonic() - started_s < 10
+        until(lambda: member_summary(n1, capfd, "n2")[0] == "left")
+        assert main(["leave", "--url", n2]) == ExitCode.UNREACHABLE
+        assert main(["leave", "--url", n1]) == ExitCode.OK
         assert (
             "n1 is the last node, so it could not hand its data over: it ran without --data-dir"
             in capfd.readouterr().err
@@ -262,14 +269,14 @@ def test_leave_prints_how_many_writes_a_paused_peer_has_not_confirmed_and_exits_
         command(*arguments, "n1", "--peer-listen", peer) as first,
         command(*arguments, "n2", "--peer-listen", free_addresses(1)[0], "--seeds", peer) as second,
     ):
-        _, two = (read_until(node, "is ready").split("API ")[1].split(",")[0] for node in (first, second))
-        until(lambda: shown(two, capfd, "n1") == ["alive", "", {}])
+        _, n2 = (read_until(node, "is ready").split("API ")[1].split(",")[0] for node in (first, second))
+        until(lambda: member_summary(n2, capfd, "n1") == ["alive", "", {}])
         first.send_signal(signal.SIGSTOP)
         try:
             for key in "abc":
-                assert main(["set", "--url", two, key, "1"]) == ExitCode.OK
+                assert main(["set", "--url", n2, key, "1"]) == ExitCode.OK
             capfd.readouterr()
-            assert main(["leave", "--url", two]) == ExitCode.SPREADING
+            assert main(["leave", "--url", n2]) == ExitCode.UNDER_REPLICATED
         finally:
             first.send_signal(signal.SIGCONT)
         out, err = capfd.readouterr()
@@ -278,7 +285,7 @@ def test_leave_prints_how_many_writes_a_paused_peer_has_not_confirmed_and_exits_
         assert second.wait(TIMEOUT_S) == 0
 
 
-def shown(url: str, capfd: Captured, name: str) -> list[object]:
+def member_summary(url: str, capfd: Captured, name: str) -> list[object]:
     capfd.readouterr()
     assert main(["members", "-o", "json", "--url", url]) == ExitCode.OK
     members = json.loads(capfd.readouterr().out)["members"]

@@ -14,7 +14,7 @@ START_ATTEMPTS = 5
 
 
 @contextmanager
-def running_redis(folder: Path, *options: str, port_option: str = "--port") -> Iterator[int]:
+def running_redis(directory: Path, *options: str, port_option: str = "--port") -> Iterator[int]:
     """Yields the port. Without redis-server the test is skipped, except in CI."""
     program = shutil.which("redis-server")
     if program is None:
@@ -25,7 +25,7 @@ def running_redis(folder: Path, *options: str, port_option: str = "--port") -> I
     log = b""
     for _ in range(START_ATTEMPTS):  # another test may take the port before Redis binds it
         port = free_port()
-        words = [
+        argv = [
             program,
             "--bind",
             "127.0.0.1",
@@ -37,7 +37,9 @@ def running_redis(folder: Path, *options: str, port_option: str = "--port") -> I
             str(port),
             *options,
         ]
-        with subprocess.Popen(words, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        with subprocess.Popen(
+            argv, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        ) as process:
             try:
                 for line in process.stdout:
                     log += line

@@ -18,9 +18,9 @@ from urllib.parse import quote
 import pytest
 
 from kvgossip.api.routes import table
-from kvgossip.cli.client.batches import Operation, perform
+from kvgossip.cli.client.batches import BatchOperation, send_batch
 from kvgossip.cli.client.client import Client
-from kvgossip.cli.data import key_writer as changes
+from kvgossip.cli.data import key_writer
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import SIBLINGS_MAX
@@ -35,65 +35,67 @@ from kvgossip.model.ids import Kind, make_key
 from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.rocks.store import RocksStore
 from tests.api.admin.test_backup import until
-from tests.api.server import Served, disk_node, memory_node, serving
-from tests.store.test_backup_format import ABOUT, GOLDEN, ONE, made
+from tests.api.server import RunningServer, disk_node, memory_node, serving
+from tests.store.test_backup_format import ABOUT, GOLDEN, ONE, make_backup
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., int]
 
 
 @pytest.fixture
-def served() -> Iterator[Served]:
+def server() -> Iterator[RunningServer]:
     """A node of its own for each test: a backup holds everything."""
-    with serving(memory_node()) as served:
-        yield served
+    with serving(memory_node()) as server:
+        yield server
 
 
 @pytest.fixture
-def run(served: Served, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
+    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
 
     def run(*argv: object) -> int:
         try:
             return main([str(argument) for argument in argv])
-        except SystemExit as ended:
-            return int(ended.code or 0)  # argparse ends with a number
+        except SystemExit as outcome:
+            return int(outcome.code or 0)  # argparse ends with a number
 
     return run
 
 
-def fill(served: Served) -> None:
-    served.put("/v1/kv/flags/a", b"1", Content_Type="text/plain")
-    served.put("/v1/kv/flags/b", b"2")
-    served.put("/v1/kv/gone", b"x")
-    served.call("DELETE", "/v1/kv/gone")
-    served.put("/v1/kv/session?ttl=3600", b"ada")
-    served.put("/v1/mv/cart", b"milk")
-    served.put("/v1/mv/cart", b"eggs")
-    served.put("/v1/mv/one", b"1")
+def fill(server: RunningServer) -> None:
+    server.put("/v1/kv/flags/a", b"1", Content_Type="text/plain")
+    server.put("/v1/kv/flags/b", b"2")
+    server.put("/v1/kv/gone", b"x")
+    server.call("DELETE", "/v1/kv/gone")
+    server.put("/v1/kv/session?ttl=3600", b"ada")
+    server.put("/v1/mv/cart", b"milk")
+    server.put("/v1/mv/cart", b"eggs")
+    server.put("/v1/mv/one", b"1")
 
 
-def state(served: Served) -> dict[str, object]:
+def state(server: RunningServer) -> dict[str, object]:
     """Every key with its values, types and expiries."""
     found: dict[str, object] = {}
-    for name in served.get("/v1/kv?keys").json()["keys"]:
-        answer = served.get(f"/v1/kv/{quote(name)}")
-        kept = ("content-type", "kv-expires")
-        found[f"kv {name}"] = answer.body, *(answer.headers.get(header) for header in kept)
-    for name in served.get("/v1/mv?keys").json()["keys"]:
-        answer = served.call("GET", f"/v1/mv/{quote(name)}", headers={"Accept": "application/json"})
-        siblings = json.loads(answer.body)
-        found[f"mv {name}"] = {(one["value"], one["type"], one.get("expires_ms")) for one in siblings}
+    for name in server.get("/v1/kv?keys").json()["keys"]:
+        response = server.get(f"/v1/kv/{quote(name)}")
+        header_names = ("content-type", "kv-expires")
+        found[f"kv {name}"] = response.body, *(response.headers.get(header) for header in header_names)
+    for name in server.get("/v1/mv?keys").json()["keys"]:
+        response = server.call("GET", f"/v1/mv/{quote(name)}", headers={"Accept": "application/json"})
+        siblings = json.loads(response.body)
+        found[f"mv {name}"] = {
+            (sibling["value"], sibling["type"], sibling.get("expires_ms")) for sibling in siblings
+        }
     return found
 
 
 # -- backup
 
 
-def test_a_backup_is_saved_whole_and_says_what_it_holds(
-    run: Run, served: Served, tmp_path: Path, capsys: Captured
+def test_backup_is_saved_and_verify_summarizes_it(
+    run: Run, server: RunningServer, tmp_path: Path, capsys: Captured
 ) -> None:
-    fill(served)
+    fill(server)
     file = tmp_path / "x.kvgossip"
     assert run("backup", file) == ExitCode.OK
     assert "saved 6 entries" in capsys.readouterr().out
@@ -106,9 +108,12 @@ def test_a_backup_is_saved_whole_and_says_what_it_holds(
 
 
 def test_a_backup_goes_through_a_pipe(
-    run: Run, served: Served, capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+    run: Run,
+    server: RunningServer,
+    capfdbinary: pytest.CaptureFixture[bytes],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    fill(served)
+    fill(server)
     assert run("backup", "-") == ExitCode.OK
     out, err = capfdbinary.readouterr()
     assert b"saved 6 entries" in err
@@ -116,23 +121,23 @@ def test_a_backup_goes_through_a_pipe(
     assert run("backup", "--verify", "-") == ExitCode.OK
 
 
-def test_a_backup_holds_no_secret(run: Run, served: Served, tmp_path: Path) -> None:
-    fill(served)
+def test_a_backup_holds_no_secret(run: Run, server: RunningServer, tmp_path: Path) -> None:
+    fill(server)
     run("backup", tmp_path / "x")
     raw = (tmp_path / "x").read_bytes()
-    secret = served.node.secret
+    secret = server.node.secret
     for derived in (
         secret.context_key,
-        secret.plain_key,
+        secret.handshake_key,
         secret.check,
         secret.digest_seed.to_bytes(8, "big"),
     ):
         assert derived not in raw
         assert derived.hex().encode() not in raw
     with (tmp_path / "x").open("rb") as file:
-        own = BackupReader(file.read).own
-    member = f"member/{served.node.replica.status().replica:016x}"
-    assert set(own) == {"clock", "clock-rest", "stamp", "frontier", "frontier-heard", member}
+        metadata = BackupReader(file.read).meta
+    member = f"member/{server.node.replica.status().replica:016x}"
+    assert set(metadata) == {"clock", "clock-rest", "stamp", "frontier", "frontier-heard", member}
 
 
 def test_an_old_backup_stays_until_the_new_one_is_complete(
@@ -146,8 +151,8 @@ def test_an_old_backup_stays_until_the_new_one_is_complete(
     assert file.read_text() == "old"
 
 
-def test_a_backup_that_breaks_off_leaves_no_file(
-    run: Run, served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
+def test_interrupted_backup_leaves_no_file(
+    run: Run, server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     from kvgossip.errors import CorruptRowError
     from kvgossip.store.memory import MemorySnapshot
@@ -155,7 +160,7 @@ def test_a_backup_that_breaks_off_leaves_no_file(
     def fail(*_: object, **__: object) -> None:
         raise CorruptRowError("the row x cannot be read")
 
-    fill(served)
+    fill(server)
     monkeypatch.setattr(MemorySnapshot, "scan", fail)
     assert run("backup", tmp_path / "x") == ExitCode.FAILURE
     assert "the row x cannot be read" in capsys.readouterr().err
@@ -163,7 +168,7 @@ def test_a_backup_that_breaks_off_leaves_no_file(
 
 
 @pytest.mark.long
-def test_a_backup_that_a_timer_ends_leaves_no_file(tmp_path: Path) -> None:
+def test_sigterm_during_a_backup_leaves_no_file(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as node:
         url = f"http://127.0.0.1:{node.getsockname()[1]}"
         command = [sys.executable, "-m", "kvgossip", "backup", str(tmp_path / "x"), "--url", url]
@@ -184,7 +189,7 @@ def test_a_backup_that_a_timer_ends_leaves_no_file(tmp_path: Path) -> None:
     ],
     ids=["directory", "missing-folder"],
 )
-def test_a_bad_target_is_named(run: Run, tmp_path: Path, capsys: Captured, make, reason: str) -> None:
+def test_invalid_target_is_reported(run: Run, tmp_path: Path, capsys: Captured, make, reason: str) -> None:
     make(tmp_path / "x")
     assert run("backup", tmp_path / "x") == ExitCode.FAILURE
     assert reason in capsys.readouterr().err
@@ -193,16 +198,16 @@ def test_a_bad_target_is_named(run: Run, tmp_path: Path, capsys: Captured, make,
 def test_a_device_is_written_and_not_replaced(run: Run, tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
-    got: list[bytes] = []
-    reader = threading.Thread(target=lambda: got.append(pipe.read_bytes()))
+    received: list[bytes] = []
+    reader = threading.Thread(target=lambda: received.append(pipe.read_bytes()))
     reader.start()
     assert run("backup", pipe) == ExitCode.OK
     reader.join(10)
-    assert got[0].startswith(b"\x89kvgossip")
+    assert received[0].startswith(b"\x89kvgossip")
     assert pipe.is_fifo()
 
 
-def test_a_pipe_by_the_name_that_a_shell_gives_it_is_written(run: Run) -> None:
+def test_backup_writes_to_a_process_substitution(run: Run) -> None:
     """As in ``kvgossip backup >(zstd > x.zst)``. The pipe has room for all of it."""
     reading, writing = os.pipe()
     code = run("backup", f"/dev/fd/{writing}")
@@ -213,26 +218,26 @@ def test_a_pipe_by_the_name_that_a_shell_gives_it_is_written(run: Run) -> None:
 
 
 @pytest.mark.linux
-def test_a_full_disk_is_named_and_leaves_no_file(run: Run, served: Served, capsys: Captured) -> None:
+def test_full_disk_is_reported(run: Run, server: RunningServer, capsys: Captured) -> None:
     """/dev/full takes no byte, like a disk without space."""
     assert run("backup", "/dev/full") == ExitCode.FAILURE
     assert "No space left on device" in capsys.readouterr().err
 
 
 @pytest.mark.linux
-def test_stdout_on_a_full_disk_is_named_too(served: Served) -> None:
-    command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", f"http://127.0.0.1:{served.port}"]
+def test_full_disk_on_stdout_is_reported(server: RunningServer) -> None:
+    command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", f"http://127.0.0.1:{server.port}"]
     with open("/dev/full", "wb") as full:
-        ended = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=60)
-    assert ended.returncode == ExitCode.FAILURE
-    assert ended.stderr == b"kvgossip: stdout: No space left on device\n"
+        outcome = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=60)
+    assert outcome.returncode == ExitCode.FAILURE
+    assert outcome.stderr == b"kvgossip: stdout: No space left on device\n"
 
 
-def test_a_node_that_has_no_backups_is_of_an_older_release(
+def test_missing_endpoint_is_reported_as_an_older_release(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     for path in ("/v1/backup", "/v1/cluster/retirement"):
-        monkeypatch.delitem(table.EXACT, path)
+        monkeypatch.delitem(table.BY_EXACT_PATH, path)
     for command in (["backup", tmp_path / "x"], ["retirement"]):
         assert run(*command) == ExitCode.FAILURE
         assert (
@@ -241,25 +246,25 @@ def test_a_node_that_has_no_backups_is_of_an_older_release(
         )
 
 
-def test_a_rewind_that_the_disk_stops_says_how_far_it_came(
-    run: Run, served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
+def test_rewind_stopped_by_a_full_disk_reports_its_progress(
+    run: Run, server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     for number in range(5):
-        served.put(f"/v1/kv/k{number}", b"1")
+        server.put(f"/v1/kv/k{number}", b"1")
     run("backup", tmp_path / "x")
     for number in range(5):
-        served.call("DELETE", f"/v1/kv/k{number}")
+        server.call("DELETE", f"/v1/kv/k{number}")
 
-    def perform_three(client: Client, operations: Sequence[Operation]) -> list[dict[str, object]]:
+    def send_only_three(client: Client, operations: Sequence[BatchOperation]) -> list[dict[str, object]]:
         problem = {
             "type": "/problems/disk-full",
             "title": "The disk is full",
             "detail": "the disk is full: so",
         }
-        refused = [{"status": 507, "problem": problem}] * (len(operations) - 3)
-        return [*perform(client, operations[:3]), *refused]
+        rejected = [{"status": 507, "problem": problem}] * (len(operations) - 3)
+        return [*send_batch(client, operations[:3]), *rejected]
 
-    monkeypatch.setattr(changes, "perform", perform_three)
+    monkeypatch.setattr(key_writer, "send_batch", send_only_three)
     capsys.readouterr()
     assert run("restore", tmp_path / "x", "--rewind") == ExitCode.UNHEALTHY
     assert capsys.readouterr().err == (
@@ -267,47 +272,47 @@ def test_a_rewind_that_the_disk_stops_says_how_far_it_came(
         " again once the node accepts writes; it will apply only the remaining changes\n"
     )
     monkeypatch.undo()
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
     assert run("restore", tmp_path / "x", "--rewind") == ExitCode.OK
     assert capsys.readouterr().out.startswith("put 2 keys and deleted 0; 3 unchanged since")
 
 
-def damaged(whole: bytes) -> dict[str, tuple[bytes, str]]:
+def damaged(backup: bytes) -> dict[str, tuple[bytes, str]]:
     return {
         "empty": (b"", "it is empty"),
         "another-program": (b"PK\x03\x04 and so on, for some bytes", "not a kvgossip backup"),
-        "compressed": (b"\x1f\x8b\x08" + whole, "gzip"),
-        "cut": (whole[:-1], "truncated"),
-        "cut-at-the-start": (whole[:5], "truncated"),
-        "without-its-end": (whole[: whole.rindex(b"E\0\0\0")], "truncated"),
-        "with-more": (whole + b"\n", "has extra data after its end"),
-        "lines-of-windows": (whole.replace(b"\n", b"\r\n"), "in text mode"),
-        "lines-of-unix": (whole.replace(b"\r\n", b"\n"), "in text mode"),
-        "with-a-mark": (b"\xef\xbb\xbf" + whole, "in text mode"),
-        "as-utf-16": (b"\xff\xfe" + whole.decode("latin-1").encode("utf-16-le"), "in text mode"),
-        "of-a-later-version": (whole[:13] + b"\x02" + whole[14:], "format 2"),
+        "compressed": (b"\x1f\x8b\x08" + backup, "gzip"),
+        "cut": (backup[:-1], "truncated"),
+        "cut-at-the-start": (backup[:5], "truncated"),
+        "without-its-end": (backup[: backup.rindex(b"E\0\0\0")], "truncated"),
+        "with-more": (backup + b"\n", "has extra data after its end"),
+        "lines-of-windows": (backup.replace(b"\n", b"\r\n"), "in text mode"),
+        "lines-of-unix": (backup.replace(b"\r\n", b"\n"), "in text mode"),
+        "with-a-mark": (b"\xef\xbb\xbf" + backup, "in text mode"),
+        "as-utf-16": (b"\xff\xfe" + backup.decode("latin-1").encode("utf-16-le"), "in text mode"),
+        "of-a-later-version": (backup[:13] + b"\x02" + backup[14:], "format 2"),
     }
 
 
 @pytest.mark.sampled(3)
-@pytest.mark.parametrize("how", damaged(b"E\0\0\0"))
-def test_a_file_that_is_no_whole_backup_is_refused_by_every_command(
-    run: Run, served: Served, tmp_path: Path, capsys: Captured, how: str
+@pytest.mark.parametrize("damage", damaged(b"E\0\0\0"))
+def test_every_command_rejects_a_corrupt_backup(
+    run: Run, server: RunningServer, tmp_path: Path, capsys: Captured, damage: str
 ) -> None:
-    fill(served)
+    fill(server)
     file = tmp_path / "x"
     run("backup", file)
-    content, reason = damaged(file.read_bytes())[how]
+    content, reason = damaged(file.read_bytes())[damage]
     file.write_bytes(content)
-    before = state(served)
+    before = state(server)
     for command in (["backup", "--verify"], ["restore", "--into", tmp_path / "new"], ["restore", "--rewind"]):
         assert run(*command, file) == ExitCode.FAILURE
         assert reason in capsys.readouterr().err
-    assert state(served) == before
+    assert state(server) == before
     assert [path.name for path in tmp_path.iterdir()] == ["x"]
 
 
-def test_a_file_that_cannot_be_read_is_named(run: Run, tmp_path: Path, capsys: Captured) -> None:
+def test_unreadable_file_is_reported(run: Run, tmp_path: Path, capsys: Captured) -> None:
     for name, reason in ((tmp_path, "Is a directory"), (tmp_path / "none", "No such file")):
         assert run("backup", "--verify", name) == ExitCode.FAILURE
         assert f"{name}: {reason}" in capsys.readouterr().err
@@ -316,7 +321,7 @@ def test_a_file_that_cannot_be_read_is_named(run: Run, tmp_path: Path, capsys: C
 # -- restore
 
 
-def test_restore_without_a_meaning_names_both(run: Run, tmp_path: Path, capsys: Captured) -> None:
+def test_restore_requires_exactly_one_mode(run: Run, tmp_path: Path, capsys: Captured) -> None:
     assert run("restore", tmp_path / "x") == ExitCode.USAGE
     err = capsys.readouterr().err
     assert "--into DIR creates a data directory for a node that starts from the backup" in err
@@ -326,22 +331,22 @@ def test_restore_without_a_meaning_names_both(run: Run, tmp_path: Path, capsys: 
 
 
 @pytest.mark.parametrize(
-    ("flags", "said"),
+    ("flags", "message"),
     [
         (("--rewind", "--yes"), "error: --yes needs --into"),
         (("--rewind", "--new-cluster", "x"), "error: --new-cluster needs --into"),
         (("--into", "y", "--other-cluster"), "error: --other-cluster needs --rewind"),
     ],
 )
-def test_a_misplaced_flag_is_the_only_one_named(
-    run: Run, capsys: Captured, flags: tuple[str, ...], said: str
+def test_misplaced_flag_error_names_the_required_mode(
+    run: Run, capsys: Captured, flags: tuple[str, ...], message: str
 ) -> None:
     assert run("restore", "x", *flags) == ExitCode.USAGE
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
-def test_the_directory_of_the_environment_chooses_no_meaning(
-    run: Run, served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_data_dir_variable_does_not_select_a_restore_mode(
+    run: Run, server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run("backup", tmp_path / "x")
     monkeypatch.setenv("KVGOSSIP_DATA_DIR", str(tmp_path / "data"))
@@ -350,7 +355,9 @@ def test_the_directory_of_the_environment_chooses_no_meaning(
     assert not (tmp_path / "data").exists()
 
 
-def test_a_directory_in_use_is_left_alone(run: Run, served: Served, tmp_path: Path, capsys: Captured) -> None:
+def test_restore_rejects_a_non_empty_directory(
+    run: Run, server: RunningServer, tmp_path: Path, capsys: Captured
+) -> None:
     run("backup", tmp_path / "x")
     (tmp_path / "used").mkdir()
     (tmp_path / "used" / "letter.doc").touch()
@@ -361,25 +368,25 @@ def test_a_directory_in_use_is_left_alone(run: Run, served: Served, tmp_path: Pa
     assert "delete it, or use another directory" in capsys.readouterr().err
 
 
-def change_much(served: Served) -> None:
-    served.put("/v1/kv/flags/a", b"changed")
-    served.call("DELETE", "/v1/kv/flags/b")
-    served.put("/v1/kv/gone", b"back")
-    served.put("/v1/kv/new", b"new")
-    served.put("/v1/kv/session?ttl=60", b"bob")
-    served.call("DELETE", "/v1/mv/cart")
-    served.put("/v1/mv/one", b"beside")
-    served.put("/v1/mv/new", b"new")
+def modify_keys(server: RunningServer) -> None:
+    server.put("/v1/kv/flags/a", b"changed")
+    server.call("DELETE", "/v1/kv/flags/b")
+    server.put("/v1/kv/gone", b"back")
+    server.put("/v1/kv/new", b"new")
+    server.put("/v1/kv/session?ttl=60", b"bob")
+    server.call("DELETE", "/v1/mv/cart")
+    server.put("/v1/mv/one", b"beside")
+    server.put("/v1/mv/new", b"new")
 
 
-def test_a_rewind_brings_the_state_of_the_moment_back(
-    run: Run, served: Served, tmp_path: Path, capsys: Captured
+def test_rewind_restores_the_state_of_the_backup(
+    run: Run, server: RunningServer, tmp_path: Path, capsys: Captured
 ) -> None:
-    fill(served)
-    before = state(served)
+    fill(server)
+    before = state(server)
     run("backup", tmp_path / "x")
-    change_much(served)
-    changed = state(served)
+    modify_keys(server)
+    changed = state(server)
     capsys.readouterr()
     assert run("restore", tmp_path / "x", "--rewind", "--dry-run") == ExitCode.OK
     out, err = capsys.readouterr()
@@ -394,72 +401,74 @@ def test_a_rewind_brings_the_state_of_the_moment_back(
         "put\tmv\tone",
     ]
     assert "would put 5 keys and delete 3; 0 unchanged since" in err
-    assert state(served) == changed
+    assert state(server) == changed
     assert run("restore", tmp_path / "x", "--rewind") == ExitCode.OK
-    assert state(served) == before
+    assert state(server) == before
     capsys.readouterr()
     run("restore", tmp_path / "x", "--rewind", "--dry-run")
     assert capsys.readouterr().out == ""
 
 
-def test_a_rewind_can_be_of_a_prefix_or_a_kind(run: Run, served: Served, tmp_path: Path) -> None:
-    fill(served)
-    before = state(served)
+def test_rewind_can_be_limited_to_a_prefix_or_kind(run: Run, server: RunningServer, tmp_path: Path) -> None:
+    fill(server)
+    before = state(server)
     run("backup", tmp_path / "x")
-    change_much(served)
-    changed = state(served)
+    modify_keys(server)
+    changed = state(server)
     assert run("restore", tmp_path / "x", "--rewind", "--prefix", "flags/") == ExitCode.OK
     flags = {name: value for name, value in before.items() if name.startswith("kv flags/")}
-    assert state(served) == changed | flags
+    assert state(server) == changed | flags
     assert run("restore", tmp_path / "x", "--rewind", "--kind", "mv") == ExitCode.OK
     kv = {name: value for name, value in changed.items() if name.startswith("kv ")}
-    assert state(served) == kv | flags | {
+    assert state(server) == kv | flags | {
         name: value for name, value in before.items() if name.startswith("mv ")
     }
 
 
-def test_a_rewind_leaves_out_what_has_expired(run: Run, served: Served, tmp_path: Path) -> None:
-    served.put("/v1/kv/short?ttl=0.001", b"x")
-    while served.get("/v1/kv/short").status == 200:
+def test_rewind_does_not_restore_expired_values(run: Run, server: RunningServer, tmp_path: Path) -> None:
+    server.put("/v1/kv/short?ttl=0.001", b"x")
+    while server.get("/v1/kv/short").status == 200:
         pass
     run("backup", tmp_path / "x")
-    served.put("/v1/kv/short", b"later")
+    server.put("/v1/kv/short", b"later")
     assert run("restore", tmp_path / "x", "--rewind") == ExitCode.OK
-    assert served.get("/v1/kv/short").status == 404
+    assert server.get("/v1/kv/short").status == 404
 
 
 @pytest.mark.long
-def test_a_rewind_reads_a_pipe(run: Run, served: Served, tmp_path: Path) -> None:
-    fill(served)
+def test_a_rewind_reads_a_pipe(run: Run, server: RunningServer, tmp_path: Path) -> None:
+    fill(server)
     run("backup", tmp_path / "x")
-    served.put("/v1/kv/flags/a", b"changed")
+    server.put("/v1/kv/flags/a", b"changed")
     command = [sys.executable, "-m", "kvgossip", "restore", "-", "--rewind"]
     done = subprocess.run(command, input=(tmp_path / "x").read_bytes(), capture_output=True, timeout=60)
     assert done.returncode == 0, done.stderr
-    assert served.get("/v1/kv/flags/a").body == b"1"
+    assert server.get("/v1/kv/flags/a").body == b"1"
 
 
 @pytest.mark.long
-def test_a_rewind_reads_keys_that_are_too_large_for_a_batch(run: Run, served: Served, tmp_path: Path) -> None:
+def test_a_rewind_reads_keys_that_are_too_large_for_a_batch(
+    run: Run, server: RunningServer, tmp_path: Path
+) -> None:
     run("backup", tmp_path / "empty")
     for number in range(4):  # each below the limit of a value, together above that of a line
-        served.put("/v1/mv/large", bytes([number]) * 1_040_000)
-    before = state(served)
+        server.put("/v1/mv/large", bytes([number]) * 1_040_000)
+    before = state(server)
     run("backup", tmp_path / "x")
-    served.put("/v1/kv/new", b"x")
+    server.put("/v1/kv/new", b"x")
     assert run("restore", tmp_path / "x", "--rewind") == ExitCode.OK
-    assert state(served) == before
+    assert state(server) == before
     assert run("restore", tmp_path / "empty", "--rewind") == ExitCode.OK
-    assert state(served) == {}
+    assert state(server) == {}
 
 
-def test_a_rewind_of_another_cluster_writes_only_if_that_is_meant(
-    run: Run, served: Served, tmp_path: Path, capsys: Captured
+def test_rewind_of_another_cluster_requires_the_flag(
+    run: Run, server: RunningServer, tmp_path: Path, capsys: Captured
 ) -> None:
     file = tmp_path / "x"
-    file.write_bytes(made())
-    served.put("/v1/kv/mine", b"1")
-    before = state(served)
+    file.write_bytes(make_backup())
+    server.put("/v1/kv/mine", b"1")
+    before = state(server)
     assert run("restore", file, "--rewind") == ExitCode.FAILURE
     assert (
         "belongs to a different cluster than the backup: kvgossip, not test. Correct --url"
@@ -469,12 +478,12 @@ def test_a_rewind_of_another_cluster_writes_only_if_that_is_meant(
     out, err = capsys.readouterr()
     assert "delete\tkv\tmine" in out
     assert "belongs to a different cluster" in err
-    assert state(served) == before
+    assert state(server) == before
     assert run("restore", file, "--rewind", "--other-cluster") == ExitCode.OK
-    assert served.get("/v1/kv/mine").status == 404
+    assert server.get("/v1/kv/mine").status == 404
 
 
-def merged(count: int, size: int) -> MvRegister:
+def merged_register(count: int, size: int) -> MvRegister:
     """An entry as merges make it: each of its writes was made on a node that knew none of the others."""
     siblings = [
         Sibling(Dot(ONE, number), Stamp(number << 16), Value(b"%d " % number + bytes(size)))
@@ -484,29 +493,29 @@ def merged(count: int, size: int) -> MvRegister:
 
 
 @pytest.mark.long
-def test_a_key_with_more_than_a_client_can_write_is_left_as_it_is(
-    run: Run, served: Served, tmp_path: Path, capsys: Captured
+def test_rewind_skips_a_key_that_exceeds_the_client_write_limits(
+    run: Run, server: RunningServer, tmp_path: Path, capsys: Captured
 ) -> None:
     """The first value would replace what is there, and then the others would be refused."""
     entries = {
-        make_key(Kind.MV, b"large"): merged(5, 1_000_000),
-        make_key(Kind.MV, b"many"): merged(SIBLINGS_MAX + 1, 1),
+        make_key(Kind.MV, b"large"): merged_register(5, 1_000_000),
+        make_key(Kind.MV, b"many"): merged_register(SIBLINGS_MAX + 1, 1),
     }
     clock = encode_clock(NodeClock({ONE: ((1, SIBLINGS_MAX + 1),)}))
-    (tmp_path / "x").write_bytes(made(own={"clock": clock}, entries=entries))
+    (tmp_path / "x").write_bytes(make_backup(meta={"clock": clock}, entries=entries))
     for name in ("large", "many"):
-        served.put(f"/v1/mv/{name}", b"present")
-    before = state(served)
+        server.put(f"/v1/mv/{name}", b"present")
+    before = state(server)
     for flag in ("--dry-run", "--other-cluster"):
         assert run("restore", tmp_path / "x", "--rewind", flag) == ExitCode.FAILURE
         out, err = capsys.readouterr()
         assert "large was not changed: its values had 5,000," in err
         assert f"many was not changed: it had {SIBLINGS_MAX + 1} values" in err
         assert "put\t" not in out
-        assert state(served) == before
+        assert state(server) == before
 
 
-def test_a_prefix_that_is_no_text_is_refused_in_one_line(run: Run, tmp_path: Path, capsys: Captured) -> None:
+def test_non_utf_8_prefix_gives_a_one_line_error(run: Run, tmp_path: Path, capsys: Captured) -> None:
     run("backup", tmp_path / "x")
     capsys.readouterr()
     assert run("restore", tmp_path / "x", "--rewind", "--prefix", "a\udcff") == ExitCode.FAILURE
@@ -514,15 +523,15 @@ def test_a_prefix_that_is_no_text_is_refused_in_one_line(run: Run, tmp_path: Pat
 
 
 @pytest.mark.parametrize(
-    "own",
+    "metadata",
     [{}, {"clock": encode_clock(NodeClock({ONE: ((1, 2),)}))}],
     ids=["without-a-clock", "with-an-older-clock"],
 )
-def test_rows_that_their_clock_does_not_know_are_no_backup(
-    run: Run, tmp_path: Path, capsys: Captured, own: dict[str, bytes]
+def test_backup_with_rows_newer_than_its_clock_is_rejected(
+    run: Run, tmp_path: Path, capsys: Captured, metadata: dict[str, bytes]
 ) -> None:
     file = tmp_path / "x"
-    file.write_bytes(made(own=own))
+    file.write_bytes(make_backup(meta=metadata))
     for command in (["backup", "--verify"], ["restore", "--into", tmp_path / "new"], ["restore", "--rewind"]):
         assert run(*command, file) == ExitCode.FAILURE
         assert "the entry of b'deleted' is newer than the version vector" in capsys.readouterr().err
@@ -530,11 +539,11 @@ def test_rows_that_their_clock_does_not_know_are_no_backup(
 
 
 @pytest.mark.parametrize(("days", "names"), [(6, ["member/0000000000000001"]), (8, [])])
-def test_members_that_the_cluster_may_have_forgotten_are_not_introduced_again(
+def test_members_are_not_restored_from_an_old_backup(
     run: Run, tmp_path: Path, capsys: Captured, days: int, names: list[str]
 ) -> None:
     taken_ms = int(time.time() * 1_000) - days * 86_400_000
-    (tmp_path / "x").write_bytes(made(about=replace(ABOUT, taken_ms=taken_ms)))
+    (tmp_path / "x").write_bytes(make_backup(about=replace(ABOUT, taken_ms=taken_ms)))
     assert run("restore", tmp_path / "x", "--into", tmp_path / "new") == ExitCode.OK
     assert ("start the node with --seeds" in capsys.readouterr().out) == (not names)
     store = RocksStore(tmp_path / "new", 7)
@@ -542,15 +551,15 @@ def test_members_that_the_cluster_may_have_forgotten_are_not_introduced_again(
     store.close()
 
 
-def test_a_backup_of_the_first_version_makes_a_node_and_brings_a_state_back(
-    run: Run, served: Served, tmp_path: Path
+def test_format_1_backup_can_still_be_restored_and_rewound(
+    run: Run, server: RunningServer, tmp_path: Path
 ) -> None:
     """If this fails, the backups that people have are lost."""
     assert run("restore", GOLDEN, "--into", tmp_path / "new") == ExitCode.OK
     with serving(disk_node(tmp_path / "new", cluster=ABOUT.cluster)) as restored:
         assert restored.get("/readyz").status == 200
-        shown = state(restored)
+        restored_state = state(restored)
         assert restored.get("/v1/status").json()["cluster_id"] == ABOUT.cluster_id
-    assert set(shown) == {"kv ü/text", "mv cart"}
+    assert set(restored_state) == {"kv ü/text", "mv cart"}
     assert run("restore", GOLDEN, "--rewind", "--other-cluster") == ExitCode.OK
-    assert state(served) == shown
+    assert state(server) == restored_state

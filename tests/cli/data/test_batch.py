@@ -11,7 +11,7 @@ import pytest
 from kvgossip.cli.data.batch import with_lf_line_ends
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served
+from tests.api.server import RunningServer
 from tests.cli.processes import TIMEOUT_S
 
 Captured = pytest.CaptureFixture[str]
@@ -22,18 +22,18 @@ def put(key: str, value: str = "x") -> str:
     return json.dumps({"op": "put", "key": key, "value": value})
 
 
-def run(served: Served, *argv: object) -> int:
-    return main(["batch", *map(str, argv), "--url", f"http://127.0.0.1:{served.port}"])
+def run(server: RunningServer, *argv: object) -> int:
+    return main(["batch", *map(str, argv), "--url", f"http://127.0.0.1:{server.port}"])
 
 
 def statuses(text: str) -> list[int]:
     return [json.loads(line)["status"] for line in text.splitlines()]
 
 
-def test_lines_of_a_file_are_answered_in_order(served: Served, capfd: Captured, tmp_path: Path) -> None:
+def test_results_are_printed_in_input_order(server: RunningServer, capfd: Captured, tmp_path: Path) -> None:
     file = tmp_path / "operations"
     file.write_text(f'{put("batch/a", "1")}\n{put("batch/b")}\n{{"op": "get", "key": "batch/a"}}\n')
-    assert run(served, file) == ExitCode.OK
+    assert run(server, file) == ExitCode.OK
     out = capfd.readouterr().out
     assert statuses(out) == [201, 201, 200]
     assert json.loads(out.splitlines()[2])["value_base64"] == "MQ=="
@@ -46,34 +46,34 @@ def test_lines_of_a_file_are_answered_in_order(served: Served, capfd: Captured, 
         ("nonsense", ExitCode.FAILURE),
     ],
 )
-def test_the_first_line_that_fails_is_the_exit_code_and_stops_no_other(
-    served: Served, capfd: Captured, tmp_path: Path, line: str, code: ExitCode
+def test_first_failure_sets_the_exit_code_and_later_lines_still_run(
+    server: RunningServer, capfd: Captured, tmp_path: Path, line: str, code: ExitCode
 ) -> None:
     file = tmp_path / "operations"
     file.write_text(f"{line}\n{put('batch/after ' + line)}\n")
-    assert run(served, file) == code
+    assert run(server, file) == code
     assert statuses(capfd.readouterr().out)[1] == 201
 
 
-def test_a_byte_order_mark_costs_no_line(served: Served, capfd: Captured, tmp_path: Path) -> None:
+def test_byte_order_mark_is_skipped(server: RunningServer, capfd: Captured, tmp_path: Path) -> None:
     file = tmp_path / "operations"
     file.write_text(f"{put('batch/marked')}\r\n", "utf-8-sig")
-    assert run(served, file) == ExitCode.OK
+    assert run(server, file) == ExitCode.OK
     assert statuses(capfd.readouterr().out) == [201]
 
 
-def test_a_batch_in_utf_16_is_refused_before_it_is_sent(
-    served: Served, capfd: Captured, tmp_path: Path
+def test_utf_16_batch_is_rejected_before_it_is_sent(
+    server: RunningServer, capfd: Captured, tmp_path: Path
 ) -> None:
     file = tmp_path / "operations"
     file.write_text(put("batch/wide"), "utf-16")
-    assert run(served, file) == ExitCode.USAGE
+    assert run(server, file) == ExitCode.USAGE
     assert f"{file} is UTF-16: save it as UTF-8" in capfd.readouterr().err
 
 
-def test_answers_come_while_stdin_is_still_open(served: Served) -> None:
+def test_results_arrive_while_stdin_is_still_open(server: RunningServer) -> None:
     with subprocess.Popen(
-        [sys.executable, "-m", "kvgossip", "batch", "--url", f"http://127.0.0.1:{served.port}"],
+        [sys.executable, "-m", "kvgossip", "batch", "--url", f"http://127.0.0.1:{server.port}"],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -88,7 +88,9 @@ def test_answers_come_while_stdin_is_still_open(served: Served) -> None:
 
 
 @pytest.mark.long
-def test_more_than_fits_into_both_directions_passes(served: Served, capfd: Captured, tmp_path: Path) -> None:
+def test_batch_larger_than_both_socket_buffers_does_not_deadlock(
+    server: RunningServer, capfd: Captured, tmp_path: Path
+) -> None:
     file = tmp_path / "operations"
     value = "x" * VALUE_BYTES
     lines = [
@@ -97,31 +99,33 @@ def test_more_than_fits_into_both_directions_passes(served: Served, capfd: Captu
         for line in (put("batch/large", value), '{"op": "get", "key": "batch/large"}')
     ]
     file.write_text("\n".join(lines))
-    assert run(served, file) == ExitCode.OK
+    assert run(server, file) == ExitCode.OK
     assert len(statuses(capfd.readouterr().out)) == 200
 
 
-def test_an_empty_batch_is_fine_and_a_missing_file_a_failure(served: Served, capfd: Captured) -> None:
-    assert run(served, "/dev/null") == ExitCode.OK
-    assert run(served, "/nowhere") == ExitCode.FAILURE
+def test_an_empty_batch_is_fine_and_a_missing_file_a_failure(server: RunningServer, capfd: Captured) -> None:
+    assert run(server, "/dev/null") == ExitCode.OK
+    assert run(server, "/nowhere") == ExitCode.FAILURE
     assert "/nowhere: No such file" in capfd.readouterr().err
 
 
-def test_nobody_there_ends_with_4(tmp_path: Path) -> None:
+def test_unreachable_node_exits_with_4(tmp_path: Path) -> None:
     assert main(["batch", "/dev/null", "--url", "http://127.0.0.1:1"]) == ExitCode.UNREACHABLE
 
 
-def test_a_compressed_batch_is_not_taken_for_utf_16(served: Served, capfd: Captured, tmp_path: Path) -> None:
+def test_a_compressed_batch_is_not_taken_for_utf_16(
+    server: RunningServer, capfd: Captured, tmp_path: Path
+) -> None:
     file = tmp_path / "operations"
     file.write_bytes(gzip.compress(put("batch/packed").encode()))
-    assert run(served, file) == ExitCode.USAGE
+    assert run(server, file) == ExitCode.USAGE
     assert f"{file} is compressed with gzip; decompress it first" in capfd.readouterr().err
 
 
-def test_lines_may_end_with_cr(served: Served, capfd: Captured, tmp_path: Path) -> None:
+def test_lines_may_end_with_cr(server: RunningServer, capfd: Captured, tmp_path: Path) -> None:
     file = tmp_path / "operations"
     file.write_bytes(f"{put('cr/a')}\r{put('cr/b')}\r".encode())
-    assert run(served, file) == ExitCode.OK
+    assert run(server, file) == ExitCode.OK
     assert statuses(capfd.readouterr().out) == [201, 201]
 
 

@@ -5,84 +5,84 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvgossip.cli.data import diff_engine as comparing
+from kvgossip.cli.data import diff_engine
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 
 @pytest.fixture
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        fill(served)
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        fill(server)
+        yield server
 
 
 @pytest.fixture
-def other() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def other() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
-def url(served: Served) -> str:
-    return f"http://127.0.0.1:{served.port}"
+def url(server: RunningServer) -> str:
+    return f"http://127.0.0.1:{server.port}"
 
 
-def fill(served: Served) -> None:
-    served.call("POST", "/v1/kv/visits?add=3")
-    served.call("POST", "/v1/set/admins", b'{"add": ["ada", "b\\u00f6b"]}')
-    served.call("PATCH", "/v1/map/site", b'{"theme": "dark", "raw": {"base64": "/w=="}, "on": true}')
-    served.call("POST", "/v1/map/site?field=hits&add=2")
-    served.call("PUT", "/v1/set/over?member=x")
-    served.call("DELETE", "/v1/set/over")
+def fill(server: RunningServer) -> None:
+    server.call("POST", "/v1/kv/visits?add=3")
+    server.call("POST", "/v1/set/admins", b'{"add": ["ada", "b\\u00f6b"]}')
+    server.call("PATCH", "/v1/map/site", b'{"theme": "dark", "raw": {"base64": "/w=="}, "on": true}')
+    server.call("POST", "/v1/map/site?field=hits&add=2")
+    server.call("PUT", "/v1/set/over?member=x")
+    server.call("DELETE", "/v1/set/over")
 
 
-def state(served: Served) -> list[object]:
-    site = served.get("/v1/map/site").json()["fields"]
-    return [served.get("/v1/kv/visits").body, served.get("/v1/set/admins").json()["members"], site]
+def state(server: RunningServer) -> list[object]:
+    site = server.get("/v1/map/site").json()["fields"]
+    return [server.get("/v1/kv/visits").body, server.get("/v1/set/admins").json()["members"], site]
 
 
 def test_an_export_gives_another_node_the_same_sets_and_maps(
-    served, other, tmp_path, capsys, monkeypatch
+    server, other, tmp_path, capsys, monkeypatch
 ) -> None:
-    monkeypatch.setattr(comparing, "PAUSE_S", 0.0)
+    monkeypatch.setattr(diff_engine, "RECHECK_DELAY_S", 0.0)
     file = tmp_path / "export"
-    assert main(["export", "--to", str(file), "--url", url(served)]) == ExitCode.OK
+    assert main(["export", "--to", str(file), "--url", url(server)]) == ExitCode.OK
     lines = [json.loads(line) for line in file.read_text().splitlines()]
     assert [line["kind"] for line in lines] == ["kv", "set", "set", "map", "map", "map", "map"]
     assert main(["import", str(file), "--url", url(other)]) == ExitCode.OK
-    assert state(other) == state(served)
+    assert state(other) == state(server)
     assert main(["diff", str(file), url(other)]) == ExitCode.OK
-    assert main(["diff", url(served), url(other)]) == ExitCode.OK
+    assert main(["diff", url(server), url(other)]) == ExitCode.OK
     assert main(["import", str(file), "--url", url(other)]) == ExitCode.OK
     assert "put 0 keys" in capsys.readouterr().out
     other.call("DELETE", "/v1/set/admins?member=ada")
-    assert main(["diff", url(served), url(other)]) == ExitCode.CONFLICT
+    assert main(["diff", url(server), url(other)]) == ExitCode.CONFLICT
     assert capsys.readouterr().out == "only-A\tset\tadmins\tada\n"
 
 
-def test_a_rewind_brings_back_what_was_in_sets_maps_and_numbers(served, tmp_path, capsys) -> None:
-    file, before = str(tmp_path / "backup"), state(served)
-    assert main(["backup", file, "--url", url(served)]) == ExitCode.OK
+def test_rewind_restores_sets_maps_and_counters(server, tmp_path, capsys) -> None:
+    file, before = str(tmp_path / "backup"), state(server)
+    assert main(["backup", file, "--url", url(server)]) == ExitCode.OK
     assert main(["backup", "--verify", file]) == ExitCode.OK
     assert "1 kv key, 0 mv keys, 6 elements of sets and maps, 1 deleted" in capsys.readouterr().out
-    served.call("POST", "/v1/kv/visits?add=5")
-    served.call("POST", "/v1/set/admins", b'{"add": ["eve"], "remove": ["ada"]}')
-    served.call("DELETE", "/v1/map/site")
-    assert state(served) != before
-    assert main(["restore", file, "--rewind", "--url", url(served)]) == ExitCode.OK
-    assert state(served) == before
+    server.call("POST", "/v1/kv/visits?add=5")
+    server.call("POST", "/v1/set/admins", b'{"add": ["eve"], "remove": ["ada"]}')
+    server.call("DELETE", "/v1/map/site")
+    assert state(server) != before
+    assert main(["restore", file, "--rewind", "--url", url(server)]) == ExitCode.OK
+    assert state(server) == before
 
 
-def test_elements_that_ended_with_their_set_are_not_in_the_state_of_a_backup(served, tmp_path) -> None:
+def test_rewind_does_not_restore_members_of_an_expired_set(server, tmp_path) -> None:
     file = str(tmp_path / "backup")
-    assert served.call("POST", "/v1/set/admins?ttl=0.05").status == 204
-    assert main(["backup", file, "--url", url(served)]) == ExitCode.OK
-    while served.get("/v1/set/admins").json()["members"]:
+    assert server.call("POST", "/v1/set/admins?ttl=0.05").status == 204
+    assert main(["backup", file, "--url", url(server)]) == ExitCode.OK
+    while server.get("/v1/set/admins").json()["members"]:
         pass
-    served.call("PUT", "/v1/set/admins?member=eve")
-    assert main(["restore", file, "--rewind", "--kind", "set", "--url", url(served)]) == ExitCode.OK
-    assert served.get("/v1/set/admins").json()["members"] == []
+    server.call("PUT", "/v1/set/admins?member=eve")
+    assert main(["restore", file, "--rewind", "--kind", "set", "--url", url(server)]) == ExitCode.OK
+    assert server.get("/v1/set/admins").json()["members"] == []
 
 
 @pytest.mark.sampled(3)
@@ -104,8 +104,8 @@ def test_elements_that_ended_with_their_set_are_not_in_the_state_of_a_backup(ser
         (["touch", "visits", "--ttl", "never"], ""),
     ],
 )
-def test_commands_for_sets_and_maps(served, capfd, argv, printed) -> None:
-    assert main([*argv, "--url", url(served)]) == ExitCode.OK
+def test_commands_for_sets_and_maps(server, capfd, argv, printed) -> None:
+    assert main([*argv, "--url", url(server)]) == ExitCode.OK
     assert capfd.readouterr().out == printed
 
 
@@ -126,63 +126,65 @@ def test_commands_for_sets_and_maps(served, capfd, argv, printed) -> None:
         ("delete --prefix vis --dry-run", ["visits"]),
     ],
 )
-def test_listings_can_be_printed_as_json(served, capfd, argv, document) -> None:
-    assert main([*argv.split(), "-o", "json", "--url", url(served)]) == ExitCode.OK
+def test_listings_can_be_printed_as_json(server, capfd, argv, document) -> None:
+    assert main([*argv.split(), "-o", "json", "--url", url(server)]) == ExitCode.OK
     assert json.loads(capfd.readouterr().out) == document
 
 
-def test_differences_and_dry_runs_can_be_printed_as_json(served, tmp_path, capfd, monkeypatch) -> None:
+def test_differences_and_dry_runs_can_be_printed_as_json(server, tmp_path, capfd, monkeypatch) -> None:
     def printed(code: ExitCode, *argv: str) -> object:
         capfd.readouterr()
         assert main([*argv, "-o", "json"]) == code
         return json.loads(capfd.readouterr().out)
 
-    monkeypatch.setenv("KVGOSSIP_URL", url(served))
+    monkeypatch.setenv("KVGOSSIP_URL", url(server))
     export, backup = str(tmp_path / "export"), str(tmp_path / "backup")
     assert main(["export", "--to", export]) == main(["backup", backup]) == ExitCode.OK
     assert printed(ExitCode.OK, "diff", export) == []
-    served.call("DELETE", "/v1/kv/visits")
-    served.call("DELETE", "/v1/set/admins?member=ada")
+    server.call("DELETE", "/v1/kv/visits")
+    server.call("DELETE", "/v1/set/admins?member=ada")
     missing = [{"kind": "kv", "key": "visits"}, {"kind": "set", "key": "admins", "member": "ada"}]
-    assert printed(ExitCode.CONFLICT, "diff", export) == [{"difference": "only-A", **one} for one in missing]
+    assert printed(ExitCode.CONFLICT, "diff", export) == [
+        {"difference": "only-A", **item} for item in missing
+    ]
     for argv in (["import", export], ["restore", backup, "--rewind"]):
-        assert printed(ExitCode.OK, *argv, "--dry-run") == [{"op": "put", **one} for one in missing]
+        assert printed(ExitCode.OK, *argv, "--dry-run") == [{"op": "put", **item} for item in missing]
         with pytest.raises(SystemExit):
             main([*argv, "-o", "json"])
-    assert served.get("/v1/kv/visits").status == 404
+    assert server.get("/v1/kv/visits").status == 404
 
 
 def test_the_output_setting_does_not_reach_commands_that_used_to_ignore_it(
-    served, capfd, monkeypatch
+    server, capfd, monkeypatch
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_OUTPUT", "json")
     for argv in (["set-list"], ["map-get", "site", "theme"]):
-        assert main([*argv, "--url", url(served)]) == ExitCode.OK
+        assert main([*argv, "--url", url(server)]) == ExitCode.OK
     assert capfd.readouterr().out == "admins\ndark"
 
 
-def test_what_is_not_there_has_its_exit_code(served, capsys) -> None:
+def test_exit_codes_for_missing_data_and_invalid_arguments(server, capsys) -> None:
     for argv in (["map-get", "site", "none"], ["touch", "none", "--ttl", "15m"]):
-        assert main([*argv, "--url", url(served)]) == ExitCode.NOT_FOUND
-    served.put("/v1/kv/text", b"x")
-    assert main(["add", "text", "--url", url(served)]) == ExitCode.CONFLICT
+        assert main([*argv, "--url", url(server)]) == ExitCode.NOT_FOUND
+    server.put("/v1/kv/text", b"x")
+    assert main(["add", "text", "--url", url(server)]) == ExitCode.CONFLICT
     for argv in (["set-remove", "admins"], ["map-get", "--sum"], ["set-list", "--count"]):
         with pytest.raises(SystemExit):
-            main([*argv, "--url", url(served)])
+            main([*argv, "--url", url(server)])
 
 
-def test_set_add_gives_its_members_a_ttl(served: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["set-add", "online", "ada", "--url", url(served)]) == ExitCode.OK
+def test_set_add_gives_its_members_a_ttl(server: RunningServer, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["set-add", "online", "ada", "--url", url(server)]) == ExitCode.OK
     assert (
-        main(["set-add", "online", "bob", "eve", "bob", "--ttl", "1h", "--url", url(served)]) == ExitCode.OK
+        main(["set-add", "online", "bob", "eve", "bob", "--ttl", "1h", "--url", url(server)]) == ExitCode.OK
     )
     assert capsys.readouterr().out == "added 1\nadded 2\n"
-    answers = [served.get(f"/v1/set/online?member={member}") for member in ("ada", "bob", "eve")]
-    assert ["kv-expires" in answer.headers for answer in answers] == [False, True, True]
+    responses = [server.get(f"/v1/set/online?member={member}") for member in ("ada", "bob", "eve")]
+    assert ["kv-expires" in response.headers for response in responses] == [False, True, True]
 
 
 @pytest.mark.parametrize("flags", [[], ["--ttl", "1h"]])
-def test_set_add_writes_nothing_if_a_member_is_too_long(served: Served, flags: list[str]) -> None:
+def test_set_add_writes_nothing_if_a_member_is_too_long(server: RunningServer, flags: list[str]) -> None:
     members = [*map(str, range(699)), "x" * 1_024]
-    assert main(["set-add", "many", *members, *flags, "--url", url(served)]) == ExitCode.FAILURE
-    assert served.get("/v1/set/many?count").json() == {"count": 0}
+    assert main(["set-add", "many", *members, *flags, "--url", url(server)]) == ExitCode.FAILURE
+    assert server.get("/v1/set/many?count").json() == {"count": 0}

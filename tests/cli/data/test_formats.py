@@ -12,32 +12,32 @@ import yaml
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import VALUE_BYTES_MAX
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.data.test_backup import fill, state
 
 Captured = pytest.CaptureFixture[str]
-Take = Callable[..., int]
+RunImport = Callable[..., int]
 TEXT = "text/plain; charset=utf-8"
 
 
 @pytest.fixture
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
 @pytest.fixture
-def take(tmp_path: Path) -> Take:
-    def take(served: Served, content: str | bytes, *argv: str) -> int:
+def run_import(tmp_path: Path) -> RunImport:
+    def run_import(server: RunningServer, content: str | bytes, *argv: str) -> int:
         file = tmp_path / "file"
         file.write_bytes(content.encode() if isinstance(content, str) else content)
-        return main(["import", str(file), "--url", f"http://127.0.0.1:{served.port}", *argv])
+        return main(["import", str(file), "--url", f"http://127.0.0.1:{server.port}", *argv])
 
-    return take
+    return run_import
 
 
-def held(served: Served) -> dict[str, str]:
-    items = served.get("/v1/kv?values&limit=1000").json()["items"]
+def stored_values(server: RunningServer) -> dict[str, str]:
+    items = server.get("/v1/kv?values&limit=1000").json()["items"]
     return {item["key"]: item["value"] for item in items}  # type: ignore[index,union-attr,call-overload]
 
 
@@ -52,7 +52,7 @@ CONSUL = json.dumps(
     ],
     indent="\t",
 )
-CONSUL_ANSWER = json.dumps(
+CONSUL_RESPONSE = json.dumps(
     [
         {"LockIndex": 0, "Key": "app/", "Flags": 0, "Value": None, "CreateIndex": 1, "ModifyIndex": 1},
         {"LockIndex": 0, "Key": "app/db", "Flags": 0, "Value": base64("für alle"), "ModifyIndex": 1},
@@ -68,7 +68,7 @@ ETCD = json.dumps(
         "count": 2,
     }
 )
-BOTH = {"app/": "", "app/db": "für alle"}
+APP_VALUES = {"app/": "", "app/db": "für alle"}
 CONFIG_MAP = {
     "apiVersion": "v1",
     "kind": "ConfigMap",
@@ -97,7 +97,7 @@ d"
 JSON={"a": "b"}
 PLAIN=again
 """.lstrip()
-ENV_HELD = {
+ENV_VALUES = {
     "PLAIN": "again",
     "EXPORTED": "yes",
     "EMPTY": "",
@@ -107,11 +107,11 @@ ENV_HELD = {
     "JSON": '{"a": "b"}',
 }
 FLAT = '{"PORT": 8080, "rate": 1.10, "debug": true, "name": "für alle"}'
-FLAT_HELD = {"PORT": "8080", "rate": "1.10", "debug": "true", "name": "für alle"}
+FLAT_VALUES = {"PORT": "8080", "rate": "1.10", "debug": "true", "name": "für alle"}
 FILES = {
-    "a Consul export": (CONSUL, BOTH),
-    "a Consul response": (CONSUL_ANSWER, BOTH),
-    "an etcd response": (ETCD, BOTH),
+    "a Consul export": (CONSUL, APP_VALUES),
+    "a Consul response": (CONSUL_RESPONSE, APP_VALUES),
+    "an etcd response": (ETCD, APP_VALUES),
     "a Kubernetes ConfigMap": (
         json.dumps(CONFIG_MAP, indent=4),
         {"PORT": "8080", "nginx.conf": "a;\nb;\n", "extra": "x"},
@@ -128,37 +128,41 @@ FILES = {
         },
     ),
     "a list of Kubernetes resources; its keys": (
-        "\n".join(json.dumps(one, indent=4) for one in (CONFIG_MAP, {"apiVersion": "v1", **SECRET_LIST})),
+        "\n".join(
+            json.dumps(resource, indent=4) for resource in (CONFIG_MAP, {"apiVersion": "v1", **SECRET_LIST})
+        ),
         {"web/PORT": "8080", "web/nginx.conf": "a;\nb;\n", "web/extra": "x", "login/user": "ada"},
     ),
-    "a file of environment variables": (ENV, ENV_HELD),
-    "flat JSON": (FLAT, FLAT_HELD),
+    "a file of environment variables": (ENV, ENV_VALUES),
+    "flat JSON": (FLAT, FLAT_VALUES),
     "an empty list": ("[]\n", {}),
 }
 
 
 @pytest.mark.sampled(3)
-@pytest.mark.parametrize("what", FILES)
-def test_a_file_is_read_and_named(served: Served, take: Take, capsys: Captured, what: str) -> None:
-    content, keys = FILES[what]
-    assert take(served, content, "--dry-run") == ExitCode.OK
+@pytest.mark.parametrize("case", FILES)
+def test_format_is_detected_reported_and_imported(
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
+) -> None:
+    content, keys = FILES[case]
+    assert run_import(server, content, "--dry-run") == ExitCode.OK
     out, err = capsys.readouterr()
-    assert f"file is {what}" in err.splitlines()[0]
+    assert f"file is {case}" in err.splitlines()[0]
     assert len(out.splitlines()) == len(keys)
-    assert held(served) == {}
-    assert take(served, content) == ExitCode.OK
-    assert held(served) == keys
+    assert stored_values(server) == {}
+    assert run_import(server, content) == ExitCode.OK
+    assert stored_values(server) == keys
 
 
-def test_a_config_map_may_be_yaml(served: Served, take: Take, capsys: Captured) -> None:
+def test_a_config_map_may_be_yaml(server: RunningServer, run_import: RunImport, capsys: Captured) -> None:
     """As ``kubectl get -o yaml`` writes it."""
     content = yaml.safe_dump(CONFIG_MAP, default_flow_style=False)
-    assert take(served, content) == ExitCode.OK
+    assert run_import(server, content) == ExitCode.OK
     assert "file is a Kubernetes ConfigMap" in capsys.readouterr().err
-    assert held(served) == FILES["a Kubernetes ConfigMap"][1]
+    assert stored_values(server) == FILES["a Kubernetes ConfigMap"][1]
 
 
-SAVED = {
+ENCODINGS = {
     "byte-order-mark": lambda text: b"\xef\xbb\xbf" + text.encode(),
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
@@ -170,54 +174,62 @@ SAVED = {
 
 
 @pytest.mark.sampled(4)
-@pytest.mark.parametrize("how", SAVED)
-@pytest.mark.parametrize("what", ["a Consul export", "a file of environment variables", "flat JSON"])
-def test_it_is_read_as_people_save_it(served: Served, take: Take, what: str, how: str) -> None:
-    content, keys = FILES[what]
-    assert take(served, SAVED[how](content)) == ExitCode.OK
-    assert held(served) == keys
+@pytest.mark.parametrize("variant", ENCODINGS)
+@pytest.mark.parametrize("case", ["a Consul export", "a file of environment variables", "flat JSON"])
+def test_common_encodings_and_line_endings_are_accepted(
+    server: RunningServer, run_import: RunImport, case: str, variant: str
+) -> None:
+    content, keys = FILES[case]
+    assert run_import(server, ENCODINGS[variant](content)) == ExitCode.OK
+    assert stored_values(server) == keys
 
 
 @pytest.mark.long
-def test_what_kvgossip_prints_comes_back_whole(served: Served, take: Take, capfd: Captured) -> None:
+def test_json_output_of_kvgossip_round_trips(
+    server: RunningServer, run_import: RunImport, capfd: Captured
+) -> None:
     """With types, expiries, siblings and bytes that are no text."""
-    fill(served)
-    served.put("/v1/kv/bytes", b"\xff\x00")
-    url = f"http://127.0.0.1:{served.port}"
+    fill(server)
+    server.put("/v1/kv/bytes", b"\xff\x00")
+    url = f"http://127.0.0.1:{server.port}"
     printed = []
     for kind in ([], ["--mv"]):
         assert main(["get", "--prefix", "", "-o", "json", "--url", url, *kind]) == ExitCode.OK
         printed.append(capfd.readouterr().out)
-    pages = [served.get(f"/v1/{kind}?values").body for kind in ("kv", "mv")]
+    pages = [server.get(f"/v1/{kind}?values").body for kind in ("kv", "mv")]
     assert main(["get", "--mv", "cart", "-o", "json", "--url", url]) == ExitCode.CONFLICT
     (cart,) = [capfd.readouterr().out]
     for contents in (printed, pages):
         with serving(memory_node()) as other:
             for content in contents:
-                assert take(other, content) == ExitCode.OK
-            assert state(other) == state(served)
+                assert run_import(other, content) == ExitCode.OK
+            assert state(other) == state(server)
     with serving(memory_node()) as other:
-        assert take(other, cart) == ExitCode.OK
-        assert state(other) == {name: value for name, value in state(served).items() if name == "mv cart"}
+        assert run_import(other, cart) == ExitCode.OK
+        assert state(other) == {name: value for name, value in state(server).items() if name == "mv cart"}
 
 
-def test_types_follow_the_names_and_the_values(served: Served, take: Take) -> None:
+def test_content_type_is_inferred_from_name_and_value(server: RunningServer, run_import: RunImport) -> None:
     content = {"a.json": base64("{}"), "b": base64("text"), "c": "/wA="}
-    take(served, json.dumps([{"key": key, "flags": 0, "value": value} for key, value in content.items()]))
-    types = [served.get(f"/v1/kv/{key}").headers["content-type"] for key in content]
+    run_import(
+        server, json.dumps([{"key": key, "flags": 0, "value": value} for key, value in content.items()])
+    )
+    types = [server.get(f"/v1/kv/{key}").headers["content-type"] for key in content]
     assert types == ["application/json", TEXT, "application/octet-stream"]
 
 
 @pytest.mark.parametrize("content", [FLAT, '\n{"key": "PORT", "value": "8080"}\n'])
-def test_a_prefix_is_put_before_each_key(served: Served, take: Take, content: str) -> None:
-    assert take(served, content, "--prefix", "app/") == ExitCode.OK
-    assert held(served)["app/PORT"] == "8080"
-    assert all(key.startswith("app/") for key in held(served))
+def test_a_prefix_is_put_before_each_key(server: RunningServer, run_import: RunImport, content: str) -> None:
+    assert run_import(server, content, "--prefix", "app/") == ExitCode.OK
+    assert stored_values(server)["app/PORT"] == "8080"
+    assert all(key.startswith("app/") for key in stored_values(server))
 
 
-def test_a_prefix_changes_no_line_number(served: Served, take: Take, capsys: Captured) -> None:
+def test_prefix_preserves_line_numbers_in_errors(
+    server: RunningServer, run_import: RunImport, capsys: Captured
+) -> None:
     content = '{"key": "a", "value": "1"}\n\n\n{"key": "b", "vlaue": "1"}\n'
-    assert take(served, content, "--prefix", "app/") == ExitCode.FAILURE
+    assert run_import(server, content, "--prefix", "app/") == ExitCode.FAILURE
     assert "line 4: op is missing" in capsys.readouterr().err
 
 
@@ -237,18 +249,20 @@ def test_a_prefix_changes_no_line_number(served: Served, take: Take, capsys: Cap
     ids=",".join,
 )
 def test_flat_json_may_have_the_field_names_of_an_export(
-    served: Served, take: Take, fields: dict[str, str], indent: int | None
+    server: RunningServer, run_import: RunImport, fields: dict[str, str], indent: int | None
 ) -> None:
-    assert take(served, json.dumps(fields, indent=indent).replace("{\n  ", "{")) == ExitCode.OK
-    assert held(served) == fields
+    assert run_import(server, json.dumps(fields, indent=indent).replace("{\n  ", "{")) == ExitCode.OK
+    assert stored_values(server) == fields
 
 
 @pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_an_export_may_have_any_line_ends(served: Served, take: Take, end: str, encoding: str) -> None:
+def test_an_export_may_have_any_line_ends(
+    server: RunningServer, run_import: RunImport, end: str, encoding: str
+) -> None:
     content = "".join(json.dumps({"op": "put", "key": key, "value": "1"}) + end for key in "ab")
-    assert take(served, content.encode(encoding)) == ExitCode.OK
-    assert held(served) == {"a": "1", "b": "1"}
+    assert run_import(server, content.encode(encoding)) == ExitCode.OK
+    assert stored_values(server) == {"a": "1", "b": "1"}
 
 
 AS_COMPOSE = {
@@ -273,23 +287,23 @@ AS_COMPOSE = {
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("content", AS_COMPOSE)
 def test_an_env_file_is_read_as_compose_reads_it(
-    served: Served, take: Take, monkeypatch: pytest.MonkeyPatch, content: str
+    server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch, content: str
 ) -> None:
     monkeypatch.setenv("INHERITED", "from outside")
     monkeypatch.delenv("UNSET", raising=False)
-    assert take(served, f"{content}\n") == ExitCode.OK
-    assert held(served) == AS_COMPOSE[content]
+    assert run_import(server, f"{content}\n") == ExitCode.OK
+    assert stored_values(server) == AS_COMPOSE[content]
 
 
 def test_a_bare_name_never_imports_the_token(
-    served: Served, take: Take, monkeypatch: pytest.MonkeyPatch
+    server: RunningServer, run_import: RunImport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_TOKEN", "secret")
-    assert take(served, "A=1\nKVGOSSIP_TOKEN\n") == ExitCode.OK
-    assert held(served) == {"A": "1"}
+    assert run_import(server, "A=1\nKVGOSSIP_TOKEN\n") == ExitCode.OK
+    assert stored_values(server) == {"A": "1"}
 
 
-LOSSES = {
+NOTICES = {
     "leases": (ETCD.replace('"version": 1,', '"version": 1, "lease": 7,'), "1 key had a lease"),
     "flags": (CONSUL, "Consul's flags are not stored: app/db"),
     "repeated-in-json": ('{"a": 1, "b": 1, "a": 2, "b": 1}', "the last value is used: a\n"),
@@ -303,14 +317,16 @@ LOSSES = {
 }
 
 
-@pytest.mark.parametrize("what", LOSSES)
-def test_what_is_not_kept_is_said(served: Served, take: Take, capsys: Captured, what: str) -> None:
-    content, said = LOSSES[what]
-    assert take(served, content) == ExitCode.OK
-    assert said in capsys.readouterr().err
+@pytest.mark.parametrize("case", NOTICES)
+def test_dropped_or_surprising_content_gets_a_notice(
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
+) -> None:
+    content, message = NOTICES[case]
+    assert run_import(server, content) == ExitCode.OK
+    assert message in capsys.readouterr().err
 
 
-REFUSED = {
+REJECTED = {
     "cut-json": (CONSUL[:-9], "file is truncated"),
     "broken-json": ('{\n"a": 1,,\n}', "file looks like JSON, but is invalid at line 2, column 8"),
     "nested": ('{"db": {"host": "a"}}', "key db: its value is an object, not a string"),
@@ -361,12 +377,12 @@ REFUSED = {
 
 
 @pytest.mark.sampled(6)
-@pytest.mark.parametrize("how", REFUSED)
-def test_what_cannot_be_read_is_named_and_nothing_is_written(
-    served: Served, take: Take, capsys: Captured, how: str
+@pytest.mark.parametrize("variant", REJECTED)
+def test_invalid_file_is_reported_and_nothing_is_written(
+    server: RunningServer, run_import: RunImport, capsys: Captured, variant: str
 ) -> None:
-    content, reason = REFUSED[how]
+    content, reason = REJECTED[variant]
     text = content if isinstance(content, bytes) else content.encode()
-    assert take(served, text) == ExitCode.FAILURE
+    assert run_import(server, text) == ExitCode.FAILURE
     assert reason in capsys.readouterr().err
-    assert held(served) == {}
+    assert stored_values(server) == {}

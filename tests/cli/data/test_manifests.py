@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from kvgossip.cli.data.formats.yaml_file import read_yaml
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served
-from tests.cli.data.test_formats import Captured, Take, held, served, take  # noqa: F401
+from tests.api.server import RunningServer
+from tests.cli.data.test_formats import Captured, RunImport, run_import, server, stored_values  # noqa: F401
 from tests.cli.processes import ROOT
 from tests.hypothesis_inputs import examples
 from tests.suites import long
@@ -25,7 +25,7 @@ HEAD = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: web\n"
 DEPLOYMENT = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\nspec:\n  replicas: 2\n"
 SECRET = 'apiVersion: v1\nkind: "Secret"\ntype: "Opaque"\nmetadata: {name: web}\n'
 
-READ = {
+ACCEPTED = {
     "scalars": (HEAD + "data: {a: 1.10, b: no, c: 010, d: , 5: 'null'}", "1.10|no|010||null"),
     "folded": (HEAD + "data:\n  a: >-\n    one\n    two\n", "one two"),
     "next-line": (HEAD + "data:\n  a:\n    text\n", "text"),
@@ -46,11 +46,11 @@ READ = {
 
 
 @pytest.mark.sampled(4)
-@pytest.mark.parametrize("what", READ)
-def test_ordinary_yaml_is_read(served: Served, take: Take, what: str) -> None:
-    content, values = READ[what]
-    assert take(served, content) == ExitCode.OK
-    assert sorted(held(served).values()) == sorted(values.split("|"))
+@pytest.mark.parametrize("case", ACCEPTED)
+def test_ordinary_yaml_is_read(server: RunningServer, run_import: RunImport, case: str) -> None:
+    content, values = ACCEPTED[case]
+    assert run_import(server, content) == ExitCode.OK
+    assert sorted(stored_values(server).values()) == sorted(values.split("|"))
 
 
 @settings(max_examples=examples(200), deadline=None)
@@ -58,7 +58,7 @@ def test_ordinary_yaml_is_read(served: Served, take: Take, what: str) -> None:
     st.dictionaries(st.text("ab.-_0", min_size=1), st.text(" \t\n#:'\"\\|>-&*!%@`{}[],?~aé0"), min_size=1),
     st.sampled_from([None, "'", '"', "|", ">"]),
 )
-def test_what_programs_write_is_read(data: dict[str, str], style: str | None) -> None:
+def test_yaml_emitted_in_any_style_round_trips(data: dict[str, str], style: str | None) -> None:
     assert read_yaml(yaml.dump({"data": data}, default_style=style, allow_unicode=True)) == [{"data": data}]
 
 
@@ -70,12 +70,14 @@ NOTICES = {
 }
 
 
-@pytest.mark.parametrize("what", NOTICES)
-def test_what_is_skipped_is_reported(served: Served, take: Take, capsys: Captured, what: str) -> None:
-    content, said = NOTICES[what]
-    assert take(served, content) == ExitCode.OK
-    assert said in capsys.readouterr().err
-    assert held(served) == {"a": "b"}
+@pytest.mark.parametrize("case", NOTICES)
+def test_skipped_content_is_reported(
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
+) -> None:
+    content, message = NOTICES[case]
+    assert run_import(server, content) == ExitCode.OK
+    assert message in capsys.readouterr().err
+    assert stored_values(server) == {"a": "b"}
 
 
 def config_map(namespace: str, value: str) -> str:
@@ -84,36 +86,45 @@ def config_map(namespace: str, value: str) -> str:
 
 @pytest.mark.parametrize("as_json", [False, True])
 @pytest.mark.parametrize(
-    ("second", "named", "qualified"),
+    ("second", "resource_name", "qualified"),
     [
         (config_map("dev", "two"), "ConfigMap dev/web", "dev/configmap/web/db"),
         (f"---\n{SECRET}stringData: {{db: two}}\n", "Secret web", "default/secret/web/db"),
     ],
     ids=["namespaces", "kinds"],
 )
-def test_a_conflict_is_refused_until_a_flag_resolves_it(
-    served: Served, take: Take, capsys: Captured, second: str, named: str, qualified: str, as_json: bool
+def test_conflict_is_rejected_until_a_flag_resolves_it(
+    server: RunningServer,
+    run_import: RunImport,
+    capsys: Captured,
+    second: str,
+    resource_name: str,
+    qualified: str,
+    as_json: bool,
 ) -> None:
     content = config_map("prod", "one") + second
     if as_json:
         content = json.dumps({"apiVersion": "v1", "kind": "List", "items": list(yaml.safe_load_all(content))})
-    assert take(served, content) == ExitCode.FAILURE
-    said = capsys.readouterr().err
-    assert all(part in said for part in ("web/db", "ConfigMap prod/web", named, "--qualify", "--last-wins"))
-    assert held(served) == {}
-    assert take(served, content, "--qualify") == ExitCode.OK
-    assert held(served) == {"prod/configmap/web/db": "one", qualified: "two"}
-    assert take(served, content, "--last-wins") == ExitCode.OK
+    assert run_import(server, content) == ExitCode.FAILURE
+    message = capsys.readouterr().err
+    assert all(
+        part in message
+        for part in ("web/db", "ConfigMap prod/web", resource_name, "--qualify", "--last-wins")
+    )
+    assert stored_values(server) == {}
+    assert run_import(server, content, "--qualify") == ExitCode.OK
+    assert stored_values(server) == {"prod/configmap/web/db": "one", qualified: "two"}
+    assert run_import(server, content, "--last-wins") == ExitCode.OK
     assert "the last value is used: web/db" in capsys.readouterr().err
-    assert held(served)["web/db"] == "two"
+    assert stored_values(server)["web/db"] == "two"
 
 
-def test_equal_values_are_no_conflict(served: Served, take: Take) -> None:
-    assert take(served, config_map("prod", "one") + config_map("dev", "one")) == ExitCode.OK
-    assert held(served) == {"web/db": "one"}
+def test_equal_values_do_not_conflict(server: RunningServer, run_import: RunImport) -> None:
+    assert run_import(server, config_map("prod", "one") + config_map("dev", "one")) == ExitCode.OK
+    assert stored_values(server) == {"web/db": "one"}
 
 
-REFUSED = {
+REJECTED = {
     "syntax": (HEAD + "data:\n  a: b: c\n", "is not valid YAML at line 6"),
     "no-separator": (HEAD + "data: {a: b}\n" + HEAD + "data: {c: d}\n", "the field data twice"),
     "nested": (HEAD + "data:\n  a: {b: c}\n", "key a: its value is not a string"),
@@ -127,17 +138,19 @@ REFUSED = {
 }
 
 
-@pytest.mark.parametrize("what", REFUSED)
-def test_what_cannot_be_stored_is_refused(served: Served, take: Take, capsys: Captured, what: str) -> None:
-    content, said = REFUSED[what]
-    assert take(served, content) == ExitCode.FAILURE
-    assert said in capsys.readouterr().err
-    assert held(served) == {}
+@pytest.mark.parametrize("case", REJECTED)
+def test_invalid_manifest_is_rejected(
+    server: RunningServer, run_import: RunImport, capsys: Captured, case: str
+) -> None:
+    content, message = REJECTED[case]
+    assert run_import(server, content) == ExitCode.FAILURE
+    assert message in capsys.readouterr().err
+    assert stored_values(server) == {}
 
 
 def chain(first: str, link: str, count: int) -> str:
     """Anchors that each refer to the one before, where ``link`` has an ``@``."""
-    links = [f"x{at}: &a{at} {link.replace('@', f'*a{at - 1}')}\n" for at in range(1, count)]
+    links = [f"x{index}: &a{index} {link.replace('@', f'*a{index - 1}')}\n" for index in range(1, count)]
     return f"{HEAD}x0: &a0 {first}\n{''.join(links)}"
 
 
@@ -157,23 +170,23 @@ def limit_resources() -> None:
 
 @pytest.mark.long
 @pytest.mark.linux
-@pytest.mark.parametrize("what", [what if what == "lists" else long(what) for what in BOMBS])
-def test_a_yaml_bomb_is_refused_in_bounded_memory_and_time(served: Served, what: str) -> None:
-    make, said = BOMBS[what]
-    words = [sys.executable, "-m", "kvgossip", "import", "--url", f"http://127.0.0.1:{served.port}"]
+@pytest.mark.parametrize("case", [case if case == "lists" else long(case) for case in BOMBS])
+def test_yaml_bomb_is_rejected_in_bounded_memory_and_time(server: RunningServer, case: str) -> None:
+    make, message = BOMBS[case]
+    argv = [sys.executable, "-m", "kvgossip", "import", "--url", f"http://127.0.0.1:{server.port}"]
     done = subprocess.run(
-        words, input=make(), capture_output=True, text=True, cwd=ROOT, preexec_fn=limit_resources
+        argv, input=make(), capture_output=True, text=True, cwd=ROOT, preexec_fn=limit_resources
     )
-    assert (done.returncode, said in done.stderr) == (ExitCode.FAILURE, True), done.stderr
+    assert (done.returncode, message in done.stderr) == (ExitCode.FAILURE, True), done.stderr
 
 
 @pytest.mark.long
-def test_only_import_loads_pyyaml(served: Served, tmp_path: Path) -> None:
+def test_only_import_loads_pyyaml(server: RunningServer, tmp_path: Path) -> None:
     file = tmp_path / "manifest.yaml"
     file.write_text(HEAD + "data: {a: b}\n")
     script = (
         "import sys; from kvgossip.cli.main import main; main(sys.argv[1:]); print('yaml' in sys.modules)"
     )
     for name, is_loaded in (("diff", "False"), ("import", "True")):
-        words = [sys.executable, "-c", script, name, str(file), "--url", f"http://127.0.0.1:{served.port}"]
-        assert subprocess.run(words, capture_output=True, text=True, cwd=ROOT).stdout.split()[-1] == is_loaded
+        argv = [sys.executable, "-c", script, name, str(file), "--url", f"http://127.0.0.1:{server.port}"]
+        assert subprocess.run(argv, capture_output=True, text=True, cwd=ROOT).stdout.split()[-1] == is_loaded

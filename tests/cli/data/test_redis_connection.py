@@ -9,11 +9,11 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.data.redis_import import importer as importing
+from kvgossip.cli.data.redis_import import importer
 from kvgossip.cli.data.redis_import.url import parse_redis_url
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served
+from tests.api.server import RunningServer
 from tests.cli.data.redis_server import free_port, running_redis
 from tests.security.certificates import write_authority, write_pair
 
@@ -22,13 +22,13 @@ SECRET = "hunter2"
 
 
 @pytest.fixture
-def run(served: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
+def run(server: RunningServer, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
     """The exit code and the output of an import, which must never have the password."""
     monkeypatch.delenv("REDISCLI_AUTH", raising=False)
 
     def run(url: str, *flags: str) -> tuple[int, str]:
         try:
-            code = main(["import", url, "--url", f"http://127.0.0.1:{served.port}", *flags])
+            code = main(["import", url, "--url", f"http://127.0.0.1:{server.port}", *flags])
         except SystemExit as usage:
             code = usage.code
         output = "".join(capsys.readouterr())
@@ -60,7 +60,7 @@ def replying(reply: Callable[[bytes], bytes]) -> Iterator[int]:
 
 
 @pytest.mark.parametrize(
-    ("text", "variable", "shown", "user", "password"),
+    ("text", "variable", "redacted", "user", "password"),
     [
         ("redis://host", "", "redis://host:6379", b"", b""),
         ("REDISS://ada:a%2F%ff@b@[::1]:1/2", "other", "rediss://[::1]:1/2", b"ada", b"a/\xff@b"),
@@ -69,9 +69,9 @@ def replying(reply: Callable[[bytes], bytes]) -> Iterator[int]:
         ("redis://ada:@host", "", "redis://host:6379", b"ada", b""),
     ],
 )
-def test_urls(text: str, variable: str, shown: str, user: bytes, password: bytes) -> None:
+def test_urls(text: str, variable: str, redacted: str, user: bytes, password: bytes) -> None:
     url = parse_redis_url(text, {"REDISCLI_AUTH": variable})
-    assert (str(url), url.user, url.password) == (shown, user, password)
+    assert (str(url), url.user, url.password) == (redacted, user, password)
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_a_refused_connection(run: Run, closed_port: int) -> None:
 
 
 def test_a_server_that_does_not_respond(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(importing, "FIRST_RESPONSE_S", 0.05)
+    monkeypatch.setattr(importer, "FIRST_RESPONSE_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         code, output = run(f"redis://127.0.0.1:{listener.getsockname()[1]}")
     assert (code, "did not respond within 0.05 s" in output) == (ExitCode.UNREACHABLE, True)

@@ -8,16 +8,16 @@ from urllib.parse import quote
 import pytest
 import redis
 
-from kvgossip.cli.data import key_writer as changes
+from kvgossip.cli.data import key_writer
 from kvgossip.cli.data.redis_import import progress, reader, writer
 from kvgossip.cli.data.redis_import.connection import RedisConnection
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import bytes_in
+from kvgossip.cli.terminal.output import body_from_json
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.service.keyspace.binary_names import escape_name
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.data.redis_server import running_redis
 from tests.cli.terminal import on_terminal
 
@@ -41,18 +41,18 @@ def source(port: int) -> Iterator[redis.Redis]:
 
 
 @pytest.fixture
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        yield server
 
 
 @pytest.fixture
-def run(port: int, served: Served, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> Run:
+def run(port: int, server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> Run:
     monkeypatch.delenv("REDISCLI_AUTH", raising=False)
 
     def run(*flags: str, path: str = "", user: str = "") -> tuple[int, str, str]:
         url = f"redis://{user}127.0.0.1:{port}{path}"
-        code = main(["import", url, "--url", f"http://127.0.0.1:{served.port}", *flags])
+        code = main(["import", url, "--url", f"http://127.0.0.1:{server.port}", *flags])
         return code, *capsys.readouterr()
 
     return run
@@ -61,11 +61,11 @@ def run(port: int, served: Served, capsys: Captured, monkeypatch: pytest.MonkeyP
 @pytest.fixture
 def before(monkeypatch: pytest.MonkeyPatch) -> Iterator[Before]:
     """Call an action just before the import sends its nth pipeline with a given command."""
-    waiting: list[list] = []
+    hooks: list[list] = []
     send = RedisConnection.run
 
     def intercept(self, commands, **options):
-        for hook in waiting:
+        for hook in hooks:
             if any(command[0] == hook[0] for command in commands):
                 hook[2] -= 1
                 if hook[2] == 0:
@@ -73,27 +73,27 @@ def before(monkeypatch: pytest.MonkeyPatch) -> Iterator[Before]:
         return send(self, commands, **options)
 
     monkeypatch.setattr(RedisConnection, "run", intercept)
-    yield lambda name, action, nth=1: waiting.append([name, action, nth])
-    assert all(left <= 0 for *_, left in waiting), "an action was never called"
+    yield lambda name, action, nth=1: hooks.append([name, action, nth])
+    assert all(remaining <= 0 for *_, remaining in hooks), "an action was never called"
 
 
 @pytest.fixture
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "SCAN_COUNT", 20)
-    monkeypatch.setattr(writer, "ROWS_AT_ONCE", 20)
+    monkeypatch.setattr(writer, "BATCH_ROWS_MAX", 20)
 
 
-def batch(served: Served, **operation: object) -> dict:
-    return json.loads(served.call("POST", "/v1/batch", body=json.dumps(operation).encode()).body)
+def batch(server: RunningServer, **operation: object) -> dict:
+    return json.loads(server.call("POST", "/v1/batch", body=json.dumps(operation).encode()).body)
 
 
-def get(served: Served, key: str, **element: str) -> dict:
+def get(server: RunningServer, key: str, **element: str) -> dict:
     kind = "map" if "field" in element else "set" if element else "kv"
-    return batch(served, op="get", kind=kind, key=key, **element)
+    return batch(server, op="get", kind=kind, key=key, **element)
 
 
-def count(served: Served, kind: str, key: str) -> int:
-    return served.get(f"/v1/{kind}/{quote(key)}?count").json()["count"]
+def count(server: RunningServer, kind: str, key: str) -> int:
+    return server.get(f"/v1/{kind}/{quote(key)}?count").json()["count"]
 
 
 def large_hash(source: redis.Redis, name: str = "large") -> None:
@@ -101,7 +101,9 @@ def large_hash(source: redis.Redis, name: str = "large") -> None:
     source.hset(name, mapping={f"f{number}": "x" * 100 for number in range(100)})
 
 
-def test_strings_hashes_and_sets_keep_their_bytes(source: redis.Redis, served: Served, run: Run) -> None:
+def test_strings_hashes_and_sets_keep_their_bytes(
+    source: redis.Redis, server: RunningServer, run: Run
+) -> None:
     strings = {
         "a.json": b"{}",
         "binary": b"\xff\0",
@@ -115,16 +117,20 @@ def test_strings_hashes_and_sets_keep_their_bytes(source: redis.Redis, served: S
     source.sadd("set", *names)
     assert run()[:2] == (ExitCode.OK, "copied 7 keys (5 strings, 1 hash, 1 set)\n")
     for key, body in strings.items():
-        found = get(served, key)
-        assert (bytes_in(found), found["type"], found.get("expires_ms")) == (body, DEFAULT_CONTENT_TYPE, None)
+        found = get(server, key)
+        assert (body_from_json(found), found["type"], found.get("expires_ms")) == (
+            body,
+            DEFAULT_CONTENT_TYPE,
+            None,
+        )
     for name in names:
-        found = get(served, "hash", field=escape_name(name).decode())
-        assert (bytes_in(found), found["type"]) == (b"\xfe" + name, DEFAULT_CONTENT_TYPE)
-        assert get(served, "set", member=escape_name(name).decode())["status"] == 200
-    assert count(served, "map", "hash") == count(served, "set", "set") == len(names)
+        found = get(server, "hash", field=escape_name(name).decode())
+        assert (body_from_json(found), found["type"]) == (b"\xfe" + name, DEFAULT_CONTENT_TYPE)
+        assert get(server, "set", member=escape_name(name).decode())["status"] == 200
+    assert count(server, "map", "hash") == count(server, "set", "set") == len(names)
 
 
-def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, served: Served, run: Run) -> None:
+def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, server: RunningServer, run: Run) -> None:
     expires_ms = int(time.time() * 1_000) + HOUR_MS
     source.set("string", "1")
     source.hset("hash", "a", "1")
@@ -133,18 +139,18 @@ def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, served: Serv
         source.pexpireat(name, expires_ms)
     source.set("distant", "1", px=1 << 60)
     assert run()[0] == ExitCode.OK
-    batch(served, op="put", kind="set", key="set", member="later")
-    for found in (get(served, "string"), get(served, "hash", field="a"), get(served, "set", member="later")):
+    batch(server, op="put", kind="set", key="set", member="later")
+    for found in (get(server, "string"), get(server, "hash", field="a"), get(server, "set", member="later")):
         assert found["expires_ms"] == pytest.approx(expires_ms, abs=HOUR_MS / 10)
-    batch(served, op="touch", kind="map", key="hash", ttl="never")
-    assert "expires_ms" not in get(served, "hash", field="a")
-    assert get(served, "distant")["status"] == 200
+    batch(server, op="touch", kind="map", key="hash", ttl="never")
+    assert "expires_ms" not in get(server, "hash", field="a")
+    assert get(server, "distant")["status"] == 200
 
 
 @pytest.mark.long
 @pytest.mark.usefixtures("small_pages")
 def test_a_second_run_writes_nothing(
-    source: redis.Redis, served: Served, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "EXPIRY_TOLERANCE_MS", HOUR_MS // 10)  # the machine may stall
     source.mset({f"key{number}": number for number in range(50)})
@@ -153,15 +159,17 @@ def test_a_second_run_writes_nothing(
     for name in ("key0", "large"):
         source.pexpire(name, HOUR_MS)
     assert run()[:2] == (ExitCode.OK, "copied 52 keys (50 strings, 1 hash, 1 set)\n")
-    assert (count(served, "map", "large"), count(served, "set", "set")) == (100, 200)
-    stamps = get(served, "key0")["stamp"], get(served, "large", field="f0")["stamp"]
+    assert (count(server, "map", "large"), count(server, "set", "set")) == (100, 200)
+    stamps = get(server, "key0")["stamp"], get(server, "large", field="f0")["stamp"]
     assert run()[:2] == (ExitCode.OK, "copied 0 keys; 52 unchanged\n")
     source.hset("large", "f50", "new")
     assert run()[:2] == (ExitCode.OK, "copied 1 key (1 hash); 51 unchanged\n")
-    assert (get(served, "key0")["stamp"], get(served, "large", field="f0")["stamp"]) == stamps
+    assert (get(server, "key0")["stamp"], get(server, "large", field="f0")["stamp"]) == stamps
 
 
-def test_a_later_run_updates_ttls_and_deletes_nothing(source: redis.Redis, served: Served, run: Run) -> None:
+def test_a_later_run_updates_ttls_and_deletes_nothing(
+    source: redis.Redis, server: RunningServer, run: Run
+) -> None:
     source.set("string", "1", px=HOUR_MS)
     for name in ("cleared", "replaced", "extended"):
         source.sadd(name, "a")
@@ -173,31 +181,31 @@ def test_a_later_run_updates_ttls_and_deletes_nothing(source: redis.Redis, serve
     source.sadd("replaced", "b")
     source.pexpire("extended", 3 * HOUR_MS)
     assert run()[1] == "copied 4 keys (1 string, 3 sets)\n"
-    for found in (get(served, "string"), *(get(served, key, member="a") for key in ("cleared", "replaced"))):
+    for found in (get(server, "string"), *(get(server, key, member="a") for key in ("cleared", "replaced"))):
         assert (found["status"], found.get("expires_ms")) == (200, None)
-    assert get(served, "extended", member="a")["expires_ms"] > time.time() * 1_000 + 2 * HOUR_MS
+    assert get(server, "extended", member="a")["expires_ms"] > time.time() * 1_000 + 2 * HOUR_MS
 
 
 def test_a_field_keeps_its_own_ttl(
-    source: redis.Redis, served: Served, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Debian's Redis has no field TTLs, so this test supplies the replies to HPTTL."""
     send, ttls = RedisConnection.run, {b"short": HOUR_MS, b"lasting": -1, b"vanished": -2}
 
-    def answer_hpttl(self, commands, optional=""):
+    def fake_hpttl(self, commands, optional=""):
         if optional == "HPTTL":
             return [[ttls[field] for field in command[4:]] for command in commands]
         return send(self, commands, optional=optional)
 
-    monkeypatch.setattr(RedisConnection, "run", answer_hpttl)
+    monkeypatch.setattr(RedisConnection, "run", fake_hpttl)
     source.hset("hash", mapping=dict.fromkeys(ttls, "1"))
     assert run()[0] == ExitCode.OK
-    short, lasting, vanished = (get(served, "hash", field=field.decode()) for field in ttls)
-    assert ("expires_ms" in short, "expires_ms" in lasting) == (True, False)
-    assert (lasting["status"], vanished["status"]) == (200, 404)
+    short, persistent, vanished = (get(server, "hash", field=field.decode()) for field in ttls)
+    assert ("expires_ms" in short, "expires_ms" in persistent) == (True, False)
+    assert (persistent["status"], vanished["status"]) == (200, 404)
 
 
-def test_what_is_skipped_is_reported_with_reasons(source: redis.Redis, served: Served, run: Run) -> None:
+def test_skipped_data_is_reported_with_reasons(source: redis.Redis, server: RunningServer, run: Run) -> None:
     too_large = b"x" * (VALUE_BYTES_MAX + 1)
     for number in range(5):
         source.rpush(f"list{number}", "a")
@@ -224,46 +232,46 @@ def test_what_is_skipped_is_reported_with_reasons(source: redis.Redis, served: S
         "1 member: the names of the key and the member total more than 1,023 bytes\n",
     ):
         assert expected in err
-    assert count(served, "map", "hash") == count(served, "set", "set") == 1
+    assert count(server, "map", "hash") == count(server, "set", "set") == 1
 
 
 def test_a_module_type_is_named(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     send = RedisConnection.run
 
-    def answer_type(self, commands, **options):
+    def fake_type(self, commands, **options):
         return [b"ReJSON-RL"] if commands == [("TYPE", b"doc")] else send(self, commands, **options)
 
-    monkeypatch.setattr(RedisConnection, "run", answer_type)
+    monkeypatch.setattr(RedisConnection, "run", fake_type)
     source.set("doc", "1")
     assert 'skipped 1 key: module types (ReJSON-RL) are not supported\n  "doc"\n' in run()[2]
 
 
-def test_other_databases_are_reported(source: redis.Redis, served: Served, run: Run) -> None:
+def test_other_databases_are_reported(source: redis.Redis, server: RunningServer, run: Run) -> None:
     source.mset({"zero": "1", "three": "1"})
     source.move("three", 3)
     code, _, err = run()
-    assert (code, get(served, "three")["status"]) == (ExitCode.SKIPPED, 404)
+    assert (code, get(server, "three")["status"]) == (ExitCode.SKIPPED, 404)
     assert "such as /3\n  1 key in database 3\n" in err
     code, _, err = run("--prefix", "db3/", path="/3")
-    assert (code, get(served, "db3/three")["status"], get(served, "db3/zero")["status"]) == (0, 200, 404)
+    assert (code, get(server, "db3/three")["status"], get(server, "db3/zero")["status"]) == (0, 200, 404)
     assert "1 key in database 0" in err
     code, _, err = run(path="/99")
     assert (code, "DB index is out of range" in err) == (ExitCode.FAILURE, True)
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_a_dry_run_lists_each_key_once(source: redis.Redis, served: Served, run: Run) -> None:
+def test_a_dry_run_lists_each_key_once(source: redis.Redis, server: RunningServer, run: Run) -> None:
     large_hash(source)
     code, out, err = run("--dry-run", "--prefix", "app/")
     assert (code, out) == (ExitCode.OK, "put\tmap\tapp/large\n")
     assert err.endswith("would copy 1 key (1 hash)\n")
     assert json.loads(run("--dry-run", "-o", "json")[1]) == [{"op": "put", "kind": "map", "key": "large"}]
-    assert count(served, "map", "large") == count(served, "map", "app/large") == 0
+    assert count(server, "map", "large") == count(server, "map", "app/large") == 0
 
 
 @pytest.mark.parametrize("command", ["TYPE", "STRLEN", "GETRANGE"])
 def test_keys_may_vanish_or_change_at_any_step(
-    source: redis.Redis, served: Served, run: Run, before: Before, command: str
+    source: redis.Redis, server: RunningServer, run: Run, before: Before, command: str
 ) -> None:
     source.mset({"deleted": "1", "to-set": "1", "to-list": "1", "grown": "1"})
     source.hset("to-string", "a", "1")
@@ -279,8 +287,8 @@ def test_keys_may_vanish_or_change_at_any_step(
     before(command, change)
     summary = "copied 2 keys (1 string, 1 set); 2 expired or deleted during the import; skipped 2 keys\n"
     assert run()[:2] == (ExitCode.SKIPPED, summary)
-    assert (bytes_in(get(served, "to-string")), count(served, "set", "to-set")) == (b"new", 1)
-    assert {get(served, key)["status"] for key in ("deleted", "to-set", "grown")} == {404}
+    assert (body_from_json(get(server, "to-string")), count(server, "set", "to-set")) == (b"new", 1)
+    assert {get(server, key)["status"] for key in ("deleted", "to-set", "grown")} == {404}
 
 
 def test_a_key_that_keeps_changing_is_reported(source: redis.Redis, run: Run, before: Before) -> None:
@@ -295,16 +303,16 @@ def test_a_key_that_keeps_changing_is_reported(source: redis.Redis, run: Run, be
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("change", [("DEL", "large"), ("SET", "large", "1")])
 def test_a_collection_that_is_removed_halfway_is_reported_and_keeps_its_ttl(
-    source: redis.Redis, served: Served, run: Run, before: Before, change: tuple[str, ...]
+    source: redis.Redis, server: RunningServer, run: Run, before: Before, change: tuple[str, ...]
 ) -> None:
     large_hash(source)
     source.pexpire("large", HOUR_MS)
     before("HSCAN", lambda: source.execute_command(*change), 2)
     code, _, err = run()
     assert (code, "1 incomplete key: it was deleted or replaced" in err) == (ExitCode.SKIPPED, True)
-    assert 0 < count(served, "map", "large") < 100
-    batch(served, op="put", kind="map", key="large", field="later", value="1")
-    assert "expires_ms" in get(served, "large", field="later")
+    assert 0 < count(server, "map", "large") < 100
+    batch(server, op="put", kind="map", key="large", field="later", value="1")
+    assert "expires_ms" in get(server, "large", field="later")
 
 
 def test_replies_stay_small_when_values_are_large(
@@ -317,7 +325,7 @@ def test_replies_stay_small_when_values_are_large(
         sizes.append(len(repr(replies)))
         return replies
 
-    monkeypatch.setattr(reader, "BYTES_AT_ONCE", limit)
+    monkeypatch.setattr(reader, "BATCH_BYTES_MAX", limit)
     monkeypatch.setattr(RedisConnection, "run", measure)
     values = {f"name{number}": "x" * 5_000 for number in range(100)}
     source.mset(values)
@@ -329,35 +337,38 @@ def test_replies_stay_small_when_values_are_large(
 
 
 def test_the_ttl_is_set_again_after_elements_that_an_overloaded_node_rejected(
-    source: redis.Redis, served: Served, run: Run, monkeypatch: pytest.MonkeyPatch
+    source: redis.Redis, server: RunningServer, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    perform, overloaded = changes.perform, [{"status": 503, "problem": {"type": "/problems/overloaded"}}]
+    send_batch, overloaded = (
+        key_writer.send_batch,
+        [{"status": 503, "problem": {"type": "/problems/overloaded"}}],
+    )
     overloaded[0]["problem"] |= {"title": "Overloaded", "detail": "try again"}
 
     def reject_first_put(client, operations):
         if overloaded:
-            return [overloaded.pop(), *perform(client, operations[1:])]
-        return perform(client, operations)
+            return [overloaded.pop(), *send_batch(client, operations[1:])]
+        return send_batch(client, operations)
 
-    monkeypatch.setattr(changes, "perform", reject_first_put)
-    monkeypatch.setattr(changes, "PAUSE_S", 0)
+    monkeypatch.setattr(key_writer, "send_batch", reject_first_put)
+    monkeypatch.setattr(key_writer, "RETRY_DELAY_S", 0)
     source.sadd("set", "a")
     source.pexpire("set", HOUR_MS)
     assert (run()[0], overloaded) == (ExitCode.OK, [])
-    assert "expires_ms" in get(served, "set", member="a")
+    assert "expires_ms" in get(server, "set", member="a")
 
 
 @pytest.mark.long
 @pytest.mark.usefixtures("small_pages")
 def test_an_import_that_lost_its_connection_can_be_repeated(
-    source: redis.Redis, served: Served, run: Run, before: Before
+    source: redis.Redis, server: RunningServer, run: Run, before: Before
 ) -> None:
     large_hash(source)
     before("HSCAN", lambda: source.client_kill_filter(_type="normal", skipme=True), 3)
     code, out, err = run()
     assert (code, out) == (ExitCode.UNREACHABLE, "")
     assert "run it again to continue\nkvgossip: lost the connection to redis://" in err
-    assert (run()[0], count(served, "map", "large")) == (ExitCode.OK, 100)
+    assert (run()[0], count(server, "map", "large")) == (ExitCode.OK, 100)
 
 
 def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, run: Run) -> None:
@@ -375,14 +386,14 @@ def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, r
 
 def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(progress, "LINE_INTERVAL_S", 0)
-    monkeypatch.setattr(writer, "ROWS_AT_ONCE", 1)
+    monkeypatch.setattr(writer, "BATCH_ROWS_MAX", 1)
     source.sadd("set", "a", "b")
     assert "kvgossip: 1 of 1 key, 2 fields and members\n" in run()[2]
 
 
 @pytest.mark.long
-def test_a_terminal_gets_a_progress_bar(source: redis.Redis, served: Served, port: int) -> None:
+def test_a_terminal_gets_a_progress_bar(source: redis.Redis, server: RunningServer, port: int) -> None:
     source.set("a", "1")
-    words = ["import", f"redis://127.0.0.1:{port}", "--url", f"http://127.0.0.1:{served.port}"]
-    code, shown = on_terminal(*words, env={"TERM": "xterm", "COLUMNS": "80", "REDISCLI_AUTH": ""})
-    assert (code, b" of 1 key " in shown, shown.endswith(b"copied 1 key (1 string)\n")) == (0, True, True)
+    argv = ["import", f"redis://127.0.0.1:{port}", "--url", f"http://127.0.0.1:{server.port}"]
+    code, output = on_terminal(*argv, env={"TERM": "xterm", "COLUMNS": "80", "REDISCLI_AUTH": ""})
+    assert (code, b" of 1 key " in output, output.endswith(b"copied 1 key (1 string)\n")) == (0, True, True)

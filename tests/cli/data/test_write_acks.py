@@ -12,9 +12,9 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.cli.cluster.test_clusters import ANY, ask, members, put
+from tests.cli.cluster.test_clusters import ANY, get_json, members, put
 from tests.cli.cluster.test_clusters import keys as read_keys
-from tests.cli.processes import command, end, read_until
+from tests.cli.processes import command, read_until, signal_and_wait
 from tests.cli.terminal import conversation
 from tests.faults.calls import until
 
@@ -23,12 +23,12 @@ pytestmark = pytest.mark.long
 Captured = pytest.CaptureFixture[str]
 
 
-class Nodes:
+class NodeProcesses:
     """Processes on loopback by the name of their node."""
 
-    def __init__(self, running: ExitStack, folder: Path) -> None:
+    def __init__(self, running: ExitStack, directory: Path) -> None:
         self._running = running
-        self._folder = folder
+        self._root = directory
         self._processes: dict[str, Popen[str]] = {}
 
     def start(self, name: str, address: str, *flags: object, seeds: str = "") -> str:
@@ -43,7 +43,7 @@ class Nodes:
         return read_until(process, "API ").partition("API ")[2].partition(",")[0]
 
     def stop(self, name: str) -> None:
-        assert end(self._processes.pop(name), signal.SIGTERM) == 0
+        assert signal_and_wait(self._processes.pop(name), signal.SIGTERM) == 0
 
     def kill(self, name: str) -> None:
         process = self._processes.pop(name)
@@ -51,13 +51,13 @@ class Nodes:
         process.wait()
 
     def directory(self, name: str) -> Path:
-        return self._folder / name
+        return self._root / name
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[Nodes]:
+def nodes(tmp_path: Path) -> Iterator[NodeProcesses]:
     with ExitStack() as running:
-        yield Nodes(running, tmp_path)
+        yield NodeProcesses(running, tmp_path)
 
 
 def run(*argv: object) -> int:
@@ -65,7 +65,7 @@ def run(*argv: object) -> int:
 
 
 def is_ready(url: str) -> bool:
-    return bool(ask(url, "/v1/status")["is_ready"])
+    return bool(get_json(url, "/v1/status")["is_ready"])
 
 
 def keys(url: str) -> set[str] | None:
@@ -74,11 +74,11 @@ def keys(url: str) -> set[str] | None:
 
 
 def cluster_id(url: str) -> object:
-    return ask(url, "/v1/status")["cluster_id"]
+    return get_json(url, "/v1/status")["cluster_id"]
 
 
 @pytest.fixture
-def production(nodes: Nodes) -> tuple[list[str], list[str]]:
+def production(nodes: NodeProcesses) -> tuple[list[str], list[str]]:
     """Two nodes that hold three keys: their addresses and URLs."""
     addresses = free_addresses(2)
     urls = [nodes.start("p1", addresses[0]), nodes.start("p2", addresses[1], seeds=addresses[0])]
@@ -89,42 +89,52 @@ def production(nodes: Nodes) -> tuple[list[str], list[str]]:
 
 
 @pytest.mark.parametrize("is_empty", [False, True], ids=["with-data", "empty"])
-def test_a_backup_that_is_loaded_into_staging_takes_nothing_from_production(
-    nodes: Nodes, production: tuple[list[str], list[str]], tmp_path: Path, capfd: Captured, is_empty: bool
+def test_restored_node_with_staging_seeds_does_not_merge_the_clusters(
+    nodes: NodeProcesses,
+    production: tuple[list[str], list[str]],
+    tmp_path: Path,
+    capfd: Captured,
+    is_empty: bool,
 ) -> None:
     """Both clusters have the default name and no secret."""
     _, urls = production
     staging = free_addresses(3)
-    one = nodes.start("s1", staging[0])
-    two = nodes.start("s2", staging[1], seeds=staging[0])
-    until(lambda: len(members(two)) == 2, "staging is a cluster")
+    first_url = nodes.start("s1", staging[0])
+    second_url = nodes.start("s2", staging[1], seeds=staging[0])
+    until(lambda: len(members(second_url)) == 2, "staging is a cluster")
     if not is_empty:
-        put(one, "theirs")
+        put(first_url, "theirs")
     file = tmp_path / "production.kvgossip"
     assert run("backup", file, "--url", urls[0]) == ExitCode.OK
     assert run("restore", file, "--into", nodes.directory("s3")) == ExitCode.OK
     err = capfd.readouterr().err
     assert "join cluster kvgossip: it will connect to p" in err
     assert "--new-cluster" in err
-    three = nodes.start("s3", staging[2], seeds=f"{staging[0]},{staging[1]}")
-    until(lambda: is_ready(three), "it has caught up with production")
-    until(lambda: any("cluster" in str(s["reason"]) for s in seeds_of(three)), "it says whose its seeds are")
-    assert cluster_id(three) == cluster_id(urls[0])
-    assert cluster_id(one) == cluster_id(two) != cluster_id(three)
-    assert keys(one) == (set() if is_empty else {"theirs"})
-    assert run("delete", "a", "--url", one) == ExitCode.OK
-    until(lambda: keys(three) == keys(urls[0]) == keys(urls[1]) == set("abc"), "production keeps its keys")
-    assert len(members(one)) == 2
+    restored_url = nodes.start("s3", staging[2], seeds=f"{staging[0]},{staging[1]}")
+    until(lambda: is_ready(restored_url), "it has caught up with production")
+    until(
+        lambda: any("cluster" in str(s["reason"]) for s in seeds_of(restored_url)),
+        "it says whose its seeds are",
+    )
+    assert cluster_id(restored_url) == cluster_id(urls[0])
+    assert cluster_id(first_url) == cluster_id(second_url) != cluster_id(restored_url)
+    assert keys(first_url) == (set() if is_empty else {"theirs"})
+    assert run("delete", "a", "--url", first_url) == ExitCode.OK
+    until(
+        lambda: keys(restored_url) == keys(urls[0]) == keys(urls[1]) == set("abc"),
+        "production keeps its keys",
+    )
+    assert len(members(first_url)) == 2
 
 
 def seeds_of(url: str) -> list[dict[str, object]]:
-    found = ask(url, "/v1/status")["seeds"]
+    found = get_json(url, "/v1/status")["seeds"]
     assert isinstance(found, list)
     return found
 
 
-def test_a_new_cluster_from_a_backup_never_meets_the_old_one(
-    nodes: Nodes, production: tuple[list[str], list[str]], tmp_path: Path, capfd: Captured
+def test_new_cluster_from_a_backup_never_joins_the_original(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]], tmp_path: Path, capfd: Captured
 ) -> None:
     addresses, urls = production
     file = tmp_path / "production.kvgossip"
@@ -138,20 +148,20 @@ def test_a_new_cluster_from_a_backup_never_meets_the_old_one(
     assert "the new cluster trial" in capfd.readouterr().out
 
     [address] = free_addresses(1)
-    one = nodes.start("t1", address, seeds=addresses[0])
-    assert is_ready(one), "it serves at once"
-    two = nodes.start("t2", ANY, "--cluster", "trial", seeds=address)
-    until(lambda: keys(two) == set("abc"), "others join it")
+    first_url = nodes.start("t1", address, seeds=addresses[0])
+    assert is_ready(first_url), "it serves at once"
+    second_url = nodes.start("t2", ANY, "--cluster", "trial", seeds=address)
+    until(lambda: keys(second_url) == set("abc"), "others join it")
     for name in "abc":
-        assert run("delete", name, "--url", two) == ExitCode.OK
-    until(lambda: keys(one) == set(), "both have deleted all")
+        assert run("delete", name, "--url", second_url) == ExitCode.OK
+    until(lambda: keys(first_url) == set(), "both have deleted all")
     assert keys(urls[0]) == keys(urls[1]) == set("abc")
-    assert len(members(one)) == len(members(urls[0])) == 2
-    assert ask(one, "/v1/status")["cluster"] == "trial"
+    assert len(members(first_url)) == len(members(urls[0])) == 2
+    assert get_json(first_url, "/v1/status")["cluster"] == "trial"
 
 
 def test_a_backup_of_a_renamed_copy_does_not_empty_production(
-    nodes: Nodes, production: tuple[list[str], list[str]], tmp_path: Path, capfd: Captured
+    nodes: NodeProcesses, production: tuple[list[str], list[str]], tmp_path: Path, capfd: Captured
 ) -> None:
     _, urls = production
     nodes.stop("p2")
@@ -173,8 +183,8 @@ def test_a_backup_of_a_renamed_copy_does_not_empty_production(
     check_converged(copy)
 
 
-def test_a_cluster_that_gets_another_name_on_all_nodes_stays_one(
-    nodes: Nodes, production: tuple[list[str], list[str]]
+def test_cluster_renamed_on_all_nodes_stays_one_cluster(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
     """As when it is taken elsewhere: copies of all directories, with other addresses."""
     for name in ("p1", "p2"):
@@ -191,8 +201,8 @@ def check_converged(url: str) -> None:
     assert run("check", "--wait", "90s", "--url", url) == ExitCode.OK
 
 
-def test_a_cluster_moves_to_new_nodes_in_another_place(
-    nodes: Nodes, production: tuple[list[str], list[str]]
+def test_cluster_migrates_online_to_new_nodes(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
     """As docs/RUNNING.md has it for two places that are connected. The old nodes never come back."""
     old, urls = production
@@ -210,8 +220,8 @@ def test_a_cluster_moves_to_new_nodes_in_another_place(
     assert cluster_id(new[0]) == cluster_id(new[1]) == before
 
 
-def test_a_cluster_is_taken_elsewhere_in_one_directory(
-    nodes: Nodes, production: tuple[list[str], list[str]]
+def test_cluster_migrates_offline_with_one_copied_directory(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
     """As docs/RUNNING.md has it for two places that are not connected. The empty nodes start first."""
     _, urls = production
@@ -231,27 +241,27 @@ def test_a_cluster_is_taken_elsewhere_in_one_directory(
     assert len(members(new[0])) == 3
 
 
-def test_a_new_node_with_seeds_in_two_clusters_joins_one_and_says_so(
-    nodes: Nodes, production: tuple[list[str], list[str]]
+def test_node_with_seeds_in_two_clusters_joins_one_and_reports_the_other(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
     addresses, urls = production
-    [theirs] = free_addresses(1)
-    other = nodes.start("other", theirs)
+    [foreign_address] = free_addresses(1)
+    other = nodes.start("other", foreign_address)
     put(other, "theirs")
-    new = nodes.start("new", ANY, seeds=f"{addresses[1]},{theirs}")
+    new = nodes.start("new", ANY, seeds=f"{addresses[1]},{foreign_address}")
     until(lambda: keys(new) in (set("abc"), {"theirs"}), "it has joined one")
     until(lambda: {seed["state"] for seed in seeds_of(new)} == {"reached", "refused"}, "it says so")
     [reason] = [seed["reason"] for seed in seeds_of(new) if seed["state"] == "refused"]
     assert "belongs to another cluster" in str(reason)
     put(new, "new")
-    joined, apart = (other, urls[0]) if keys(new) == {"theirs", "new"} else (urls[0], other)
+    joined, separate = (other, urls[0]) if keys(new) == {"theirs", "new"} else (urls[0], other)
     until(lambda: keys(joined) == keys(new), "it is a member there")
-    assert keys(apart) == ({"theirs"} if apart is other else set("abc"))
-    assert cluster_id(new) == cluster_id(joined) != cluster_id(apart)
+    assert keys(separate) == ({"theirs"} if separate is other else set("abc"))
+    assert cluster_id(new) == cluster_id(joined) != cluster_id(separate)
 
 
-def test_new_nodes_continue_the_cluster_of_a_restored_one(
-    nodes: Nodes, production: tuple[list[str], list[str]], tmp_path: Path
+def test_empty_nodes_adopt_the_cluster_of_a_restored_node(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]], tmp_path: Path
 ) -> None:
     """All nodes are lost. The new ones have the same seeds, and are started first."""
     _, urls = production
@@ -271,7 +281,7 @@ def test_new_nodes_continue_the_cluster_of_a_restored_one(
     assert {cluster_id(url) for url in (first, *new)} == {before}
 
 
-def test_somebody_at_a_terminal_is_asked_first(tmp_path: Path, nodes: Nodes) -> None:
+def test_restore_asks_for_confirmation_on_a_terminal(tmp_path: Path, nodes: NodeProcesses) -> None:
     url = nodes.start("n1", ANY)
     file, data = tmp_path / "x", tmp_path / "data"
     assert run("backup", file, "--url", url) == ExitCode.OK
@@ -279,14 +289,14 @@ def test_somebody_at_a_terminal_is_asked_first(tmp_path: Path, nodes: Nodes) -> 
     code, _ = conversation(*restore, answers=[(b"Restore as a member of this cluster? [y/N]", b"")])
     assert code == ExitCode.FAILURE
     assert not data.exists()
-    code, shown = conversation(*restore, answers=[(b"it will connect to n1 (127.0.0.1:", b"y")])
-    assert code == ExitCode.OK, shown
-    code, shown = conversation("restore", str(file), "--into", f"{data}2", "--yes", answers=[])
-    assert code == ExitCode.OK, shown
+    code, output = conversation(*restore, answers=[(b"it will connect to n1 (127.0.0.1:", b"y")])
+    assert code == ExitCode.OK, output
+    code, output = conversation("restore", str(file), "--into", f"{data}2", "--yes", answers=[])
+    assert code == ExitCode.OK, output
 
 
-def test_a_copied_directory_says_what_to_do_if_it_is_to_be_tried(
-    nodes: Nodes, production: tuple[list[str], list[str]]
+def test_node_on_a_copied_directory_suggests_rename(
+    nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
     nodes.stop("p2")
     copy = nodes.directory("copy")

@@ -39,7 +39,7 @@ def printed(capfd: Captured, *argv: str) -> dict[str, str]:
     return dict(line.split(" = ", 1) for line in lines if " = " in line)
 
 
-def refusal(capfd: Captured, *argv: str) -> str:
+def usage_error(capfd: Captured, *argv: str) -> str:
     capfd.readouterr()
     assert main([*argv, "--print-config"]) == ExitCode.USAGE
     return capfd.readouterr().err
@@ -53,8 +53,8 @@ def test_flags_win_over_the_environment_over_the_file_over_the_default(
     assert printed(capfd, "get", "--config", file)["url"] == f'"http://file"  # file {file}'
     monkeypatch.setenv("KVGOSSIP_URL", "http://variable")
     assert printed(capfd, "get", "--config", file)["url"] == '"http://variable"  # environment KVGOSSIP_URL'
-    given = printed(capfd, "get", "--config", file, "--url", "http://flag")
-    assert given["url"] == '"http://flag"  # flag --url'
+    from_flags = printed(capfd, "get", "--config", file, "--url", "http://flag")
+    assert from_flags["url"] == '"http://flag"  # flag --url'
 
 
 def test_the_file_can_be_named_by_the_environment_and_only_a_named_one_is_read(
@@ -68,7 +68,7 @@ def test_the_file_can_be_named_by_the_environment_and_only_a_named_one_is_read(
     assert printed(capfd, "get")["mv"] == "true  # file kvgossip.toml"
 
 
-def test_a_flag_that_is_needed_may_come_from_the_environment(
+def test_required_flag_may_come_from_the_environment(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert main(["repair"]) == ExitCode.USAGE
@@ -86,8 +86,8 @@ def test_every_setting_of_serve_can_come_from_each_source(capfd: Captured, write
     names = {field.name for field in fields(Settings)} - {"tuning"}
     names |= {"profile", "invitation", "invitation_file"}
     assert {setting.key for setting in TABLES["serve"]} == names
-    shown = printed(capfd, "serve")
-    assert {field.name for field in fields(Tuning)} <= shown.keys()
+    config = printed(capfd, "serve")
+    assert {field.name for field in fields(Tuning)} <= config.keys()
 
 
 def test_tuning_is_a_table_of_the_file_and_variables_of_serve(
@@ -95,20 +95,20 @@ def test_tuning_is_a_table_of_the_file_and_variables_of_serve(
 ) -> None:
     file = write("[tuning]\nfanout = 3\nrumor_k = 5\n")
     monkeypatch.setenv("KVGOSSIP_TUNING_FANOUT", "7")
-    shown = printed(capfd, "serve", "--config", file)
-    assert shown["fanout"] == "7  # environment KVGOSSIP_TUNING_FANOUT"
-    assert shown["rumor_k"] == f"5  # file {file}"
+    config = printed(capfd, "serve", "--config", file)
+    assert config["fanout"] == "7  # environment KVGOSSIP_TUNING_FANOUT"
+    assert config["rumor_k"] == f"5  # file {file}"
 
 
 @pytest.mark.long
-def test_a_tunable_with_a_flag_has_the_names_of_the_others_too(
+def test_tunable_with_a_flag_can_also_be_set_by_variable_and_file(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = write("[tuning]\nphi_threshold = 12.5\nforget_after_ms = 60000\n")
-    shown = printed(capfd, "serve", "--config", file, "--forget-after", "36h", "--cross-zone-share", "0.5")
-    assert shown["phi_threshold"] == f"12.5  # file {file}"
-    assert shown["forget_after_ms"] == "129600000  # flag --forget-after"
-    assert shown["cross_zone_share"] == "0.5  # flag --cross-zone-share"
+    config = printed(capfd, "serve", "--config", file, "--forget-after", "36h", "--cross-zone-share", "0.5")
+    assert config["phi_threshold"] == f"12.5  # file {file}"
+    assert config["forget_after_ms"] == "129600000  # flag --forget-after"
+    assert config["cross_zone_share"] == "0.5  # flag --cross-zone-share"
     monkeypatch.setenv("KVGOSSIP_TUNING_PHI_THRESHOLD", "9")
     assert printed(capfd, "serve")["phi_threshold"] == "9.0  # environment KVGOSSIP_TUNING_PHI_THRESHOLD"
 
@@ -117,35 +117,33 @@ def test_a_tunable_with_a_flag_has_the_names_of_the_others_too(
     ("text", "milliseconds"), [("90", 90_000), ("1.5s", 1_500), ("15m", 900_000), ("7d", 604_800_000)]
 )
 def test_a_duration_has_a_unit_or_is_in_seconds(capfd: Captured, text: str, milliseconds: int) -> None:
-    shown = printed(capfd, "serve", "--forget-after", text)
-    assert shown["forget_after_ms"] == f"{milliseconds}  # flag --forget-after"
+    config = printed(capfd, "serve", "--forget-after", text)
+    assert config["forget_after_ms"] == f"{milliseconds}  # flag --forget-after"
 
 
 @pytest.mark.parametrize("text", ["", "d", "7w", "soon", "inf"])
-def test_what_is_no_duration_is_refused(text: str) -> None:
-    with pytest.raises(SystemExit) as end:
+def test_invalid_duration_is_rejected(text: str) -> None:
+    with pytest.raises(SystemExit) as exit_info:
         main(["serve", "--print-config", "--forget-after", text])
-    assert end.value.code == ExitCode.USAGE
+    assert exit_info.value.code == ExitCode.USAGE
 
 
-def test_a_profile_changes_the_defaults_of_the_tuning_and_nothing_that_was_said(
-    capfd: Captured, write: Write
-) -> None:
+def test_profile_changes_tuning_defaults_but_not_explicit_settings(capfd: Captured, write: Write) -> None:
     lan, wan = printed(capfd, "serve"), printed(capfd, "serve", "--profile", "wan")
     assert lan["probe_interval_ms"] == "1000  # default"
     assert wan["probe_interval_ms"] == "5000  # default"
     assert wan["fanout"] == lan["fanout"]
     file = write('profile = "wan"\n[tuning]\nprobe_interval_ms = 2000\n')
-    said = printed(capfd, "serve", "--config", file)
-    assert said["probe_interval_ms"] == f"2000  # file {file}"
-    assert said["probe_timeout_ms"] == "3000  # default"
+    from_file = printed(capfd, "serve", "--config", file)
+    assert from_file["probe_interval_ms"] == f"2000  # file {file}"
+    assert from_file["probe_timeout_ms"] == "3000  # default"
 
 
-def test_tags_are_given_again_and_again_or_parted_by_commas(
+def test_tags_may_be_repeated_or_comma_separated(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    given = printed(capfd, "serve", "--tag", "rack=a", "--tag", "disk=ssd,row=7")
-    assert given["tag"] == '["rack=a", "disk=ssd", "row=7"]  # flag --tag'
+    from_flags = printed(capfd, "serve", "--tag", "rack=a", "--tag", "disk=ssd,row=7")
+    assert from_flags["tag"] == '["rack=a", "disk=ssd", "row=7"]  # flag --tag'
     monkeypatch.setenv("KVGOSSIP_TAG", "rack=b,disk=hdd")
     assert printed(capfd, "serve")["tag"].startswith('["rack=b", "disk=hdd"]')
     monkeypatch.delenv("KVGOSSIP_TAG")
@@ -153,11 +151,13 @@ def test_tags_are_given_again_and_again_or_parted_by_commas(
     assert printed(capfd, "serve", "--config", file)["tag"].startswith('["rack=c"]')
 
 
-def test_web_pages_are_allowed_by_flag_variable_and_file(
+def test_allow_origin_can_be_set_by_flag_variable_and_file(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    given = printed(capfd, "serve", "--allow-origin", "https://a", "--allow-origin", "https://b,http://c:1")
-    assert given["allow_origin"] == '["https://a", "https://b", "http://c:1"]  # flag --allow-origin'
+    from_flags = printed(
+        capfd, "serve", "--allow-origin", "https://a", "--allow-origin", "https://b,http://c:1"
+    )
+    assert from_flags["allow_origin"] == '["https://a", "https://b", "http://c:1"]  # flag --allow-origin'
     file = write('allow_origin = ["https://d"]\n')
     assert printed(capfd, "serve", "--config", file)["allow_origin"] == f'["https://d"]  # file {file}'
     monkeypatch.setenv("KVGOSSIP_ALLOW_ORIGIN", "*")
@@ -165,18 +165,18 @@ def test_web_pages_are_allowed_by_flag_variable_and_file(
     assert "allow-origin: '*' would let every web page write" in capfd.readouterr().err
 
 
-def test_what_is_printed_is_a_file_that_says_the_same(capfd: Captured, write: Write) -> None:
+def test_print_config_round_trips(capfd: Captured, write: Write) -> None:
     file = write('seeds = ["a:1", "b:2"]\ndata_dir = "d ü"\nallow_faults = true\n[tuning]\nfanout = 3\n')
-    shown = printed(capfd, "serve", "--config", file)
+    config = printed(capfd, "serve", "--config", file)
     main(["serve", "--config", file, "--print-config"])
     again = printed(capfd, "serve", "--config", write(capfd.readouterr().out))
     assert [value.partition("  # ")[0] for value in again.values()] == [
-        value.partition("  # ")[0] for value in shown.values()
+        value.partition("  # ")[0] for value in config.values()
     ]
-    assert shown["seeds"].startswith('["a:1", "b:2"]')
+    assert config["seeds"].startswith('["a:1", "b:2"]')
 
 
-def test_settings_of_sim_do_not_meet_those_of_serve(
+def test_sim_settings_do_not_collide_with_serve_settings(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = write('seeds = ["a:1"]\n[sim.check]\nseeds = 3\n')
@@ -187,16 +187,16 @@ def test_settings_of_sim_do_not_meet_those_of_serve(
 
 
 @pytest.mark.long
-def test_arguments_that_are_no_settings_need_not_be_given_to_see_the_settings(capfd: Captured) -> None:
+def test_print_config_needs_no_other_arguments(capfd: Captured) -> None:
     for path in TABLES:
         assert main([*path.split(), "--print-config"]) == ExitCode.OK
 
 
-def test_an_unknown_variable_is_refused_with_a_suggestion(
+def test_unknown_variable_is_rejected_with_a_suggestion(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_LISEN", "x")
-    assert "KVGOSSIP_LISEN is not a setting: did you mean KVGOSSIP_LISTEN?" in refusal(capfd, "get")
+    assert "KVGOSSIP_LISEN is not a setting: did you mean KVGOSSIP_LISTEN?" in usage_error(capfd, "get")
 
 
 @pytest.mark.sampled(3)
@@ -219,15 +219,15 @@ def test_an_unknown_variable_is_refused_with_a_suggestion(
         ("a = '\udcff'", "is not valid TOML"),
     ],
 )
-def test_a_file_that_cannot_be_used_is_one_line(
+def test_invalid_file_gives_a_one_line_error(
     capfd: Captured, tmp_path: Path, text: str, message: str
 ) -> None:
     file = tmp_path / "settings.toml"
     file.write_bytes(text.encode("utf-8", "surrogateescape"))
     if text.startswith("output"):
-        assert "'xml' is not one of table, json, plain" in refusal(capfd, "get", "--config", str(file))
+        assert "'xml' is not one of table, json, plain" in usage_error(capfd, "get", "--config", str(file))
         return
-    err = refusal(capfd, "serve", "--config", str(file))
+    err = usage_error(capfd, "serve", "--config", str(file))
     assert message in err
     assert err.count("\n") == 1 or "TOML" in err
 
@@ -237,13 +237,11 @@ def test_a_file_that_cannot_be_used_is_one_line(
     ("encoding", "line_end"),
     [("utf-8-sig", "\n"), ("utf-8-sig", "\r\n"), ("utf-8", "\r\n"), ("utf-8", "  \n \n")],
 )
-def test_a_file_is_read_however_an_editor_saved_it(
-    capfd: Captured, tmp_path: Path, encoding: str, line_end: str
-) -> None:
+def test_file_may_have_a_bom_or_crlf(capfd: Captured, tmp_path: Path, encoding: str, line_end: str) -> None:
     file = tmp_path / "settings.toml"
     file.write_bytes(line_end.join(('node = "süd"', "[tuning]", "fanout = 3", "")).encode(encoding))
-    shown = printed(capfd, "serve", "--config", str(file))
-    assert (shown["node"], shown["fanout"]) == (f'"s\\u00fcd"  # file {file}', f"3  # file {file}")
+    config = printed(capfd, "serve", "--config", str(file))
+    assert (config["node"], config["fanout"]) == (f'"s\\u00fcd"  # file {file}', f"3  # file {file}")
 
 
 @pytest.mark.parametrize(
@@ -255,15 +253,15 @@ def test_a_file_is_read_however_an_editor_saved_it(
         ("cluster = 'a'\nnode = “a”".encode(), "line 2 contains a LEFT DOUBLE QUOTATION MARK"),
     ],
 )
-def test_a_file_that_an_editor_has_spoilt_is_refused_with_the_cause(
+def test_wrong_encoding_or_curly_quotes_are_explained(
     capfd: Captured, tmp_path: Path, content: bytes, message: str
 ) -> None:
     file = tmp_path / "settings.toml"
     file.write_bytes(content)
-    assert message in refusal(capfd, "serve", "--config", str(file))
+    assert message in usage_error(capfd, "serve", "--config", str(file))
 
 
-def test_a_variable_from_a_file_with_windows_line_ends_is_that_of_the_clean_file(
+def test_variables_are_stripped_of_bom_and_carriage_returns(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = write("node = 'n1'\n")
@@ -276,11 +274,11 @@ def test_a_variable_from_a_file_with_windows_line_ends_is_that_of_the_clean_file
         "KVGOSSIP_ZONE": "",
     }.items():
         monkeypatch.setenv(name, value + "\r")
-    shown = {name: text.partition("  # ")[0] for name, text in printed(capfd, "serve").items()}
-    assert shown["listen"] == '"0.0.0.0:7700"'
-    assert shown["seeds"] == '["a:1", "b:2"]'
-    assert (shown["allow_faults"], shown["profile"], shown["node"]) == ("true", '"wan"', '"n1"')
-    assert shown["zone"] == '""'
+    config = {name: text.partition("  # ")[0] for name, text in printed(capfd, "serve").items()}
+    assert config["listen"] == '"0.0.0.0:7700"'
+    assert config["seeds"] == '["a:1", "b:2"]'
+    assert (config["allow_faults"], config["profile"], config["node"]) == ("true", '"wan"', '"n1"')
+    assert config["zone"] == '""'
 
 
 @pytest.mark.long
@@ -291,30 +289,30 @@ def test_a_tilde_is_the_home_directory_wherever_a_path_comes_from(
     monkeypatch.chdir(tmp_path)
     (tmp_path / "settings.toml").write_text('trace = "~/t"\n')
     monkeypatch.setenv("KVGOSSIP_SECRET_FILE", "~/s")
-    shown = printed(capfd, "serve", "--data-dir=~/d", "--config=~/settings.toml")
+    config = printed(capfd, "serve", "--data-dir=~/d", "--config=~/settings.toml")
     for name, path in {"data_dir": "d", "secret_file": "s", "trace": "t"}.items():
-        assert shown[name].startswith(f'"{tmp_path}/{path}"'), name
+        assert config[name].startswith(f'"{tmp_path}/{path}"'), name
     (tmp_path / "~" / "d").mkdir(parents=True)  # earlier releases made it, and it may have data
     assert printed(capfd, "serve", "--data-dir=~/d")["data_dir"].startswith('"~/d"')
 
 
-def test_a_path_in_quotation_marks_is_refused(capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quoted_path_is_rejected(capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
     """Docker keeps those of an environment file."""
     monkeypatch.setenv("KVGOSSIP_DATA_DIR", '"/data"')
-    assert 'KVGOSSIP_DATA_DIR: the path "/data" includes quotation marks' in refusal(capfd, "serve")
+    assert 'KVGOSSIP_DATA_DIR: the path "/data" includes quotation marks' in usage_error(capfd, "serve")
 
 
 @pytest.mark.parametrize("path", TABLES)
-def test_every_flag_is_the_variable_and_the_key_that_are_named_after_it(path: str) -> None:
+def test_every_flag_has_a_variable_and_key_of_the_same_name(path: str) -> None:
     """``--forget-after`` is ``KVGOSSIP_FORGET_AFTER``. Names of ``sim`` have the command before them."""
-    words = path.split() if path.startswith(("sim", "demo")) else []
+    argv = path.split() if path.startswith(("sim", "demo")) else []
     settings = (*TABLES[path], *(_tuning() if path == "serve" else ()))
     for flag, setting in ((setting.flag, setting) for setting in settings):
         if flag is not None:
             assert flag.startswith("--"), f"{path} {flag} has no long form"
-            name = "_".join((*words, flag[2:].replace("-", "_")))
-            assert f"{PREFIX}{name.upper()}" in [named.variable for named in setting.spellings()]
-            assert name in ["_".join(named.path) for named in setting.spellings()]
+            name = "_".join((*argv, flag[2:].replace("-", "_")))
+            assert f"{PREFIX}{name.upper()}" in [spelling.variable for spelling in setting.spellings()]
+            assert name in ["_".join(spelling.path) for spelling in setting.spellings()]
 
 
 @pytest.mark.long
@@ -322,19 +320,19 @@ def test_a_variable_named_after_a_flag_is_read_as_the_flag(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = write('forget_after = "2d"\ncross_zone_share = 0.5\n[sim.report]\nfrom = "x"\n')
-    shown = printed(capfd, "serve", "--config", file)
-    assert shown["forget_after_ms"] == f"172800000  # file {file}"
-    assert shown["cross_zone_share"] == f"0.5  # file {file}"
+    config = printed(capfd, "serve", "--config", file)
+    assert config["forget_after_ms"] == f"172800000  # file {file}"
+    assert config["cross_zone_share"] == f"0.5  # file {file}"
     assert printed(capfd, "sim", "report", "--config", file)["folder"] == f'"x"  # file {file}'
     monkeypatch.setenv("KVGOSSIP_FORGET_AFTER", "36h")
     monkeypatch.setenv("KVGOSSIP_SIM_REPORT_FOLDER", "y")  # the older name
-    shown = printed(capfd, "serve", "--config", file)
-    assert shown["forget_after_ms"] == "129600000  # environment KVGOSSIP_FORGET_AFTER"
+    config = printed(capfd, "serve", "--config", file)
+    assert config["forget_after_ms"] == "129600000  # environment KVGOSSIP_FORGET_AFTER"
     assert printed(capfd, "sim", "report")["folder"] == '"y"  # environment KVGOSSIP_SIM_REPORT_FOLDER'
 
 
-def test_a_missing_file_is_refused(capfd: Captured) -> None:
-    assert "/nowhere cannot be read: No such file" in refusal(capfd, "get", "--config", "/nowhere")
+def test_missing_file_is_rejected(capfd: Captured) -> None:
+    assert "/nowhere cannot be read: No such file" in usage_error(capfd, "get", "--config", "/nowhere")
 
 
 @pytest.mark.parametrize(
@@ -344,16 +342,14 @@ def test_a_missing_file_is_refused(capfd: Captured) -> None:
         ("KVGOSSIP_OUTPUT", "xml", "'xml' is not one of table, json, plain"),
     ],
 )
-def test_a_variable_that_cannot_be_used_is_refused(
+def test_invalid_variable_is_rejected(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, name: str, value: str, message: str
 ) -> None:
     monkeypatch.setenv(name, value)
-    assert f"{name}: {message}" in refusal(capfd, "get")
+    assert f"{name}: {message}" in usage_error(capfd, "get")
 
 
-def test_tuning_that_a_node_could_not_work_with_ends_serve_with_2(
-    capfd: Captured, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_invalid_tuning_makes_serve_exit_with_2(capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KVGOSSIP_TUNING_FANOUT", "0")
     assert main(["serve"]) == ExitCode.USAGE
     assert "tuning fanout: 0 must be greater than 0" in capfd.readouterr().err
@@ -382,7 +378,7 @@ def test_variables_that_kubernetes_sets_are_left_alone(
     assert printed(capfd, "get")
 
 
-def test_a_name_means_one_thing_and_none_looks_like_a_service_link() -> None:
+def test_variable_names_are_unambiguous_and_unlike_service_links() -> None:
     meanings: dict[str, set[object]] = {}
     for setting in (setting for table in TABLES.values() for setting in table):
         assert setting.variable.startswith(PREFIX)
@@ -403,7 +399,7 @@ def test_several_urls_may_be_an_array_and_no_message_has_their_password(
 ) -> None:
     file = write('url = ["http://a", "http://ops:secret@b"]\n')
     assert printed(capfd, "get", "--config", file)["url"] == f'"http://a,http://***@b"  # file {file}'
-    assert "secret" not in refusal(capfd, "get", "--config", write('url = ["http://ops:secret@b", 1]\n'))
+    assert "secret" not in usage_error(capfd, "get", "--config", write('url = ["http://ops:secret@b", 1]\n'))
 
 
 @pytest.mark.long

@@ -4,36 +4,36 @@ import json
 
 import pytest
 
-from kvgossip.cli.flags.parser import ALIASES, arranged, choices_of
+from kvgossip.cli.flags.parser import ALIASES, move_command_first, subcommands_of
 from kvgossip.cli.flags.suggestions import COMBINATIONS, EXPLANATIONS, OTHER_NAMES
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
 Captured = pytest.CaptureFixture[str]
 
 
-def refusal(capfd: Captured, *words: str) -> str:
+def usage_error(capfd: Captured, *argv: str) -> str:
     """The last line of a usage error."""
-    with pytest.raises(SystemExit) as end:
-        main(words)
-    assert end.value.code == ExitCode.USAGE
+    with pytest.raises(SystemExit) as exit_info:
+        main(argv)
+    assert exit_info.value.code == ExitCode.USAGE
     return capfd.readouterr().err.splitlines()[-1]
 
 
 @pytest.mark.long
-def test_options_may_stand_before_the_command(served: Served, capfd: Captured) -> None:
-    served.put("/v1/kv/words", b"x")
-    url = f"http://127.0.0.1:{served.port}"
-    for words in (["--url", url, "get", "words"], [f"--url={url}", "--timeout", "5s", "get", "words"]):
-        assert main(words) == ExitCode.OK
+def test_options_may_precede_the_command(server: RunningServer, capfd: Captured) -> None:
+    server.put("/v1/kv/words", b"x")
+    url = f"http://127.0.0.1:{server.port}"
+    for argv in (["--url", url, "get", "words"], [f"--url={url}", "--timeout", "5s", "get", "words"]):
+        assert main(argv) == ExitCode.OK
         assert capfd.readouterr().out == "x"
     assert main(["--url", url, "-o", "json", "members", "-o", "plain"]) == ExitCode.OK
     assert capfd.readouterr().out.startswith("n1\talive"), "of two the later one counts"
 
 
 @pytest.mark.parametrize(
-    ("words", "expected"),
+    ("argv", "expected"),
     [
         ("--mv --url U get --mv k", "get --mv --url U --mv k"),
         ("--seeds 3 sim check --steps", "sim check --seeds 3 --steps"),
@@ -44,13 +44,13 @@ def test_options_may_stand_before_the_command(served: Served, capfd: Captured) -
         ("--url U --help", "--help"),
     ],
 )
-def test_only_what_stands_before_the_command_moves(words: str, expected: str) -> None:
-    assert arranged(build_parser(), words.split()) == expected.split()
+def test_only_options_before_the_command_are_moved(argv: str, expected: str) -> None:
+    assert move_command_first(build_parser(), argv.split()) == expected.split()
 
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
-    ("meant", "attempts"),
+    ("suggestion", "attempts"),
     [
         ("list", ["scan", "lsit", "kv ls", "list-keys"]),
         ("get", ["GET key", "kv get key", "gte", "counter get"]),
@@ -75,16 +75,14 @@ def test_only_what_stands_before_the_command_moves(words: str, expected: str) ->
         ("set-remove", ["set-delete", "set-rm", "set remove admins ada"]),
     ],
 )
-def test_a_wrong_command_gets_the_one_that_was_meant(
-    capfd: Captured, meant: str, attempts: list[str]
-) -> None:
-    for words in attempts:
-        assert refusal(capfd, *words.split()).endswith(f"Did you mean `kvgossip {meant}`?"), words
+def test_unknown_command_gets_a_suggestion(capfd: Captured, suggestion: str, attempts: list[str]) -> None:
+    for argv in attempts:
+        assert usage_error(capfd, *argv.split()).endswith(f"Did you mean `kvgossip {suggestion}`?"), argv
 
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
-    ("words", "advice"),
+    ("argv", "advice"),
     [
         ("leav", "`kvgossip --help`"),
         ("zzz", "`kvgossip --help`"),
@@ -101,40 +99,40 @@ def test_a_wrong_command_gets_the_one_that_was_meant(
         ("\x1b[2J", r"'\x1b[2J'"),
     ],
 )
-def test_another_wrong_word_gets_advice(capfd: Captured, words: str, advice: str) -> None:
-    assert advice in refusal(capfd, *words.split())
+def test_other_usage_errors_get_advice(capfd: Captured, argv: str, advice: str) -> None:
+    assert advice in usage_error(capfd, *argv.split())
 
 
 @pytest.mark.parametrize(
-    "words", ["put --type text/html k f", "put k --type text/html f", "put k f --type text/html"]
+    "argv", ["put --type text/html k f", "put k --type text/html f", "put k f --type text/html"]
 )
-def test_options_may_stand_between_the_arguments(words: str) -> None:
-    arguments = build_parser().parse_args(words.split())
+def test_options_may_appear_between_positional_arguments(argv: str) -> None:
+    arguments = build_parser().parse_args(argv.split())
     assert (arguments.key, arguments.file, arguments.type) == ("k", "f", "text/html")
 
 
-def test_an_argument_that_may_be_left_out_has_its_default_before_an_option(
-    served: Served, capfd: Captured
+def test_optional_positional_may_be_omitted_or_follow_an_option(
+    server: RunningServer, capfd: Captured
 ) -> None:
-    url = f"http://127.0.0.1:{served.port}"
+    url = f"http://127.0.0.1:{server.port}"
     assert main(["diff", url, "--prefix", "words/", "--url", url]) == ExitCode.OK
     assert main(["diff", url, "--prefix", "words/", url]) == ExitCode.OK
 
 
-def test_short_words_call_a_command(served: Served, capfd: Captured) -> None:
-    served.put("/v1/kv/short/a", b"x")
-    served.put("/v1/kv/short/b", b"x")
-    url = f"http://127.0.0.1:{served.port}"
+def test_aliases_run_their_command(server: RunningServer, capfd: Captured) -> None:
+    server.put("/v1/kv/short/a", b"x")
+    server.put("/v1/kv/short/b", b"x")
+    url = f"http://127.0.0.1:{server.port}"
     assert main(["rm", "short/a", "--url", url]) == ExitCode.OK
     assert main(["--url", url, "ls", "short/"]) == ExitCode.OK
     assert capfd.readouterr().out == "short/b\n"
     assert main(["help", "del"]) == ExitCode.OK
     assert "kvgossip delete" in capfd.readouterr().out
-    assert not ALIASES.keys() & choices_of(build_parser()).keys()
+    assert not ALIASES.keys() & subcommands_of(build_parser()).keys()
 
 
-def test_what_is_suggested_for_the_words_of_other_tools_exists() -> None:
-    known = choices_of(build_parser())
+def test_every_suggested_command_exists() -> None:
+    known = subcommands_of(build_parser())
     assert not (OTHER_NAMES.keys() | EXPLANATIONS.keys()) & {*known, *ALIASES}
     combined = (command for verbs in COMBINATIONS.values() for command in verbs.values())
     for suggested in {*OTHER_NAMES.values(), *combined} - {"--version"}:
@@ -144,8 +142,8 @@ def test_what_is_suggested_for_the_words_of_other_tools_exists() -> None:
             build_parser(name).parse_args([name, *more])
 
 
-def test_gc_is_an_alias_of_retirement(served: Served, capfd: Captured) -> None:
-    assert main(["gc", "-o", "json", "--url", f"http://127.0.0.1:{served.port}"]) == ExitCode.OK
+def test_gc_is_an_alias_of_retirement(server: RunningServer, capfd: Captured) -> None:
+    assert main(["gc", "-o", "json", "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.OK
     assert "held_up_by" in json.loads(capfd.readouterr().out)
 
 
@@ -154,7 +152,7 @@ def test_gc_is_an_alias_of_retirement(served: Served, capfd: Captured) -> None:
 def test_help_prints_what_the_flag_prints(capfd: Captured, path: list[str]) -> None:
     assert main(["help", *path]) == ExitCode.OK
     printed = capfd.readouterr().out
-    with pytest.raises(SystemExit) as end:
+    with pytest.raises(SystemExit) as exit_info:
         main([*path, "--help"])
-    assert end.value.code == ExitCode.OK
+    assert exit_info.value.code == ExitCode.OK
     assert capfd.readouterr().out == printed

@@ -10,7 +10,7 @@ Captured = pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize(
-    ("words", "flag", "setting"),
+    ("argv", "flag", "setting"),
     [
         ("--url http://ada:secret@a get k --url=b --url c", "--url", 'url = "c"'),
         ("list -o json --output plain", "--output", 'output = "plain"'),
@@ -20,8 +20,8 @@ Captured = pytest.CaptureFixture[str]
         ("sim check --seeds 1 --seeds 2", "--seeds", "seeds = 2"),
     ],
 )
-def test_the_last_value_wins_with_one_warning(capsys: Captured, words: str, flag: str, setting: str) -> None:
-    assert main([*words.split(), "--print-config"]) == 0
+def test_the_last_value_wins_with_one_warning(capsys: Captured, argv: str, flag: str, setting: str) -> None:
+    assert main([*argv.split(), "--print-config"]) == 0
     out, err = capsys.readouterr()
     assert setting in out
     assert err.startswith(f"kvgossip: {flag} is given more than once")
@@ -29,21 +29,21 @@ def test_the_last_value_wins_with_one_warning(capsys: Captured, words: str, flag
 
 
 @pytest.mark.parametrize(
-    "words",
+    "argv",
     ["serve --tag a=1 --tag b=2", "run --prefix a/ --prefix b/", "list --mv --mv", "list -o json -o json"],
 )
-def test_there_is_no_warning_if_nothing_is_lost(capsys: Captured, words: str) -> None:
-    assert main([*words.split(), "--print-config"]) == 0
+def test_there_is_no_warning_if_nothing_is_lost(capsys: Captured, argv: str) -> None:
+    assert main([*argv.split(), "--print-config"]) == 0
     assert capsys.readouterr().err == ""
 
 
-@pytest.mark.parametrize(("prefixes", "shown"), [(["a,b/"], '"a,b/"'), (["a/", "b/"], '["a/", "b/"]')])
+@pytest.mark.parametrize(("prefixes", "expected"), [(["a,b/"], '"a,b/"'), (["a/", "b/"], '["a/", "b/"]')])
 @pytest.mark.parametrize("line_end", ["\n", "\r"])
 def test_the_prefixes_of_run_survive_a_settings_file(
-    capsys: Captured, tmp_path: Path, prefixes: list[str], shown: str, line_end: str
+    capsys: Captured, tmp_path: Path, prefixes: list[str], expected: str, line_end: str
 ) -> None:
     file = tmp_path / "settings.toml"
     assert main(["run", *(f"--prefix={prefix}" for prefix in prefixes), "--print-config"]) == 0
     file.write_bytes(capsys.readouterr().out.replace("\n", line_end).encode())
     assert main(["run", "--config", str(file), "--print-config"]) == 0
-    assert f"prefix = {shown}  # file" in capsys.readouterr().out
+    assert f"prefix = {expected}  # file" in capsys.readouterr().out

@@ -14,8 +14,8 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import display_width
 from kvgossip.client.history.results import VersionState
 from kvgossip.errors import EncodingError
-from kvgossip.node.history.recorder import Recorder
-from kvgossip.service.history.parsing import names_dot
+from kvgossip.node.history.recorder import HistoryRecorder
+from kvgossip.service.history.parsing import matches_dot
 from tests.cli.history.conftest import Run
 from tests.cli.terminal import on_terminal
 from tests.client.timestamps import moment
@@ -25,9 +25,7 @@ def cells(text: str) -> list[list[str]]:
     return [re.split(r" {2,}", line) for line in text.splitlines()]
 
 
-def test_a_prefix_is_listed_newest_first_with_values_that_cannot_steer_a_terminal(
-    kv: Client, run: Run
-) -> None:
+def test_prefix_is_listed_newest_first_with_escaped_values(kv: Client, run: Run) -> None:
     values = [b"\xff\x00", "\x1b[2J\nx", "y" * 5_000, "z" * 20_000, "(deleted)"]
     for index, value in enumerate(values):
         kv.set(f"c/{index % 2}", value)
@@ -49,7 +47,7 @@ def test_a_prefix_is_listed_newest_first_with_values_that_cannot_steer_a_termina
     ]
     assert all(row[1:3] == ["anonymous", "n1"] and re.fullmatch(r"\w{4}…-\d+", row[5]) for row in rows)
     listed = json.loads(run("history", "--prefix", "c/", "-o", "json")[1])
-    assert [one["value"] for one in listed[1:5]] == values[:0:-1]
+    assert [item["value"] for item in listed[1:5]] == values[:0:-1]
     assert b64decode(listed[5]["value_base64"]) == values[0]
     assert run("history", "c/1", "-o", "plain")[1].splitlines()[1].split("\t")[3] == values[3]
     assert rows[0][5] in run("history", "c/1", "--since", rows[0][0])[1]
@@ -69,13 +67,13 @@ def test_versions_without_a_record_of_their_own_are_described(kv: Client, run: R
     assert "-2\n+7\n" in run("history", "late/n", "--diff")[1]
 
 
-def test_writers_that_begin_alike_get_longer_versions(capfd: pytest.CaptureFixture[str]) -> None:
+def test_short_ids_grow_when_writer_ids_share_a_prefix(capfd: pytest.CaptureFixture[str]) -> None:
     def version(dot: str) -> Version:
         return Version("k", dot, "0.0", "unknown", "write", "n1", "ada", (), body=b"")
 
-    one, other = version("31c9f0a2b7d84e15-88"), version("31c9f1a2b7d84e15-88")
-    assert ShortIds([one.id])(one.id) == "31c9…-88"
-    print_table([one, other], has_keys=False)
+    first, other = version("31c9f0a2b7d84e15-88"), version("31c9f1a2b7d84e15-88")
+    assert ShortIds([first.id])(first.id) == "31c9…-88"
+    print_table([first, other], has_keys=False)
     assert cells(capfd.readouterr().out)[2] == [
         *("1970-01-01 00:00:00", "ada", "n1", '""', "31c9f1…-88", "unknown if replaced or lost")
     ]
@@ -88,7 +86,7 @@ def test_each_shortened_version_names_only_its_own_dot() -> None:
     for dot in dots:
         name = ShortIds(dots)(dot)
         for text in (name, name.replace("…", "...")):
-            assert [one for one in dots if names_dot(to_text(text), one)] == [dot]
+            assert [item for item in dots if matches_dot(to_text(text), item)] == [dot]
 
 
 @pytest.mark.parametrize(
@@ -162,7 +160,7 @@ def test_policies_are_set_and_listed(kv: Client, run: Run) -> None:
         ["c/x/", "kv", "off", "-"],
         ["(all keys)", "mv", "90m", "5"],
     ]
-    assert [one["keep_ms"] for one in json.loads(run("history", "--mv", "-o", "json")[1])] == [5_400_000]
+    assert [item["keep_ms"] for item in json.loads(run("history", "--mv", "-o", "json")[1])] == [5_400_000]
 
 
 @pytest.mark.parametrize(
@@ -191,7 +189,7 @@ def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
 
 
 @pytest.mark.parametrize(
-    "words",
+    "argv",
     [
         "history {}a",
         "history --prefix {}",
@@ -200,11 +198,11 @@ def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
         "revert --prefix {} --to 1s",
     ],
 )
-def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: Run, words: str) -> None:
+def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: Run, argv: str) -> None:
     kv.mv.history.enable("m/", keep="1d")
-    assert "add --mv" in run(*words.format("m/").split())[2]
-    assert "leave out --mv" in run(*words.format("c/").split(), "--mv")[2]
-    assert "--mv" not in run(*words.format("other/").split())[2]
+    assert "add --mv" in run(*argv.format("m/").split())[2]
+    assert "leave out --mv" in run(*argv.format("c/").split(), "--mv")[2]
+    assert "--mv" not in run(*argv.format("other/").split())[2]
 
 
 def test_a_shortened_retention_period_is_reported_with_the_old_one(kv: Client, run: Run) -> None:
@@ -215,12 +213,12 @@ def test_a_shortened_retention_period_is_reported_with_the_old_one(kv: Client, r
 
 @pytest.mark.long
 def test_a_purge_of_an_unknown_name_warns_first(kv: Client) -> None:
-    code, shown = on_terminal("history", "--purge", "c/pasword")
-    assert (code, b"no versions of c/pasword" in shown.splitlines()[0]) == (ExitCode.OK, True)
-    assert b"purged the values" not in shown
+    code, output = on_terminal("history", "--purge", "c/pasword")
+    assert (code, b"no versions of c/pasword" in output.splitlines()[0]) == (ExitCode.OK, True)
+    assert b"purged the values" not in output
 
 
-def test_a_purge_says_what_it_leaves(kv: Client, run: Run) -> None:
+def test_purge_warns_about_remaining_copies(kv: Client, run: Run) -> None:
     kv.set("c/password", "hunter2")
     kv.set("c/password", "changed")
     _, _, err = run("history", "--purge", "c/password")
@@ -238,14 +236,14 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
     for name in "abcd":
         kv.set(f"c/{name}", 1)
     assert run("delete", "c/a") == (ExitCode.OK, "", "")
-    monkeypatch.setattr(Recorder, "_record", fail)
+    monkeypatch.setattr(HistoryRecorder, "_record", fail)
     assert "could not record the delete of c/b" in run("delete", "c/b")[2]
     assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/")[2]
 
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
-    ("words", "message"),
+    ("argv", "message"),
     [
         ("history a --prefix b", "no KEY"),
         ("history --keep 30d", "--keep requires --prefix"),
@@ -275,8 +273,8 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
         ("revert --prefix a --to 2026-12-26 10:04:11", "in quotes"),
     ],
 )
-def test_contradictory_flags_are_a_usage_error(kv: Client, run: Run, words: str, message: str) -> None:
-    code, _, err = run(*words.split())
+def test_contradictory_flags_are_a_usage_error(kv: Client, run: Run, argv: str, message: str) -> None:
+    code, _, err = run(*argv.split())
     assert (code, message in err.splitlines()[-1]) == (ExitCode.USAGE, True)
 
 

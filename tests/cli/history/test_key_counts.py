@@ -9,32 +9,32 @@ from kvgossip.cli.cluster import status
 from kvgossip.cli.main import main
 from kvgossip.config import Tuning
 from tests.api.admin.test_members import members_of, until
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 
 @pytest.fixture
-def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
+def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     """A node with one key in five versions, whose first background scan has not finished."""
     monkeypatch.setattr("kvgossip.node.scrubber.Recount._step_census", lambda _: [])
-    with serving(memory_node(tuning=Tuning(vitals_interval_ms=100))) as served:
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
-        served.put("/v1/history/kv?prefix=a&keep=1d", b"")
+    with serving(memory_node(tuning=Tuning(vitals_interval_ms=100))) as server:
+        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+        server.put("/v1/history/kv?prefix=a&keep=1d", b"")
         for version in range(5):
-            served.put("/v1/kv/a", b"%d" % version)
-        yield served
+            server.put("/v1/kv/a", b"%d" % version)
+        yield server
 
 
 def test_status_of_a_large_node_counts_keys_or_says_that_it_shows_entries(
-    node: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(status, "COUNTED_MAX", 2)
+    monkeypatch.setattr(status, "SCAN_ENTRIES_MAX", 2)
     monkeypatch.setattr(status, "COUNT_TIMEOUT_S", 60)
     for flags, expected in (([], ("keys", "1")), (["--local"], ("entries", "7"))):
         assert main(["status", *flags]) == 0
         assert re.findall(r"^(keys|entries): +(\d+)", capsys.readouterr().out, re.M) == [expected]
 
 
-def test_the_load_of_a_member_excludes_history_before_the_first_scan(node: Served) -> None:
+def test_the_load_of_a_member_excludes_history_before_the_first_scan(node: RunningServer) -> None:
     until(lambda: members_of(node)["n1"]["entries"] == 7)
     assert members_of(node)["n1"]["load"]["keys"] <= 1
 

@@ -38,7 +38,7 @@ def test_a_name_without_versions_is_not_found(kv: Client, run: Run) -> None:
     assert "use --prefix" in err
 
 
-def test_refusals_are_plain_and_name_the_remedy(
+def test_rejected_revert_is_explained_with_a_remedy(
     kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kv.set("c/a", 1, ttl=60)
@@ -56,8 +56,8 @@ def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: Run, keys: str)
     to = moment().isoformat()
     kv.set("c/a", "new")
     version = cells(run("history", "c/a")[1])[2][4]
-    shown = cells(run("revert", keys, "--to", to, "--dry-run")[1])
-    assert shown[:-1] == [["ACTION", "KEY", "VERSION"], ["restore", "c/a", version]]
+    output = cells(run("revert", keys, "--to", to, "--dry-run")[1])
+    assert output[:-1] == [["ACTION", "KEY", "VERSION"], ["restore", "c/a", version]]
 
 
 def test_keys_that_were_not_in_the_preview_are_named(
@@ -85,7 +85,7 @@ def test_the_time_of_a_row_includes_its_version(kv: Client, run: Run) -> None:
     assert (code, out.endswith("UTC: nothing to change\n"), kv.get("c/a")) == (ExitCode.OK, True, "first")
 
 
-def test_keys_that_are_left_alone_are_listed(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_skipped_and_failed_keys_are_listed(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     async def synchronize(_: object) -> list[str]:
         return ["n2", "n3"]
 
@@ -97,7 +97,7 @@ def test_keys_that_are_left_alone_are_listed(kv: Client, run: Run, monkeypatch: 
     monkeypatch.setattr(revert, "synchronize", synchronize)
     monkeypatch.setattr(Caller, "wall_ms", lambda _: int(moment().timestamp() * 1_000) + 7_200_000)
     code, out, _ = run("revert", "--prefix", "c/", "--to", to, "--dry-run", "-o", "json")
-    actions = [one["action"] for one in json.loads(out)["keys"]]
+    actions = [item["action"] for item in json.loads(out)["keys"]]
     assert actions == ["incremented", "restore", "expired", "delete"]
     assert (code, kv.get("c/new")) == (ExitCode.FAILURE, 1)
     code, out, err = run("revert", "--prefix", "c/", "--to", to)
@@ -138,12 +138,12 @@ def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
 
 
 @pytest.mark.long
-def test_a_terminal_is_asked_first(kv: Client) -> None:
+def test_revert_asks_for_confirmation_on_a_terminal(kv: Client) -> None:
     to = moment().isoformat()
     kv.set("c/a", 1)
-    code, shown = on_terminal("revert", "--prefix", "c/", "--to", to, typed="n\n")
+    code, output = on_terminal("revert", "--prefix", "c/", "--to", to, typed="n\n")
     assert (code, kv.get("c/a")) == (ExitCode.FAILURE, 1)
-    assert b"revert the keys under c/? [y/N]" in shown
+    assert b"revert the keys under c/? [y/N]" in output
 
 
 def test_an_interrupted_revert_says_how_to_continue(
@@ -154,7 +154,7 @@ def test_an_interrupted_revert_says_how_to_continue(
 
     to = moment().isoformat(timespec="milliseconds").replace("+00:00", "Z")
     kv.set("c/a", 1)
-    monkeypatch.setattr(revert, "PAGE_S", 0)
+    monkeypatch.setattr(revert, "PAGE_TIME_LIMIT_S", 0)
     monkeypatch.setattr(revert, "_find_unrecorded", fail)
     code, _, err = run("revert", "--prefix", "c/", "--to", to)
     assert code == ExitCode.UNHEALTHY

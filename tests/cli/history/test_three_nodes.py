@@ -81,9 +81,9 @@ def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: Run) 
     converge()
     to = moment().isoformat()
     assert succeed(1, "delete", "--prefix", "config/", "--yes") == "deleted 10,000 keys\n"
-    began_s = monotonic()
+    started_s = monotonic()
     report = succeed(2, "revert", "--prefix", "config/", "--to", to, "--yes")
-    revert_s = monotonic() - began_s
+    revert_s = monotonic() - started_s
     assert report.endswith(": restored 10,000 keys\n")
     converge()
     assert all(contents(url) == before for url in urls)

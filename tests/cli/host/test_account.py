@@ -14,7 +14,7 @@ from kvgossip.cli.host.account_file import change_file
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.security.auth.accounts_edit import with_account
-from kvgossip.security.auth.accounts_file import Listed, read_accounts
+from kvgossip.security.auth.accounts_file import AccountDefinition, read_accounts
 from kvgossip.security.auth.password_hash import PasswordHash, token_hash
 from tests.cli.processes import command
 from tests.cli.terminal import conversation
@@ -29,30 +29,32 @@ def path(tmp_path: Path) -> Path:
 
 
 @pytest.fixture(autouse=True)
-def hashes_are_quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    made = PasswordHash.of
-    monkeypatch.setattr(PasswordHash, "of", staticmethod(lambda text, **_: made(text, log_n=1, r=1, p=1)))
+def cheap_password_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
+    original = PasswordHash.from_password
+    monkeypatch.setattr(
+        PasswordHash, "from_password", staticmethod(lambda text, **_: original(text, log_n=1, r=1, p=1))
+    )
 
 
 @pytest.fixture
 def run(path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
     """Runs a command on the file, with a text on stdin. Returns its exit code, stdout and stderr."""
 
-    def run(*words: str, stdin: bytes = b"") -> tuple[int, str, str]:
+    def run(*argv: str, stdin: bytes = b"") -> tuple[int, str, str]:
         monkeypatch.setattr("sys.stdin", TextIOWrapper(BytesIO(stdin)))
-        code = main(["account", *words, "--file", str(path)])
+        code = main(["account", *argv, "--file", str(path)])
         out, err = capsys.readouterr()
         return code, out, err
 
     return run
 
 
-def accounts(path: Path) -> Mapping[str, Listed]:
+def accounts(path: Path) -> Mapping[str, AccountDefinition]:
     return read_accounts(path)
 
 
-def rights(path: Path, name: str) -> list[str]:
-    return [str(right) for right in accounts(path)[name].rights]
+def permissions(path: Path, name: str) -> list[str]:
+    return [str(permission) for permission in accounts(path)[name].permissions]
 
 
 def test_the_first_account_makes_the_file(run: Run, path: Path) -> None:
@@ -61,8 +63,8 @@ def test_the_first_account_makes_the_file(run: Run, path: Path) -> None:
     assert f"a node started with --accounts {path}" in err
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     (found,) = accounts(path)["ada"].passwords
-    assert PasswordHash.parse(found).is_of("correct horse")
-    assert rights(path, "ada") == ["write app/"]
+    assert PasswordHash.parse(found).verify("correct horse")
+    assert permissions(path, "ada") == ["write app/"]
 
 
 @pytest.mark.parametrize(
@@ -70,16 +72,14 @@ def test_the_first_account_makes_the_file(run: Run, path: Path) -> None:
     [b"correct horse", b"correct horse\r\n", b"\xef\xbb\xbfcorrect horse\n"],
     ids=["bare", "crlf", "mark"],
 )
-def test_a_password_is_read_from_a_file_as_people_save_it(
-    run: Run, path: Path, tmp_path: Path, saved: bytes
-) -> None:
+def test_password_file_may_have_a_bom_or_crlf(run: Run, path: Path, tmp_path: Path, saved: bytes) -> None:
     (tmp_path / "password").write_bytes(saved)
     assert run("add", "ada", "--password-file", str(tmp_path / "password"))[0] == ExitCode.OK
-    assert PasswordHash.parse(accounts(path)["ada"].passwords[0]).is_of("correct horse")
+    assert PasswordHash.parse(accounts(path)["ada"].passwords[0]).verify("correct horse")
 
 
 @pytest.mark.parametrize(
-    ("stdin", "said"),
+    ("stdin", "message"),
     [
         (b"", "stdin has no password: give one, or use --token"),
         (b"hunter2\n", "at least 8 are needed"),
@@ -89,34 +89,34 @@ def test_a_password_is_read_from_a_file_as_people_save_it(
     ],
 )
 def test_a_password_that_cannot_be_used_changes_nothing(
-    run: Run, path: Path, stdin: bytes, said: str
+    run: Run, path: Path, stdin: bytes, message: str
 ) -> None:
     code, out, err = run("add", "ada", stdin=stdin)
     assert (code, out) == (ExitCode.USAGE, "")
-    assert said in err
+    assert message in err
     assert "hunter2" not in err
     assert not path.exists()
 
 
 @pytest.mark.long
-def test_a_person_types_the_password_twice_and_sees_nothing_of_it(path: Path) -> None:
+def test_password_is_prompted_twice_without_echo(path: Path) -> None:
     first, again = b"New password for ada: ", b"Repeat the password: "
-    code, shown = conversation(
+    code, output = conversation(
         *("account", "add", "ada", "--read", "--file", str(path)),
         answers=[(first, b"correct horse"), (again, b"correct horse")],
     )
-    assert code == ExitCode.OK, shown
-    assert b"horse" not in shown
-    assert PasswordHash.parse(accounts(path)["ada"].passwords[0]).is_of("correct horse")
-    code, shown = conversation(
+    assert code == ExitCode.OK, output
+    assert b"horse" not in output
+    assert PasswordHash.parse(accounts(path)["ada"].passwords[0]).verify("correct horse")
+    code, output = conversation(
         *("account", "password", "ada", "--file", str(path)),
         answers=[(first, b"one horse"), (again, b"two horses")],
     )
     assert code == ExitCode.USAGE
-    assert b"the two passwords differ; nothing was changed" in shown
+    assert b"the two passwords differ; nothing was changed" in output
 
 
-def test_a_token_is_printed_once_and_alone(run: Run, path: Path) -> None:
+def test_token_is_the_only_output_on_stdout(run: Run, path: Path) -> None:
     code, out, err = run("add", "ci", "--token", "--read", "--operate")
     assert code == ExitCode.OK
     assert accounts(path)["ci"].tokens == (token_hash(out.removesuffix("\n")),)
@@ -124,7 +124,7 @@ def test_a_token_is_printed_once_and_alone(run: Run, path: Path) -> None:
     assert out.strip() not in path.read_text()
 
 
-def test_an_account_that_is_there_gets_more_rights_and_all_else_stays(run: Run, path: Path) -> None:
+def test_adding_permissions_preserves_the_rest_of_the_file(run: Run, path: Path) -> None:
     before = f"# mine\naccount ada\n   {password('x')}\n   write app/ \n# the rest\naccount ci\n   read\n"
     path.write_text(before)
     assert run("add", "ada", "--write", "web/", "--observe")[:2] == (
@@ -140,48 +140,48 @@ def test_an_account_that_is_there_gets_more_rights_and_all_else_stays(run: Run, 
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("argv", "message"),
     [
         ((), "`kvgossip account password ada`"),
         (("--token",), "`kvgossip account token ada`"),
         (("--read", "--password-file", "-"), "`kvgossip account password ada`"),
     ],
 )
-def test_an_account_that_is_there_keeps_its_password(
-    run: Run, path: Path, words: tuple[str, ...], said: str
+def test_add_never_replaces_existing_credentials(
+    run: Run, path: Path, argv: tuple[str, ...], message: str
 ) -> None:
     write_accounts(path, ada=[password("x")])
     before = path.read_text()
-    code, _, err = run("add", "ada", *words, stdin=b"correct horse")
+    code, _, err = run("add", "ada", *argv, stdin=b"correct horse")
     assert code == ExitCode.FAILURE
-    assert said in err
+    assert message in err
     assert path.read_text() == before
 
 
-def test_an_empty_prefix_gives_no_right_to_all_keys(run: Run, path: Path) -> None:
+def test_empty_prefix_does_not_grant_all_keys(run: Run, path: Path) -> None:
     code, _, err = run("add", "ada", "--write", "", stdin=b"correct horse")
     assert code == ExitCode.USAGE
     assert "for all keys, use --write without a prefix" in err
     assert not path.exists()
 
 
-def test_a_password_changes_with_or_without_a_gap(run: Run, path: Path) -> None:
+def test_password_rotation_with_and_without_overlap(run: Run, path: Path) -> None:
     write_accounts(path, ada=["read", password("first one")], eve=["read"])
     lines = path.read_text().splitlines()
     assert run("password", "ada", "--keep-old", stdin=b"second one")[0] == ExitCode.OK
     first, second = accounts(path)["ada"].passwords
-    assert PasswordHash.parse(first).is_of("first one")
-    assert PasswordHash.parse(second).is_of("second one")
+    assert PasswordHash.parse(first).verify("first one")
+    assert PasswordHash.parse(second).verify("second one")
     assert "--drop-old" in run("password", "ada", "--keep-old", stdin=b"third one")[2]
     assert run("password", "ada", "--drop-old")[1] == "revoked 1 old password of ada\n"
     assert accounts(path)["ada"].passwords == (second,)
     assert run("password", "ada", stdin=b"third one")[0] == ExitCode.OK
     (third,) = accounts(path)["ada"].passwords
-    assert PasswordHash.parse(third).is_of("third one")
+    assert PasswordHash.parse(third).verify("third one")
     assert path.read_text().splitlines() == [*lines[:2], f"password {third}", *lines[3:]]
 
 
-def test_a_token_changes_with_or_without_a_gap(run: Run, path: Path) -> None:
+def test_token_rotation_with_and_without_overlap(run: Run, path: Path) -> None:
     write_accounts(path, ci=[token("first"), "read"])
     second = token_hash(run("token", "ci", "--keep-old")[1].strip())
     assert accounts(path)["ci"].tokens == (token_hash("first"), second)
@@ -191,7 +191,7 @@ def test_a_token_changes_with_or_without_a_gap(run: Run, path: Path) -> None:
     assert accounts(path)["ci"].tokens == (third,)
 
 
-def test_a_right_is_removed_or_the_whole_account(run: Run, path: Path) -> None:
+def test_remove_deletes_a_permission_or_the_account(run: Run, path: Path) -> None:
     write_accounts(path, ada=[password("x"), 'write "app/"', "read"], ci=["operate"])
     assert run("remove", "ada", "--write", "app/")[1] == "ada may read all keys\n"
     code, _, err = run("remove", "ada", "--write", "app/")
@@ -213,7 +213,7 @@ def test_an_unknown_account_is_not_found(run: Run, path: Path, action: str) -> N
     assert "has no account eve: `kvgossip account list`" in err
 
 
-def test_a_list_shows_who_may_do_what_and_no_hash(run: Run, path: Path) -> None:
+def test_list_shows_permissions_but_no_hashes(run: Run, path: Path) -> None:
     write_accounts(path, ada=[password("x"), "write app/"], ci=[token("a"), token("b"), "read"], eve=[])
     _, out, _ = run("list")
     assert [line.split("  ")[0] for line in out.splitlines()] == ["NAME", "ada", "ci", "eve"]
@@ -238,19 +238,17 @@ def test_a_broken_file_is_left_as_it_is(run: Run, path: Path) -> None:
 
 
 @pytest.mark.parametrize("word", ["password", "token"])
-def test_who_writes_a_password_into_the_file_is_told_what_works(run: Run, path: Path, word: str) -> None:
+def test_plaintext_credential_in_the_file_gets_a_working_remedy(run: Run, path: Path, word: str) -> None:
     path.write_text(f"account ada\n  write app/\n  {word} hunter2hunter2\n")
     code, _, err = run(word, "ada", stdin=b"hunter2hunter2")
     remedy = f"remove the line, and run `kvgossip account {word} ada --file {path}` to write a valid one"
     assert (code, err.strip().endswith(remedy)) == (ExitCode.FAILURE, True), err
     path.write_text("account ada\n  write app/\n")
     assert run(word, "ada", stdin=b"hunter2hunter2")[0] == ExitCode.OK
-    assert accounts(path)["ada"].proofs
+    assert accounts(path)["ada"].credential_hashes
 
 
-def test_a_folder_that_is_not_there_is_named(
-    run: Run, path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_missing_directory_is_reported(run: Run, path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     missing = path / "deeper" / "accounts"
     assert main(["account", "add", "ci", "--token", "--accounts", str(missing)]) == ExitCode.FAILURE
     out, err = capsys.readouterr()
@@ -258,7 +256,7 @@ def test_a_folder_that_is_not_there_is_named(
     assert f"{missing} cannot be written: No such file or directory" in err
 
 
-def test_commands_that_run_at_the_same_time_lose_nothing(path: Path) -> None:
+def test_concurrent_edits_lose_no_update(path: Path) -> None:
     def add(name: str) -> None:
         def edit(text: str, _: object) -> str:
             sleep(0.002)  # the others would read the same text now
@@ -272,7 +270,7 @@ def test_commands_that_run_at_the_same_time_lose_nothing(path: Path) -> None:
     assert sorted(accounts(path)) == names
 
 
-def test_the_file_is_that_of_the_setting_of_the_node(
+def test_file_defaults_to_the_accounts_setting(
     path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_accounts(path, ada=[])
@@ -301,4 +299,4 @@ def test_a_file_with_cr_line_ends_is_listed_and_changed(run: Run, path: Path, la
     assert run("add", "ci", "--token", "--read")[0] == ExitCode.OK
     accounts = read_accounts(path)
     assert list(accounts) == ["ada", "ci"]
-    assert [str(right) for right in accounts["ada"].rights] == ["write app/"]
+    assert [str(permission) for permission in accounts["ada"].permissions] == ["write app/"]

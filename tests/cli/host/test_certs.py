@@ -10,35 +10,35 @@ from cryptography import x509
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.security.tls import certificate_authority as make_certificates
-from kvgossip.security.tls.certificate_authority import names_in
+from kvgossip.security.tls import certificate_authority
+from kvgossip.security.tls.certificate_authority import subject_alt_names
 
 Captured = pytest.CaptureFixture[str]
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("certs") / "tls"
-    assert main(["certs", str(folder), "n1", "n2=*.kv.example,10.0.0.5", "fd00::01"]) == ExitCode.OK
-    return folder
+def cert_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("certs") / "tls"
+    assert main(["certs", str(directory), "n1", "n2=*.kv.example,10.0.0.5", "fd00::01"]) == ExitCode.OK
+    return directory
 
 
-def connect(folder: Path, node: str, name: str, *, ca: Path | None = None) -> None:
+def connect(directory: Path, node: str, name: str, *, ca: Path | None = None) -> None:
     """Shake hands as a strict client that calls ``node`` by ``name``, and also shows a certificate.
 
     Raises ``SSLError`` if one side refuses the other.
     """
-    client = ssl.create_default_context(cafile=str(ca or folder / "ca.pem"))
+    client = ssl.create_default_context(cafile=str(ca or directory / "ca.pem"))
     client.verify_flags |= ssl.VERIFY_X509_STRICT  # as Python 3.13 has it
-    client.load_cert_chain(folder / "n1.pem", folder / "n1.key")
-    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(folder / "ca.pem"))
+    client.load_cert_chain(directory / "n1.pem", directory / "n1.key")
+    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(directory / "ca.pem"))
     server.verify_mode = ssl.CERT_REQUIRED
     server.verify_flags |= ssl.VERIFY_X509_STRICT
-    server.load_cert_chain(folder / f"{node}.pem", folder / f"{node}.key")
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server.load_cert_chain(directory / f"{node}.pem", directory / f"{node}.key")
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
-        client.wrap_bio(back, there, server_hostname=name),
-        server.wrap_bio(there, back, server_side=True),
+        client.wrap_bio(to_client, to_server, server_hostname=name),
+        server.wrap_bio(to_server, to_client, server_side=True),
     ]
     for _ in range(3):
         for end in ends:
@@ -61,24 +61,24 @@ def connect(folder: Path, node: str, name: str, *, ca: Path | None = None) -> No
         ("fd00::1", "fd00::1"),
     ],
 )
-def test_a_strict_client_trusts_a_node_by_each_of_its_names(made: Path, node: str, name: str) -> None:
-    connect(made, node, name)
+def test_a_strict_client_trusts_a_node_by_each_of_its_names(cert_dir: Path, node: str, name: str) -> None:
+    connect(cert_dir, node, name)
 
 
-def test_no_node_can_pass_for_another(made: Path) -> None:
+def test_node_cannot_impersonate_another(cert_dir: Path) -> None:
     with pytest.raises(ssl.SSLCertVerificationError, match="not valid for 'n2'"):
-        connect(made, "n1", "n2")
+        connect(cert_dir, "n1", "n2")
 
 
-def test_keys_are_readable_by_their_owner_alone(made: Path) -> None:
-    modes = {path.name: S_IMODE(path.stat().st_mode) for path in made.iterdir()}
+def test_keys_are_readable_by_their_owner_alone(cert_dir: Path) -> None:
+    modes = {path.name: S_IMODE(path.stat().st_mode) for path in cert_dir.iterdir()}
     assert {name: modes[name] for name in ("ca.key", "n1.key")} == {"ca.key": 0o600, "n1.key": 0o600}
     assert modes["ca.pem"] == modes["n1.pem"] == 0o644
 
 
-def test_browsers_take_the_time_for_which_a_certificate_is_valid(made: Path) -> None:
-    found = x509.load_pem_x509_certificate((made / "n1.pem").read_bytes())
-    assert found.not_valid_after_utc - found.not_valid_before_utc <= timedelta(days=825)
+def test_validity_period_is_within_the_browser_limit(cert_dir: Path) -> None:
+    certificate = x509.load_pem_x509_certificate((cert_dir / "n1.pem").read_bytes())
+    assert certificate.not_valid_after_utc - certificate.not_valid_before_utc <= timedelta(days=825)
 
 
 def test_a_second_run_adds_a_node_and_changes_nothing_else(tmp_path: Path, capfd: Captured) -> None:
@@ -90,7 +90,7 @@ def test_a_second_run_adds_a_node_and_changes_nothing_else(tmp_path: Path, capfd
     assert "n1.pem already exists, and was left unchanged" in capfd.readouterr().out
 
 
-def test_a_name_that_a_certificate_lacks_is_not_passed_over(tmp_path: Path, capfd: Captured) -> None:
+def test_new_name_for_an_existing_certificate_requires_renew(tmp_path: Path, capfd: Captured) -> None:
     assert main(["certs", str(tmp_path), "n1"]) == ExitCode.OK
     assert main(["certs", str(tmp_path), "n1=n1.example", "n2"]) == ExitCode.FAILURE
     assert "but lacks the name n1.example: --renew reissues it" in capfd.readouterr().err
@@ -99,10 +99,10 @@ def test_a_name_that_a_certificate_lacks_is_not_passed_over(tmp_path: Path, capf
     connect(tmp_path, "n1", "n1.example")
 
 
-def test_a_renewed_certificate_has_a_later_end_and_the_same_key_and_names(
+def test_renewal_extends_expiry_and_keeps_key_and_names(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(make_certificates, "NODE_LIFE", timedelta(days=1))
+    monkeypatch.setattr(certificate_authority, "NODE_VALIDITY", timedelta(days=1))
     assert main(["certs", str(tmp_path), "n1=n1.example"]) == ExitCode.OK
     monkeypatch.undo()
     old = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
@@ -110,16 +110,16 @@ def test_a_renewed_certificate_has_a_later_end_and_the_same_key_and_names(
     assert main(["certs", str(tmp_path), "--renew"]) == ExitCode.OK
     new = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
     assert new.not_valid_after_utc > old.not_valid_after_utc + timedelta(days=700)
-    assert names_in(new) == names_in(old)
+    assert subject_alt_names(new) == subject_alt_names(old)
     assert (tmp_path / "ca.pem").read_bytes() == authority
     assert (tmp_path / "n1.key").read_bytes() == key
     connect(tmp_path, "n1", "n1.example")
 
 
-def test_an_authority_that_ends_soon_is_renewed_and_the_old_one_is_trusted_until_then(
+def test_expiring_ca_is_renewed_and_the_old_certificate_still_verifies(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: Captured
 ) -> None:
-    monkeypatch.setattr(make_certificates, "AUTHORITY_LIFE", timedelta(days=9))
+    monkeypatch.setattr(certificate_authority, "CA_VALIDITY", timedelta(days=9))
     assert main(["certs", str(tmp_path), "n1", "n2"]) == ExitCode.OK
     monkeypatch.undo()
     soon = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
@@ -154,7 +154,7 @@ def test_a_run_that_was_interrupted_is_completed_by_the_next(tmp_path: Path) -> 
         ("ca", "the CA's files"),
     ],
 )
-def test_a_name_that_cannot_be_one_is_refused_before_anything_is_made(
+def test_invalid_name_is_rejected_before_any_file_is_created(
     tmp_path: Path, capfd: Captured, name: str, remedy: str
 ) -> None:
     with pytest.raises(SystemExit) as end:
@@ -164,7 +164,7 @@ def test_a_name_that_cannot_be_one_is_refused_before_anything_is_made(
     assert not (tmp_path / "tls").exists()
 
 
-def test_a_folder_that_cannot_be_used_is_explained(tmp_path: Path, capfd: Captured) -> None:
+def test_unusable_directory_is_explained(tmp_path: Path, capfd: Captured) -> None:
     assert main(["certs", str(tmp_path)]) == ExitCode.USAGE
     assert main(["certs", str(tmp_path), "--renew"]) == ExitCode.FAILURE
     (tmp_path / "file").touch()
@@ -179,9 +179,7 @@ def test_a_folder_that_cannot_be_used_is_explained(tmp_path: Path, capfd: Captur
     assert "ca.key: No such file or directory; restore it, or create a new CA" in capfd.readouterr().err
 
 
-def test_a_certificate_whose_key_is_lost_can_be_made_anew_as_the_command_says(
-    tmp_path: Path, capfd: Captured
-) -> None:
+def test_suggested_remedy_for_a_lost_key_works(tmp_path: Path, capfd: Captured) -> None:
     assert main(["certs", str(tmp_path), "n1"]) == ExitCode.OK
     (tmp_path / "n1.key").unlink()
     assert main(["certs", str(tmp_path), "n1", "--renew"]) == ExitCode.FAILURE

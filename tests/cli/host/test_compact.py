@@ -16,8 +16,8 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.errors import StoreError
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.store.rocks.files import used_bytes
-from tests.api.server import Served
-from tests.cli.host.test_serve import ANYWHERE, url_of
+from tests.api.server import RunningServer
+from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
 from tests.cli.processes import command, read_until
 from tests.faults import calls
 
@@ -29,10 +29,8 @@ STOP_S = 7.0
 Captured = pytest.CaptureFixture[str]
 
 
-def test_a_running_node_frees_what_was_overwritten_and_says_how_much(
-    tmp_path: Path, capsys: Captured
-) -> None:
-    with command("serve", *ANYWHERE, "--data-dir", tmp_path / "data") as process:
+def test_compaction_frees_overwritten_values_and_reports_the_size(tmp_path: Path, capsys: Captured) -> None:
+    with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data") as process:
         url = url_of(read_until(process, "is ready"))
         client = Client(url)
         for _ in range(40):
@@ -40,14 +38,14 @@ def test_a_running_node_frees_what_was_overwritten_and_says_how_much(
         assert main(["compact", "--url", url]) == ExitCode.OK
         assert "bytes freed" in capsys.readouterr().out
         assert used_bytes(tmp_path / "data") < 3 * len(VALUE)
-        last = client.expect("GET", "/v1/compact")["last"]
+        last = client.request_json("GET", "/v1/compact")["last"]
         assert isinstance(last, dict)
         assert (last["number"], last["error"]) == (1, None)
         assert last["freed_bytes"] > 2 * len(VALUE)
         assert client.request("GET", "/v1/kv/same").body == VALUE
 
 
-def test_a_node_stops_in_order_in_the_middle_of_a_compaction() -> None:
+def test_node_shuts_down_gracefully_during_a_compaction() -> None:
     with LocalCluster(1) as cluster:
         node = cluster.nodes[0]
         node.start()
@@ -57,9 +55,9 @@ def test_a_node_stops_in_order_in_the_middle_of_a_compaction() -> None:
             assert client.call("PUT", f"/v1/kv/{number % 60}", VALUE).status in calls.ACKNOWLEDGED
         assert client.call("POST", "/v1/compact").status == 202
         client.close()
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         assert node.stop() == 0
-        assert time.monotonic() - began_s < STOP_S
+        assert time.monotonic() - started_s < STOP_S
         assert "stop-hung" not in events(node.log)
         node.start()
         node.wait_ready()
@@ -71,25 +69,25 @@ def events(log: Path) -> list[str]:
     return [json.loads(line)["event"] for line in log.read_text().splitlines() if line.startswith("{")]
 
 
-def run(served: Served) -> int:
-    return main(["compact", "--url", f"http://127.0.0.1:{served.port}"])
+def run(server: RunningServer) -> int:
+    return main(["compact", "--url", f"http://127.0.0.1:{server.port}"])
 
 
-def test_a_node_of_an_older_release_is_to_be_upgraded(
-    served: Served, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+def test_older_release_gets_upgrade_advice(
+    server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delitem(table.EXACT, "/v1/compact")
-    assert run(served) == ExitCode.FAILURE
+    monkeypatch.delitem(table.BY_EXACT_PATH, "/v1/compact")
+    assert run(server) == ExitCode.FAILURE
     assert "upgrade it" in capsys.readouterr().err
 
 
-def test_a_node_that_was_restarted_meanwhile_is_not_waited_for(
-    served: Served, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+def test_node_restart_ends_the_wait(
+    server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its numbers begin anew, and it has forgotten what it was asked."""
-    monkeypatch.setattr(Compactor, "ask", lambda compactor: 1_000)
+    monkeypatch.setattr(Compactor, "request", lambda compactor: 1_000)
     monkeypatch.setattr(compact, "IDLE_S_MAX", 0.5)
-    assert run(served) == ExitCode.FAILURE
+    assert run(server) == ExitCode.FAILURE
     assert "restarted" in capsys.readouterr().err
 
 
@@ -103,7 +101,9 @@ class FailedStore:
         raise StoreError("a sync of the log failed. This node accepts no writes until it is restarted")
 
 
-def test_a_failure_is_told(served: Served, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(served.node.compactor, "_store", FailedStore())
-    assert run(served) == ExitCode.FAILURE
+def test_compaction_failure_is_reported(
+    server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server.node.compactor, "_store", FailedStore())
+    assert run(server) == ExitCode.FAILURE
     assert "a sync of the log failed" in capsys.readouterr().err

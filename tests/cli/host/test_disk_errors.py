@@ -10,7 +10,7 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.faults.calls import Client, Load, check_kept, converged, members, status, until
+from tests.faults.calls import Client, WriteLoad, check_writes_survive, converged, members, status, until
 from tests.faults.conftest import need
 
 pytestmark = pytest.mark.long
@@ -41,7 +41,7 @@ def no_more_files(node: NodeProcess) -> Iterator[None]:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, old)
 
 
-def heed_permissions(node: NodeProcess) -> None:
+def enforce_permissions(node: NodeProcess) -> None:
     """Start ``node`` so that permissions count for it, even if root runs the tests."""
     if os.geteuid() != 0:
         return
@@ -51,48 +51,48 @@ def heed_permissions(node: NodeProcess) -> None:
 
 @pytest.mark.linux
 @pytest.mark.parametrize(
-    ("trouble", "named"),
+    ("fault", "cause"),
     [(no_permission, "Permission denied"), (no_more_files, "Too many open files")],
     ids=["permissions", "open-files"],
 )
-def test_writes_go_on_by_themselves_after_an_error_that_passes(
-    trouble: Callable[[NodeProcess], "contextmanager[None]"], named: str
+def test_writes_resume_automatically_after_a_transient_error(
+    fault: Callable[[NodeProcess], "contextmanager[None]"], cause: str
 ) -> None:
     with LocalCluster(2) as cluster:
         node, peer = cluster.nodes
-        heed_permissions(node)
+        enforce_permissions(node)
         cluster.start()
         cluster.wait_ready(60.0)
         until(lambda: len(members(node)) == 2, "the nodes know each other")
         client = Client(node)  # kept open, because a node without free files takes no connection
         assert client.put("before", "v").status == 201
         with (
-            Load(peer, "peer", threads=1, pause_s=0.02) as at_peer,
-            Load(node, "own", value=VALUE, pause_s=0.002) as load,
+            WriteLoad(peer, "peer", threads=1, pause_s=0.02) as peer_load,
+            WriteLoad(node, "own", value=VALUE, pause_s=0.002) as load,
         ):
             until(lambda: len(load.acknowledged) > 3 * load.threads, "all clients are connected")
-            with trouble(node):
-                until(lambda: load.refused, "writes are rejected", 60.0)
-                until(lambda: named in str(shown(client)["read_only_because"]), "the cause is named")
-                assert shown(client)["troubles"] == ["disk-failed"]
-                assert named.encode() in client.call("GET", "/readyz").body
+            with fault(node):
+                until(lambda: load.rejected, "writes are rejected", 60.0)
+                until(lambda: cause in str(status_via(client)["read_only_because"]), "the cause is named")
+                assert status_via(client)["troubles"] == ["disk-failed"]
+                assert cause.encode() in client.call("GET", "/readyz").body
                 metrics = client.call("GET", "/metrics").body
                 assert b"kvgossip_read_only 1.0" in metrics
                 assert b'kvgossip_trouble{kind="disk-failed"} 1.0' in metrics
                 assert client.get("before").body == b"v", "reads go on"
                 until(lambda: members(peer)["n1"]["troubles"] == ["disk-failed"], "the peer is told")
-                if trouble is no_permission:
+                if fault is no_permission:
                     assert main(["status", "--url", node.url]) == ExitCode.UNHEALTHY
             count = len(load.acknowledged)
             until(lambda: len(load.acknowledged) > count, "writes go on by themselves", 10.0)
         client.close()
-        assert {answer.problem for answer in load.refused} == {"disk-failed"}
+        assert {response.problem for response in load.rejected} == {"disk-failed"}
         until(lambda: main(["status", "--url", node.url]) == ExitCode.OK, "the node is well again")
         assert status(node)["troubles"] == []
         until(lambda: converged(cluster.nodes), "both hold the same", 60.0)
-        for one in cluster.nodes:
-            check_kept(one, {"before": "v", **load.acknowledged, **at_peer.acknowledged})
+        for member in cluster.nodes:
+            check_writes_survive(member, {"before": "v", **load.acknowledged, **peer_load.acknowledged})
 
 
-def shown(client: Client) -> dict[str, object]:
+def status_via(client: Client) -> dict[str, object]:
     return dict(client.call("GET", "/v1/status").json())

@@ -11,9 +11,7 @@ from kvgossip.store.rocks.store import RocksStore
 from tests.store.rocks.test_repair import KEYS, SEED, fill, flip_bit
 
 
-def test_a_damaged_directory_is_repaired_and_the_rows_are_named(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_repair_lists_the_lost_rows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fill(tmp_path)
     flip_bit(tmp_path, Family.ENTRIES, 0.3)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
@@ -23,7 +21,9 @@ def test_a_damaged_directory_is_repaired_and_the_rows_are_named(
     assert (tmp_path / "DAMAGED" / "CURRENT").exists()
 
 
-def test_a_sound_directory_keeps_every_row(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repair_of_an_intact_directory_keeps_every_row(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     fill(tmp_path)
     assert main(["repair", "--data-dir", str(tmp_path)]) == ExitCode.OK
     assert f"{len(KEYS):,} rows kept, 0 lost" in capsys.readouterr().out

@@ -12,42 +12,42 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.rocks.database import NICE_INCREMENT
-from tests.cli.processes import TIMEOUT_S, command, end, read_until
+from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
 
 pytestmark = pytest.mark.long
 
-ANYWHERE = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
+EPHEMERAL_PORTS = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
 
 
 def url_of(ready_line: str) -> str:
     return ready_line.partition("API ")[2].partition(",")[0]
 
 
-def refusal(*argv: object) -> tuple[int, str]:
+def failed_start(*argv: object) -> tuple[int, str]:
     with command("serve", *argv) as process:
         _, err = process.communicate(timeout=TIMEOUT_S)
         return process.returncode, err
 
 
-def test_it_says_where_it_is_ready_and_advertises_the_bound_port() -> None:
-    with command("serve", *ANYWHERE, "--node", "n1") as process:
+def test_ready_line_shows_the_bound_port() -> None:
+    with command("serve", *EPHEMERAL_PORTS, "--node", "n1") as process:
         line = read_until(process, "n1 is ready: API http://127.0.0.1:")
         assert not url_of(line).endswith(":0")
         assert line.endswith("data memory only\n")
         assert main(["members", "--url", url_of(line)]) == ExitCode.OK
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_it_in_order_and_nothing_is_lost(
-    tmp_path: Path, number: signal.Signals, capfd: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
+def test_signal_stops_the_node_gracefully_without_data_loss(
+    tmp_path: Path, signum: signal.Signals, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    arguments = ("serve", *ANYWHERE, "--data-dir", tmp_path / "data")
+    arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data")
     with command(*arguments) as process:
         line = read_until(process, "is ready")
         assert line.endswith(f", data {tmp_path}/data, which is new\n")
         url = url_of(line)
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
-        assert end(process, number) == 0
+        assert signal_and_wait(process, signum) == 0
     with command(*arguments) as process:
         line = read_until(process, "is ready")
         assert line.endswith(f", data {tmp_path}/data\n")
@@ -57,8 +57,8 @@ def test_a_signal_stops_it_in_order_and_nothing_is_lost(
 
 
 @pytest.mark.linux
-def test_flushes_and_compactions_alone_run_at_a_lower_priority(tmp_path: Path) -> None:
-    with command("serve", *ANYWHERE, "--data-dir", tmp_path / "data") as process:
+def test_only_flush_and_compaction_threads_have_lower_priority(tmp_path: Path) -> None:
+    with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path / "data") as process:
         read_until(process, " is ready: ")
         lowered = {
             (thread / "comm").read_text().strip(): nice
@@ -68,8 +68,8 @@ def test_flushes_and_compactions_alone_run_at_a_lower_priority(tmp_path: Path) -
     assert lowered == dict.fromkeys(("rocksdb:low", "rocksdb:high"), os.nice(0) + NICE_INCREMENT)
 
 
-def test_a_second_signal_ends_it_at_once() -> None:
-    with command("serve", *ANYWHERE) as process:
+def test_second_signal_exits_immediately() -> None:
+    with command("serve", *EPHEMERAL_PORTS) as process:
         host, _, port = url_of(read_until(process, "is ready")).removeprefix("http://").partition(":")
         with socket.create_connection((host, int(port)), timeout=TIMEOUT_S) as raw:
             raw.sendall(
@@ -78,7 +78,7 @@ def test_a_second_signal_ends_it_at_once() -> None:
             assert raw.recv(100).startswith(b"HTTP/1.1 100")  # a request is in flight: a stop must wait
             process.send_signal(signal.SIGTERM)
             wait_until_refused(host, int(port))
-            assert end(process, signal.SIGTERM) == 128 + signal.SIGTERM
+            assert signal_and_wait(process, signal.SIGTERM) == 128 + signal.SIGTERM
 
 
 def wait_until_refused(host: str, port: int) -> None:
@@ -96,7 +96,7 @@ def test_a_taken_port_is_one_line_and_exit_code_1() -> None:
         with socket.create_server(("127.0.0.1", 0)) as taken:
             address = f"127.0.0.1:{taken.getsockname()[1]}"
             other = "--peer-listen" if flag == "--listen" else "--listen"
-            code, err = refusal(flag, address, other, "127.0.0.1:0")
+            code, err = failed_start(flag, address, other, "127.0.0.1:0")
         last = err.splitlines()[-1]
         assert (code, last.startswith("kvgossip: ")) == (1, True)
         assert address in last
@@ -106,19 +106,19 @@ def test_a_taken_port_is_one_line_and_exit_code_1() -> None:
 def test_a_directory_that_is_a_file_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("x")
-    code, err = refusal(*ANYWHERE, "--data-dir", path)
+    code, err = failed_start(*EPHEMERAL_PORTS, "--data-dir", path)
     assert code == 1
     assert str(path) in err.splitlines()[-1]
     assert "Traceback" not in err
 
 
-def test_stray_files_keep_no_node_from_starting_and_stay(tmp_path: Path) -> None:
+def test_unrelated_files_in_the_data_directory_are_tolerated_and_kept(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()  # a fresh ext4 volume
-    arguments = ("serve", *ANYWHERE, "--data-dir", tmp_path)
+    arguments = ("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path)
     with command(*arguments) as process:
         url = url_of(read_until(process, "is ready"))
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
-        assert end(process, signal.SIGTERM) == 0
+        assert signal_and_wait(process, signal.SIGTERM) == 0
     (tmp_path / ".snapshot").mkdir()
     for name in ("core.4711", "NOTE.txt", "thesis.tex"):
         (tmp_path / name).write_text("precious")
@@ -129,9 +129,9 @@ def test_stray_files_keep_no_node_from_starting_and_stay(tmp_path: Path) -> None
 
 
 def test_a_directory_in_use_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
-    with command("serve", *ANYWHERE, "--data-dir", tmp_path) as process:
+    with command("serve", *EPHEMERAL_PORTS, "--data-dir", tmp_path) as process:
         read_until(process, "is ready")
-        code, err = refusal(*ANYWHERE, "--data-dir", tmp_path)
+        code, err = failed_start(*EPHEMERAL_PORTS, "--data-dir", tmp_path)
     assert code == 1
     assert str(tmp_path) in err.splitlines()[-1]
     assert "Traceback" not in err
@@ -151,13 +151,13 @@ def test_a_directory_in_use_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
     ],
 )
 def test_a_bad_flag_is_one_line_and_exit_code_2(flags: tuple[str, ...]) -> None:
-    code, err = refusal(*flags)
+    code, err = failed_start(*flags)
     assert code == 2
     assert "Traceback" not in err
 
 
 def test_a_missing_secret_is_one_line_and_exit_code_1() -> None:
-    code, err = refusal(*ANYWHERE, "--secret-file", "/nowhere")
+    code, err = failed_start(*EPHEMERAL_PORTS, "--secret-file", "/nowhere")
     assert code == 1
     assert "/nowhere" in err.splitlines()[-1]
 
@@ -166,7 +166,7 @@ def test_two_nodes_find_each_other_by_a_seed(tmp_path: Path) -> None:
     [peer] = free_addresses(1)
     with (
         command("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1") as first,
-        command("serve", *ANYWHERE, "--seeds", peer, "--node", "n2") as second,
+        command("serve", *EPHEMERAL_PORTS, "--seeds", peer, "--node", "n2") as second,
     ):
         url = url_of(read_until(first, "is ready"))
         other = url_of(read_until(second, "is ready"))
@@ -181,10 +181,10 @@ def test_two_nodes_find_each_other_by_a_seed(tmp_path: Path) -> None:
 
 def test_trace_names_the_dots_that_became_readable(tmp_path: Path) -> None:
     trace = tmp_path / "trace"
-    with command("serve", *ANYWHERE, "--trace", trace) as process:
+    with command("serve", *EPHEMERAL_PORTS, "--trace", trace) as process:
         url = url_of(read_until(process, "is ready"))
         main(["put", "k", "--value", "v", "--url", url])
-        assert end(process, signal.SIGTERM) == 0
+        assert signal_and_wait(process, signal.SIGTERM) == 0
     dot, monotonic_ns = trace.read_text().split()
     assert dot.endswith("-1")
     assert 0 < time.monotonic_ns() - int(monotonic_ns) < TIMEOUT_S * 1e9

@@ -12,9 +12,9 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.cli.host.test_serve import ANYWHERE, url_of
+from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
 from tests.cli.processes import ROOT, TIMEOUT_S, command, read_until
-from tests.faults.calls import Load, call, check_kept, until
+from tests.faults.calls import WriteLoad, call, check_writes_survive, until
 
 pytestmark = pytest.mark.long
 
@@ -22,8 +22,8 @@ STOP_S = 7.0
 """Of the ten seconds that it may take, these leave some for a disk that is slow as well."""
 
 
-def test_clients_that_do_not_read_and_strangers_who_hold_connections_do_not_hold_up_a_stop() -> None:
-    with LocalCluster(1) as cluster, ExitStack() as held:
+def test_stalled_connections_do_not_delay_shutdown() -> None:
+    with LocalCluster(1) as cluster, ExitStack() as connections:
         node = cluster.nodes[0]
         node.start()
         node.wait_ready()
@@ -33,7 +33,7 @@ def test_clients_that_do_not_read_and_strangers_who_hold_connections_do_not_hold
             host, _, port = address.rpartition(":")
             client = socket.create_connection((host, int(port)), timeout=TIMEOUT_S)
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
-            held.enter_context(client).sendall(text)
+            connections.enter_context(client).sendall(text)
             return client
 
         for _ in range(3):
@@ -47,18 +47,18 @@ def test_clients_that_do_not_read_and_strangers_who_hold_connections_do_not_hold
             connect(node.api, b"")
             connect(node.peer, b"")
             connect(node.peer, b"GET /v1/peer HTTP/1.1\r\nHo")
-        with Load(node, "stopped") as load:
+        with WriteLoad(node, "stopped") as load:
             until(lambda: len(load.acknowledged) > 100, "writes run")
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             assert node.stop() == 0
-            took_s = time.monotonic() - began_s
+            elapsed_s = time.monotonic() - started_s
         node.start()
         node.wait_ready()
-        check_kept(node, load.acknowledged)
-        assert took_s < STOP_S
+        check_writes_survive(node, load.acknowledged)
+        assert elapsed_s < STOP_S
 
 
-def test_a_closed_terminal_is_an_orderly_stop_unless_nohup_was_used() -> None:
+def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
     [peer] = free_addresses(1)
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests themselves may run under nohup
     with command("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1") as process:
@@ -68,19 +68,19 @@ def test_a_closed_terminal_is_an_orderly_stop_unless_nohup_was_used() -> None:
         _, err = process.communicate(timeout=TIMEOUT_S)
         assert process.returncode == 0
         assert '"node-left"' in err
-    arguments = [sys.executable, "-m", "kvgossip", "serve", *ANYWHERE]
+    arguments = [sys.executable, "-m", "kvgossip", "serve", *EPHEMERAL_PORTS]
     with subprocess.Popen(
         ["nohup", *arguments], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, cwd=ROOT
-    ) as kept:
+    ) as detached:
         try:
-            url = url_of(read_until(kept, "is ready"))
-            kept.send_signal(signal.SIGHUP)
+            url = url_of(read_until(detached, "is ready"))
+            detached.send_signal(signal.SIGHUP)
             assert main(["put", "k", "--value", "v", "--url", url]) == ExitCode.OK
-            kept.send_signal(signal.SIGTERM)
-            _, err = kept.communicate(timeout=TIMEOUT_S)
-            assert kept.returncode == 0
+            detached.send_signal(signal.SIGTERM)
+            _, err = detached.communicate(timeout=TIMEOUT_S)
+            assert detached.returncode == 0
         finally:
-            kept.kill()
+            detached.kill()
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_a_closed_terminal_is_an_orderly_stop_unless_nohup_was_used() -> None:
         ("ctypes.PyDLL(None).sleep(60)", 1),  # it holds the interpreter, as a call of the database may
     ],
 )
-def test_what_hangs_is_ended_by_force(hang: str, code: int) -> None:
+def test_hung_process_is_forced_to_exit(hang: str, code: int) -> None:
     program = f"""
 import ctypes, time
 from kvgossip.cli.host.shutdown import Stopping
@@ -99,12 +99,12 @@ stopping.report_hang = lambda: print("it hangs", flush=True)
 stopping.limit()
 {hang}
 """
-    ended = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, timeout=TIMEOUT_S)
-    assert ended.returncode == code
-    assert (ended.stdout == b"it hangs\n") == (code == 0)
+    result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, timeout=TIMEOUT_S)
+    assert result.returncode == code
+    assert (result.stdout == b"it hangs\n") == (code == 0)
 
 
-def test_a_signal_is_heard_while_the_event_loop_is_held() -> None:
+def test_signal_is_handled_while_the_main_thread_is_blocked() -> None:
     program = """
 import time
 from kvgossip.cli.host.shutdown import Stopping
@@ -115,11 +115,11 @@ time.sleep(60)
 """
     with subprocess.Popen(
         [sys.executable, "-c", program], cwd=ROOT, stdout=subprocess.PIPE, text=True
-    ) as held:
+    ) as process:
         try:
-            read_until(held, "ready")
-            held.send_signal(signal.SIGTERM)
-            read_until(held, "asked")
-            assert held.wait(TIMEOUT_S) == 0
+            read_until(process, "ready")
+            process.send_signal(signal.SIGTERM)
+            read_until(process, "asked")
+            assert process.wait(TIMEOUT_S) == 0
         finally:
-            held.kill()
+            process.kill()

@@ -11,45 +11,45 @@ from kvgossip.cli.flags.key_selection import LOOKUPS_MAX
 from kvgossip.cli.keys.hints import COMMANDS_BY_ACTION
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.terminal import on_terminal
-from tests.cli.test_several_nodes import said, server
+from tests.cli.test_several_nodes import respond_with, stub_server
 
 Captured = pytest.CaptureFixture[str]
 PROBLEM = {"Content_Type": "application/problem+json"}
 
 
 @pytest.fixture(autouse=True)
-def served(monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/flags/beta", b"1")
-        served.put("/v1/mv/cart", b"milk")
-        served.put("/v1/set/online?member=ada", b"")
-        served.put("/v1/map/site?field=theme", b"dark")
-        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
-        yield served
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/flags/beta", b"1")
+        server.put("/v1/mv/cart", b"milk")
+        server.put("/v1/set/online?member=ada", b"")
+        server.put("/v1/map/site?field=theme", b"dark")
+        monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
+        yield server
 
 
 @pytest.fixture
 def requests(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The target of every request that a command sends."""
-    sent, ask = list[str](), Client._ask
+    sent, send = list[str](), Client._send
 
     def record(client, request):
         sent.append(request.target)
-        return ask(client, request)
+        return send(client, request)
 
-    monkeypatch.setattr(Client, "_ask", record)
+    monkeypatch.setattr(Client, "_send", record)
     return sent
 
 
-def offered(text: str) -> list[str]:
+def suggested_commands(text: str) -> list[str]:
     return re.findall(r"`kvgossip ([^`]*)`", text)
 
 
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize(
-    ("words", "code", "out", "advice"),
+    ("argv", "code", "out", "advice"),
     [
         ("get online", 3, "", "set-list online"),
         ("get site --etag", 3, "", "map-get site"),
@@ -78,12 +78,12 @@ def offered(text: str) -> list[str]:
     ],
 )
 def test_the_hint_names_the_command_to_use(
-    capfd: Captured, monkeypatch: pytest.MonkeyPatch, words: str, code: int, out: str, advice: str
+    capfd: Captured, monkeypatch: pytest.MonkeyPatch, argv: str, code: int, out: str, advice: str
 ) -> None:
     monkeypatch.setenv("VISUAL", "true")
-    assert main(words.split()) == code
+    assert main(argv.split()) == code
     captured = capfd.readouterr()
-    assert (captured.out, offered(captured.err)) == (out, [advice])
+    assert (captured.out, suggested_commands(captured.err)) == (out, [advice])
 
 
 def test_every_offered_command_exists() -> None:
@@ -93,29 +93,29 @@ def test_every_offered_command_exists() -> None:
             parser.parse_args(template.format("-- -name").replace("DURATION", "1h").split())
 
 
-def test_the_offered_command_can_be_pasted(served: Served, capfd: Captured) -> None:
+def test_the_offered_command_can_be_pasted(server: RunningServer, capfd: Captured) -> None:
     name = "-it's $(a) {b}"
     assert main(["set-add", "--", name, "ada"]) == main(["delete", "--", name]) == ExitCode.OK
-    (advice,) = offered(capfd.readouterr().err)
+    (advice,) = suggested_commands(capfd.readouterr().err)
     assert main(shlex.split(advice)) == ExitCode.OK
-    assert served.get("/v1/set").json()["keys"] == ["online"]
+    assert server.get("/v1/set").json()["keys"] == ["online"]
 
 
-@pytest.mark.parametrize("words", ["get none", "delete none", "set-remove site bob", "map-get site none"])
-def test_there_is_no_hint_unless_the_type_is_wrong(served: Served, capfd: Captured, words: str) -> None:
-    served.put("/v1/set/site?member=ada", b"")
-    main(words.split())
-    assert not offered(capfd.readouterr().err)
+@pytest.mark.parametrize("argv", ["get none", "delete none", "set-remove site bob", "map-get site none"])
+def test_there_is_no_hint_unless_the_type_is_wrong(server: RunningServer, capfd: Captured, argv: str) -> None:
+    server.put("/v1/set/site?member=ada", b"")
+    main(argv.split())
+    assert not suggested_commands(capfd.readouterr().err)
 
 
-def test_deleting_a_missing_key_still_writes_a_tombstone(served: Served) -> None:
+def test_deleting_a_missing_key_still_writes_a_tombstone(server: RunningServer) -> None:
     assert main(["delete", "none"]) == ExitCode.OK
-    assert served.get("/v1/kv/none").headers["kv-deleted"] == "true"
+    assert server.get("/v1/kv/none").headers["kv-deleted"] == "true"
 
 
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize(
-    "words",
+    "argv",
     [
         *(
             "get flags/beta",
@@ -136,9 +136,9 @@ def test_deleting_a_missing_key_still_writes_a_tombstone(served: Served) -> None
     ],
 )
 def test_a_script_that_finds_its_data_sends_one_request_and_gets_no_hint(
-    requests: list[str], capfd: Captured, words: str
+    requests: list[str], capfd: Captured, argv: str
 ) -> None:
-    assert main(words.split()) == ExitCode.OK
+    assert main(argv.split()) == ExitCode.OK
     assert (len(requests), capfd.readouterr().err) == (1, "")
 
 
@@ -150,35 +150,35 @@ def test_only_the_first_missing_names_are_looked_up(requests: list[str], command
 
 @pytest.mark.parametrize(("status", "problem"), [(403, "missing-right"), (404, "unknown-path"), (500, "")])
 def test_a_lookup_that_fails_changes_nothing(capfd: Captured, status: int, problem: str) -> None:
-    def answer(to) -> None:
-        code, name = (404, "not-found") if "field=" in to.path else (status, problem)
+    def respond(handler) -> None:
+        code, name = (404, "not-found") if "field=" in handler.path else (status, problem)
         body = f'{{"type": "/problems/{name}", "title": "{name}", "detail": "{name}"}}'.encode()
-        said(code, body, **(PROBLEM if name else {}))(to)
+        respond_with(code, body, **(PROBLEM if name else {}))(handler)
 
-    with server(answer) as node:
+    with stub_server(respond) as node:
         assert main(["map-get", "online", "ada", "--url", node.url]) == ExitCode.NOT_FOUND
-        assert len(node.asked) == 2
+        assert len(node.requests) == 2
     assert capfd.readouterr().err == "kvgossip: not-found\n"
 
 
 @pytest.mark.parametrize(
-    "words",
+    "argv",
     ["list flags/*", "list flags/b?ta", "get --prefix flags/*", "delete --prefix flags/*", "export flags/*"],
 )
-def test_a_wildcard_in_a_prefix_is_explained(capfd: Captured, words: str) -> None:
-    assert main(words.split()) == ExitCode.OK
+def test_a_wildcard_in_a_prefix_is_explained(capfd: Captured, argv: str) -> None:
+    assert main(argv.split()) == ExitCode.OK
     assert re.search(r"literal prefix.*try flags/b?$", capfd.readouterr().err, re.MULTILINE)
 
 
-def test_an_asterisk_that_matches_literally_is_no_mistake(served: Served, capfd: Captured) -> None:
-    served.put("/v1/kv/certs/*.example", b"1")
+def test_an_asterisk_that_matches_literally_is_no_mistake(server: RunningServer, capfd: Captured) -> None:
+    server.put("/v1/kv/certs/*.example", b"1")
     assert main(["list", "certs/*"]) == ExitCode.OK
     assert capfd.readouterr() == ("certs/*.example\n", "")
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
-    ("words", "advice"),
+    ("argv", "advice"),
     [
         ("list", ["list --mv", "set-list", "map-get"]),
         ("list flags/", []),
@@ -187,6 +187,6 @@ def test_an_asterisk_that_matches_literally_is_no_mistake(served: Served, capfd:
         ("set-add flags/beta ada", ["get flags/beta"]),
     ],
 )
-def test_a_terminal_is_told_about_the_other_types(words: str, advice: list[str]) -> None:
-    code, shown = on_terminal(*words.split())
-    assert (code, offered(shown.decode())) == (ExitCode.OK, advice)
+def test_other_data_types_are_mentioned_on_a_terminal(argv: str, advice: list[str]) -> None:
+    code, output = on_terminal(*argv.split())
+    assert (code, suggested_commands(output.decode())) == (ExitCode.OK, advice)

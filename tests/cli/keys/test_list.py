@@ -8,47 +8,49 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 
 KEYS = ["a/1", "a/2", "a/b/1", "b", "b+ &=%\n", "c/ü"]
 
-Listed = Callable[..., str]
+RunList = Callable[..., str]
 
 
 @pytest.fixture(scope="module")
-def filled() -> Iterator[Served]:
-    with serving(memory_node()) as served:
+def populated_server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
         for key in KEYS:
             assert (
-                main(["put", key, "--value", "x", "--url", f"http://127.0.0.1:{served.port}"]) == ExitCode.OK
+                main(["put", key, "--value", "x", "--url", f"http://127.0.0.1:{server.port}"]) == ExitCode.OK
             )
-        served.put("/v1/mv/causal", b"1")
-        yield served
+        server.put("/v1/mv/causal", b"1")
+        yield server
 
 
 @pytest.fixture
-def listed(filled: Served, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Listed:
+def run_list(
+    populated_server: RunningServer, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> RunList:
     monkeypatch.setattr(listings, "PAGE_MAX", 2)
 
     def run(*argv: str) -> str:
         capfd.readouterr()
-        assert main(["list", *argv, "--url", f"http://127.0.0.1:{filled.port}"]) == ExitCode.OK
+        assert main(["list", *argv, "--url", f"http://127.0.0.1:{populated_server.port}"]) == ExitCode.OK
         return capfd.readouterr().out
 
     return run
 
 
-def test_every_key_is_listed_once_and_in_order_over_many_pages(listed: Listed) -> None:
-    assert json.loads(listed("-o", "json"))[0].keys() >= {"key", "etag", "size", "type"}
-    assert [item["key"] for item in json.loads(listed("-o", "json"))] == KEYS
+def test_every_key_is_listed_once_and_in_order_over_many_pages(run_list: RunList) -> None:
+    assert json.loads(run_list("-o", "json"))[0].keys() >= {"key", "etag", "size", "type"}
+    assert [item["key"] for item in json.loads(run_list("-o", "json"))] == KEYS
 
 
-def test_a_pipe_gets_the_names_as_they_are(listed: Listed) -> None:
-    assert listed() == "".join(f"{key}\n" for key in KEYS)
+def test_a_pipe_gets_the_names_as_they_are(run_list: RunList) -> None:
+    assert run_list() == "".join(f"{key}\n" for key in KEYS)
 
 
-def test_names_with_line_breaks_can_end_with_a_nul(listed: Listed) -> None:
-    assert listed("-0") == "".join(f"{key}\0" for key in KEYS)
+def test_names_with_line_breaks_can_end_with_a_nul(run_list: RunList) -> None:
+    assert run_list("-0") == "".join(f"{key}\0" for key in KEYS)
 
 
 @pytest.mark.parametrize(
@@ -63,17 +65,17 @@ def test_names_with_line_breaks_can_end_with_a_nul(listed: Listed) -> None:
         (["--mv"], ["causal"]),
     ],
 )
-def test_a_listing_can_be_narrowed(listed: Listed, argv: list[str], keys: list[str]) -> None:
-    assert [item["key"] for item in json.loads(listed("-o", "json", *argv))] == keys
+def test_a_listing_can_be_narrowed(run_list: RunList, argv: list[str], keys: list[str]) -> None:
+    assert [item["key"] for item in json.loads(run_list("-o", "json", *argv))] == keys
 
 
-def test_a_separator_shows_one_level(listed: Listed) -> None:
-    assert listed("--separator", "/").splitlines() == ["a/", "b", "b+ &=%", "", "c/"]
-    assert json.loads(listed("a/", "--separator", "/", "-o", "json")) == ["a/1", "a/2", "a/b/"]
+def test_a_separator_shows_one_level(run_list: RunList) -> None:
+    assert run_list("--separator", "/").splitlines() == ["a/", "b", "b+ &=%", "", "c/"]
+    assert json.loads(run_list("a/", "--separator", "/", "-o", "json")) == ["a/1", "a/2", "a/b/"]
 
 
-def test_a_table_has_sizes_and_types(listed: Listed) -> None:
-    header, row, *_ = listed("-o", "table").splitlines()
+def test_a_table_has_sizes_and_types(run_list: RunList) -> None:
+    header, row, *_ = run_list("-o", "table").splitlines()
     assert header.split() == ["BYTES", "TYPE", "KEY"]
     assert row.split() == ["1", "text/plain;", "charset=utf-8", "a/1"]
     assert header.index("KEY") == row.index("a/1")
@@ -81,6 +83,6 @@ def test_a_table_has_sizes_and_types(listed: Listed) -> None:
 
 @pytest.mark.parametrize("limit", ["0", "-1", "x", "²"])
 def test_a_limit_is_a_number_above_0(limit: str) -> None:
-    with pytest.raises(SystemExit) as end:
+    with pytest.raises(SystemExit) as exit_info:
         main(["list", "--limit", limit])
-    assert end.value.code == ExitCode.USAGE
+    assert exit_info.value.code == ExitCode.USAGE

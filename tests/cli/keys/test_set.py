@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served
+from tests.api.server import RunningServer
 from tests.cli.terminal import on_terminal
 
 Captured = pytest.CaptureFixture[str]
@@ -18,35 +18,35 @@ Run = Callable[..., int]
 
 
 @pytest.fixture
-def run(served: Served, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
+    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
     return lambda *argv: main([str(argument) for argument in argv])
 
 
 @pytest.mark.parametrize("text", ["on", "", "two words", "-5", "-", "ü\n"])
-def test_a_text_is_written_as_it_is(run: Run, served: Served, text: str) -> None:
+def test_a_text_is_written_as_it_is(run: Run, server: RunningServer, text: str) -> None:
     assert run("set", "set/text", text) == ExitCode.OK
-    answer = served.get("/v1/kv/set/text")
-    assert answer.body == text.encode()
-    assert answer.headers["content-type"] == "text/plain; charset=utf-8"
+    response = server.get("/v1/kv/set/text")
+    assert response.body == text.encode()
+    assert response.headers["content-type"] == "text/plain; charset=utf-8"
 
 
 @pytest.mark.parametrize("text", ["hello", "hello world", "x" * 300])
-def test_put_tells_whoever_gives_a_text_about_set(run: Run, capfd: Captured, text: str) -> None:
+def test_put_with_literal_text_suggests_set(run: Run, capfd: Captured, text: str) -> None:
     assert run("put", "set/mistaken", text) == ExitCode.FAILURE
     assert "`kvgossip set KEY TEXT`" in capfd.readouterr().err
     assert run("get", "set/mistaken") == ExitCode.NOT_FOUND
 
 
 def test_a_file_after_an_at_sign_is_read_by_put_and_noted_by_set(
-    run: Run, served: Served, tmp_path: Path, capfd: Captured
+    run: Run, server: RunningServer, tmp_path: Path, capfd: Captured
 ) -> None:
     file = tmp_path / "file"
     file.write_bytes(b"content")
     assert run("put", "set/at", f"@{file}") == ExitCode.OK
-    assert served.get("/v1/kv/set/at").body == b"content"
+    assert server.get("/v1/kv/set/at").body == b"content"
     assert run("set", "set/at", f"@{file}") == ExitCode.OK
-    assert served.get("/v1/kv/set/at").body == f"@{file}".encode()
+    assert server.get("/v1/kv/set/at").body == f"@{file}".encode()
     assert f"the file {file}, use `kvgossip put`" in capfd.readouterr().err
     assert run("set", "set/at", "@somebody") == ExitCode.OK
     assert capfd.readouterr().err == ""
@@ -61,14 +61,14 @@ def test_a_name_like_a_directory_gets_a_hint_at_prefixes(run: Run, capfd: Captur
     assert run("get", "set/dir/a") == ExitCode.OK
 
 
-def test_both_take_a_type_and_an_expiry(run: Run, served: Served, tmp_path: Path) -> None:
+def test_both_take_a_type_and_an_expiry(run: Run, server: RunningServer, tmp_path: Path) -> None:
     (tmp_path / "a.html").write_text("x")
     for command, source in (("set", "x"), ("put", tmp_path / "a.html")):
         assert run(command, "set/flags", source, "--type", "application/json", "--ttl", "2h") == ExitCode.OK
-        headers = served.get("/v1/kv/set/flags").headers
+        headers = server.get("/v1/kv/set/flags").headers
         assert headers["content-type"] == "application/json"
-        left_ms = int(headers["kv-expires"]) - int(headers["kv-stamp"].partition(".")[0])
-        assert abs(left_ms - 7_200_000) < 1_000
+        ttl_ms = int(headers["kv-expires"]) - int(headers["kv-stamp"].partition(".")[0])
+        assert abs(ttl_ms - 7_200_000) < 1_000
 
 
 @pytest.mark.parametrize(
@@ -83,10 +83,10 @@ def test_both_take_a_type_and_an_expiry(run: Run, served: Served, tmp_path: Path
         ("--if-match", "x", "--if-absent"),
     ],
 )
-def test_a_flag_that_makes_no_sense_is_a_usage_error(run: Run, flags: tuple[str, ...]) -> None:
-    with pytest.raises(SystemExit) as end:
+def test_invalid_write_flag_is_a_usage_error(run: Run, flags: tuple[str, ...]) -> None:
+    with pytest.raises(SystemExit) as exit_info:
         run("set", "set/usage", "x", *flags)
-    assert end.value.code == ExitCode.USAGE
+    assert exit_info.value.code == ExitCode.USAGE
 
 
 def test_if_absent_writes_once(run: Run) -> None:
@@ -110,16 +110,16 @@ def test_if_match_takes_the_etag_that_get_prints_once(run: Run, capfd: Captured,
 @pytest.mark.parametrize("body", [b"{}", b"\x00\xff\n"])
 @pytest.mark.parametrize("kind", ["kv", "mv"])
 def test_type_and_expiry_survive_a_pipe(
-    run: Run, served: Served, capfd: Captured, monkeypatch: pytest.MonkeyPatch, body: bytes, kind: str
+    run: Run, server: RunningServer, capfd: Captured, monkeypatch: pytest.MonkeyPatch, body: bytes, kind: str
 ) -> None:
     flags = ["--mv"] if kind == "mv" else []
-    served.put(f"/v1/{kind}/set/from-{len(body)}?ttl=600", body, Content_Type="application/x-mine")
+    server.put(f"/v1/{kind}/set/from-{len(body)}?ttl=600", body, Content_Type="application/x-mine")
     capfd.readouterr()
     run("get", f"set/from-{len(body)}", "-o", "json", *flags)
     piped = capfd.readouterr().out.encode()
     monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BytesIO(piped)))
     assert run("put", "set/to", "--from-json") == ExitCode.OK
-    original, copy = served.get(f"/v1/{kind}/set/from-{len(body)}"), served.get("/v1/kv/set/to")
+    original, copy = server.get(f"/v1/{kind}/set/from-{len(body)}"), server.get("/v1/kv/set/to")
     assert copy.body == body
     assert copy.headers["content-type"] == "application/x-mine"
     assert abs(int(copy.headers["kv-expires"]) - int(original.headers["kv-expires"])) <= 1_000
@@ -137,7 +137,7 @@ def test_type_and_expiry_survive_a_pipe(
         '{"value": "", "type": "a/b", "expires_ms": "soon"}',
     ],
 )
-def test_what_get_did_not_print_is_refused(run: Run, capfd: Captured, tmp_path: Path, text: str) -> None:
+def test_from_json_rejects_other_json(run: Run, capfd: Captured, tmp_path: Path, text: str) -> None:
     (tmp_path / "a").write_text(text)
     assert run("put", "set/foreign", tmp_path / "a", "--from-json") == ExitCode.FAILURE
     assert "--type application/json" in capfd.readouterr().err
@@ -160,8 +160,8 @@ def test_siblings_are_not_copied_as_one_value(run: Run, capfd: Captured, tmp_pat
 
 
 @pytest.mark.long
-def test_a_person_who_gives_no_file_is_told_how_to_end_the_value(run: Run, served: Served) -> None:
-    code, shown = on_terminal("put", "set/typed", typed="hello\n\x04")
+def test_put_from_a_terminal_shows_a_prompt(run: Run, server: RunningServer) -> None:
+    code, output = on_terminal("put", "set/typed", typed="hello\n\x04")
     assert code == ExitCode.OK
-    assert b"Ctrl-D" in shown
-    assert served.get("/v1/kv/set/typed").body == b"hello\n"
+    assert b"Ctrl-D" in output
+    assert server.get("/v1/kv/set/typed").body == b"hello\n"

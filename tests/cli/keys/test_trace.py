@@ -7,22 +7,22 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.server import Served
+from tests.api.server import RunningServer
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., int]
 
 
 @pytest.fixture
-def run(served: Served, monkeypatch: pytest.MonkeyPatch) -> Run:
-    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
+def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
+    monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
     return lambda *argv: main(list(argv))
 
 
-def test_the_last_write_of_a_key_is_traced(run: Run, served: Served, capfd: Captured) -> None:
+def test_the_last_write_of_a_key_is_traced(run: Run, server: RunningServer, capfd: Captured) -> None:
     assert run("set", "trace/a", "1") == ExitCode.OK
     assert run("trace", "trace/a") == ExitCode.OK
-    dot = served.get("/v1/kv/trace/a").headers["kv-dot"]
+    dot = server.get("/v1/kv/trace/a").headers["kv-dot"]
     header, row = capfd.readouterr().out.splitlines()
     assert header.split()[:2] == ["WRITE", "NODE"]
     assert row.split() == [dot, "n1", "–", "alive", "yes"]
@@ -31,9 +31,11 @@ def test_the_last_write_of_a_key_is_traced(run: Run, served: Served, capfd: Capt
     assert (write["dot"], write["copies"]) == (dot, 1)
 
 
-def test_each_sibling_is_traced_and_a_deleted_key_too(run: Run, served: Served, capfd: Captured) -> None:
+def test_each_sibling_is_traced_and_a_deleted_key_too(
+    run: Run, server: RunningServer, capfd: Captured
+) -> None:
     for value in (b"1", b"2"):
-        served.put("/v1/mv/trace/m", value)
+        server.put("/v1/mv/trace/m", value)
     assert run("trace", "--mv", "trace/m", "-o", "plain") == ExitCode.OK
     assert len(capfd.readouterr().out.splitlines()) == 2
     run("set", "trace/gone", "1")
@@ -41,24 +43,26 @@ def test_each_sibling_is_traced_and_a_deleted_key_too(run: Run, served: Served, 
     assert run("trace", "trace/gone") == ExitCode.OK
 
 
-def test_a_key_that_never_was_has_nothing_to_trace(run: Run, capfd: Captured) -> None:
+def test_trace_of_an_unknown_key_is_not_found(run: Run, capfd: Captured) -> None:
     assert run("trace", "trace/never") == ExitCode.NOT_FOUND
     assert "no value" in capfd.readouterr().err
 
 
-def test_a_write_says_how_many_have_it_if_more_were_wanted(run: Run, served: Served, capfd: Captured) -> None:
+def test_unmet_copies_goal_reports_the_replica_count(
+    run: Run, server: RunningServer, capfd: Captured
+) -> None:
     assert run("set", "trace/b", "1", "--copies", "1") == ExitCode.OK
     assert capfd.readouterr().err == ""
-    assert run("set", "trace/b", "2", "--copies", "2", "--ttl", "90s") == ExitCode.SPREADING
+    assert run("set", "trace/b", "2", "--copies", "2", "--ttl", "90s") == ExitCode.UNDER_REPLICATED
     assert (
         capfd.readouterr().err
         == "written, and stored on 1 of 1 nodes so far; the cluster has fewer than 2 nodes\n"
     )
-    assert served.get("/v1/kv/trace/b").body == b"2"
-    assert run("set", "trace/b", "3", "--copies", "zone:far") == ExitCode.SPREADING
+    assert server.get("/v1/kv/trace/b").body == b"2"
+    assert run("set", "trace/b", "3", "--copies", "zone:far") == ExitCode.UNDER_REPLICATED
     assert "none of them in zone:far" in capfd.readouterr().err
     for wrong in ("some", "0", "zone:"):
-        with pytest.raises(SystemExit) as ended:
+        with pytest.raises(SystemExit) as exit_info:
             run("set", "trace/b", "3", "--copies", wrong)
-        assert ended.value.code == ExitCode.USAGE
+        assert exit_info.value.code == ExitCode.USAGE
         assert "majority" in capfd.readouterr().err

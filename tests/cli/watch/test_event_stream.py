@@ -16,10 +16,10 @@ import pytest
 from kvgossip.cli.client.client import Client
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.watch import event_stream as following
+from kvgossip.cli.watch import event_stream
 from kvgossip.cli.watch.event_stream import follow
-from kvgossip.client.following import reconnect_policy as reconnecting
-from tests.cli.processes import TIMEOUT_S, command, end, read_until
+from kvgossip.client.following import reconnect_policy
+from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
 
 Captured = pytest.CaptureFixture[str]
 
@@ -48,7 +48,7 @@ def put(value: str) -> dict[str, str]:
 END = {"event": "end", "reason": "stopping"}
 
 
-class Scripted(ThreadingHTTPServer):
+class ScriptedServer(ThreadingHTTPServer):
     """Sends the responses that a test has queued, and is frozen while there is none."""
 
     def __init__(self) -> None:
@@ -57,24 +57,24 @@ class Scripted(ThreadingHTTPServer):
         self.responses: SimpleQueue[bytes] = SimpleQueue()
         self.targets: list[str] = []
         self.credentials: list[str | None] = []
-        self.is_asked = Event()
+        self.got_request = Event()
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: Scripted
+    server: ScriptedServer
 
     def do_GET(self) -> None:
         self.server.targets.append(self.path)
         self.server.credentials.append(self.headers["Authorization"])
-        self.server.is_asked.set()
+        self.server.got_request.set()
         self.wfile.write(self.server.responses.get())
 
 
 @contextmanager
-def scripted(*responses: bytes) -> Iterator[Scripted]:
-    with Scripted() as server:
-        for one in responses:
-            server.responses.put(one)
+def scripted(*responses: bytes) -> Iterator[ScriptedServer]:
+    with ScriptedServer() as server:
+        for item in responses:
+            server.responses.put(item)
         Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield server
@@ -88,25 +88,25 @@ def kinds(client: Client, count: int, *, only_new: bool = False) -> list[str]:
 
 @pytest.fixture(autouse=True)
 def without_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reconnecting, "PAUSE_S_MAX", 0.0)
+    monkeypatch.setattr(reconnect_policy, "DELAY_S_MAX", 0.0)
 
 
-def test_only_the_first_stream_leaves_out_what_is_there(capsys: Captured) -> None:
+def test_only_new_applies_only_to_the_first_connection(capsys: Captured) -> None:
     with scripted(stream(present("1"), END), stream({"event": "mark", "token": "2"})) as node:
         assert kinds(Client(node.url), 2, only_new=True) == ["present", "mark"]
     assert node.targets == ["/x?watch&only-new", "/x?watch&token=1"]
     assert capsys.readouterr().err == ""
 
 
-def test_after_a_break_without_a_token_everything_is_shown() -> None:
+def test_reconnect_without_a_token_resends_all_keys() -> None:
     with scripted(stream({"event": "put", "key": "a"}), response(500), stream(present("1"))) as node:
         assert kinds(Client(node.url), 3, only_new=True) == ["put", "reset", "present"]
     assert node.targets == ["/x?watch&only-new", "/x?watch", "/x?watch"]
 
 
-def test_an_older_node_is_named() -> None:
-    refusal = problem(400, "'only-new' is not a parameter here")
-    with scripted(refusal) as node, pytest.raises(CommandError, match="older release"):
+def test_only_new_on_an_older_release_is_explained() -> None:
+    rejection = problem(400, "'only-new' is not a parameter here")
+    with scripted(rejection) as node, pytest.raises(CommandError, match="older release"):
         kinds(Client(node.url), 1, only_new=True)
 
 
@@ -150,7 +150,7 @@ def test_a_fault_at_one_url_leads_to_the_next(fault: str) -> None:
 def test_another_outage_is_reported_unless_it_follows_at_once(
     capsys: Captured, monkeypatch: pytest.MonkeyPatch, quiet_s: float, line_count: int
 ) -> None:
-    monkeypatch.setattr(following, "QUIET_S", quiet_s)
+    monkeypatch.setattr(event_stream, "QUIET_S", quiet_s)
     with scripted(*[stream(present("1"), END), response(404), response(500)] * 3) as node:
         assert kinds(Client(node.url), 3) == ["present"] * 3
     assert capsys.readouterr().err.count("\n") == line_count
@@ -160,7 +160,7 @@ def test_another_outage_is_reported_unless_it_follows_at_once(
 def test_a_frozen_node_is_skipped() -> None:
     with scripted(stream(present("1"), END), stream(put("2"))) as healthy, scripted() as frozen:
         assert kinds(Client(Nodes(f"{healthy.url},{frozen.url}")), 2) == ["present", "put"]
-        assert frozen.is_asked.wait(TIMEOUT_S)
+        assert frozen.got_request.wait(TIMEOUT_S)
 
 
 @pytest.mark.parametrize("rejection", [response(414), response(431), response(400), problem(400)])
@@ -189,10 +189,10 @@ def test_the_program_under_run_survives_an_outage_and_a_new_token(tmp_path: Path
         try:
             assert read_until(process, "") == "1\n"
             token.write_text("new")
-            for one in (problem(401), response(404), stream(put("2"), present("2"), END)):
-                node.responses.put(one)
+            for item in (problem(401), response(404), stream(put("2"), present("2"), END)):
+                node.responses.put(item)
             assert read_until(process, "") == "2\n"
         finally:
-            code = end(process, signal.SIGTERM)
+            code = signal_and_wait(process, signal.SIGTERM)
         assert (code, process.communicate()[1].count("trying again")) == (128 + signal.SIGTERM, 1)
     assert (node.credentials[0], node.credentials[3]) == ("Bearer old", "Bearer new")

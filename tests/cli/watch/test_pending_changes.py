@@ -4,93 +4,93 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.cli.watch import pending_changes as held
-from kvgossip.cli.watch.pending_changes import Held
+from kvgossip.cli.watch import pending_changes
+from kvgossip.cli.watch.pending_changes import ChangeTracker
 
 
 @pytest.fixture
-def keys(monkeypatch: pytest.MonkeyPatch) -> Held:
+def tracker(monkeypatch: pytest.MonkeyPatch) -> ChangeTracker:
     """Two keys that a command has heard of."""
-    monkeypatch.setattr(held, "SETTLE_S", 0.0)
-    keys = Held(keeps_events=True)
-    put(keys, "a", "1")
-    put(keys, "b", "1")
-    assert keys.take_changed() is None, "not everything has come"
-    keys.take("present", {})
-    assert keys.take_changed() == ["a", "b"]
-    return keys
+    monkeypatch.setattr(pending_changes, "DEBOUNCE_S", 0.0)
+    tracker = ChangeTracker(keeps_events=True)
+    put(tracker, "a", "1")
+    put(tracker, "b", "1")
+    assert tracker.take_changed() is None, "not everything has come"
+    tracker.handle_event("present", {})
+    assert tracker.take_changed() == ["a", "b"]
+    return tracker
 
 
-def put(keys: Held, key: str, value: str, type_: str = "text/plain", **more: object) -> None:
-    keys.take("put", {"key": key, "value": value, "type": type_, **more})
+def put(tracker: ChangeTracker, key: str, value: str, type_: str = "text/plain", **more: object) -> None:
+    tracker.handle_event("put", {"key": key, "value": value, "type": type_, **more})
 
 
-def test_values_types_and_names_are_news(keys: Held) -> None:
-    put(keys, "a", "2")
-    put(keys, "b", "1", "text/html")
-    put(keys, "c", "1")
-    assert keys.take_changed() == ["a", "b", "c"]
-    keys.take("delete", {"key": "a"})
-    keys.take("expire", {"key": "c"})
-    assert keys.take_changed() == ["a", "c"]
-    assert keys.events is not None
-    assert list(keys.events) == ["b"]
+def test_changed_values_types_and_keys_are_reported(tracker: ChangeTracker) -> None:
+    put(tracker, "a", "2")
+    put(tracker, "b", "1", "text/html")
+    put(tracker, "c", "1")
+    assert tracker.take_changed() == ["a", "b", "c"]
+    tracker.handle_event("delete", {"key": "a"})
+    tracker.handle_event("expire", {"key": "c"})
+    assert tracker.take_changed() == ["a", "c"]
+    assert tracker.events is not None
+    assert list(tracker.events) == ["b"]
 
 
-def test_a_renewal_is_none(keys: Held) -> None:
-    put(keys, "a", "1", etag="2", stamp="2", expires_ms=2)
-    assert keys.take_changed() is None
-    assert keys.events is not None
-    assert keys.events["a"]["expires_ms"] == 2, "whoever asks later gets the latest"
+def test_ttl_renewal_is_not_reported(tracker: ChangeTracker) -> None:
+    put(tracker, "a", "1", etag="2", stamp="2", expires_ms=2)
+    assert tracker.take_changed() is None
+    assert tracker.events is not None
+    assert tracker.events["a"]["expires_ms"] == 2, "whoever asks later gets the latest"
 
 
-def test_what_changed_back_is_none(keys: Held) -> None:
-    put(keys, "a", "2")
-    put(keys, "a", "1")
-    assert keys.take_changed() is None
+def test_reverted_change_is_not_reported(tracker: ChangeTracker) -> None:
+    put(tracker, "a", "2")
+    put(tracker, "a", "1")
+    assert tracker.take_changed() is None
 
 
-def test_what_is_skipped_is_no_news_and_a_later_change_is(keys: Held) -> None:
-    put(keys, "a", "2")
-    keys.skip()
-    put(keys, "b", "2")
-    assert keys.take_changed() == ["b"]
+def test_mark_reported_suppresses_only_earlier_changes(tracker: ChangeTracker) -> None:
+    put(tracker, "a", "2")
+    tracker.mark_reported()
+    put(tracker, "b", "2")
+    assert tracker.take_changed() == ["b"]
 
 
-def test_a_key_in_doubt_is_news_whatever_it_holds(keys: Held) -> None:
-    keys.take("delete", {"key": "a"})
+def test_invalidated_key_is_always_reported(tracker: ChangeTracker) -> None:
+    tracker.handle_event("delete", {"key": "a"})
     for key in ("a", "b"):
-        keys.doubt(key)
-    assert keys.take_changed() == ["a", "b"]
-    assert keys.take_changed() is None
+        tracker.invalidate(key)
+    assert tracker.take_changed() == ["a", "b"]
+    assert tracker.take_changed() is None
 
 
-def test_a_node_that_begins_anew_tells_what_differs(keys: Held) -> None:
-    keys.take("reset", {"reason": "x"})
-    put(keys, "b", "1")
-    assert keys.take_changed() is None, "not everything has come"
-    keys.take("present", {})
-    assert keys.take_changed() == ["a"]
+def test_reset_reports_only_the_differences(tracker: ChangeTracker) -> None:
+    tracker.handle_event("reset", {"reason": "x"})
+    put(tracker, "b", "1")
+    assert tracker.take_changed() is None, "not everything has come"
+    tracker.handle_event("present", {})
+    assert tracker.take_changed() == ["a"]
 
 
-def test_siblings_are_compared_in_any_order(keys: Held) -> None:
+def test_siblings_are_compared_in_any_order(tracker: ChangeTracker) -> None:
     siblings = [{"value": "1", "type": "a/b", "dot": "1"}, {"value": "2", "type": "a/b", "dot": "2"}]
-    keys.take("conflict", {"key": "a", "values": siblings})
-    assert keys.take_changed() == ["a"]
-    keys.take("conflict", {"key": "a", "values": [siblings[1], siblings[0] | {"dot": "3"}]})
-    assert keys.take_changed() is None
+    tracker.handle_event("conflict", {"key": "a", "values": siblings})
+    assert tracker.take_changed() == ["a"]
+    tracker.handle_event("conflict", {"key": "a", "values": [siblings[1], siblings[0] | {"dot": "3"}]})
+    assert tracker.take_changed() is None
 
 
-def test_the_command_waits_until_changes_settle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_debouncing_has_a_maximum_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = [100.0]
-    monkeypatch.setattr(held, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
-    keys = Held(keeps_events=False)
-    keys.take("present", {})
-    assert keys.wait_s() == pytest.approx(held.SETTLE_S)
+    monkeypatch.setattr(pending_changes, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
+    tracker = ChangeTracker(keeps_events=False)
+    tracker.handle_event("present", {})
+    assert tracker.wait_s() == pytest.approx(pending_changes.DEBOUNCE_S)
     for number in range(30):  # without an end
-        now_s[0] += held.SETTLE_S / 2
-        put(keys, "a", str(number))
-        if keys.take_changed() is not None:
+        now_s[0] += pending_changes.DEBOUNCE_S / 2
+        put(tracker, "a", str(number))
+        if tracker.take_changed() is not None:
             break
-    assert now_s[0] == pytest.approx(100 + held.SETTLE_S_MAX, abs=held.SETTLE_S)
-    assert keys.wait_s() is None
+    assert now_s[0] == pytest.approx(100 + pending_changes.DEBOUNCE_S_MAX, abs=pending_changes.DEBOUNCE_S)
+    assert tracker.wait_s() is None

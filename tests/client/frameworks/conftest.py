@@ -8,12 +8,12 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
-from tests.api.server import OF_THE_CONNECTION, Served
+from tests.api.server import TRANSPORT_HEADERS, RunningServer
 
 
 @pytest.fixture
-def url(served) -> str:
-    return f"http://127.0.0.1:{served.port}"
+def url(server) -> str:
+    return f"http://127.0.0.1:{server.port}"
 
 
 @pytest.fixture
@@ -48,11 +48,11 @@ class LossyProxy(ThreadingHTTPServer):
     It marks ETags as weak, as nginx does when it compresses.
     """
 
-    def __init__(self, served: Served) -> None:
+    def __init__(self, upstream: RunningServer) -> None:
         super().__init__(("127.0.0.1", 0), _Forwarder)
-        self.served = served
+        self.upstream = upstream
         self.method_to_lose: str | None = None
-        self.urls = f"http://127.0.0.1:{self.server_port},http://127.0.0.1:{served.port}"
+        self.urls = f"http://127.0.0.1:{self.server_port},http://127.0.0.1:{upstream.port}"
         """The proxy first, then the node itself."""
 
     def lose(self, method: str) -> None:
@@ -64,25 +64,25 @@ class _Forwarder(BaseHTTPRequestHandler):
 
     def forward(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        answer = self.server.served.call(self.command, self.path, body or None, dict(self.headers))
+        response = self.server.upstream.call(self.command, self.path, body or None, dict(self.headers))
         if self.command == self.server.method_to_lose:
             self.server.method_to_lose = None
             return
-        self.send_response_only(answer.status)
-        for name, text in answer.headers.items():
-            if name == "content-type" or name not in OF_THE_CONNECTION:
+        self.send_response_only(response.status)
+        for name, text in response.headers.items():
+            if name == "content-type" or name not in TRANSPORT_HEADERS:
                 self.send_header(name, f"W/{text}" if name == "etag" else text)
-        self.send_header("Content-Length", str(len(answer.body)))
+        self.send_header("Content-Length", str(len(response.body)))
         self.send_header("Connection", "close")
         self.end_headers()
-        self.wfile.write(answer.body)
+        self.wfile.write(response.body)
 
     do_GET = do_PUT = do_POST = do_DELETE = forward  # noqa: N815
 
 
 @pytest.fixture
-def proxy(served) -> Iterator[LossyProxy]:
-    with LossyProxy(served) as proxy:
+def proxy(server) -> Iterator[LossyProxy]:
+    with LossyProxy(server) as proxy:
         threading.Thread(target=proxy.serve_forever, args=[0.01], daemon=True).start()
         yield proxy
         proxy.shutdown()

@@ -89,7 +89,7 @@ def test_a_counter_is_replaced_and_deleted_like_any_value(cache, store):
 
 
 @pytest.mark.parametrize("timeout", [0, -1, -0.5, timedelta(0)])
-def test_a_timeout_that_is_over_stores_nothing_and_add_deletes_nothing(cache, timeout):
+def test_a_non_positive_timeout_stores_nothing_and_add_deletes_nothing(cache, timeout):
     cache.set_many({"k": "kept", "a": 1, "b": 1, "c": 1})
     assert cache.add("k", "other", timeout) is False
     assert cache.add("new", 1, timeout) is True
@@ -106,8 +106,8 @@ def test_a_timeout_beyond_ten_years_is_ten_years(cache, store, timeout):
     cache.set_many({"many": 1}, timeout)
     cache.set("touch", 1)
     cache.touch("touch", timeout)
-    ends_s = [store.get_entry(key).expires_ms / 1_000 for key in store.list()]
-    assert [round((end_s - time.time()) / 86_400) for end_s in ends_s] == [3_650] * 4
+    expiries_s = [store.get_entry(key).expires_ms / 1_000 for key in store.list()]
+    assert [round((expiry_s - time.time()) / 86_400) for expiry_s in expiries_s] == [3_650] * 4
 
 
 def test_a_tiny_timeout_is_accepted(cache):
@@ -123,12 +123,12 @@ def test_a_value_that_is_too_large_leaves_no_stale_one(cache, caplog):
     assert "is not cached" in caplog.text
 
 
-def test_a_refused_set_leaves_no_stale_value(cache, monkeypatch):
-    def refuse(*_, **__):
+def test_a_rejected_set_leaves_no_stale_value(cache, monkeypatch):
+    def reject(*_, **__):
         raise Unavailable("no space", status=507, problem="disk-full")
 
     cache.set("k", "old")
-    monkeypatch.setattr(Client, "set", refuse)
+    monkeypatch.setattr(Client, "set", reject)
     with pytest.raises(Unavailable):
         cache.set("k", "new")
     assert "k" not in cache

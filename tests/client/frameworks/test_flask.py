@@ -170,7 +170,7 @@ def test_the_ttl_is_the_lifetime_up_to_ten_years(store, ttl, lifetime, days):
 
 
 @pytest.mark.parametrize("lifetime", [0, -5])
-def test_a_lifetime_that_is_over_is_no_error(store, lifetime):
+def test_a_non_positive_lifetime_is_not_an_error(store, lifetime):
     assert Site(Sessions(store), PERMANENT_SESSION_LIFETIME=lifetime).login().status_code == 200
 
 
@@ -296,7 +296,7 @@ STEPS = [
     ],
     ids=lambda config: ",".join(config),
 )
-def test_headers_are_those_of_flasks_own_interface(store, config, monkeypatch):
+def test_headers_match_flasks_built_in_session_interface(store, config, monkeypatch):
     monkeypatch.setattr("kvgossip.client.web_session.STALLED_READ_S", float("inf"))
 
     def transcript(interface):

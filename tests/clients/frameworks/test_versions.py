@@ -33,10 +33,10 @@ def test_djangos_own_suites_pass(requirement: str, make_cluster: MakeCluster, tm
 def test_sessions_work_with_the_oldest_flask(tmp_path: Path) -> None:
     """These tests need a node, so they run in the project's environment with the old Flask ahead of it."""
     environment = build_environment(tmp_path / "venv", "flask==3.0.0", "werkzeug==3.0.0")
-    (packages,) = environment.folder.glob("lib/*/site-packages")
+    (packages,) = environment.directory.glob("lib/*/site-packages")
 
     def run(*arguments: str) -> str:
-        done = subprocess.run(
+        result = subprocess.run(
             [sys.executable, *arguments],
             cwd=CHECKOUT,
             env={**os.environ, "PYTHONPATH": str(packages)},
@@ -44,8 +44,8 @@ def test_sessions_work_with_the_oldest_flask(tmp_path: Path) -> None:
             text=True,
             timeout=TIMEOUT_S,
         )
-        assert done.returncode == 0, done.stdout[-10_000:] + done.stderr[-10_000:]
-        return done.stdout
+        assert result.returncode == 0, result.stdout[-10_000:] + result.stderr[-10_000:]
+        return result.stdout
 
     assert run("-c", "import flask; print(flask.__file__)").startswith(str(packages))
     print(run("-m", "pytest", "-p", "no:cacheprovider", "tests/client/frameworks/test_flask.py"))

@@ -61,9 +61,9 @@ class Browser(requests.Session):
 
     def clone(self) -> "Browser":
         """Somebody who has copied the cookies."""
-        other = Browser()
-        other.cookies.update(self.cookies)
-        return other
+        clone = Browser()
+        clone.cookies.update(self.cookies)
+        return clone
 
 
 def whoami(browser: Browser, *urls: str) -> set[str]:
@@ -75,7 +75,7 @@ def whoami(browser: Browser, *urls: str) -> set[str]:
 def old_release(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """The environment of a worker that runs 0.3.0."""
     (release,) = (release for release in RELEASES if release.name == "0.3.0")
-    return {"PYTHONPATH": str(release.build(tmp_path_factory.mktemp("release")).folder)}
+    return {"PYTHONPATH": str(release.build(tmp_path_factory.mktemp("release")).directory)}
 
 
 def start(make_cluster: MakeCluster, count: int) -> LocalCluster:
@@ -87,18 +87,18 @@ def start(make_cluster: MakeCluster, count: int) -> LocalCluster:
 
 
 @contextmanager
-def django_workers(folder: Path, cluster: LocalCluster, *variables: dict[str, str]) -> Iterator[list[str]]:
-    shutil.copy(django_site.__file__, folder / "app.py")
-    subprocess.run([sys.executable, "app.py", "migrate"], cwd=folder, check=True)
-    with workers(folder, cluster, lambda port: ["app.py", port], path="/", variables=variables) as urls:
+def django_workers(directory: Path, cluster: LocalCluster, *variables: dict[str, str]) -> Iterator[list[str]]:
+    shutil.copy(django_site.__file__, directory / "app.py")
+    subprocess.run([sys.executable, "app.py", "migrate"], cwd=directory, check=True)
+    with workers(directory, cluster, lambda port: ["app.py", port], path="/", variables=variables) as urls:
         yield urls
 
 
 @contextmanager
-def flask_workers(folder: Path, cluster: LocalCluster, *variables: dict[str, str]) -> Iterator[list[str]]:
-    (folder / "app.py").write_text(FLASK_SITE)
+def flask_workers(directory: Path, cluster: LocalCluster, *variables: dict[str, str]) -> Iterator[list[str]]:
+    (directory / "app.py").write_text(FLASK_SITE)
     with workers(
-        folder,
+        directory,
         cluster,
         lambda port: ["-m", "flask", "run", "--port", port],
         path="/look",
@@ -113,27 +113,27 @@ def test_login_password_change_and_logout_work_across_nodes_and_after_a_kill(
     cluster = start(make_cluster, 3)
     nodes, password = list(cluster.nodes), PASSWORD
     with django_workers(tmp_path, cluster) as urls:
-        for number, (one, other) in enumerate([urls, urls[::-1], urls, urls[::-1]]):
+        for number, (first, second) in enumerate([urls, urls[::-1], urls, urls[::-1]]):
             browser, elsewhere = Browser(), Browser()
-            elsewhere.login(other, password)
-            assert browser.text(f"{one}/visit") == "1"
+            elsewhere.login(second, password)
+            assert browser.text(f"{first}/visit") == "1"
             anonymous = browser.clone()
-            browser.login(other, password)
-            assert whoami(browser, one, other) == {"ada"}
-            assert browser.text(f"{one}/visit") == "2"
+            browser.login(second, password)
+            assert whoami(browser, first, second) == {"ada"}
+            assert browser.text(f"{first}/visit") == "2"
             if number == 2:
                 until(lambda: converged(nodes), "the nodes agree")
                 nodes.pop(0).kill()
             before_change = browser.clone()
-            browser.change_password(one, password, f"password {number}")
+            browser.change_password(first, password, f"password {number}")
             password = f"password {number}"
-            assert whoami(browser, other, one) == {"ada"}
+            assert whoami(browser, second, first) == {"ada"}
             stolen = browser.clone()
-            browser.submit(f"{other}/logout")
-            assert whoami(browser, one, other) == {"nobody"}
+            browser.submit(f"{second}/logout")
+            assert whoami(browser, first, second) == {"nobody"}
             until(lambda: converged(nodes), "the nodes agree")
             for stale in (anonymous, elsewhere, before_change, stolen):
-                assert whoami(stale, one, other) == {"nobody"}
+                assert whoami(stale, first, second) == {"nobody"}
 
 
 @pytest.mark.parametrize("framework", ["django", "flask"])
@@ -161,7 +161,11 @@ def test_no_request_fails_when_a_node_is_killed_under_load(
 
         def wait_for_rounds(count: int) -> None:
             goal = max(rounds) + count
-            until(lambda: min(rounds) >= goal or any(one.done() for one in browsers), "browsers go on", 120)
+            until(
+                lambda: min(rounds) >= goal or any(future.done() for future in browsers),
+                "browsers go on",
+                120,
+            )
 
         try:
             wait_for_rounds(20)
@@ -169,8 +173,8 @@ def test_no_request_fails_when_a_node_is_killed_under_load(
             wait_for_rounds(20)
         finally:
             is_done.set()
-        for one in browsers:
-            one.result()
+        for future in browsers:
+            future.result()
 
 
 def test_an_account_needs_only_the_prefixes_of_sessions_and_cache(
@@ -183,13 +187,13 @@ def test_an_account_needs_only_the_prefixes_of_sessions_and_cache(
     cluster = make_cluster(1, flags=["--accounts", accounts])
     cluster.start()
     cluster.wait_ready()
-    with django_workers(tmp_path, cluster, *[{"KVGOSSIP_TOKEN": token}] * 2) as (one, other):
+    with django_workers(tmp_path, cluster, *[{"KVGOSSIP_TOKEN": token}] * 2) as (first, second):
         browser = Browser()
-        browser.login(one)
-        assert whoami(browser, other) == {"ada"}
-        browser.submit(f"{other}/logout")
-        browser.text(f"{one}/cache/fill")
-        browser.text(f"{other}/cache/incr")
+        browser.login(first)
+        assert whoami(browser, second) == {"ada"}
+        browser.submit(f"{second}/logout")
+        browser.text(f"{first}/cache/fill")
+        browser.text(f"{second}/cache/incr")
 
 
 def test_django_sessions_and_cache_entries_of_the_old_release_stay_valid(
@@ -242,9 +246,9 @@ def test_old_and_new_flask_workers_share_sessions(
 ) -> None:
     with flask_workers(tmp_path, start(make_cluster, 1), old_release, {}) as (old, new):
         assert Browser().text(f"{old}/version") == "0.3.0.dev0" != Browser().text(f"{new}/version")
-        for one, other in ((old, new), (new, old)):
+        for first, second in ((old, new), (new, old)):
             browser = Browser()
-            assert [browser.text(f"{url}/visit") for url in (one, other, one)] == ["1", "2", "3"]
+            assert [browser.text(f"{url}/visit") for url in (first, second, first)] == ["1", "2", "3"]
             stolen = browser.clone()
-            browser.text(f"{other}/logout")
+            browser.text(f"{second}/logout")
             assert whoami(stolen, f"{old}/look", f"{new}/look") == {"None"}

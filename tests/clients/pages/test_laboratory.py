@@ -71,11 +71,11 @@ def test_the_tour_ends_in_one_cluster_with_the_time_since_the_heal(tab: Tab) -> 
         tab.until(f"!{DIVIDER} && {EDGES} === 10 && {LETTERS} === 1")
         tab.until("/^5 of 5 nodes, .* after the heal$/.test($('progress').textContent)")
 
-        shown = tab.until(f"/\\d/.test({CONVERGENCE}) && {CONVERGENCE}")
+        displayed = tab.until(f"/\\d/.test({CONVERGENCE}) && {CONVERGENCE}")
         states = [faults(node) for node in nodes]
         healed_ms = min(state["changed_at_ms"] for state in states)
         converged_ms = max(state["arrivals"][-1]["at_ms"] for state in states)
-        assert shown == tab.run(f"formatMs({converged_ms - healed_ms})")
+        assert displayed == tab.run(f"formatMs({converged_ms - healed_ms})")
         assert tab.run("document.documentElement.scrollWidth") <= 1280
 
         writes = ["“cat” on n1", "“dog” on n4"]
@@ -187,17 +187,17 @@ def test_a_node_that_switches_sides_gets_the_write_of_its_new_side(tab: Tab) -> 
         tab.until("/^2 of 3 nodes, .* after the move$/.test($('progress').textContent)")
 
 
-def test_a_dead_node_stops_nobody_and_a_second_round_begins_anew(tab: Tab) -> None:
+def test_the_lab_tolerates_a_dead_node_and_resets_for_a_second_round(tab: Tab) -> None:
     with open_lab(tab, 4) as nodes:
-        for living in (4, 3):
+        for alive_count in (4, 3):
             press(tab, "Partition the network")
             press(tab, "Write on both sides")
             tab.until(f"{LABELS}.join() === 'kv catmv cat,kv catmv cat,kv dogmv dog,kv dogmv dog'")
-            if living == 3:
+            if alive_count == 3:
                 nodes[3].kill()
                 tab.shows("1 not responding")
             press(tab, "Heal the partition")
-            tab.until(f"{LABELS}.filter((label) => label.endsWith('mv cat, dog')).length === {living}")
+            tab.until(f"{LABELS}.filter((label) => label.endsWith('mv cat, dog')).length === {alive_count}")
             tab.shows("The partition cost 1 write")
         tab.shows("3 of 4 nodes that responded")
         for node in nodes:
@@ -206,7 +206,7 @@ def test_a_dead_node_stops_nobody_and_a_second_round_begins_anew(tab: Tab) -> No
         assert "Converged" not in tab.text()
 
 
-def test_a_link_to_hosts_that_are_no_members_is_confirmed(tab: Tab) -> None:
+def test_a_link_to_non_member_hosts_requires_confirmation(tab: Tab) -> None:
     with open_lab(tab, 1) as nodes:
         tab.open(f"{nodes[0].url}/ui/lab#nodes=127.0.0.1:9")
         tab.shows("Are these your nodes?")

@@ -10,9 +10,9 @@ import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.node.replica import Replica
-from kvgossip.service import key_browser as browsing
+from kvgossip.service import key_browser
 from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
-from tests.api.server import Served, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 from tests.security.accounts import password, write_accounts
@@ -61,19 +61,19 @@ def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
 
 
 @pytest.fixture(scope="module")
-def served() -> Iterator[Served]:
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/app/config", b'{"colour": "blue"}', Content_Type="application/json")
-        served.put("/v1/mv/cart", b"milk\neggs", Content_Type="text/plain")
-        served.put("/v1/mv/cart", b"milk\ntea", Content_Type="text/plain")
-        served.put("/v1/set/admins?member=ada", b"")
-        served.put("/v1/map/site?field=theme", b"dark", Content_Type="text/plain")
-        served.call("POST", "/v1/kv/hits?add=7")
-        yield served
+def server() -> Iterator[RunningServer]:
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/app/config", b'{"colour": "blue"}', Content_Type="application/json")
+        server.put("/v1/mv/cart", b"milk\neggs", Content_Type="text/plain")
+        server.put("/v1/mv/cart", b"milk\ntea", Content_Type="text/plain")
+        server.put("/v1/set/admins?member=ada", b"")
+        server.put("/v1/map/site?field=theme", b"dark", Content_Type="text/plain")
+        server.call("POST", "/v1/kv/hits?add=7")
+        yield server
 
 
-def page(served: Served, screen: str = "") -> str:
-    return f"http://127.0.0.1:{served.port}/ui{screen}"
+def page(server: RunningServer, screen: str = "") -> str:
+    return f"http://127.0.0.1:{server.port}/ui{screen}"
 
 
 def key_screen(name: str, kind: str = "kv") -> str:
@@ -82,10 +82,10 @@ def key_screen(name: str, kind: str = "kv") -> str:
 
 @pytest.mark.parametrize("screen", SCREENS)
 @pytest.mark.parametrize(("width", "dark"), [(1280, False), (390, True)])
-def test_every_screen_fits_and_complains_of_nothing(
-    tab: Tab, served: Served, screen: str, width: int, dark: bool
+def test_every_screen_fits_the_viewport_and_logs_no_errors(
+    tab: Tab, server: RunningServer, screen: str, width: int, dark: bool
 ) -> None:
-    tab.open(page(served, SCREENS[screen]), width=width, dark=dark)
+    tab.open(page(server, SCREENS[screen]), width=width, dark=dark)
     tab.until(IS_DRAWN)
     assert tab.run("getComputedStyle(document.activeElement).outlineStyle") == "none"
     assert tab.run(FAINT_TEXTS) == []
@@ -95,7 +95,7 @@ def test_every_screen_fits_and_complains_of_nothing(
 
 
 def test_the_cluster_screen_shows_the_lag_until_the_node_has_caught_up(
-    tab: Tab, served: Served, monkeypatch: pytest.MonkeyPatch
+    tab: Tab, server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for lag, words in (
         (BEHIND, ("About 14,200 entries (3.9 MB)", "447 entries/s (124 kB/s)", "About 31 s left")),
@@ -103,7 +103,7 @@ def test_the_cluster_screen_shows_the_lag_until_the_node_has_caught_up(
         (STALLED, ("No progress for 42 s", "is not catching up")),
     ):
         monkeypatch.setattr(Replica, "lag", lambda replica, now, lag=lag: lag)
-        tab.open(page(served, SCREENS["cluster"]), width=390)
+        tab.open(page(server, SCREENS["cluster"]), width=390)
         for text in words:
             tab.shows(text)
         assert tab.run("document.querySelector('.lag progress').hidden") == (lag is UNKNOWN)
@@ -114,25 +114,25 @@ def test_the_cluster_screen_shows_the_lag_until_the_node_has_caught_up(
     assert tab.errors == []
 
 
-def test_a_screen_reader_finds_names_for_all_that_one_can_use(tab: Tab, served: Served) -> None:
+def test_every_control_has_an_accessible_name(tab: Tab, server: RunningServer) -> None:
     for screen in SCREENS.values():
-        tab.open(page(served, screen))
+        tab.open(page(server, screen))
         tab.until(IS_DRAWN)
         nodes = tab.call("Accessibility.getFullAXTree")["nodes"]
         roles = ("button", "link", "textbox", "searchbox", "combobox", "spinbutton")
-        used = [node for node in nodes if node.get("role", {}).get("value") in roles]
-        assert used
-        assert all(node.get("name", {}).get("value") for node in used)
+        controls = [node for node in nodes if node.get("role", {}).get("value") in roles]
+        assert controls
+        assert all(node.get("name", {}).get("value") for node in controls)
 
 
-def test_keys_and_values_that_look_like_markup_are_text(tab: Tab, served: Served) -> None:
-    served.put(f"/v1/kv/{quote(MARKUP, safe='')}", f"{MARKUP}<script>1</script>".encode())
-    served.put(f"/v1/mv/{quote(MARKUP, safe='')}", MARKUP.encode(), Content_Type="text/html")
-    served.put(f"/v1/set/admins?member={quote(MARKUP)}", b"")
-    served.put("/v1/kv/markup.json", json.dumps({MARKUP: MARKUP}).encode())
-    of_keys = (key_screen(MARKUP), key_screen(MARKUP, "mv"), key_screen("markup.json"))
-    for screen in (*of_keys, SCREENS["set"], "#/keys/all//onerror"):
-        tab.open(page(served, screen))
+def test_keys_and_values_that_look_like_markup_are_text(tab: Tab, server: RunningServer) -> None:
+    server.put(f"/v1/kv/{quote(MARKUP, safe='')}", f"{MARKUP}<script>1</script>".encode())
+    server.put(f"/v1/mv/{quote(MARKUP, safe='')}", MARKUP.encode(), Content_Type="text/html")
+    server.put(f"/v1/set/admins?member={quote(MARKUP)}", b"")
+    server.put("/v1/kv/markup.json", json.dumps({MARKUP: MARKUP}).encode())
+    key_screens = (key_screen(MARKUP), key_screen(MARKUP, "mv"), key_screen("markup.json"))
+    for screen in (*key_screens, SCREENS["set"], "#/keys/all//onerror"):
+        tab.open(page(server, screen))
         tab.until(IS_DRAWN)
         tab.shows(MARKUP)
         assert tab.run("document.querySelectorAll('main img, main script').length") == 0
@@ -141,19 +141,19 @@ def test_keys_and_values_that_look_like_markup_are_text(tab: Tab, served: Served
 
 
 @pytest.mark.parametrize("address", ["n2:7700", "[::1]:7700", "n2:7700;touch${IFS}x", "it's $(a b):7700"])
-def test_the_command_to_leave_has_the_address_of_a_member_as_one_word(
-    tab: Tab, served: Served, address: str
+def test_the_leave_command_shell_quotes_the_member_address(
+    tab: Tab, server: RunningServer, address: str
 ) -> None:
     """A member chooses its address itself."""
-    tab.open(page(served, SCREENS["cluster"]))
+    tab.open(page(server, SCREENS["cluster"]))
     tab.shows("n1")
     member = {
-        **json.loads(served.get("/v1/cluster/members").body)["members"][0],
+        **json.loads(server.get("/v1/cluster/members").body)["members"][0],
         "is_self": False,
         "api": address,
     }
-    shown = f"const panel = el('div'); showMember(panel, {json.dumps(member)})"
-    command = tab.run(f"(() => {{ {shown}; return panel.querySelector('.command code').textContent; }})()")
+    script = f"const panel = el('div'); showMember(panel, {json.dumps(member)})"
+    command = tab.run(f"(() => {{ {script}; return panel.querySelector('.command code').textContent; }})()")
     words = shlex.shlex(command, posix=True, punctuation_chars=True)
     words.whitespace_split = True
     assert list(words) == ["kvgossip", "leave", "--url", f"http://{address}"]
@@ -161,11 +161,11 @@ def test_the_command_to_leave_has_the_address_of_a_member_as_one_word(
 
 @pytest.mark.parametrize("address", ["127.0.0.1:7700", "[::1]:7700", "localhost:7700"])
 def test_the_loopback_address_of_another_host_is_not_offered_for_use_here(
-    tab: Tab, served: Served, address: str
+    tab: Tab, server: RunningServer, address: str
 ) -> None:
-    tab.open(page(served, SCREENS["cluster"]))
+    tab.open(page(server, SCREENS["cluster"]))
     tab.shows("n1")
-    (member,) = served.get("/v1/cluster/members").json()["members"]
+    (member,) = server.get("/v1/cluster/members").json()["members"]
     member |= {"name": "web2", "is_self": False, "api": address, "peer": "web2:7701"}
     tab.run(f"table = membersTable(); table.show([{json.dumps(member)}]); $('main').append(...table.parts)")
     tab.shows("loopback only")
@@ -173,117 +173,121 @@ def test_the_loopback_address_of_another_host_is_not_offered_for_use_here(
     tab.shows("run this on web2's own host")
 
 
-def test_an_edit_that_somebody_overtakes_writes_nothing_and_keeps_what_was_typed(
-    tab: Tab, served: Served
-) -> None:
-    served.put("/v1/kv/edited", b"one", Content_Type="text/plain")
-    tab.open(page(served, key_screen("edited")))
+def test_a_conflicting_edit_writes_nothing_and_keeps_the_input(tab: Tab, server: RunningServer) -> None:
+    server.put("/v1/kv/edited", b"one", Content_Type="text/plain")
+    tab.open(page(server, key_screen("edited")))
     tab.click("Edit")
     tab.type("Value", "mine")
-    served.put("/v1/kv/edited", b"theirs", Content_Type="text/plain")
+    server.put("/v1/kv/edited", b"theirs", Content_Type="text/plain")
     tab.click("Save")
     tab.shows("The value has changed since you opened it")
     tab.shows("theirs")
-    assert served.get("/v1/kv/edited").body == b"theirs"
+    assert server.get("/v1/kv/edited").body == b"theirs"
     assert tab.run("document.querySelector('textarea').value") == "mine"
     tab.click("Overwrite")
     tab.until("!document.querySelector('textarea')")
-    assert served.get("/v1/kv/edited").body == b"mine"
+    assert server.get("/v1/kv/edited").body == b"mine"
 
 
 @pytest.mark.parametrize("body", ["a\r\nb\r\n", "\ufeffa\nb", "ä\U0001f600\n\n"])
-def test_an_edit_keeps_line_ends_and_marks(tab: Tab, served: Served, body: str) -> None:
-    served.put("/v1/kv/text?ttl=3600", body.encode(), Content_Type="text/x-special")
-    tab.open(page(served, key_screen("text")))
+def test_an_edit_preserves_line_endings_and_byte_order_marks(
+    tab: Tab, server: RunningServer, body: str
+) -> None:
+    server.put("/v1/kv/text?ttl=3600", body.encode(), Content_Type="text/x-special")
+    tab.open(page(server, key_screen("text")))
     tab.click("Edit")
     tab.run("document.querySelector('textarea').value += 'more'")
     tab.click("Save")
     tab.until("!document.querySelector('textarea') && document.body.innerText.includes('more')")
-    answer = served.get("/v1/kv/text")
-    assert answer.body == f"{body}more".encode()
-    assert answer.headers["content-type"] == "text/x-special"
-    assert "kv-expires" in answer.headers
+    response = server.get("/v1/kv/text")
+    assert response.body == f"{body}more".encode()
+    assert response.headers["content-type"] == "text/x-special"
+    assert "kv-expires" in response.headers
 
 
 @pytest.mark.parametrize("body", [b"a\r\nb\nc", b"\xff\x00", b"a\rb"])
-def test_what_a_text_field_would_spoil_is_not_edited(tab: Tab, served: Served, body: bytes) -> None:
-    served.put("/v1/kv/bytes", body)
-    tab.open(page(served, key_screen("bytes")))
+def test_a_value_that_a_text_field_would_corrupt_is_not_editable(
+    tab: Tab, server: RunningServer, body: bytes
+) -> None:
+    server.put("/v1/kv/bytes", body)
+    tab.open(page(server, key_screen("bytes")))
     tab.shows("Use the command line instead:")
     assert tab.run("[...document.querySelectorAll('button')].every((one) => one.textContent !== 'Edit')")
 
 
 @pytest.mark.parametrize("name", [".", "..", "a//b/", "a b?c#d%2F", "mit\u202eecho\x07"])
-def test_every_name_can_be_written_read_and_deleted(tab: Tab, served: Served, name: str) -> None:
-    tab.open(page(served, "#/keys/kv/"))
+def test_every_name_can_be_written_read_and_deleted(tab: Tab, server: RunningServer, name: str) -> None:
+    tab.open(page(server, "#/keys/kv/"))
     tab.click("New key")
     tab.type("Name", name)
     tab.click("Continue")
     tab.type("Value", "first")
     tab.click("Save")
     tab.until("document.querySelector('pre')?.textContent === 'first'")
-    assert served.get(f"/v1/kv/{quote(name, safe='').replace('.', '%2E')}").body == b"first"
+    assert server.get(f"/v1/kv/{quote(name, safe='').replace('.', '%2E')}").body == b"first"
     tab.click("Delete…")
     tab.click("Delete")
     tab.shows("This key does not exist.")
-    assert served.get(f"/v1/kv/{quote(name, safe='').replace('.', '%2E')}").status == 404
+    assert server.get(f"/v1/kv/{quote(name, safe='').replace('.', '%2E')}").status == 404
 
 
 @pytest.mark.parametrize("kind", ["kv", "mv"])
-def test_an_edit_keeps_the_moment_at_which_a_value_expires(tab: Tab, served: Served, kind: str) -> None:
-    served.put(f"/v1/{kind}/session?ttl=1000", b"ada", Content_Type="text/plain")
-    ends_ms = int(served.get(f"/v1/{kind}/session").headers["kv-expires"])
-    tab.open(page(served, key_screen("session", kind)))
+def test_an_edit_keeps_the_moment_at_which_a_value_expires(
+    tab: Tab, server: RunningServer, kind: str
+) -> None:
+    server.put(f"/v1/{kind}/session?ttl=1000", b"ada", Content_Type="text/plain")
+    expires_ms = int(server.get(f"/v1/{kind}/session").headers["kv-expires"])
+    tab.open(page(server, key_screen("session", kind)))
     if kind == "kv":
         tab.click("Edit")
     tab.type("Value" if kind == "kv" else "Value to write", "bob")
     tab.click("Save")
     tab.until("[...document.querySelectorAll('pre')].some((one) => one.textContent === 'bob')")
-    assert abs(int(served.get(f"/v1/{kind}/session").headers["kv-expires"]) - ends_ms) < 2_000
+    assert abs(int(server.get(f"/v1/{kind}/session").headers["kv-expires"]) - expires_ms) < 2_000
 
 
-def test_numbers_are_shown_as_they_were_written(tab: Tab, served: Served) -> None:
-    served.put("/v1/kv/numbers", b'{"id":12345678901234567890,"a":[1.0,{}]}', Content_Type="application/json")
-    tab.open(page(served, key_screen("numbers")))
+def test_numbers_are_shown_as_they_were_written(tab: Tab, server: RunningServer) -> None:
+    server.put("/v1/kv/numbers", b'{"id":12345678901234567890,"a":[1.0,{}]}', Content_Type="application/json")
+    tab.open(page(server, key_screen("numbers")))
     tab.shows('"id": 12345678901234567890')
     tab.shows("1.0")
     tab.click("Raw")
     tab.shows('{"id":12345678901234567890,"a":[1.0,{}]}')
-    served.put("/v1/map/numbers?field=id", b"123456789012345678", Content_Type="application/json")
-    tab.open(page(served, key_screen("numbers", "map")))
+    server.put("/v1/map/numbers?field=id", b"123456789012345678", Content_Type="application/json")
+    tab.open(page(server, key_screen("numbers", "map")))
     tab.shows("123456789012345678")
 
 
 @pytest.mark.parametrize("is_formatted", [False, True])
 def test_an_edit_changes_the_layout_of_json_only_on_request(
-    tab: Tab, served: Served, is_formatted: bool
+    tab: Tab, server: RunningServer, is_formatted: bool
 ) -> None:
     body = b'{"id":12345678901234567890,"id":"a\\":, b"}'
-    served.put("/v1/kv/layout", body, Content_Type="application/json")
-    tab.open(page(served, key_screen("layout")))
+    server.put("/v1/kv/layout", body, Content_Type="application/json")
+    tab.open(page(server, key_screen("layout")))
     tab.click("Edit")
     if is_formatted:
         tab.click("Format JSON")
     tab.click("Save")
     tab.until("!document.querySelector('textarea')")
     formatted = b'{\n  "id": 12345678901234567890,\n  "id": "a\\":, b"\n}'
-    assert served.get("/v1/kv/layout").body == (formatted if is_formatted else body)
+    assert server.get("/v1/kv/layout").body == (formatted if is_formatted else body)
 
 
 @pytest.mark.parametrize(
     "body", [json.dumps(list(range(100_000))), "[" * 3_000 + "]" * 3_000], ids=["long", "deep"]
 )
-def test_extreme_json_is_shown_within_bounds(tab: Tab, served: Served, body: str) -> None:
-    served.put("/v1/kv/extreme", body.encode(), Content_Type="application/json")
-    tab.open(page(served, key_screen("extreme")))
+def test_extreme_json_is_shown_within_bounds(tab: Tab, server: RunningServer, body: str) -> None:
+    server.put("/v1/kv/extreme", body.encode(), Content_Type="application/json")
+    tab.open(page(server, key_screen("extreme")))
     assert tab.until("document.querySelector('pre')?.textContent.length") < 70_000
     assert tab.errors == []
 
 
-def test_a_long_list_stays_when_one_of_its_keys_is_chosen(tab: Tab, served: Served) -> None:
+def test_a_long_list_stays_when_one_of_its_keys_is_chosen(tab: Tab, server: RunningServer) -> None:
     lines = "\n".join(json.dumps({"key": f"long/{number:04}", "value": "x"}) for number in range(700))
-    served.call("POST", "/v1/batch", lines.encode())
-    tab.open(page(served, "#/keys/kv/long%2F"))
+    server.call("POST", "/v1/batch", lines.encode())
+    tab.open(page(server, "#/keys/kv/long%2F"))
     tab.click("Load more")
     tab.until("document.querySelectorAll('.list a').length === 400")
     tab.run("document.querySelector('.list').scrollTop = 2000")
@@ -294,9 +298,9 @@ def test_a_long_list_stays_when_one_of_its_keys_is_chosen(tab: Tab, served: Serv
     tab.until("document.querySelectorAll('.list a').length === 600")
 
 
-def test_a_late_answer_does_not_replace_what_one_is_typing(tab: Tab, served: Served) -> None:
-    served.put("/v1/kv/late", b"1", Content_Type="text/plain")
-    tab.open(page(served, key_screen("late")))
+def test_a_late_response_does_not_replace_user_input(tab: Tab, server: RunningServer) -> None:
+    server.put("/v1/kv/late", b"1", Content_Type="text/plain")
+    tab.open(page(server, key_screen("late")))
     tab.shows("Increment")
     late = "async (...all) => { const got = await fetch_(...all); await released; return got; }"
     tab.run("var release; var released = new Promise((done) => { release = done; });")
@@ -308,10 +312,10 @@ def test_a_late_answer_does_not_replace_what_one_is_typing(tab: Tab, served: Ser
     assert tab.run("document.querySelector('#new-name')?.value") == "typed"
 
 
-def test_siblings_are_resolved_by_one_value(tab: Tab, served: Served) -> None:
+def test_siblings_are_resolved_by_one_value(tab: Tab, server: RunningServer) -> None:
     for body in (b"milk\neggs", b"milk\ntea"):
-        served.put("/v1/mv/list", body, Content_Type="text/plain")
-    tab.open(page(served, "#/conflicts"))
+        server.put("/v1/mv/list", body, Content_Type="text/plain")
+    tab.open(page(server, "#/conflicts"))
     tab.click("list")
     tab.shows("This key has 2 siblings")
     assert sorted(tab.run("[...document.querySelectorAll('mark')].map((one) => one.textContent)")) == [
@@ -322,35 +326,35 @@ def test_siblings_are_resolved_by_one_value(tab: Tab, served: Served) -> None:
     tab.type("Value to write", "milk\neggs\ntea")
     tab.click("Resolve")
     tab.shows("New value")
-    assert served.get("/v1/mv/list").body == b"milk\neggs\ntea"
+    assert server.get("/v1/mv/list").body == b"milk\neggs\ntea"
 
 
-def test_numbers_sets_and_maps_have_buttons_of_their_own(tab: Tab, served: Served) -> None:
-    served.put("/v1/kv/visits", b"41", Content_Type="text/plain")
-    tab.open(page(served, key_screen("visits")))
+def test_counters_sets_and_maps_have_their_own_controls(tab: Tab, server: RunningServer) -> None:
+    server.put("/v1/kv/visits", b"41", Content_Type="text/plain")
+    tab.open(page(server, key_screen("visits")))
     tab.click("Increment")
     tab.until("document.querySelector('pre')?.textContent === '42'")
-    tab.open(page(served, key_screen("people", "set")))
+    tab.open(page(server, key_screen("people", "set")))
     tab.type("New member", "ada")
     tab.click("Add")
     tab.until("document.querySelector('.elements th')?.textContent === 'ada'")
-    assert served.get("/v1/set/people").json()["members"] == ["ada"]
+    assert server.get("/v1/set/people").json()["members"] == ["ada"]
     tab.click("Remove…")
     tab.click("Remove")
     tab.until("!document.querySelector('.elements').innerText.includes('ada')")
-    assert served.get("/v1/set/people").json()["members"] == []
-    tab.open(page(served, key_screen("page", "map")))
+    assert server.get("/v1/set/people").json()["members"] == []
+    tab.open(page(server, key_screen("page", "map")))
     tab.type("New field", "theme")
     tab.type("Field value", "dark")
     tab.click("Add")
     tab.until("document.querySelector('.elements .value')?.textContent === 'dark'")
-    assert served.get("/v1/map/page?field=theme").body == b"dark"
+    assert server.get("/v1/map/page?field=theme").body == b"dark"
 
 
-def test_a_folder_is_deleted_only_by_its_name(tab: Tab, served: Served) -> None:
+def test_deleting_a_folder_requires_typing_its_name(tab: Tab, server: RunningServer) -> None:
     for name in ("old/1", "old/2", "older"):
-        served.put(f"/v1/kv/{name}", b"x")
-    tab.open(page(served, "#/keys/kv/old%2F"))
+        server.put(f"/v1/kv/{name}", b"x")
+    tab.open(page(server, "#/keys/kv/old%2F"))
     tab.click("Delete all…")
     assert tab.run(
         "[...document.querySelectorAll('button:disabled')].some((b) => b.textContent === 'Delete all')"
@@ -358,20 +362,20 @@ def test_a_folder_is_deleted_only_by_its_name(tab: Tab, served: Served) -> None:
     tab.type("Type old/ to confirm", "old/")
     tab.click("Delete all")
     tab.shows("Deleted 2 keys")
-    assert served.get("/v1/kv?prefix=old&keys").json()["keys"] == ["older"]
+    assert server.get("/v1/kv?prefix=old&keys").json()["keys"] == ["older"]
 
 
-def test_changes_come_as_they_happen(tab: Tab, served: Served) -> None:
-    tab.open(page(served, "#/changes"))
-    asked = "performance.getEntriesByType('resource').some((one) => one.name.includes('only-new'))"
-    tab.until(asked)
-    served.put("/v1/kv/changed", b"now", Content_Type="text/plain")
+def test_the_changes_screen_updates_live(tab: Tab, server: RunningServer) -> None:
+    tab.open(page(server, "#/changes"))
+    has_requested = "performance.getEntriesByType('resource').some((one) => one.name.includes('only-new'))"
+    tab.until(has_requested)
+    server.put("/v1/kv/changed", b"now", Content_Type="text/plain")
     tab.shows("changed")
     assert "app/config" not in tab.text(), "what was there before is no change"
 
 
-def test_a_tab_that_nobody_looks_at_asks_nothing(tab: Tab, served: Served) -> None:
-    tab.open(page(served))
+def test_a_hidden_tab_sends_no_requests(tab: Tab, server: RunningServer) -> None:
+    tab.open(page(server))
     tab.shows("The node is healthy")
     count = "performance.getEntriesByType('resource').length"
     hide = "Object.defineProperty(document, 'hidden', {get: () => %s, configurable: true});"
@@ -386,23 +390,23 @@ def test_a_tab_that_nobody_looks_at_asks_nothing(tab: Tab, served: Served) -> No
 
 
 @pytest.fixture
-def shop() -> Iterator[Served]:
+def shop() -> Iterator[RunningServer]:
     """A node with one key of each type, which a test may change."""
-    with serving(memory_node()) as served:
-        served.put("/v1/kv/flags/dark-mode", b"on", Content_Type="text/plain")
-        served.put("/v1/kv/token?ttl=36000", b"abc", Content_Type="text/plain")
-        served.call("POST", "/v1/kv/visits?add=41")
-        served.put("/v1/mv/cart", b"milk")
-        served.put("/v1/mv/cart", b"tea")
-        served.put("/v1/set/admins?member=ada", b"")
-        served.put("/v1/map/site?field=theme", b"dark")
-        yield served
+    with serving(memory_node()) as server:
+        server.put("/v1/kv/flags/dark-mode", b"on", Content_Type="text/plain")
+        server.put("/v1/kv/token?ttl=36000", b"abc", Content_Type="text/plain")
+        server.call("POST", "/v1/kv/visits?add=41")
+        server.put("/v1/mv/cart", b"milk")
+        server.put("/v1/mv/cart", b"tea")
+        server.put("/v1/set/admins?member=ada", b"")
+        server.put("/v1/map/site?field=theme", b"dark")
+        yield server
 
 
-def lists(tab: Tab, *names: str) -> None:
+def wait_for_rows(tab: Tab, *names: str) -> None:
     """Wait until the list has exactly these rows."""
-    shown = "[...document.querySelectorAll('.list a')].map((one) => one.textContent).join('|')"
-    tab.until(f"{shown} === {json.dumps('|'.join(names))}")
+    script = "[...document.querySelectorAll('.list a')].map((one) => one.textContent).join('|')"
+    tab.until(f"{script} === {json.dumps('|'.join(names))}")
 
 
 def press(tab: Tab, key: str) -> None:
@@ -410,7 +414,7 @@ def press(tab: Tab, key: str) -> None:
         tab.call("Input.dispatchKeyEvent", type=kind, key=key)
 
 
-def test_one_list_has_all_types_with_size_and_ttl(tab: Tab, shop: Served) -> None:
+def test_one_list_has_all_types_with_size_and_ttl(tab: Tab, shop: RunningServer) -> None:
     tab.open(page(shop, "#/keys"))
     tab.shows("1 folder, 5 keys")
     rows = "[...document.querySelectorAll('.list tbody tr')]"
@@ -425,45 +429,49 @@ def test_one_list_has_all_types_with_size_and_ttl(tab: Tab, shop: Served) -> Non
     tab.click("Count")
     tab.shows("6 keys in total")
     tab.type("Filter by type", "counter")
-    lists(tab, "visits")
+    wait_for_rows(tab, "visits")
 
 
-def test_keys_are_grouped_at_colons_and_slashes(tab: Tab, shop: Served) -> None:
+def test_keys_are_grouped_at_colons_and_slashes(tab: Tab, shop: RunningServer) -> None:
     for name in ("user:1:profile", "user:1:files/a", "user:2:profile"):
         shop.put(f"/v1/kv/{name}", b"x")
     tab.open(page(shop, "#/keys"))
     tab.shows("2 folders, 5 keys")
     tab.open(page(shop, key_screen("user:1:profile")))
-    lists(tab, "files/", "profile")
+    wait_for_rows(tab, "files/", "profile")
     assert tab.run("document.querySelector('.crumbs').textContent") == "All keys/user:1"
     tab.click("user")
-    lists(tab, "1:", "2:")
+    wait_for_rows(tab, "1:", "2:")
 
 
-def test_a_search_finds_any_part_of_a_name_and_stays_when_a_key_is_chosen(tab: Tab, shop: Served) -> None:
+def test_a_search_finds_any_part_of_a_name_and_stays_when_a_key_is_chosen(
+    tab: Tab, shop: RunningServer
+) -> None:
     tab.open(page(shop, "#/keys"))
     tab.type("Search keys", "DARK")
     tab.shows("1 match. Search complete.")
     assert tab.run("location.hash") == "#/keys/all//DARK"
     tab.click("flags/dark-mode")
     tab.until("document.querySelector('pre')?.textContent === 'on'")
-    lists(tab, "flags/dark-mode")
+    wait_for_rows(tab, "flags/dark-mode")
     tab.open(page(shop, "#/keys/all/flags%2F/tok"))
     tab.click("Search all folders")
-    lists(tab, "token")
+    wait_for_rows(tab, "token")
 
 
-def test_a_search_says_how_far_it_has_come_and_can_be_continued(
-    tab: Tab, shop: Served, monkeypatch: pytest.MonkeyPatch
+def test_a_search_reports_its_progress_and_can_be_continued(
+    tab: Tab, shop: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(browsing, "PAGE_ROWS_MAX", 1)  # each request scans one key
+    monkeypatch.setattr(key_browser, "PAGE_ROWS_MAX", 1)  # each request scans one key
     tab.open(page(shop, "#/keys/all//visits"))
     tab.shows("0 matches so far. Scanned 5 keys, up to visits.")
     tab.click("Continue search")
     tab.shows("1 match. Search complete.")
 
 
-def test_the_keyboard_moves_through_the_list_and_opens_a_key_by_its_name(tab: Tab, shop: Served) -> None:
+def test_the_keyboard_moves_through_the_list_and_opens_a_key_by_its_name(
+    tab: Tab, shop: RunningServer
+) -> None:
     tab.open(page(shop, "#/keys"))
     tab.shows("1 folder, 5 keys")
     tab.run("document.querySelector('.list a').focus()")
@@ -476,7 +484,7 @@ def test_the_keyboard_moves_through_the_list_and_opens_a_key_by_its_name(tab: Ta
     tab.until("document.querySelector('pre')?.textContent === 'abc'")
 
 
-def test_a_narrow_screen_shows_either_the_list_or_the_key(tab: Tab, shop: Served) -> None:
+def test_a_narrow_screen_shows_either_the_list_or_the_key(tab: Tab, shop: RunningServer) -> None:
     visible = "['.list', '.pane'].filter((one) => document.querySelector(one).checkVisibility()).join()"
     tab.open(page(shop, "#/keys"), width=390)
     tab.click("token")
@@ -485,7 +493,7 @@ def test_a_narrow_screen_shows_either_the_list_or_the_key(tab: Tab, shop: Served
     tab.until(f"{visible} === '.list'")
 
 
-def test_a_new_counter_is_created_by_its_first_increment(tab: Tab, shop: Served) -> None:
+def test_a_new_counter_is_created_by_its_first_increment(tab: Tab, shop: RunningServer) -> None:
     tab.open(page(shop, "#/keys"))
     tab.click("New key")
     tab.type("Name", "likes")
@@ -495,10 +503,10 @@ def test_a_new_counter_is_created_by_its_first_increment(tab: Tab, shop: Served)
     tab.click("Increment")
     tab.until("document.querySelector('pre')?.textContent === '5'")
     assert tab.run("document.querySelector('.pane .tag').textContent") == "counter"
-    lists(tab, "admins", "cart", "flags/", "likes", "site", "token", "visits")
+    wait_for_rows(tab, "admins", "cart", "flags/", "likes", "site", "token", "visits")
 
 
-def test_deleting_a_folder_of_all_types_keeps_its_sets_and_says_so(tab: Tab, shop: Served) -> None:
+def test_deleting_a_folder_of_all_types_keeps_its_sets_and_says_so(tab: Tab, shop: RunningServer) -> None:
     shop.put("/v1/mv/flags/owner", b"ada")
     shop.put("/v1/set/flags/testers?member=ada", b"")
     tab.open(page(shop, "#/keys/all/flags%2F"))
@@ -507,13 +515,13 @@ def test_deleting_a_folder_of_all_types_keeps_its_sets_and_says_so(tab: Tab, sho
     tab.type("Type flags/ to confirm", "flags/")
     tab.click("Delete all")
     tab.shows("Deleted 2 keys.")
-    lists(tab, "testers")
+    wait_for_rows(tab, "testers")
 
 
 # -- the cluster
 
 
-def test_the_charts_show_the_requests_of_clients(tab: Tab, shop: Served) -> None:
+def test_the_charts_show_the_requests_of_clients(tab: Tab, shop: RunningServer) -> None:
     tab.open(page(shop))
     tab.shows("0 reads, 0 writes, 0 errors")
     timer = tab.run("setInterval(() => fetch('/v1/kv/token'), 50)")
@@ -522,7 +530,7 @@ def test_the_charts_show_the_requests_of_clients(tab: Tab, shop: Served) -> None
     assert tab.run("document.querySelector('[aria-label=Requests] .curve').getBBox().height") > 0
 
 
-def test_a_rate_is_not_computed_across_a_restart_or_a_pause(tab: Tab, shop: Served) -> None:
+def test_a_rate_is_not_computed_across_a_restart_or_a_pause(tab: Tab, shop: RunningServer) -> None:
     tab.open(page(shop, "#/changes"))
     status = shop.get("/v1/status").json()
     for at_ms, start, reads in ((0, "a", 10), (2_000, "a", 30), (4_000, "b", 0), (60_000, "b", 500)):
@@ -531,33 +539,33 @@ def test_a_rate_is_not_computed_across_a_restart_or_a_pause(tab: Tab, shop: Serv
     assert tab.run("samples.map(({ rates }) => rates && rates.reads)") == [None, 10, None, None]
 
 
-def test_a_node_that_is_down_is_not_said_to_lack_a_write(tab: Tab) -> None:
+def test_a_down_node_is_reported_as_unreachable_rather_than_missing_a_write(tab: Tab) -> None:
     with LocalCluster(2) as cluster:
         cluster.start()
         cluster.wait_ready()
-        one, two = cluster.nodes
-        tab.open(f"{one.url}/ui")
+        first, second = cluster.nodes
+        tab.open(f"{first.url}/ui")
         tab.shows("All 2 nodes are healthy")
         tab.run("ask('/v1/kv/shared', { method: 'PUT', body: 'x', patienceMs: 60_000 }).then(() => null)")
-        two.kill()
-        tab.open(f"{one.url}/ui{key_screen('shared')}")
+        second.kill()
+        tab.open(f"{first.url}/ui{key_screen('shared')}")
         tab.shows("1 of 2 nodes; n2 does not answer")
 
 
-def test_a_node_that_does_not_answer_leaves_what_was_shown(tab: Tab) -> None:
+def test_the_last_state_stays_visible_while_the_node_is_unreachable(tab: Tab) -> None:
     with LocalCluster(2) as cluster:
         cluster.start()
         cluster.wait_ready()
-        one, two = cluster.nodes
-        tab.open(f"{one.url}/ui")
+        first, second = cluster.nodes
+        tab.open(f"{first.url}/ui")
         tab.shows("All 2 nodes are healthy")
-        one.kill()
+        first.kill()
         tab.shows("has not answered since")
         tab.shows("All 2 nodes are healthy")
-        assert two.url in tab.run("document.querySelector('#gone a').href")
-        one.start()
+        assert second.url in tab.run("document.querySelector('#gone a').href")
+        first.start()
         tab.until("document.querySelector('#gone').hidden")
-        two.kill()
+        second.kill()
         tab.shows("1 of 2 nodes is unhealthy")
         tab.shows("n2 does not answer and is considered down")
         stale = (
@@ -574,26 +582,28 @@ def test_a_node_that_does_not_answer_leaves_what_was_shown(tab: Tab) -> None:
 
 
 @pytest.fixture(scope="module")
-def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    folder = tmp_path_factory.mktemp("accounts")
+def server_with_accounts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
+    directory = tmp_path_factory.mktemp("accounts")
     accounts = write_accounts(
-        folder / "accounts", ada=[password("ada"), "write", "operate"], bob=[password("bob"), "read app/"]
+        directory / "accounts", ada=[password("ada"), "write", "operate"], bob=[password("bob"), "read app/"]
     )
-    with serving(memory_node(accounts=accounts)) as served:
-        yield served
+    with serving(memory_node(accounts=accounts)) as server:
+        yield server
 
 
-def sign_in(tab: Tab, name: str, word: str) -> None:
+def sign_in(tab: Tab, name: str, secret: str) -> None:
     tab.shows("Sign in to kvgossip")
     tab.type("Account name", name)
-    tab.type("Password or token", word)
+    tab.type("Password or token", secret)
     tab.click("Sign in")
 
 
-def test_who_signs_in_sees_what_the_account_may(tab: Tab, guarded: Served) -> None:
-    tab.open(page(guarded))
+def test_the_ui_reflects_the_permissions_of_the_signed_in_account(
+    tab: Tab, server_with_accounts: RunningServer
+) -> None:
+    tab.open(page(server_with_accounts))
     tab.run("sessionStorage.clear()")
-    tab.open(page(guarded))
+    tab.open(page(server_with_accounts))
     sign_in(tab, "bob", "wrong")
     tab.until("document.querySelector('dialog [role=alert]').className === 'bad'")
     sign_in(tab, "bob", "bob")
@@ -610,18 +620,18 @@ def test_who_signs_in_sees_what_the_account_may(tab: Tab, guarded: Served) -> No
     tab.run("sessionStorage.clear()")
 
 
-def test_the_list_has_only_what_the_account_may_read(tab: Tab, guarded: Served) -> None:
+def test_the_list_has_only_what_the_account_may_read(tab: Tab, server_with_accounts: RunningServer) -> None:
     as_ada = "Basic " + b64encode(b"ada:ada").decode()
     for name in ("app/listed", "private/listed"):
-        assert guarded.put(f"/v1/kv/{name}", b"x", Authorization=as_ada).status == 201
-    tab.open(page(guarded, "#/keys/all//listed"))
+        assert server_with_accounts.put(f"/v1/kv/{name}", b"x", Authorization=as_ada).status == 201
+    tab.open(page(server_with_accounts, "#/keys/all//listed"))
     sign_in(tab, "bob", "bob")
-    lists(tab, "app/listed")
+    wait_for_rows(tab, "app/listed")
     tab.run("sessionStorage.clear()")
 
 
-def test_a_sign_in_keeps_what_was_typed(tab: Tab, guarded: Served) -> None:
-    tab.open(page(guarded, key_screen("app/typed")))
+def test_a_sign_in_keeps_what_was_typed(tab: Tab, server_with_accounts: RunningServer) -> None:
+    tab.open(page(server_with_accounts, key_screen("app/typed")))
     sign_in(tab, "ada", "ada")
     tab.click("Create it")
     tab.type("Value", "long text")

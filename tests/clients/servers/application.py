@@ -16,12 +16,12 @@ for client in clients:
     client.get("0")
 
 
-def note_change(name, value):
+def record_change(name, value):
     with open(f"changes-{os.getpid()}", "a") as file:
         file.write(f"{value}\n")
 
 
-followers = [client.follow("flags/", on_change=note_change) for client in clients]
+followers = [client.follow("flags/", on_change=record_change) for client in clients]
 
 
 def read(key, values=None):

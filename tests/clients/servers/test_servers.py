@@ -104,11 +104,13 @@ def store(variables, values):
 
 
 @contextmanager
-def running(command, environment, folder, variables):
+def running(command, environment, directory, variables):
     """Start a server, and yield a function that requests a key from it."""
     (address,) = free_addresses(1)
-    words = command.format(address=address, port=address.partition(":")[2], venv=environment.folder).split()
-    log = folder / "log"
+    arguments = command.format(
+        address=address, port=address.partition(":")[2], venv=environment.directory
+    ).split()
+    log = directory / "log"
 
     def request(key):
         connection = HTTPConnection(address, timeout=TIMEOUT_S)
@@ -120,15 +122,15 @@ def running(command, environment, folder, variables):
         finally:
             connection.close()
 
-    def answers():
+    def is_responding():
         assert server.poll() is None, log.read_text()[-5_000:]
         with suppress(ConnectionError):
             return request(1)
 
     with log.open("w") as output:
         server = subprocess.Popen(
-            [environment.program(words[0]), *words[1:]],
-            cwd=folder,
+            [environment.program(arguments[0]), *arguments[1:]],
+            cwd=directory,
             env={**os.environ, **variables},
             stdin=subprocess.DEVNULL,
             stdout=output,
@@ -136,7 +138,7 @@ def running(command, environment, folder, variables):
             start_new_session=True,
         )
     try:
-        until(answers, "the server answers", TIMEOUT_S)
+        until(is_responding, "the server answers", TIMEOUT_S)
         yield request
     finally:
         with suppress(ProcessLookupError):
@@ -151,8 +153,8 @@ def test_every_worker_reads_its_own_values_and_follows_every_change(name, enviro
 
         def load():
             results = list(pool.map(request, range(KEYS)))
-            assert [one["values"] for one in results] == [[f"value {key}"] * 2 for key in range(KEYS)]
-            workers.update(one["pid"] for one in results)
+            assert [result["values"] for result in results] == [[f"value {key}"] * 2 for key in range(KEYS)]
+            workers.update(result["pid"] for result in results)
             return results
 
         until(lambda: load() and len(workers) > 1, "several workers serve", TIMEOUT_S)
@@ -166,7 +168,7 @@ def test_every_worker_reads_its_own_values_and_follows_every_change(name, enviro
                     TIMEOUT_S,
                 )
         known = set(workers)
-        assert {flag for one in load() if one["pid"] in known for flag in one["flags"]} == {"fourth"}
+        assert {flag for result in load() if result["pid"] in known for flag in result["flags"]} == {"fourth"}
     assert "Traceback" not in (tmp_path / "log").read_text()
 
 

@@ -18,9 +18,9 @@ pytestmark = pytest.mark.faults
 def kvgossip(*argv: object) -> str:
     """Run a command that succeeds, and return what it prints."""
     command = [sys.executable, "-m", "kvgossip", *map(str, argv)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    process = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert process.returncode == 0, process.stderr
+    return process.stdout
 
 
 def write(node: NodeProcess, key: str, value: str) -> None:
@@ -35,7 +35,7 @@ def delete(node: NodeProcess, path: str) -> None:
     assert call(node, "DELETE", f"/v1/{path}").status == 204
 
 
-def settle(nodes: list[NodeProcess]) -> None:
+def wait_converged(nodes: list[NodeProcess]) -> None:
     until(partial(converged, nodes), "all nodes agree", 30.0)
 
 
@@ -50,7 +50,7 @@ def restore(backup: Path, node: NodeProcess) -> None:
     node.wait_ready(60.0)
 
 
-def fill(cluster: LocalCluster) -> Path:
+def write_and_back_up(cluster: LocalCluster) -> Path:
     """Write on the first node once it knows the others, and take a backup of it."""
     first = cluster.nodes[0]
     until(lambda: len(members(first)) == len(cluster.nodes), "the first node knows all members")
@@ -62,7 +62,7 @@ def fill(cluster: LocalCluster) -> Path:
     return backup
 
 
-def holds(node: NodeProcess, key: str, value: str | None) -> bool:
+def has_value(node: NodeProcess, key: str, value: str | None) -> bool:
     """True if the ``kv`` and the ``mv`` key have this one value; with None, if neither has any."""
     if value is None:
         return get(node, key).status == 404 and siblings(node, key) == set()
@@ -71,11 +71,11 @@ def holds(node: NodeProcess, key: str, value: str | None) -> bool:
 
 def check_later_state(nodes: list[NodeProcess]) -> None:
     for node in nodes:
-        assert holds(node, "kept", "old")
+        assert has_value(node, "kept", "old")
         assert get(node, "changed").body == b"new"
         assert siblings(node, "changed") == {"old", "new"}
-        assert holds(node, "deleted", None)
-        assert holds(node, "created", "new")
+        assert has_value(node, "deleted", None)
+        assert has_value(node, "created", "new")
 
 
 def change(node: NodeProcess) -> None:
@@ -88,44 +88,44 @@ def change(node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("has_seeds", [True, False], ids=["with-seeds", "knows-the-members"])
-def test_a_node_from_a_backup_loses_nothing_and_brings_no_delete_back(
+def test_restored_node_loses_nothing_and_resurrects_nothing(
     make_cluster: MakeCluster, has_seeds: bool
 ) -> None:
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
     cluster.start()
     cluster.wait_ready()
-    backup = fill(cluster)
-    settle(cluster.nodes)
+    backup = write_and_back_up(cluster)
+    wait_converged(cluster.nodes)
     old, version = status(third), get(first, "kept").headers["etag"]
     assert third.stop() == 0
     change(second)
-    settle([first, second])
+    wait_converged([first, second])
     if not has_seeds:
         at = third.command.index("--seeds")
         del third.command[at : at + 2]
     restore(backup, third)
-    assert holds(third, "deleted", None), "it is not ready before it has the deletes"
-    settle(cluster.nodes)
+    assert has_value(third, "deleted", None), "it is not ready before it has the deletes"
+    wait_converged(cluster.nodes)
     check_later_state(cluster.nodes)
     new = status(third)
     assert new["replica"] not in (old["replica"], status(first)["replica"])
     assert new["cluster_id"] == old["cluster_id"]
     assert get(first, "kept").headers["etag"] == version, "the others need not compute their digests anew"
     write(third, "after", "x")
-    settle(cluster.nodes)
+    wait_converged(cluster.nodes)
     assert get(first, "after").body == b"x"
     assert "copy-found" not in "".join(node.log.read_text() for node in cluster.nodes)
 
 
-def test_what_only_the_backup_has_comes_back(make_cluster: MakeCluster) -> None:
+def test_write_that_only_the_backup_has_is_recovered(make_cluster: MakeCluster) -> None:
     """Its node wrote it while it was cut off, and was lost before it met the others again."""
     cluster = make_cluster(2)
     first, second = cluster.nodes
     cluster.start()
     cluster.wait_ready()
     write(second, "shared", "x")
-    settle(cluster.nodes)
+    wait_converged(cluster.nodes)
     second.kill()
     write(first, "only", "here")
     kvgossip("backup", cluster.directory / "backup", "--url", first.url)
@@ -135,7 +135,7 @@ def test_what_only_the_backup_has_comes_back(make_cluster: MakeCluster) -> None:
     assert get(second, "only").status == 404
     write(second, "shared", "later")
     restore(cluster.directory / "backup", first)
-    settle(cluster.nodes)
+    wait_converged(cluster.nodes)
     for node in cluster.nodes:
         assert get(node, "only").body == b"here"
         assert get(node, "shared").body == b"later"
@@ -147,8 +147,8 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     first, second, third = cluster.nodes
     cluster.start()
     cluster.wait_ready()
-    backup = fill(cluster)
-    settle(cluster.nodes)
+    backup = write_and_back_up(cluster)
+    wait_converged(cluster.nodes)
     cluster_id = status(first)["cluster_id"]
     for node in cluster.nodes:
         node.kill()
@@ -157,31 +157,31 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     assert get(second, "kept").body == b"old"
     first.start()
     first.wait_ready()
-    settle([first, second])
+    wait_converged([first, second])
     until(lambda: ("n3", "down") in members(second), "the third node is taken for down", 60.0)
     kvgossip("forget", third.name, "--url", second.url)
-    left = {("n1", "alive"), ("n2", "alive")}
-    until(lambda: members(first) == members(second) == left, "the old members are forgotten", 90.0)
+    remaining = {("n1", "alive"), ("n2", "alive")}
+    until(lambda: members(first) == members(second) == remaining, "the old members are forgotten", 90.0)
     for node in (first, second):
         for key in ("kept", "changed", "deleted"):
-            assert holds(node, key, "old")
+            assert has_value(node, key, "old")
     write(first, "after", "x")
-    settle([first, second])
+    wait_converged([first, second])
     assert status(first)["cluster_id"] == status(second)["cluster_id"] == cluster_id
 
 
 @pytest.mark.parametrize("has_new_secret", [False, True], ids=["old-secret", "new-secret"])
-def test_an_old_node_that_turns_up_after_all_were_lost_brings_its_later_state(
+def test_old_node_returning_after_a_full_restore_contributes_its_newer_state(
     make_cluster: MakeCluster, has_new_secret: bool
 ) -> None:
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
     cluster.start()
     cluster.wait_ready()
-    backup = fill(cluster)
-    settle(cluster.nodes)
+    backup = write_and_back_up(cluster)
+    wait_converged(cluster.nodes)
     change(third)
-    settle(cluster.nodes)
+    wait_converged(cluster.nodes)
     for node in cluster.nodes:
         node.kill()
     for node in (first, second):
@@ -191,11 +191,11 @@ def test_an_old_node_that_turns_up_after_all_were_lost_brings_its_later_state(
     restore(backup, second)
     first.start()
     first.wait_ready()
-    settle([first, second])
-    assert holds(first, "deleted", "old")
+    wait_converged([first, second])
+    assert has_value(first, "deleted", "old")
     third.start()
     third.wait_ready()
-    settle(cluster.nodes)
+    wait_converged(cluster.nodes)
     check_later_state(cluster.nodes)
 
 
@@ -210,13 +210,13 @@ def test_a_rewind_reaches_all_nodes(make_cluster: MakeCluster) -> None:
     second = cluster.nodes[1]
     cluster.start()
     cluster.wait_ready()
-    backup = fill(cluster)
-    settle(cluster.nodes)
+    backup = write_and_back_up(cluster)
+    wait_converged(cluster.nodes)
     change(second)
-    settle(cluster.nodes)
+    wait_converged(cluster.nodes)
     kvgossip("restore", backup, "--rewind", "--url", second.url)
-    settle(cluster.nodes)
+    wait_converged(cluster.nodes)
     for node in cluster.nodes:
         for key in ("kept", "changed", "deleted"):
-            assert holds(node, key, "old")
-        assert holds(node, "created", None)
+            assert has_value(node, key, "old")
+        assert has_value(node, "created", None)

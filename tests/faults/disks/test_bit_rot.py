@@ -40,12 +40,12 @@ KINDS: dict[str, Callable[[str], bool]] = {
     "IDENTITY and settings": lambda name: name in ("IDENTITY", "rocksdict-config.json"),
 }
 WEIGHTS = (12, 5, 3, 1, 2, 1)
-NAMED_S, SETTLED_S = 1.0, 20.0
+REPORTED_S, SETTLED_S = 1.0, 20.0
 ROWS = 1_200
 
 
 @pytest.mark.faults
-def test_a_flipped_bit_is_never_served_or_spread_and_the_peer_brings_everything_back(
+def test_flipped_bit_is_never_served_or_replicated_and_the_peer_restores_all_data(
     make_cluster: MakeCluster,
 ) -> None:
     flip_bits(make_cluster, FLIPS, RNG_SEED)
@@ -64,8 +64,8 @@ def flip_bits(make_cluster: MakeCluster, count: int, rng_seed: int) -> None:
     print(f"rng_seed {rng_seed}")
     rng = Random(rng_seed)
     cluster = make_cluster(2)
-    rotten, healthy = cluster.nodes
-    rows = load(rotten, healthy)
+    corrupted, healthy = cluster.nodes
+    rows = load(corrupted, healthy)
     for node in cluster.nodes:
         shutil.copytree(node.data_dir, pristine(node))
     outcomes: Counter[tuple[str, str]] = Counter()
@@ -74,16 +74,16 @@ def flip_bits(make_cluster: MakeCluster, count: int, rng_seed: int) -> None:
             shutil.rmtree(node.data_dir)
             shutil.copytree(pristine(node), node.data_dir)
             node.log.write_text("")
-        place = flip(rotten.data_dir, rng)
+        location = flip(corrupted.data_dir, rng)
         try:
-            outcomes[place.partition(":")[0], meet(rotten, healthy, rows)] += 1
+            outcomes[location.partition(":")[0], recover(corrupted, healthy, rows)] += 1
         except (AssertionError, ClusterError) as error:
             error.add_note(
-                f"flip {number} of rng_seed {rng_seed}, {place}\n{rotten.log.read_text()[-3_000:]}"
+                f"flip {number} of rng_seed {rng_seed}, {location}\n{corrupted.log.read_text()[-3_000:]}"
             )
             raise
         finally:
-            rotten.kill()
+            corrupted.kill()
             healthy.kill()
     for (kind, outcome), times in sorted(outcomes.items()):
         print(f"| {kind} | {outcome} | {times} |")
@@ -98,15 +98,15 @@ def pristine(node: NodeProcess) -> Path:
 class Rows:
     """The value of each key, and the older value of each deleted key."""
 
-    held: dict[str, bytes | None]
+    current: dict[str, bytes | None]
     older: dict[str, bytes]
 
 
-def load(rotten: NodeProcess, healthy: NodeProcess) -> Rows:
+def load(corrupted: NodeProcess, healthy: NodeProcess) -> Rows:
     """Write rows of both kinds, of which most get into tables and some stay in the log."""
-    held: dict[str, bytes | None] = {}
+    current: dict[str, bytes | None] = {}
     older: dict[str, bytes] = {}
-    for node in (rotten, healthy):
+    for node in (corrupted, healthy):
         node.start()
         node.wait_ready()
     for part in range(3):  # a start moves what is in the log to tables
@@ -114,28 +114,28 @@ def load(rotten: NodeProcess, healthy: NodeProcess) -> Rows:
         for number in range(part, ROWS, 3):
             key, kind = f"{number:04}", "mv" if number % 5 == 0 else "kv"
             text = f"{key} is the value " * (3_000 if number % 200 == 0 else 1 + number % 20)
-            held[f"{kind}/{key}"] = text.encode()
+            current[f"{kind}/{key}"] = text.encode()
             lines.append({"op": "put", "kind": kind, "key": key, "value": text})
         for number in range(part, ROWS, 50):
-            value = held.get(f"kv/{number:04}")
+            value = current.get(f"kv/{number:04}")
             if value is not None:
-                older[f"kv/{number:04}"], held[f"kv/{number:04}"] = value, None
+                older[f"kv/{number:04}"], current[f"kv/{number:04}"] = value, None
                 lines.append({"op": "delete", "kind": "kv", "key": f"{number:04}"})
-        assert {answer["status"] for answer in batch(rotten, lines)} <= {201, 204}
-        until(lambda: converged((rotten, healthy)), "both hold the load")
+        assert {response["status"] for response in batch(corrupted, lines)} <= {201, 204}
+        until(lambda: converged((corrupted, healthy)), "both hold the load")
         if part < 2:
-            assert rotten.stop() == 0
-            rotten.start()
-            rotten.wait_ready()
-    rotten.kill()
+            assert corrupted.stop() == 0
+            corrupted.start()
+            corrupted.wait_ready()
+    corrupted.kill()
     healthy.kill()
-    return Rows(held, older)
+    return Rows(current, older)
 
 
 def batch(node: NodeProcess, lines: list[dict[str, str]]) -> list[dict[str, object]]:
-    answer = call(node, "POST", "/v1/batch", "\n".join(map(json.dumps, lines)).encode())
-    assert answer.status == 200
-    return [json.loads(line) for line in answer.body.splitlines()]
+    response = call(node, "POST", "/v1/batch", "\n".join(map(json.dumps, lines)).encode())
+    assert response.status == 200
+    return [json.loads(line) for line in response.body.splitlines()]
 
 
 def flip(directory: Path, rng: Random) -> str:
@@ -150,56 +150,56 @@ def flip(directory: Path, rng: Random) -> str:
     return f"{kind}: bit {bit} of byte {at} of {file.name}"
 
 
-def meet(rotten: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
+def recover(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
     """Start both nodes, and repair the rotten one if needed. Returns what became of the flipped bit."""
     healthy.start()
     healthy.wait_ready()
     root = status(healthy)["root"]
-    rotten.start()
-    outcome = outcome_of_start(rotten, healthy, rows)
+    corrupted.start()
+    outcome = outcome_of_start(corrupted, healthy, rows)
     if "repair" in outcome:
-        repair(rotten, outcome)
-        rotten.start()
-        rotten.wait_ready()
-        until(lambda: converged((rotten, healthy)), "the peer brings everything back", SETTLED_S)
-    for node in (rotten, healthy):
-        assert all(is_right for is_right, _ in read_all(node, rows)), f"{node.name} lacks something"
+        repair(corrupted, outcome)
+        corrupted.start()
+        corrupted.wait_ready()
+        until(lambda: converged((corrupted, healthy)), "the peer brings everything back", SETTLED_S)
+    for node in (corrupted, healthy):
+        assert all(is_correct for is_correct, _ in read_all(node, rows)), f"{node.name} lacks something"
         assert status(node)["root"] == root, f"{node.name} holds something else"
         assert status(node)["counters"]["internal_errors"] == 0
     return outcome
 
 
-def outcome_of_start(rotten: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
+def outcome_of_start(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
     try:
-        rotten.wait_ready()
+        corrupted.wait_ready()
     except ClusterError:
-        assert rotten.process.poll() is not None, "it neither serves nor ends"
-        return check_refused(rotten)
-    read_all(rotten, rows)  # at once: nothing wrong is served
-    named_s, deadline_s = time.monotonic() + NAMED_S, time.monotonic() + SETTLED_S
+        assert corrupted.process.poll() is not None, "it neither serves nor ends"
+        return check_start_failed(corrupted)
+    read_all(corrupted, rows)  # at once: nothing wrong is served
+    reported_s, deadline_s = time.monotonic() + REPORTED_S, time.monotonic() + SETTLED_S
     while True:
-        unreadable = sum(not is_right for is_right, _ in read_all(rotten, rows))
-        if unreadable and "row-corrupt" in rotten.log.read_text() and time.monotonic() > named_s:
-            assert all(is_right or answered == 503 for is_right, answered in read_all(rotten, rows))
+        unreadable = sum(not is_correct for is_correct, _ in read_all(corrupted, rows))
+        if unreadable and "row-corrupt" in corrupted.log.read_text() and time.monotonic() > reported_s:
+            assert all(is_correct or code == 503 for is_correct, code in read_all(corrupted, rows))
             return "named: some rows are not served until a repair"
-        if not unreadable and converged((rotten, healthy)):
+        if not unreadable and converged((corrupted, healthy)):
             break
         assert time.monotonic() < deadline_s, f"{unreadable} rows are not right"
         time.sleep(0.1)
-    if "log-lost" in rotten.log.read_text():
+    if "log-lost" in corrupted.log.read_text():
         return "named: records of the log are lost, and the peer has brought them back"
-    if "row-corrupt" in rotten.log.read_text():
+    if "row-corrupt" in corrupted.log.read_text():
         return "named: all rows are served, and what is computed from them needs a repair"
     return "not met: everything is served"
 
 
-def check_refused(node: NodeProcess) -> str:
+def check_start_failed(node: NodeProcess) -> str:
     assert node.process.wait(10) == 1
-    said = node.log.read_text()
-    spoken = [line for line in said.splitlines() if line.startswith("kvgossip: ")]
-    assert len(spoken) == 1
-    assert "Traceback" not in said
-    assert f"kvgossip repair --data-dir {node.data_dir}" in spoken[0]
+    output = node.log.read_text()
+    error_lines = [line for line in output.splitlines() if line.startswith("kvgossip: ")]
+    assert len(error_lines) == 1
+    assert "Traceback" not in output
+    assert f"kvgossip repair --data-dir {node.data_dir}" in error_lines[0]
     return "refused: the node starts after a repair"
 
 
@@ -213,25 +213,25 @@ def repair(node: NodeProcess, outcome: str) -> None:
 def read_all(node: NodeProcess, rows: Rows) -> list[tuple[bool, int]]:
     """For each key: whether it is right, and the status (0: an older value). Raises if a value is wrong."""
     lines = []
-    for path in rows.held:
+    for path in rows.current:
         kind, _, key = path.partition("/")
         lines.append({"op": "get", "kind": kind, "key": key})
     read = []
-    for (path, value), answer in zip(rows.held.items(), batch(node, lines), strict=True):
-        code = answer["status"]
+    for (path, value), response in zip(rows.current.items(), batch(node, lines), strict=True):
+        code = response["status"]
         if code == 200:
-            found = answer["siblings"][0] if path.startswith("mv/") else answer  # type: ignore[index]
-            served = b64decode(str(found["value" if path.startswith("mv/") else "value_base64"]))
-            if served != value:
-                assert served == rows.older.get(path), f"{path} is served wrong"
+            found = response["siblings"][0] if path.startswith("mv/") else response  # type: ignore[index]
+            returned = b64decode(str(found["value" if path.startswith("mv/") else "value_base64"]))
+            if returned != value:
+                assert returned == rows.older.get(path), f"{path} is served wrong"
                 assert "log-lost" in node.log.read_text(), (
                     f"{path} has an older value, and no loss was logged"
                 )
                 code = 0
         elif code == 503:
-            assert "row-unreadable" in str(answer["problem"]), answer
-            assert path[3:] in str(answer["problem"]), answer
+            assert "row-unreadable" in str(response["problem"]), response
+            assert path[3:] in str(response["problem"]), response
         else:
-            assert code == 404, answer
+            assert code == 404, response
         read.append((code == (404 if value is None else 200), int(str(code))))
     return read

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import pytest
 
 from kvgossip.cli.local_cluster import ClusterError, NodeProcess
-from tests.faults.calls import Load, check_kept, status
+from tests.faults.calls import WriteLoad, check_writes_survive, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import injected, need_strace
 
@@ -42,7 +42,7 @@ def crash_at(make_cluster: MakeCluster, numbers: Sequence[int]) -> None:
         node.command = plain
         node.start()
         node.wait_ready()  # no crash loop
-        check_kept(node, acknowledged)
+        check_writes_survive(node, acknowledged)
         replicas.add(str(status(node)["replica"]))
         node.kill()
     print(f"{len(numbers)} kills, {under_load} under load, {len(acknowledged):,} acknowledged writes kept")
@@ -56,7 +56,7 @@ def load_until_killed(node: NodeProcess, prefix: str) -> dict[str, str]:
         node.wait_ready()
     except ClusterError:
         return {}  # it came before the node was ready
-    load = Load(node, prefix, threads=2)
+    load = WriteLoad(node, prefix, threads=2)
     with load:
         load.join()
     return load.acknowledged

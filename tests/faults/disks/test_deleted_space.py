@@ -5,7 +5,7 @@ import os
 import pytest
 
 from kvgossip.store.rocks.files import used_bytes
-from tests.faults.calls import ACKNOWLEDGED, Client, check_kept, put, until
+from tests.faults.calls import ACKNOWLEDGED, Client, check_writes_survive, put, until
 from tests.faults.conftest import MakeCluster
 
 pytestmark = pytest.mark.faults
@@ -14,7 +14,7 @@ VALUE_BYTES = 1_000_000
 DELETED = 150
 
 
-def test_of_150_mb_that_were_deleted_nine_tenths_are_free_after_some_quiet(
+def test_idle_node_reclaims_90_percent_of_deleted_space(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVGOSSIP_TUNING_COMPACTION_QUIET_MS", "1000")  # of three minutes
@@ -34,4 +34,4 @@ def test_of_150_mb_that_were_deleted_nine_tenths_are_free_after_some_quiet(
     client.close()
     wanted_bytes = before_bytes - 0.9 * DELETED * VALUE_BYTES
     until(lambda: used_bytes(node.data_dir) < wanted_bytes, "nine tenths are free", 60.0)
-    check_kept(node, kept)
+    check_writes_survive(node, kept)

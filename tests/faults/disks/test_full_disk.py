@@ -21,11 +21,11 @@ from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
 from tests.cli.processes import TIMEOUT_S, command
 from tests.faults.calls import (
     ACKNOWLEDGED,
-    Answer,
     Client,
-    Load,
+    Response,
+    WriteLoad,
     call,
-    check_kept,
+    check_writes_survive,
     members,
     put,
     status,
@@ -55,12 +55,12 @@ def small_disk(path: Path, size: int = DISK_BYTES) -> Iterator[Path]:
         subprocess.run(["umount", "-l", str(path)], check=True)
 
 
-def test_a_full_disk_refuses_writes_with_507_and_recovers_when_space_returns(
+def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     with small_disk(tmp_path / "disk") as disk:
         node = make_cluster(1).nodes[0]
-        on_disk(node, disk / "data")
+        set_data_dir(node, disk / "data")
         node.start()
         node.wait_ready()
         acknowledged = {f"before{n}": f"v{n}" for n in range(20)}
@@ -69,11 +69,11 @@ def test_a_full_disk_refuses_writes_with_507_and_recovers_when_space_returns(
         filler = disk / "filler"
         fill(filler, free_bytes(disk) - RESERVE_BYTES // 2)
         for n in range(20):
-            refused = put(node, f"full{n}", "v")
-            assert (refused.status, refused.problem) == (507, "disk-full")
-        check_kept(node, acknowledged)  # reads go on
+            rejected = put(node, f"full{n}", "v")
+            assert (rejected.status, rejected.problem) == (507, "disk-full")
+        check_writes_survive(node, acknowledged)  # reads go on
         assert status(node)["entries"] == len(acknowledged)
-        check_told_full(node)
+        check_reports_full(node)
         filler.unlink()
         until(lambda: put(node, "after", "v").status == 201, "writes go on once there is space", 5.0)
         acknowledged["after"] = "v"
@@ -85,9 +85,9 @@ def test_a_full_disk_refuses_writes_with_507_and_recovers_when_space_returns(
         node.kill()
         node.start()
         node.wait_ready()
-        check_kept(node, acknowledged)  # reads go on
-        refused = put(node, "full", "v")
-        assert (refused.status, refused.problem) == (507, "disk-full")
+        check_writes_survive(node, acknowledged)  # reads go on
+        rejected = put(node, "full", "v")
+        assert (rejected.status, rejected.problem) == (507, "disk-full")
         ready = call(node, "GET", "/readyz")
         assert (ready.status, b"the disk is full" in ready.body) == (200, True)
         assert "does not talk to its peers" in status(node)["read_only_because"]
@@ -95,50 +95,50 @@ def test_a_full_disk_refuses_writes_with_507_and_recovers_when_space_returns(
         until(lambda: put(node, "full", "v").status in (201, 204), "writes go on after the restart", 10.0)
         assert call(node, "GET", "/readyz").body == b"ok\n"
         assert status(node)["read_only_because"] is None
-        check_kept(node, acknowledged)
+        check_writes_survive(node, acknowledged)
         assert node.stop() == 0
 
 
-def test_a_node_says_that_its_disk_is_full_as_long_as_it_refuses_the_values_of_clients(
+def test_node_reports_a_full_disk_as_long_as_it_rejects_client_writes(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     """Its own records are small, and would still fit."""
     with small_disk(tmp_path / "disk") as disk:
         node = make_cluster(1).nodes[0]
-        on_disk(node, disk / "data")
+        set_data_dir(node, disk / "data")
         node.start()
         node.wait_ready()
-        with Load(node, "large", value="x" * 500_000, pause_s=0.01) as load:
+        with WriteLoad(node, "large", value="x" * 500_000, pause_s=0.01) as load:
             until(lambda: load.acknowledged, "there is space")
             fill(disk / "filler", free_bytes(disk) - VALUES_BYTES_MIN + (40 << 20))
-            until(lambda: len(load.refused) > load.threads, "writes are rejected")
+            until(lambda: len(load.rejected) > load.threads, "writes are rejected")
             end_s = time.monotonic() + 4  # the node writes its own records again each second
             while time.monotonic() < end_s:
-                check_told_full(node)
+                check_reports_full(node)
             (disk / "filler").unlink()
-        assert {answer.problem for answer in load.refused} == {"disk-full"}
-        check_kept(node, load.acknowledged)
+        assert {response.problem for response in load.rejected} == {"disk-full"}
+        check_writes_survive(node, load.acknowledged)
 
 
 def test_deletes_on_a_full_disk_make_room_for_new_values(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """Without a restart, and without anything else that frees space. Of some 500 MB every second key goes."""
     with small_disk(tmp_path / "disk", VALUES_BYTES_MIN + (500 << 20)) as disk:
         node = make_cluster(1).nodes[0]
-        on_disk(node, disk / "data")
+        set_data_dir(node, disk / "data")
         node.start()
         node.wait_ready()
         client = Client(node)
         count = 0
-        while (answer := put_random(client, f"k{count}")).status == 201:
+        while (response := put_random(client, f"k{count}")).status == 201:
             count += 1
-        assert (answer.status, answer.problem) == (507, "disk-full")
+        assert (response.status, response.problem) == (507, "disk-full")
         assert count > 1_000
         deleted = [f"k{number}" for number in range(0, count, 2)]
         kept = [f"k{number}" for number in range(1, count, 2)]
         for key in deleted:
             until(partial(is_deleted, client, key), "a delete is taken", 10.0)
         for key in [f"new{number}" for number in range(400)]:
-            until(partial(is_taken, client, key), "there is room", 60.0)
+            until(partial(is_accepted, client, key), "there is room", 60.0)
             kept.append(key)
         check_random(client, kept, deleted)
         client.close()
@@ -154,11 +154,11 @@ def value_of(key: str) -> bytes:
     return Random(key).randbytes(VALUE_BYTES)
 
 
-def put_random(client: Client, key: str) -> Answer:
+def put_random(client: Client, key: str) -> Response:
     return client.call("PUT", f"/v1/kv/{key}", value_of(key))
 
 
-def is_taken(client: Client, key: str) -> bool:
+def is_accepted(client: Client, key: str) -> bool:
     return put_random(client, key).status in ACKNOWLEDGED
 
 
@@ -173,7 +173,7 @@ def check_random(client: Client, kept: list[str], deleted: list[str]) -> None:
         assert client.get(key).status == 404
 
 
-def check_told_full(node: NodeProcess) -> None:
+def check_reports_full(node: NodeProcess) -> None:
     """Check that everything that speaks of the node's health names the full disk."""
     assert main(["status", "--url", node.url]) == ExitCode.UNHEALTHY
     assert "free" in status(node)["read_only_because"]
@@ -182,7 +182,7 @@ def check_told_full(node: NodeProcess) -> None:
     assert b'kvgossip_trouble{kind="disk-full"} 1.0' in call(node, "GET", "/metrics").body
 
 
-def on_disk(node: NodeProcess, data_dir: Path) -> None:
+def set_data_dir(node: NodeProcess, data_dir: Path) -> None:
     node.command[node.command.index(str(node.data_dir))] = str(data_dir)
     node.data_dir = data_dir
 
@@ -197,7 +197,7 @@ def fill(path: Path, size: int) -> None:
 
 
 @pytest.mark.parametrize("kind", ["unwritable", "foreign files", "foreign database", "locked", "taken port"])
-def test_what_cannot_be_used_is_one_clear_line_and_exit_code_1(
+def test_unusable_directory_or_port_gives_one_error_line_and_exit_code_1(
     make_cluster: MakeCluster, tmp_path: Path, kind: str
 ) -> None:
     flags, data_dir = ANYWHERE, tmp_path / "data"
@@ -205,30 +205,30 @@ def test_what_cannot_be_used_is_one_clear_line_and_exit_code_1(
     if kind == "unwritable":
         with small_disk(tmp_path / "disk") as disk:
             subprocess.run(["mount", "-o", "remount,ro", str(disk)], check=True)
-            check_refused(disk / "data", flags, named=str(disk))
-            check_refused(disk, flags, named=str(disk))
+            check_start_fails(disk / "data", flags, named=str(disk))
+            check_start_fails(disk, flags, named=str(disk))
     elif kind == "foreign files":
         (data_dir / "thesis.tex").write_text("mine")
-        check_refused(data_dir, flags, named=str(data_dir))
+        check_start_fails(data_dir, flags, named=str(data_dir))
         assert [path.name for path in data_dir.iterdir()] == ["thesis.tex"]
     elif kind == "foreign database":
         database = Rdict(str(data_dir))
         database["mine"] = 1
         database.close()
         before = content(data_dir)
-        check_refused(data_dir, flags, named="another program's database")
+        check_start_fails(data_dir, flags, named="another program's database")
         assert content(data_dir) == before
     elif kind == "locked":
         node = make_cluster(1).nodes[0]
         node.start()
         node.wait_ready()
-        check_refused(node.data_dir, flags, named=str(node.data_dir))
+        check_start_fails(node.data_dir, flags, named=str(node.data_dir))
         assert put(node, "k", "v").status == 201  # the first one serves on
     else:
         with create_server(("127.0.0.1", 0)) as taken:
             address = f"127.0.0.1:{taken.getsockname()[1]}"
-            check_refused(data_dir, ("--listen", address, "--peer-listen", "127.0.0.1:0"), named=address)
-            check_refused(data_dir, ("--listen", "127.0.0.1:0", "--peer-listen", address), named=address)
+            check_start_fails(data_dir, ("--listen", address, "--peer-listen", "127.0.0.1:0"), named=address)
+            check_start_fails(data_dir, ("--listen", "127.0.0.1:0", "--peer-listen", address), named=address)
 
 
 def content(directory: Path) -> dict[str, tuple[int, bytes]]:
@@ -236,7 +236,7 @@ def content(directory: Path) -> dict[str, tuple[int, bytes]]:
     return {path.name: (path.stat().st_mtime_ns, path.read_bytes()) for path in directory.iterdir()}
 
 
-def check_refused(data_dir: Path, flags: tuple[str, ...], *, named: str) -> None:
+def check_start_fails(data_dir: Path, flags: tuple[str, ...], *, named: str) -> None:
     """Check that the start fails with one line, which names what cannot be used."""
     with command("serve", *flags, "--data-dir", data_dir) as process:
         out, err = process.communicate(timeout=TIMEOUT_S)
@@ -244,7 +244,7 @@ def check_refused(data_dir: Path, flags: tuple[str, ...], *, named: str) -> None
     assert process.returncode == 1
     assert out == ""
     assert "Traceback" not in err
-    spoken = [line for line in err.splitlines() if line.startswith("kvgossip: ")]
-    assert len(spoken) == 1
-    assert named in spoken[0]
-    assert err.splitlines()[-1] == spoken[0]
+    error_lines = [line for line in err.splitlines() if line.startswith("kvgossip: ")]
+    assert len(error_lines) == 1
+    assert named in error_lines[0]
+    assert err.splitlines()[-1] == error_lines[0]

@@ -13,7 +13,7 @@ from kvgossip.errors import StoreFullError
 from kvgossip.store.interface import Batch
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
-from kvgossip.store.rocks.store import SHORT_PARTS, RocksStore
+from kvgossip.store.rocks.store import LOW_SPACE_DIVISOR, RocksStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key
 
@@ -21,22 +21,25 @@ pytestmark = pytest.mark.faults
 
 DISK_BYTES = 500 << 20
 QUIET_S = 180.0
-RETURN_S = 120.0
+RECLAIM_S = 120.0
 TOMBSTONE = bytes(26)
 
 
-class Background:
+class BackgroundCompactor:
     """Compacts ``store`` whenever that is due, as a node does, and notes the least free space."""
 
     def __init__(self, store: RocksStore, disk: Path) -> None:
-        self.least_free = DISK_BYTES
+        self.min_free = DISK_BYTES
         self._store, self._disk, self._stopped = store, disk, Event()
         self._quiet_s = QUIET_S
         self._failure: BaseException | None = None
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        threads = [Thread(target=self._until_stopped, args=(each,)) for each in (self._compact, self._look)]
+        threads = [
+            Thread(target=self._until_stopped, args=(task,))
+            for task in (self._compact, self._sample_free_space)
+        ]
         for thread in threads:
             thread.start()
         try:
@@ -47,16 +50,16 @@ class Background:
                 thread.join()
         assert self._failure is None
 
-    def wait_for_space(self, wanted: float) -> None:
+    def wait_for_space(self, target_bytes: float) -> None:
         """Wait until ``wanted`` bytes are free.
 
         Garbage that is little beside the free space waits for quiet. How much of it is left depends on when
         the last compaction began, so quiet comes at once when the store says that the rest is that little.
         """
-        until_s = time.monotonic() + RETURN_S
-        while (free := free_bytes(self._disk)) < wanted:
-            assert time.monotonic() < until_s, f"{free:,} of {wanted:,.0f} bytes are free"
-            if self._store.garbage_bytes <= (free - RESERVE_BYTES) // SHORT_PARTS:
+        until_s = time.monotonic() + RECLAIM_S
+        while (free := free_bytes(self._disk)) < target_bytes:
+            assert time.monotonic() < until_s, f"{free:,} of {target_bytes:,.0f} bytes are free"
+            if self._store.garbage_bytes <= (free - RESERVE_BYTES) // LOW_SPACE_DIVISOR:
                 self._quiet_s = 0.0
             time.sleep(0.1)
 
@@ -71,8 +74,8 @@ class Background:
         if self._store.needs_compaction(quiet_s=self._quiet_s):
             self._store.compact()
 
-    def _look(self) -> None:
-        self.least_free = min(self.least_free, free_bytes(self._disk))
+    def _sample_free_space(self) -> None:
+        self.min_free = min(self.min_free, free_bytes(self._disk))
 
 
 def ordered(rng: Random, number: int) -> tuple[str, int]:
@@ -95,9 +98,9 @@ def test_half_of_a_full_disk_can_be_deleted_and_its_space_returns(
     rng, sizes = Random(1), dict[str, int]()
     with small_disk(tmp_path / "disk", DISK_BYTES) as disk:
         store = RocksStore(disk / "data", SEED)
-        background = Background(store, disk)
-        with background.running():
-            while store.why_full is None:
+        compactor = BackgroundCompactor(store, disk)
+        with compactor.running():
+            while store.full_reason is None:
                 rows = dict(make_row(rng, len(sizes) + n) for n in range(16))
                 commit(
                     store, Batch([change(store, name, rng.randbytes(size)) for name, size in rows.items()])
@@ -108,22 +111,22 @@ def test_half_of_a_full_disk_can_be_deleted_and_its_space_returns(
             for start in range(0, len(deleted), 64):
                 names = deleted[start : start + 64]
                 commit(store, Batch([change(store, name, TOMBSTONE) for name in names]))
-            background.wait_for_space(full_free + 0.8 * sum(sizes[name] for name in deleted))
-        assert background.least_free >= RESERVE_BYTES
+            compactor.wait_for_space(full_free + 0.8 * sum(sizes[name] for name in deleted))
+        assert compactor.min_free >= RESERVE_BYTES
         assert all(store.get(key(name)) == TOMBSTONE for name in deleted)
         assert all(len(store.get(key(name)) or b"") == sizes[name] for name in list(sizes)[1::2])
         store.close()
 
 
-def test_other_programs_can_use_up_the_reserve_and_compactions_go_on_when_they_give_it_back(
+def test_compaction_resumes_after_other_programs_release_the_reserve(
     tmp_path: Path,
 ) -> None:
     rng, count = Random(1), 0
     with small_disk(tmp_path / "disk", VALUES_BYTES_MIN + (120 << 20)) as disk:
         store = RocksStore(disk / "data", SEED)
-        background = Background(store, disk)
-        with background.running():
-            while store.why_full is None:
+        compactor = BackgroundCompactor(store, disk)
+        with compactor.running():
+            while store.full_reason is None:
                 commit(store, Batch([change(store, f"{count}", rng.randbytes(100_000))]))
                 count += 1
             filler = disk / "filler"
@@ -135,5 +138,5 @@ def test_other_programs_can_use_up_the_reserve_and_compactions_go_on_when_they_g
             filler.unlink()
             for number in range(1, count):
                 commit(store, Batch([change(store, f"{number}", TOMBSTONE)]))
-            background.wait_for_space(VALUES_BYTES_MIN + 0.8 * count * 100_000)
+            compactor.wait_for_space(VALUES_BYTES_MIN + 0.8 * count * 100_000)
         store.close()

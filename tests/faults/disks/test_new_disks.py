@@ -12,7 +12,7 @@ pytestmark = pytest.mark.faults
 KEYS = 20_000
 
 
-def test_five_empty_nodes_that_start_together_wait_for_nobody(make_cluster: MakeCluster) -> None:
+def test_five_empty_nodes_that_start_together_do_not_bootstrap(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(5)
     cluster.start()
     cluster.wait_ready()
@@ -23,7 +23,7 @@ def test_five_empty_nodes_that_start_together_wait_for_nobody(make_cluster: Make
         assert "catching-up" not in node.log.read_text(), "there was nothing to copy"
 
 
-def test_a_node_with_a_new_disk_never_says_that_a_key_is_missing(make_cluster: MakeCluster) -> None:
+def test_node_with_a_new_disk_never_reports_an_existing_key_as_missing(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start()
     cluster.wait_ready()
@@ -33,15 +33,15 @@ def test_a_node_with_a_new_disk_never_says_that_a_key_is_missing(make_cluster: M
     assert new.stop() == 0
     shutil.rmtree(new.data_dir)
     new.start()
-    asked = 0
-    while asked < 100:
+    success_count = 0
+    while success_count < 100:
         try:
-            answer = get(new, f"k{KEYS - 1:05d}")
+            response = get(new, f"k{KEYS - 1:05d}")
             created = Client(new).call("PUT", "/v1/kv/k00000", b"default", {"If-None-Match": "*"})
         except OSError:  # it does not listen yet
             new.check_alive()
             continue
-        assert answer.status in (200, 503)
+        assert response.status in (200, 503)
         assert created.status in (412, 503)
-        asked += answer.status == 200
+        success_count += response.status == 200
     assert get(cluster.nodes[0], "k00000").body == b"real"

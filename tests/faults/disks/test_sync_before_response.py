@@ -11,43 +11,41 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
-from tests.faults.calls import Load
+from tests.faults.calls import WriteLoad
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import Call, need_strace, read_calls, traced
 
 pytestmark = pytest.mark.faults
 
 WRITES_MIN = 100
-SYNC_TAKEN_OUT = Mutant(
+NO_SYNC_MUTANT = Mutant(
     name="sync-taken-out",
     path="store/rocks/database.py",
     old="self._rdict.flush_wal(True)",
     new="pass",
-    promise="P2",
+    invariant="P2",
 )
 
 
-def test_for_every_acknowledged_write_a_sync_of_the_log_ended_before_the_answer(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
+def test_wal_is_synced_before_every_acknowledgment(make_cluster: MakeCluster, tmp_path: Path) -> None:
     node = make_cluster(1).nodes[0]
-    assert unsynced(node, tmp_path / "trace", []) == []
+    assert find_unsynced_writes(node, tmp_path / "trace", []) == []
 
 
-def test_a_build_without_the_sync_is_found_out(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_build_without_the_sync_is_detected(make_cluster: MakeCluster, tmp_path: Path) -> None:
     node = make_cluster(1).nodes[0]
-    with mutated_package(SYNC_TAKEN_OUT) as (directory, environment):
+    with mutated_package(NO_SYNC_MUTANT) as (directory, environment):
         into_the_copy = ["env", "-C", directory, f"PYTHONPATH={environment['PYTHONPATH']}"]
-        assert len(unsynced(node, tmp_path / "trace", into_the_copy)) > WRITES_MIN / 2
+        assert len(find_unsynced_writes(node, tmp_path / "trace", into_the_copy)) > WRITES_MIN / 2
 
 
-def unsynced(node: NodeProcess, trace: Path, prefix: list[str]) -> list[str]:
+def find_unsynced_writes(node: NodeProcess, trace: Path, prefix: list[str]) -> list[str]:
     """Load the node. Returns the keys whose answer was sent before the log was synced."""
     need_strace()
     node.command = [*prefix, *traced(trace), *node.command]
     node.start()
     node.wait_ready()
-    with Load(node, "strace", threads=8, pause_s=0.001) as load:
+    with WriteLoad(node, "strace", threads=8, pause_s=0.001) as load:
         while len(load.acknowledged) < WRITES_MIN:
             node.check_alive()
     node.stop()
@@ -62,23 +60,23 @@ def was_synced(calls: list[Call], key: str, dot: str) -> bool:
 
     The log has the key three times, in two rows and in the value; at the end of a block one may be cut.
     """
-    named = re.compile(re.escape(key) + r"(?!\d)")
+    pattern = re.compile(re.escape(key) + r"(?!\d)")
     written = next(
         (
             call
             for call in calls
-            if call.file.endswith(".log") and "write" in call.name and named.search(call.text)
+            if call.file.endswith(".log") and "write" in call.name and pattern.search(call.text)
         ),
         None,
     )
-    answered = next((call for call in calls if f"Kv-Dot: {dot}\\r" in call.text), None)
+    response = next((call for call in calls if f"Kv-Dot: {dot}\\r" in call.text), None)
     assert written is not None, f"the trace has no write of {key} to the log"
-    assert answered is not None, f"the trace has no answer for {key}"
-    assert "HTTP/1.1 20" in answered.text
+    assert response is not None, f"the trace has no answer for {key}"
+    assert "HTTP/1.1 20" in response.text
     return any(
         call.name in ("fdatasync", "fsync")
         and (call.fd, call.file) == (written.fd, written.file)
-        and call.began > written.ended
-        and call.ended < answered.began
+        and call.started > written.ended
+        and call.ended < response.started
         for call in calls
     )

@@ -6,7 +6,17 @@ from statistics import quantiles
 
 import pytest
 
-from tests.faults.calls import Client, Load, check_kept, get, holds, members, put, status, until
+from tests.faults.calls import (
+    Client,
+    WriteLoad,
+    check_writes_survive,
+    get,
+    has_key,
+    members,
+    put,
+    status,
+    until,
+)
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import injecting, need_strace
 
@@ -20,29 +30,29 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     node = make_cluster(1).nodes[0]
     node.start()
     node.wait_ready()
-    with injecting(node, "fdatasync:error=EIO:when=20+"), Load(node, "eio", pause_s=0.001) as load:
-        until(lambda: len(load.refused) >= 20, "writes are rejected")
-    print(f"{len(load.acknowledged)} acknowledged before the EIO, {len(load.refused)} refused after it")
-    problems = [answer.problem for answer in load.refused]
+    with injecting(node, "fdatasync:error=EIO:when=20+"), WriteLoad(node, "eio", pause_s=0.001) as load:
+        until(lambda: len(load.rejected) >= 20, "writes are rejected")
+    print(f"{len(load.acknowledged)} acknowledged before the EIO, {len(load.rejected)} refused after it")
+    problems = [response.problem for response in load.rejected]
     assert len(load.acknowledged) >= 10
     assert 1 <= problems.count("outcome-unknown") <= load.threads  # those of the batch that failed
     assert set(problems) == {"outcome-unknown", "read-only"}
-    assert {answer.status for answer in load.refused} == {503}
+    assert {response.status for response in load.rejected} == {503}
     acknowledged = dict(load.acknowledged)
 
     # The disk works again, but the node must not trust it.
     assert put(node, "late", "v").problem == "read-only"
     assert status(node)["read_only_because"]
-    check_kept(node, acknowledged)  # reads go on
+    check_writes_survive(node, acknowledged)  # reads go on
     assert get(node, "late").status == 404
     node.stop()
     node.start()
     node.wait_ready()
-    check_kept(node, acknowledged)
+    check_writes_survive(node, acknowledged)
     assert put(node, "late", "v").status == 201
 
 
-def test_while_a_sync_takes_two_seconds_reads_and_gossip_go_on(make_cluster: MakeCluster) -> None:
+def test_reads_and_gossip_continue_during_a_two_second_sync(make_cluster: MakeCluster) -> None:
     need_strace()
     cluster = make_cluster(3)
     slow, second, third = cluster.nodes
@@ -50,30 +60,30 @@ def test_while_a_sync_takes_two_seconds_reads_and_gossip_go_on(make_cluster: Mak
     cluster.wait_ready()
     assert put(slow, "read", "v").status == 201
     until(lambda: len(members(second)) == 3, "all know each other")
-    took_s: list[float] = []
-    with injecting(slow, "fdatasync:delay_enter=2000000"), Load(slow, "slow", threads=2) as load:
+    latencies_s: list[float] = []
+    with injecting(slow, "fdatasync:delay_enter=2000000"), WriteLoad(slow, "slow", threads=2) as load:
         end_s = time.monotonic() + 9
         client = Client(slow)
         number = 0
         while time.monotonic() < end_s:
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             assert client.get("read").body == b"v"
-            took_s.append(time.monotonic() - began_s)
-            if len(took_s) % 100 == 0:  # gossip among the others
+            latencies_s.append(time.monotonic() - started_s)
+            if len(latencies_s) % 100 == 0:  # gossip among the others
                 number += 1
                 assert put(second, f"gossip{number}", "v").status == 201
-                until(partial(holds, third, f"gossip{number}"), "a rumor arrives", 2.0)
+                until(partial(has_key, third, f"gossip{number}"), "a rumor arrives", 2.0)
                 assert members(second)["n1"]["state"] == "alive"
                 assert members(slow)["n2"]["state"] == "alive"
             time.sleep(0.005)
-    p99_s = quantiles(took_s, n=100)[98]
-    print(f"{len(took_s)} reads, p99 {p99_s * 1_000:.1f} ms; {number} rumors meanwhile")
+    p99_s = quantiles(latencies_s, n=100)[98]
+    print(f"{len(latencies_s)} reads, p99 {p99_s * 1_000:.1f} ms; {number} rumors meanwhile")
     assert 2 <= len(load.acknowledged) <= 14, "the syncs were not slow"
     assert number >= 3
-    assert max(took_s) < 1.5, "a read has waited for a sync"
-    assert p99_s < 0.05, f"p99 of {len(took_s)} reads is {p99_s * 1_000:.1f} ms"
-    until(partial(holds, slow, f"gossip{number}"), "the slow node hears of the others' writes")
-    assert not load.refused
+    assert max(latencies_s) < 1.5, "a read has waited for a sync"
+    assert p99_s < 0.05, f"p99 of {len(latencies_s)} reads is {p99_s * 1_000:.1f} ms"
+    until(partial(has_key, slow, f"gossip{number}"), "the slow node hears of the others' writes")
+    assert not load.rejected
 
 
 def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stopping(
@@ -85,12 +95,12 @@ def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stoppin
     node.wait_ready()
     with (
         injecting(node, "fsync,fdatasync:delay_enter=1000000"),
-        Load(node, "slow", value="x" * 100_000) as load,
+        WriteLoad(node, "slow", value="x" * 100_000) as load,
     ):
         until(lambda: len(load.acknowledged) >= 3 * load.threads, "some syncs have ended", 60.0)
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         assert node.stop() == 0
-        print(f"stopped after {time.monotonic() - began_s:.1f} s")
+        print(f"stopped after {time.monotonic() - started_s:.1f} s")
     node.start()
     node.wait_ready()
-    check_kept(node, load.acknowledged)
+    check_writes_survive(node, load.acknowledged)

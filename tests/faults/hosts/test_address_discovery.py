@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import Load, check_kept, converged, holds, members, put, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, has_key, members, put, until
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.name_server import UNKNOWN, name_server
 from tests.faults.namespaces import network
@@ -45,7 +45,7 @@ def on_machine(node: NodeProcess, host_name: str) -> str:
     ],
     ids=["known", "unknown", "equal"],
 )
-def test_a_cluster_does_not_fall_apart_with_its_seed(
+def test_cluster_stays_connected_without_its_seed(
     make_cluster: MakeCluster, host_names: tuple[str, ...], is_known: bool
 ) -> None:
     need("unshare")
@@ -62,21 +62,21 @@ def test_a_cluster_does_not_fall_apart_with_its_seed(
             cluster.start()
             cluster.wait_ready()
             until(lambda: all(len(members(node)) == 3 for node in nodes), "all know each other")
-            with Load(second, "second", 2, pause_s=0.01) as load:
+            with WriteLoad(second, "second", 2, pause_s=0.01) as load:
                 until(lambda: is_linked(second, "n3") and is_linked(third, "n2"), "they have met")
                 seed.kill()
                 until(lambda: members(third)["n1"]["state"] == "down", "the seed is down")
                 assert put(second, "after", "v").status == 201
-                until(partial(holds, third, "after"), "a rumor arrives without the seed", 5)
+                until(partial(has_key, third, "after"), "a rumor arrives without the seed", 5)
                 assert members(third)["n2"]["state"] == "alive"
             seed.start()
             seed.wait_ready()
             until(lambda: converged(nodes), "all hold the same")
             expected = host_names if is_known else addresses
             for node in nodes:
-                check_kept(node, load.acknowledged)
-                shown = [members(node)[name]["peer"] for name in ("n2", "n3")]
-                assert shown == [f"{host}:7701" for host in expected[1:]]
+                check_writes_survive(node, load.acknowledged)
+                advertised = [members(node)[name]["peer"] for name in ("n2", "n3")]
+                assert advertised == [f"{host}:7701" for host in expected[1:]]
                 assert members(node)["n2"]["api"] == f"{expected[1]}:7700"
 
 

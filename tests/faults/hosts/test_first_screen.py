@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.console import Shell, Step
+from tests.docs.console import ConsoleStep, Shell
 from tests.docs.markdown import ROOT, read, scripts, section
-from tests.faults.systemd_host import Machine, booted, connect
+from tests.faults.systemd_host import SystemdHost, booted, connect
 
 pytestmark = pytest.mark.faults
 
@@ -22,9 +22,11 @@ PROGRAM = f'#!/bin/sh\nexec env PYTHONPATH={ROOT} {sys.executable} -m kvgossip "
 
 
 @contextmanager
-def terminal(machine: Machine) -> Iterator[Shell]:
+def terminal(machine: SystemdHost) -> Iterator[Shell]:
     """A shell on a machine where the program is installed."""
-    machine.do(f"cat > /usr/local/bin/kvgossip <<'END'\n{PROGRAM}END\nchmod 755 /usr/local/bin/kvgossip")
+    machine.check_output(
+        f"cat > /usr/local/bin/kvgossip <<'END'\n{PROGRAM}END\nchmod 755 /usr/local/bin/kvgossip"
+    )
     with Shell(Path("/"), {}, machine.command('exec "$0" "$@"')) as opened:
         yield opened
 
@@ -34,23 +36,23 @@ def invitation(printed: str) -> str:
     return str(line)
 
 
-def test_three_machines_have_the_first_value_and_a_stranger_has_not() -> None:
-    with ExitStack() as open_until_the_end:
-        enter = open_until_the_end.enter_context
+def test_invited_machines_replicate_and_an_uninvited_one_does_not() -> None:
+    with ExitStack() as stack:
+        enter = stack.enter_context
         machines = [enter(booted(name)) for name in ("n1", "n2", "n3", "stranger")]
         connect(machines)
-        first, second, third, stranger = (enter(terminal(machine)) for machine in machines)
+        first, second, third, outsider = (enter(terminal(machine)) for machine in machines)
 
         second.run(f"{invitation(first.run(START))} &")
         third.run(f"{invitation(first.run('kvgossip invite'))} > serve.log 2>&1 &")
-        third.perform(Step(CHECK, ("converged: all 3 nodes hold the same data",)))
+        third.perform(ConsoleStep(CHECK, ("converged: all 3 nodes hold the same data",)))
         assert third.run(VERIFY).rstrip().endswith("\ntrue")
         for node in (first, second, third):
             assert '"unencrypted_links": []' in node.run("kvgossip status -o json")
 
-        stranger.run("kvgossip serve --data-dir data --seeds n1,n2,n3 > serve.log 2>&1 &")
-        stranger.perform(Step("kvgossip status", ("kvgossip: not joined…",)))
-        assert stranger.run(VALUE).strip() != "true"
+        outsider.run("kvgossip serve --data-dir data --seeds n1,n2,n3 > serve.log 2>&1 &")
+        outsider.perform(ConsoleStep("kvgossip status", ("kvgossip: not joined…",)))
+        assert outsider.run(VALUE).strip() != "true"
 
         third.run("kill %1; wait; kvgossip serve --data-dir data &")
-        third.perform(Step(CHECK, ("converged: all 3 nodes hold the same data",)))
+        third.perform(ConsoleStep(CHECK, ("converged: all 3 nodes hold the same data",)))

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.calls import until
-from tests.faults.virtual_hosts import AT_HOME, IN_CLOUDS, Machine, converged, machines
+from tests.faults.virtual_hosts import CLOUD_NAT, HOME_NAT, Machine, converged, machines
 from tests.releases.release import RELEASES
 
 pytestmark = pytest.mark.faults
@@ -14,15 +14,15 @@ DEBIAN = "127.0.1.1 {me}\n"
 ALL = "{0} n1\n{1} n2\n{2} n3\n"
 
 
-def check_calm(made: list[Machine]) -> None:
+def check_healthy(cluster_hosts: list[Machine]) -> None:
     """Nobody was ever taken for dead or refused, and each can write what all others read."""
-    for number, machine in enumerate(made):
+    for number, machine in enumerate(cluster_hosts):
         assert machine.run("set", f"from{number}", "hello").returncode == 0
-    converged(made)
-    for machine in made:
+    converged(cluster_hosts)
+    for machine in cluster_hosts:
         assert machine.run("get", "from0").stdout == "hello"
-        for trouble in ("member-down", "peer-refused", "library", "internal-error"):
-            assert not machine.events(trouble)
+        for event_name in ("member-down", "peer-refused", "library", "internal-error"):
+            assert not machine.events(event_name)
 
 
 @pytest.mark.parametrize(
@@ -39,12 +39,12 @@ def check_calm(made: list[Machine]) -> None:
     ids=["addresses", "names", "names-on-debian", "one-host-name", "one-seed", "one-name-for-all", "ipv6"],
 )
 def test_three_machines(tmp_path: Path, host_names: tuple[str, ...], hosts: str, seeds: str) -> None:
-    with machines(tmp_path, host_names, hosts=hosts) as made:
-        for machine in made:
+    with machines(tmp_path, host_names, hosts=hosts) as cluster_hosts:
+        for machine in cluster_hosts:
             machine.serve("--seeds", seeds)
-        converged(made)
-        check_calm(made)
-        for machine in made:
+        converged(cluster_hosts)
+        check_healthy(cluster_hosts)
+        for machine in cluster_hosts:
             (chosen,) = machine.events("advertised")
             print(chosen["reason"])
 
@@ -52,9 +52,9 @@ def test_three_machines(tmp_path: Path, host_names: tuple[str, ...], hosts: str,
 @pytest.mark.parametrize(
     ("inside", "host_names", "flags"),
     [
-        (IN_CLOUDS, ("box1", "box2", "box3"), ()),
-        (AT_HOME, ("box", "box", "box"), ()),
-        (AT_HOME, ("0a1b", "2c3d", "4e5f"), ("--peer-listen", ":7701")),
+        (CLOUD_NAT, ("box1", "box2", "box3"), ()),
+        (HOME_NAT, ("box", "box", "box"), ()),
+        (HOME_NAT, ("0a1b", "2c3d", "4e5f"), ("--peer-listen", ":7701")),
     ],
     ids=["in-clouds", "at-home", "in-containers"],
 )
@@ -64,41 +64,41 @@ def test_three_machines_behind_address_translation(
     """Their routers pass on port 7701. Containers whose ports are published are in the same place."""
     secret = tmp_path / "secret"
     secret.write_text("a secret that three machines share")
-    with machines(tmp_path, host_names, inside=inside) as made:
-        for machine in made:
+    with machines(tmp_path, host_names, inside=inside) as cluster_hosts:
+        for machine in cluster_hosts:
             machine.serve("--seeds", "198.18.0.1,198.18.0.2,198.18.0.3", "--secret-file", str(secret), *flags)
-        converged(made)
-        assert made[0].run("set", "key", "value").returncode == 0
-        converged(made)
-        if inside is IN_CLOUDS:  # nodes with one address may take each other for gone before they leave it
-            assert not any(machine.events("member-down") for machine in made)
+        converged(cluster_hosts)
+        assert cluster_hosts[0].run("set", "key", "value").returncode == 0
+        converged(cluster_hosts)
+        if inside is CLOUD_NAT:  # nodes with one address may take each other for gone before they leave it
+            assert not any(machine.events("member-down") for machine in cluster_hosts)
 
 
-def test_a_node_of_the_last_release_is_a_member_among_them(tmp_path: Path) -> None:
+def test_node_of_the_last_release_can_join(tmp_path: Path) -> None:
     seeds = "198.18.0.1:7701,198.18.0.2:7701,198.18.0.3:7701"
-    with machines(tmp_path, ("box1", "box2", "box3")) as made:
-        old, *others = made
+    with machines(tmp_path, ("box1", "box2", "box3")) as cluster_hosts:
+        old, *others = cluster_hosts
         old.program = RELEASES[-1].build(tmp_path).python("-m", "kvgossip")
         old.serve("--seeds", seeds, "--peer-listen", "0.0.0.0:7701")
         for machine in others:
             machine.serve("--seeds", seeds)
-        converged(made)
-        check_calm(made)
+        converged(cluster_hosts)
+        check_healthy(cluster_hosts)
 
 
-def test_loopback_that_other_machines_are_told_is_named_on_both_sides_with_the_remedy(tmp_path: Path) -> None:
+def test_advertised_loopback_address_is_reported_on_both_sides_with_a_remedy(tmp_path: Path) -> None:
     """Two such nodes have one address, so only one of them gets a link."""
-    with machines(tmp_path, ("box1", "box2", "box3")) as made:
-        hub, *hidden = made
+    with machines(tmp_path, ("box1", "box2", "box3")) as cluster_hosts:
+        hub, *hidden = cluster_hosts
         hub.serve("--seeds", "198.18.0.1")
         for machine in hidden:
             machine.serve("--seeds", "198.18.0.1", "--peer-listen", "127.0.0.1:7701")
         until(lambda: hub.events("loopback-advertised") and hub.events("peer-refused"), "it says so", 60)
         until(lambda: any(machine.events("loopback-advertised") for machine in hidden), "one says so")
         until(lambda: any(machine.events("peer-refused") for machine in hidden), "the other one says so")
-        for machine in made:
+        for machine in cluster_hosts:
             for event in machine.events("loopback-advertised") + machine.events("peer-refused"):
                 assert "with --seeds and without --peer-listen" in event["reason"]
             assert "kvgossip forget" not in machine.run("check").stdout
-        refused = {event["peer"] for event in hub.events("peer-refused")}
-        assert refused <= {machine.address for machine in hidden}, "they are not on the machine of the hub"
+        rejected = {event["peer"] for event in hub.events("peer-refused")}
+        assert rejected <= {machine.address for machine in hidden}, "they are not on the machine of the hub"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.faults.calls import Load, check_kept, converged, members, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, until
 from tests.faults.conftest import MakeCluster
 from tests.faults.name_server import name_server
 from tests.faults.namespaces import network
@@ -10,7 +10,7 @@ from tests.faults.namespaces import network
 pytestmark = pytest.mark.faults
 
 
-def test_a_healthy_seed_is_joined_beside_dead_names_and_a_stop_waits_for_no_look_up(
+def test_hanging_dns_lookups_delay_neither_joining_nor_stopping(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(2, joined=False)
@@ -22,7 +22,7 @@ def test_a_healthy_seed_is_joined_beside_dead_names_and_a_stop_waits_for_no_look
         with name_server(net, {"first.test": host}):
             first.start()
             first.wait_ready()
-            with Load(first, "names", 2, pause_s=0.005) as load:
+            with WriteLoad(first, "names", 2, pause_s=0.005) as load:
                 second.start()
                 second.wait_ready()
                 joined_s = until(lambda: len(members(second)) == 2, "it has joined by the last seed", 10)
@@ -31,6 +31,6 @@ def test_a_healthy_seed_is_joined_beside_dead_names_and_a_stop_waits_for_no_look
                 second.wait_ready()
             until(lambda: len(members(second)) == 2 and converged(cluster.nodes), "both hold the same")
         print(f"joined after {joined_s:.1f} s, stopped after {stopped_s:.1f} s")
-        assert not load.refused
+        assert not load.rejected
         for node in cluster.nodes:
-            check_kept(node, load.acknowledged)
+            check_writes_survive(node, load.acknowledged)

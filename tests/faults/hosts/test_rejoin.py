@@ -6,19 +6,19 @@ from functools import partial
 
 import pytest
 
-from tests.faults.calls import Load, check_kept, converged, members, put, status, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, put, status, until
 from tests.faults.conftest import MakeCluster
 from tests.faults.namespaces import network
 
 pytestmark = pytest.mark.faults
 
 FROZEN_S = 20.0
-CUT_S = 15.0
+PARTITION_S = 15.0
 STARVED_S = 12.0
 CONVERGED_S = 5.0
 
 
-def test_a_frozen_node_is_given_up_comes_back_and_blames_nobody(make_cluster: MakeCluster) -> None:
+def test_frozen_node_is_detected_recovers_and_suspects_no_peer(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     first, second, frozen = cluster.nodes
     cluster.start()
@@ -29,21 +29,24 @@ def test_a_frozen_node_is_given_up_comes_back_and_blames_nobody(make_cluster: Ma
     frozen.process.send_signal(signal.SIGSTOP)
     try:
         stopped_s = time.monotonic()
-        with Load(first, "first", 2, pause_s=0.01) as one, Load(second, "second", 2, pause_s=0.01) as two:
+        with (
+            WriteLoad(first, "first", 2, pause_s=0.01) as load_a,
+            WriteLoad(second, "second", 2, pause_s=0.01) as load_b,
+        ):
             until(lambda: members(first)["n3"]["state"] != "alive", "the others notice")
             time.sleep(max(0.0, stopped_s + FROZEN_S - time.monotonic()))
             assert members(first)["n2"]["state"] == "alive"
     finally:
         frozen.process.send_signal(signal.SIGCONT)
-    acknowledged |= one.acknowledged | two.acknowledged
-    assert not one.refused + two.refused
-    assert not one.unanswered + two.unanswered
-    blamed = {name: member["state"] for name, member in members(frozen).items()}
-    assert set(blamed.values()) == {"alive"}, f"after its sleep it blames others: {blamed}"
+    acknowledged |= load_a.acknowledged | load_b.acknowledged
+    assert not load_a.rejected + load_b.rejected
+    assert not load_a.unanswered + load_b.unanswered
+    states = {name: member["state"] for name, member in members(frozen).items()}
+    assert set(states.values()) == {"alive"}, f"after its sleep it blames others: {states}"
     until(lambda: converged(cluster.nodes), "all agree after the thaw", CONVERGED_S)
     until(lambda: members(first)["n3"]["state"] == "alive", "it is alive again", CONVERGED_S)
     for node in cluster.nodes:
-        check_kept(node, acknowledged)
+        check_writes_survive(node, acknowledged)
 
 
 def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cluster: MakeCluster) -> None:
@@ -52,21 +55,24 @@ def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cl
         cluster.start()
         cluster.wait_ready()
         until(lambda: all(len(members(node)) == 5 for node in cluster.nodes), "all know each other")
-        near, far = cluster.nodes[0], cluster.nodes[4]
-        net.cut([1, 2])
-        cut_s = time.monotonic()
-        with Load(near, "near", 2, pause_s=0.02) as one, Load(far, "far", 2, pause_s=0.02) as two:
-            time.sleep(max(0.0, cut_s + CUT_S - time.monotonic()))
-        assert status(near)["root"] != status(far)["root"]
-        assert not one.refused + two.refused
-        assert not one.unanswered + two.unanswered
-        assert min(len(one.acknowledged), len(two.acknowledged)) > 100
+        left, right = cluster.nodes[0], cluster.nodes[4]
+        net.partition([1, 2])
+        partitioned_s = time.monotonic()
+        with (
+            WriteLoad(left, "near", 2, pause_s=0.02) as load_a,
+            WriteLoad(right, "far", 2, pause_s=0.02) as load_b,
+        ):
+            time.sleep(max(0.0, partitioned_s + PARTITION_S - time.monotonic()))
+        assert status(left)["root"] != status(right)["root"]
+        assert not load_a.rejected + load_b.rejected
+        assert not load_a.unanswered + load_b.unanswered
+        assert min(len(load_a.acknowledged), len(load_b.acknowledged)) > 100
         assert net.dropped_packets() > 0, "the packet filter dropped nothing"
         net.heal()
-        took_s = until(lambda: converged(cluster.nodes), "all agree after the heal", CONVERGED_S)
-        print(f"converged {took_s:.2f} s after the heal")
+        elapsed_s = until(lambda: converged(cluster.nodes), "all agree after the heal", CONVERGED_S)
+        print(f"converged {elapsed_s:.2f} s after the heal")
         for node in cluster.nodes:
-            check_kept(node, one.acknowledged | two.acknowledged)
+            check_writes_survive(node, load_a.acknowledged | load_b.acknowledged)
 
 
 def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCluster) -> None:
@@ -74,8 +80,8 @@ def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCl
     cluster.start()
     cluster.wait_ready()
     acknowledged: dict[str, str] = {}
-    for again in range(2):
-        loads = [Load(node, f"{again}{node.name}", threads=2, pause_s=0.005) for node in cluster.nodes]
+    for attempt in range(2):
+        loads = [WriteLoad(node, f"{attempt}{node.name}", threads=2, pause_s=0.005) for node in cluster.nodes]
         with loads[0], loads[1], loads[2]:
             until(partial(all_acknowledged, loads, 100), "a load")
             for node in cluster.nodes:
@@ -88,14 +94,14 @@ def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCl
         cluster.wait_ready()
         until(lambda: converged(cluster.nodes), "all agree after the restart")
         for node in cluster.nodes:
-            check_kept(node, acknowledged)
+            check_writes_survive(node, acknowledged)
 
 
-def all_acknowledged(loads: list[Load], count: int) -> bool:
+def all_acknowledged(loads: list[WriteLoad], count: int) -> bool:
     return all(len(load.acknowledged) > count for load in loads)
 
 
-def test_a_node_starved_of_the_processor_serves_blames_nobody_and_converges(
+def test_cpu_starved_node_serves_suspects_no_peer_and_converges(
     make_cluster: MakeCluster,
 ) -> None:
     """The starved node runs for 20 of every 200 ms."""
@@ -106,7 +112,7 @@ def test_a_node_starved_of_the_processor_serves_blames_nobody_and_converges(
     until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
     stop_s = time.monotonic() + STARVED_S
     used_s = starved.cpu_seconds
-    with Load(first, "first", 2, pause_s=0.01) as one, Load(starved, "starved", 2) as two:
+    with WriteLoad(first, "first", 2, pause_s=0.01) as load_a, WriteLoad(starved, "starved", 2) as load_b:
         while time.monotonic() < stop_s:
             starved.process.send_signal(signal.SIGSTOP)
             time.sleep(0.18)
@@ -115,13 +121,13 @@ def test_a_node_starved_of_the_processor_serves_blames_nobody_and_converges(
         assert members(first)["n2"]["state"] == "alive"
     used_s = starved.cpu_seconds - used_s
     assert used_s < STARVED_S / 4, f"it was not starved: {used_s:.1f} s of processor time"
-    assert two.acknowledged, "it takes no writes"
-    assert not one.refused + two.refused
-    assert not one.unanswered + two.unanswered
-    blamed = {name: member["state"] for name, member in members(starved).items()}
-    assert set(blamed.values()) == {"alive"}, f"it blames others: {blamed}"
+    assert load_b.acknowledged, "it takes no writes"
+    assert not load_a.rejected + load_b.rejected
+    assert not load_a.unanswered + load_b.unanswered
+    states = {name: member["state"] for name, member in members(starved).items()}
+    assert set(states.values()) == {"alive"}, f"it blames others: {states}"
     until(lambda: converged(cluster.nodes), "all agree", CONVERGED_S)
     until(lambda: members(second)["n3"]["state"] == "alive", "it is alive", CONVERGED_S)
     for node in cluster.nodes:
-        check_kept(node, one.acknowledged | two.acknowledged)
-    print(f"{len(two.acknowledged)} writes in {STARVED_S:.0f} s with {used_s:.1f} s of processor time")
+        check_writes_survive(node, load_a.acknowledged | load_b.acknowledged)
+    print(f"{len(load_b.acknowledged)} writes in {STARVED_S:.0f} s with {used_s:.1f} s of processor time")

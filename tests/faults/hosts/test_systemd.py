@@ -6,41 +6,41 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.docs.console import fits, steps
+from tests.docs.console import output_matches, parse_steps
 from tests.docs.markdown import read, scripts, section
 from tests.faults.calls import until
-from tests.faults.systemd_host import Machine, booted, connect
+from tests.faults.systemd_host import SystemdHost, booted, connect
 
 pytestmark = [pytest.mark.faults, pytest.mark.xdist_group("systemd")]  # the machines start once
 
 PAGE = section(read("docs/RUNNING.md"), "Running under systemd")
 PROGRAM, NODE, REPAIR = scripts(PAGE)
 FILES, _ = scripts(section(read("docs/SECURITY.md"), "Securing a new cluster"))
-(CHECK,) = steps(PAGE)
+(CHECK,) = parse_steps(PAGE)
 CHECKOUT = "/checkout"
 JOURNAL = "journalctl --unit=kvgossip --output=cat --no-pager"
 START_S = 60.0
 
 
 @pytest.fixture(scope="module")
-def machines() -> Iterator[list[Machine]]:
+def machines() -> Iterator[list[SystemdHost]]:
     """Three machines that run a node each."""
     with ExitStack() as running:
-        made = [running.enter_context(booted(name)) for name in ("n1", "n2", "n3")]
-        connect(made)
-        first, *others = made
-        first.do(PROGRAM, folder=CHECKOUT, is_online=True)
-        first.do(FILES, folder=CHECKOUT)
+        cluster_hosts = [running.enter_context(booted(name)) for name in ("n1", "n2", "n3")]
+        connect(cluster_hosts)
+        first, *others = cluster_hosts
+        first.check_output(PROGRAM, directory=CHECKOUT, is_online=True)
+        first.check_output(FILES, directory=CHECKOUT)
         for machine in others:
             copy(first, machine, "/opt/kvgossip", "/usr/local/bin/kvgossip")
             copy(first, machine, *(f"{CHECKOUT}/{name}" for name in ("secret", "accounts", "tls")))
-        others[-1].do(f"sed -i 's/ AF_NETLINK//' {CHECKOUT}/docker/systemd/kvgossip.service")
-        for machine in made:
-            machine.do(NODE, folder=CHECKOUT)
-        yield made
+        others[-1].check_output(f"sed -i 's/ AF_NETLINK//' {CHECKOUT}/docker/systemd/kvgossip.service")
+        for machine in cluster_hosts:
+            machine.check_output(NODE, directory=CHECKOUT)
+        yield cluster_hosts
 
 
-def copy(source: Machine, target: Machine, *paths: str) -> None:
+def copy(source: SystemdHost, target: SystemdHost, *paths: str) -> None:
     """Copy files and folders to the same places on another machine."""
     with subprocess.Popen(
         source.command(f"tar --create --absolute-names {' '.join(paths)}"), stdout=subprocess.PIPE
@@ -50,63 +50,67 @@ def copy(source: Machine, target: Machine, *paths: str) -> None:
     assert packing.returncode == 0
 
 
-def wait_converged(machines: list[Machine]) -> None:
+def wait_converged(machines: list[SystemdHost]) -> None:
     """Wait until the page's last command prints what the page shows. It runs where the files were made."""
 
     def has_converged() -> bool:
-        return fits(CHECK.expected, machines[0].run(CHECK.command, folder=CHECKOUT).stdout)
+        return output_matches(CHECK.expected, machines[0].run(CHECK.command, directory=CHECKOUT).stdout)
 
     until(has_converged, str(CHECK.expected), START_S)
 
 
-def state(machine: Machine) -> dict[str, str]:
+def state(machine: SystemdHost) -> dict[str, str]:
     """What systemd says of the service."""
-    shown = machine.do("systemctl show kvgossip --property=ActiveState,SubState,NRestarts,ExecMainStatus")
-    return dict(line.split("=", 1) for line in shown.splitlines())
+    output = machine.check_output(
+        "systemctl show kvgossip --property=ActiveState,SubState,NRestarts,ExecMainStatus"
+    )
+    return dict(line.split("=", 1) for line in output.splitlines())
 
 
-def test_the_commands_of_the_page_make_a_cluster(machines: list[Machine]) -> None:
+def test_documented_commands_form_a_cluster(machines: list[SystemdHost]) -> None:
     """The unit of the third machine forbids netlink, as those of earlier releases do."""
     wait_converged(machines)
     first = machines[0]
     flags = f"--ca-file {CHECKOUT}/tls/ca.pem --token-file {CHECKOUT}/token"
-    first.do(f"kvgossip set color blue --url https://n1:7700 {flags}")
+    first.check_output(f"kvgossip set color blue --url https://n1:7700 {flags}")
     until(
         lambda: first.run(f"kvgossip get color --url https://n3:7700 {flags}").stdout.strip() == "blue",
         "the third machine has it",
         START_S,
     )
     for machine in machines:
-        log = machine.do(JOURNAL)
+        log = machine.check_output(JOURNAL)
         assert '"level": "error"' not in log
         assert '"level": "critical"' not in log
         assert state(machine)["NRestarts"] == "0", log
 
 
-def test_the_node_goes_on_where_it_was_after_the_commands_for_its_directory(machines: list[Machine]) -> None:
+def test_node_resumes_after_the_documented_maintenance_commands(machines: list[SystemdHost]) -> None:
     second = machines[1]
     wait_converged(machines)
     assert "repair" in REPAIR
-    second.do(REPAIR)
+    second.check_output(REPAIR)
     wait_converged(machines)
-    log = second.do(f"{JOURNAL} --grep=node-started")
+    log = second.check_output(f"{JOURNAL} --grep=node-started")
     assert '"generation": 2' in log.splitlines()[-1]
-    assert second.do("stat --format=%U:%a /var/lib/private/kvgossip").strip() == "kvgossip:700"
+    assert second.check_output("stat --format=%U:%a /var/lib/private/kvgossip").strip() == "kvgossip:700"
 
 
-def test_a_missing_file_is_waited_for(machines: list[Machine]) -> None:
+def test_service_restarts_until_a_missing_file_appears(machines: list[SystemdHost]) -> None:
     second = machines[1]
-    second.do("mv /etc/kvgossip/accounts /tmp/accounts && systemctl restart kvgossip || true")
+    second.check_output("mv /etc/kvgossip/accounts /tmp/accounts && systemctl restart kvgossip || true")
     until(lambda: state(second)["NRestarts"] not in ("0", "1"), "systemd tries again and again", START_S)
-    second.do("mv /tmp/accounts /etc/kvgossip/accounts")
+    second.check_output("mv /tmp/accounts /etc/kvgossip/accounts")
     wait_converged(machines)
 
 
-def test_a_wrong_setting_is_not_tried_again(machines: list[Machine]) -> None:
+def test_service_does_not_restart_after_an_invalid_setting(machines: list[SystemdHost]) -> None:
     second = machines[1]
-    second.do("echo KVGOSSIP_LISTENS=:1 >> /etc/kvgossip/kvgossip.env && systemctl restart kvgossip")
+    second.check_output(
+        "echo KVGOSSIP_LISTENS=:1 >> /etc/kvgossip/kvgossip.env && systemctl restart kvgossip"
+    )
     until(lambda: state(second)["ActiveState"] == "failed", "systemd gives up", START_S)
     assert state(second) | {"ExecMainStatus": "2", "NRestarts": "0"} == state(second)
-    assert "KVGOSSIP_LISTENS" in second.do(JOURNAL).splitlines()[-1]
-    second.do("sed -i /LISTENS/d /etc/kvgossip/kvgossip.env && systemctl start kvgossip")
+    assert "KVGOSSIP_LISTENS" in second.check_output(JOURNAL).splitlines()[-1]
+    second.check_output("sed -i /LISTENS/d /etc/kvgossip/kvgossip.env && systemctl start kvgossip")
     wait_converged(machines)

@@ -22,7 +22,7 @@ NODE_COUNT = 4
 CRASH_EVERY = 10
 TIMEOUT_S = 120.0
 TUNING = {"KVGOSSIP_TUNING_FRONTIER_INTERVAL_MS": "1200", "KVGOSSIP_FORGET_AFTER": "5s"}
-OF_THIS_SETUP = {"data-not-kept", "secret-is-default", "loop-stalled"}
+EXPECTED_WARNINGS = {"data-not-kept", "secret-is-default", "loop-stalled"}
 """The nodes have neither a directory nor a secret, and the machine may be busy."""
 
 
@@ -71,7 +71,7 @@ class Fleet:
     def unforgotten_crashes(self) -> int:
         return len(members(self.running[-1]).keys() & {node.name for node in self.crashed})
 
-    def complaints(self) -> Iterator[dict[str, Any]]:
+    def warnings(self) -> Iterator[dict[str, Any]]:
         """The warnings and errors of all nodes."""
         for log in self._directory.glob("*.log"):
             lines = [json.loads(line) for line in log.read_text().splitlines() if line.startswith("{")]
@@ -96,7 +96,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
         process.join()
 
 
-def test_members_are_forgotten_tombstones_go_tokens_stay_short_and_no_warning_is_false(fleet: Fleet) -> None:
+def test_churn_keeps_members_tombstones_and_tokens_bounded_without_false_warnings(fleet: Fleet) -> None:
     for _ in range(NODE_COUNT):
         fleet.add()
     for number in range(REPLACEMENTS):
@@ -121,7 +121,7 @@ def test_members_are_forgotten_tombstones_go_tokens_stay_short_and_no_warning_is
     assert status(nodes[0])["entries"] == 1
     assert len(call(nodes[0], "GET", "/v1/kv?watch&wait=0").json()["token"]) < 200
 
-    complaints = [line for line in fleet.complaints() if line["event"] not in OF_THIS_SETUP]
+    warnings = [line for line in fleet.warnings() if line["event"] not in EXPECTED_WARNINGS]
     crashed = {node.peer for node in fleet.crashed}
-    assert [line for line in complaints if line.get("peer") not in crashed] == []
-    assert {line["peer"] for line in complaints if line["event"] == "member-down"} == crashed
+    assert [line for line in warnings if line.get("peer") not in crashed] == []
+    assert {line["peer"] for line in warnings if line["event"] == "member-down"} == crashed

@@ -7,7 +7,7 @@ from secrets import token_hex
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from kvgossip.runtime.transport.rejection_messages import TLS_IS_BROKEN
+from kvgossip.runtime.transport.rejection_messages import TLS_DOWNGRADED
 from tests.faults.calls import get, members, put, status, until
 from tests.faults.conftest import MakeCluster
 from tests.middleboxes import Decrypter, Denier, Resetter, Stripper, Tap, running
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.faults
 
 
 @contextmanager
-def started_with_between(nodes: list[NodeProcess], kind: type[Tap]) -> Iterator[list[Tap]]:
+def started_behind_proxies(nodes: list[NodeProcess], kind: type[Tap]) -> Iterator[list[Tap]]:
     """Start nodes that reach each other through what stands between them, and in no other way."""
     taps = [kind(node.peer) for node in nodes]
     with running(taps):
@@ -35,38 +35,40 @@ def test_a_capture_between_two_nodes_shows_keys_and_values_only_without_a_secret
 ) -> None:
     nodes = make_cluster(2, joined=False, has_secret=has_secret).nodes
     written = [(f"key-{token_hex(8)}", f"value-{token_hex(8)}") for _ in nodes]
-    with started_with_between(nodes, Tap) as taps:
+    with started_behind_proxies(nodes, Tap) as taps:
         for node, other, (key, value) in zip(nodes, reversed(nodes), written, strict=True):
             assert put(node, key, value).status == 201
             until(lambda at=other, key=key: get(at, key).status == 200, "it has arrived")
-        seen = b"".join(bytes(tap.seen) for tap in taps)
-    assert len(seen) > 1_000
+        captured = b"".join(bytes(tap.seen) for tap in taps)
+    assert len(captured) > 1_000
     # A WebSocket masks what the side that dialled sends, so without TLS one of the two can be read as it is.
-    assert any(value.encode() in seen for _, value in written) == (not has_secret)
-    assert any(key.encode() in seen for key, _ in written) == (not has_secret)
+    assert any(value.encode() in captured for _, value in written) == (not has_secret)
+    assert any(key.encode() in captured for key, _ in written) == (not has_secret)
 
 
 @pytest.mark.parametrize(
-    ("kind", "said"),
+    ("kind", "message"),
     [
         (Decrypter, "decrypts"),
-        (Stripper, TLS_IS_BROKEN),
-        (Resetter, TLS_IS_BROKEN),
-        (Denier, TLS_IS_BROKEN),
+        (Stripper, TLS_DOWNGRADED),
+        (Resetter, TLS_DOWNGRADED),
+        (Denier, TLS_DOWNGRADED),
     ],
 )
-def test_whoever_ends_or_breaks_tls_between_two_nodes_gets_no_link_and_both_say_why(
-    make_cluster: MakeCluster, kind: type[Tap], said: str
+def test_proxy_that_tampers_with_tls_prevents_the_link_and_both_nodes_report_it(
+    make_cluster: MakeCluster, kind: type[Tap], message: str
 ) -> None:
     nodes = make_cluster(2, joined=False).nodes
     value = f"value-{token_hex(8)}"
-    with started_with_between(nodes, kind) as taps:
+    with started_behind_proxies(nodes, kind) as taps:
         assert put(nodes[0], "key", value).status == 201
         for node in nodes:
-            until(lambda log=node.log: said in log.read_text(), f"{node.name} says that something {said}")
-            until(lambda at=node: said in str(status(at)["seeds"]), f"{node.name} shows it in its status")
+            until(
+                lambda log=node.log: message in log.read_text(), f"{node.name} says that something {message}"
+            )
+            until(lambda at=node: message in str(status(at)["seeds"]), f"{node.name} shows it in its status")
             assert list(members(node)) == [node.name]
         assert get(nodes[1], "key").status == 404
-        seen = b"".join(bytes(tap.seen) for tap in taps)
-    assert seen
-    assert value.encode() not in seen
+        captured = b"".join(bytes(tap.seen) for tap in taps)
+    assert captured
+    assert value.encode() not in captured

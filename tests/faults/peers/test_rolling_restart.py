@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import Load, check_kept, converged, members, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, until
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.hosts.test_address_discovery import on_machine
 from tests.faults.name_server import UNKNOWN, name_server
@@ -14,7 +14,7 @@ from tests.faults.namespaces import network
 pytestmark = pytest.mark.faults
 
 
-def test_a_rolling_restart_loses_nothing_beside_a_dead_seed_an_unknown_host_and_a_stray_file(
+def test_rolling_restart_loses_nothing_despite_a_dead_seed_an_unknown_host_and_a_stray_file(
     make_cluster: MakeCluster,
 ) -> None:
     need("unshare")
@@ -31,18 +31,18 @@ def test_a_rolling_restart_loses_nothing_beside_a_dead_seed_an_unknown_host_and_
             (nodes[1].data_dir / "core.4711").write_bytes(b"a stray file")
             acknowledged: dict[str, str] = {}
             for number, node in enumerate(nodes):
-                with Load(nodes[number - 1], f"beside-{node.name}", 2, pause_s=0.005) as load:
+                with WriteLoad(nodes[number - 1], f"beside-{node.name}", 2, pause_s=0.005) as load:
                     assert node.stop() == 0
                     node.start()
                     node.wait_ready()
                     others = [other for other in nodes if other is not node]
                     until(partial(is_alive_at, node.name, others), f"{node.name} is back")
                 assert load.acknowledged
-                assert not load.refused
+                assert not load.rejected
                 acknowledged |= load.acknowledged
             until(lambda: converged(nodes), "all hold the same")
             for node in nodes:
-                check_kept(node, acknowledged)
+                check_writes_survive(node, acknowledged)
                 assert {member["state"] for member in members(node).values()} == {"alive"}
 
 

@@ -10,13 +10,13 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import converged, get, members, put, status, until
 from tests.faults.conftest import MakeCluster
-from tests.faults.failover_clients import RoamingLoad
+from tests.faults.failover_clients import FailoverLoad
 
 pytestmark = pytest.mark.faults
 
 OLD, NEW = "the old secret of this cluster", "the new secret of this cluster"
 STEPS = (f"kvgossip-secrets\n{OLD}\n{NEW}\n", f"kvgossip-secrets\n{NEW}\n{OLD}\n", f"{NEW}\n")
-SEPARATED = ("peer-refused", "secret-differs", "cluster-differs")
+REJECTION_EVENTS = ("peer-refused", "secret-differs", "cluster-differs")
 """What a node logs if it does not talk to another one."""
 
 
@@ -33,10 +33,11 @@ def restart(node: NodeProcess) -> None:
 
 def know_each_other(nodes: list[NodeProcess]) -> bool:
     """True if every node sees all others alive, and knows of none why it would have no link to it."""
-    seen = [members(node) for node in nodes]
+    tables = [members(node) for node in nodes]
     return all(
-        len(one) == len(nodes) and all(m["state"] == "alive" and not m["link_trouble"] for m in one.values())
-        for one in seen
+        len(table) == len(nodes)
+        and all(m["state"] == "alive" and not m["link_trouble"] for m in table.values())
+        for table in tables
     )
 
 
@@ -45,7 +46,7 @@ def events(node: NodeProcess, *names: str) -> list[dict[str, object]]:
     return [event for event in map(json.loads, lines) if event["event"] in names]
 
 
-def test_a_secret_changes_under_load_without_a_failed_request_or_a_separation(
+def test_secret_rotation_under_load_causes_no_failed_request_or_split(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(5)
@@ -57,8 +58,8 @@ def test_a_secret_changes_under_load_without_a_failed_request_or_a_separation(
     assert put(nodes[0], "before", "v").status == 201
     until(lambda: all(get(node, "before").status == 200 for node in nodes), "all have it")
     etag, identity = get(nodes[0], "before").headers["etag"], status(nodes[0])["cluster_id"]
-    with RoamingLoad(nodes) as load:
-        load.wait_served(50)
+    with FailoverLoad(nodes) as load:
+        load.wait_for_writes(50)
         for step, text in enumerate(STEPS, start=1):
             set_secret(cluster, text)
             for node in nodes:
@@ -67,12 +68,12 @@ def test_a_secret_changes_under_load_without_a_failed_request_or_a_separation(
                 name = f"{node.name} after step {step}"
                 assert put(node, name, "v").status == 201
                 until(partial(all_have, nodes, name), f"what {node.name} writes reaches all")
-            load.wait_served(50)
+            load.wait_for_writes(50)
     assert not load.failed, f"{len(load.failed)} requests failed: {load.failed[:5]}"
-    assert load.turned_away, "a restart was noticed by no client: then this test shows nothing"
+    assert load.failover_count, "a restart was noticed by no client: then this test shows nothing"
     until(lambda: converged(nodes), "all hold the same")
     for node in nodes:
-        assert not events(node, *SEPARATED)
+        assert not events(node, *REJECTION_EVENTS)
         assert (get(node, "before").headers["etag"], status(node)["cluster_id"]) == (etag, identity)
         assert not load.lost_at(node)
     # The root is made of the data alone: a node with the old secret computes the same.
@@ -86,11 +87,11 @@ def all_have(nodes: list[NodeProcess], key: str) -> bool:
     return all(get(node, key).status == 200 for node in nodes)
 
 
-def test_a_node_that_was_away_during_the_change_is_told_once_what_to_do(
+def test_node_that_missed_the_rotation_logs_the_remedy_once(
     make_cluster: MakeCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster = make_cluster(4)
-    *nodes, away = cluster.nodes
+    *nodes, stale = cluster.nodes
     set_secret(cluster, f"{OLD}\n")
     cluster.start()
     cluster.wait_ready()
@@ -104,17 +105,17 @@ def test_a_node_that_was_away_during_the_change_is_told_once_what_to_do(
         node.wait_ready()
     assert put(nodes[0], "meanwhile", "v").status == 201
     set_secret(cluster, f"{OLD}\n")
-    away.start()
-    away.wait_ready()
-    until(lambda: events(away, "secret-differs"), "it says what is wrong")
-    (event,) = events(away, *SEPARATED)
+    stale.start()
+    stale.wait_ready()
+    until(lambda: events(stale, "secret-differs"), "it says what is wrong")
+    (event,) = events(stale, *REJECTION_EVENTS)
     assert "the other nodes have a different secret" in str(event["reason"])
-    for asked in ("status", "check"):
+    for command in ("status", "check"):
         capfd.readouterr()
-        assert main([asked, "--url", away.url]) == ExitCode.UNHEALTHY
+        assert main([command, "--url", stale.url]) == ExitCode.UNHEALTHY
         assert str(event["reason"]) in "".join(capfd.readouterr())
     set_secret(cluster, STEPS[-1])
-    restart(away)
+    restart(stale)
     until(lambda: converged(cluster.nodes), "it has what it missed")
-    assert get(away, "meanwhile").body == b"v"
-    assert len(events(away, *SEPARATED)) == 1, "one line for all members"
+    assert get(stale, "meanwhile").body == b"v"
+    assert len(events(stale, *REJECTION_EVENTS)) == 1, "one line for all members"

@@ -19,7 +19,14 @@ from tests.security.certificates import write_authority, write_certificate
 
 pytestmark = pytest.mark.faults
 
-TROUBLE = ("library", "member-down", "peer-refused", "certificate-refused", "internal-error", "frame-refused")
+PROBLEM_EVENTS = (
+    "library",
+    "member-down",
+    "peer-refused",
+    "certificate-refused",
+    "internal-error",
+    "frame-refused",
+)
 
 
 class Caller:
@@ -30,36 +37,36 @@ class Caller:
 
     def open(self, node: NodeProcess) -> HTTPConnection:
         """Raises ``OSError`` if the node is not there. Nothing was sent then."""
-        opened = (
+        connection = (
             HTTPConnection(node.api, timeout=10.0)
             if self.context is None
             else HTTPSConnection(node.api, timeout=10.0, context=self.context)
         )
-        opened.connect()
-        return opened
+        connection.connect()
+        return connection
 
     def call(
         self, node: NodeProcess, method: str, target: str, body: bytes | None = None
     ) -> tuple[int, bytes]:
-        opened = self.open(node)
+        connection = self.open(node)
         try:
-            opened.request(method, target, body)
-            answer = opened.getresponse()
-            return answer.status, answer.read()
+            connection.request(method, target, body)
+            response = connection.getresponse()
+            return response.status, response.read()
         finally:
-            opened.close()
+            connection.close()
 
     def has(self, node: NodeProcess, key: str, value: bytes) -> bool:
         return self.call(node, "GET", f"/v1/kv/{key}") == (200, value)
 
     def find_lost(self, node: NodeProcess, written: dict[str, bytes]) -> list[str]:
         """The keys that have another value, or none. Asks for all of them over one connection."""
-        opened, lost = self.open(node), []
+        connection, lost = self.open(node), []
         for key, value in written.items():
-            opened.request("GET", f"/v1/kv/{key}")
-            if opened.getresponse().read() != value:
+            connection.request("GET", f"/v1/kv/{key}")
+            if connection.getresponse().read() != value:
                 lost.append(key)
-        opened.close()
+        connection.close()
         return lost
 
     def json(self, node: NodeProcess, target: str) -> Any:
@@ -74,10 +81,10 @@ class Caller:
 
     def alive(self, node: NodeProcess) -> set[str]:
         """The members that a node sees alive."""
-        shown = self.json(node, "/v1/cluster/members")["members"]
-        return {member["name"] for member in shown if member["state"] == "alive"}
+        members = self.json(node, "/v1/cluster/members")["members"]
+        return {member["name"] for member in members if member["state"] == "alive"}
 
-    def are_together(self, nodes: list[NodeProcess]) -> bool:
+    def all_alive(self, nodes: list[NodeProcess]) -> bool:
         return all(len(self.alive(node)) == len(nodes) for node in nodes)
 
 
@@ -108,27 +115,27 @@ class Load:
         number = worker
         while not self._stopped.wait(0.01):
             key, value = f"load-{worker}-{number}", token_hex(8).encode()
-            self._ask(number, "PUT", key, value)
+            self._request(number, "PUT", key, value)
             with self._lock:
                 self.written[key] = value
-            self._ask(number + 1, "GET", "load-0-0", None)
+            self._request(number + 1, "GET", "load-0-0", None)
             number += 1
 
-    def _ask(self, first: int, method: str, key: str, body: bytes | None) -> None:
-        for turn in range(1_000):
-            node = self._nodes[(first + turn) % len(self._nodes)]
+    def _request(self, first: int, method: str, key: str, body: bytes | None) -> None:
+        for attempt in range(1_000):
+            node = self._nodes[(first + attempt) % len(self._nodes)]
             try:
-                opened = self._caller.open(node)
+                connection = self._caller.open(node)
             except OSError:
                 continue
             try:
-                opened.request(method, f"/v1/kv/{key}", body)
-                status = opened.getresponse().status
+                connection.request(method, f"/v1/kv/{key}", body)
+                status = connection.getresponse().status
             except (OSError, HTTPException) as error:
                 self.failed.append(f"{method} {key} at {node.name}: {error!r}")
                 return
             finally:
-                opened.close()
+                connection.close()
             if status != 503:
                 if status not in (200, 201, 204):
                     self.failed.append(f"{method} {key} at {node.name}: {status}")
@@ -136,7 +143,7 @@ class Load:
         self.failed.append(f"{method} {key}: no node answers")
 
 
-def test_a_rolling_change_to_tls_fails_no_request_and_separates_nobody(
+def test_rolling_switch_to_tls_causes_no_failed_request_or_split(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     nodes = make_cluster(5).nodes
@@ -145,7 +152,7 @@ def test_a_rolling_change_to_tls_fails_no_request_and_separates_nobody(
         node.start()
     caller, over_tls = Caller(), ssl.create_default_context(cafile=write_authority(tmp_path))
     until(lambda: all(caller.is_ready(node) for node in nodes), "all are ready")
-    until(lambda: caller.are_together(nodes), "all know each other")
+    until(lambda: caller.all_alive(nodes), "all know each other")
     assert caller.call(nodes[0], "PUT", "/v1/kv/load-0-0", b"x")[0] == 201
     until(lambda: all(caller.call(n, "GET", "/v1/kv/load-0-0")[0] == 200 for n in nodes), "it is everywhere")
     plain = [list(node.command) for node in nodes]
@@ -156,7 +163,7 @@ def test_a_rolling_change_to_tls_fails_no_request_and_separates_nobody(
                 node.command = [*command, "--tls-cert", str(tmp_path / f"{node.name}.pem"), "--tls", mode]
                 node.start()
                 until(partial(caller.is_ready, node), f"{node.name} is ready")
-                until(lambda: caller.are_together(nodes), "all know each other again")
+                until(lambda: caller.all_alive(nodes), "all know each other again")
             caller.context = over_tls  # the clients change over between the two rounds
     assert not load.failed, f"{len(load.failed)} of {len(load.written)}: {load.failed[:5]}"
     assert len(load.written) > 100
@@ -165,7 +172,9 @@ def test_a_rolling_change_to_tls_fails_no_request_and_separates_nobody(
         lost = caller.find_lost(node, load.written)
         assert not lost, f"{node.name} lost {len(lost)}: {lost[:5]}"
         events = [
-            line for line in node.log.read_text().splitlines() if any(f'"{one}"' in line for one in TROUBLE)
+            line
+            for line in node.log.read_text().splitlines()
+            if any(f'"{name}"' in line for name in PROBLEM_EVENTS)
         ]
         assert not events, f"{node.name}: {events[:3]}"
         with create_connection(tuple(node.peer.rsplit(":", 1)), timeout=5.0) as raw:  # type: ignore[arg-type]

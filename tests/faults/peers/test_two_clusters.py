@@ -4,30 +4,30 @@ import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from tests.cli.cluster.test_clusters import put
-from tests.cli.data.test_write_acks import Nodes, cluster_id, keys, nodes
+from tests.cli.data.test_write_acks import NodeProcesses, cluster_id, keys, nodes
 from tests.faults.calls import until
 
 pytestmark = pytest.mark.faults
 __all__ = ["nodes"]
 
 
-def test_new_nodes_with_seeds_in_two_clusters_connect_nothing(nodes: Nodes) -> None:
+def test_new_nodes_with_seeds_in_two_clusters_do_not_merge_them(nodes: NodeProcesses) -> None:
     """They start at once, know each other, and one is killed while it joins."""
     addresses = free_addresses(5)
-    ours, theirs = nodes.start("a", addresses[0]), nodes.start("b", addresses[1])
-    put(ours, "ours")
-    put(theirs, "theirs")
+    first, second = nodes.start("a", addresses[0]), nodes.start("b", addresses[1])
+    put(first, "ours")
+    put(second, "theirs")
     seeds = ",".join(addresses)
     new = [nodes.start(f"n{i}", addresses[i], seeds=seeds) for i in (2, 3, 4)]
     nodes.kill("n4")
     new[2] = nodes.start("n4", addresses[4], seeds=seeds)
-    both = {cluster_id(ours): {"ours"}, cluster_id(theirs): {"theirs"}}
+    both = {cluster_id(first): {"ours"}, cluster_id(second): {"theirs"}}
     assert len(both) == 2
     until(lambda: all(keys(url) == both.get(cluster_id(url)) for url in new), "each has joined one", 60)
-    put(ours, "later")
+    put(first, "later")
     until(
-        lambda: all(keys(url) == {"ours", "later"} for url in new if cluster_id(url) == cluster_id(ours)),
+        lambda: all(keys(url) == {"ours", "later"} for url in new if cluster_id(url) == cluster_id(first)),
         "news",
     )
-    assert keys(theirs) == {"theirs"}
-    assert cluster_id(ours) != cluster_id(theirs)
+    assert keys(second) == {"theirs"}
+    assert cluster_id(first) != cluster_id(second)

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
-from tests.faults.calls import call, check_kept, converged, get, members, put, status, until
+from tests.faults.calls import call, check_writes_survive, converged, get, members, put, status, until
 from tests.faults.conftest import MakeCluster
 
 pytestmark = pytest.mark.faults
@@ -21,11 +21,11 @@ LATER_MINOR = Mutant(
         return msgpack.packb((125, "a message that is not invented yet"))
     packed: bytes = _pack((*all_fields(message), "a field of a later version", 7))
     return packed""",
-    promise="P1",
+    invariant="P1",
 )
 """Appends two fields to each message, and sends an unknown message instead of ``RootAsk``."""
 NEXT_WIRE = Mutant(
-    name="next-wire", path="config.py", old="WIRE_VERSION = 1", new="WIRE_VERSION = 2", promise="P1"
+    name="next-wire", path="config.py", old="WIRE_VERSION = 1", new="WIRE_VERSION = 2", invariant="P1"
 )
 
 
@@ -54,9 +54,9 @@ def test_fields_and_messages_of_a_later_version_are_ignored_and_counted(make_clu
         later.wait_ready()
         until(lambda: converged(cluster.nodes), "all agree")
         for node in cluster.nodes:
-            check_kept(node, written)
+            check_writes_survive(node, written)
         assert status(old)["counters"].get("frames_refused", 0) == 0  # fields alone refuse no frame
-        ask_for_roots(later)
+        request_roots(later)
         until(lambda: status(old)["counters"].get("frames_refused", 0) >= 1, "the new message is counted")
         assert "frame-refused" in old.log.read_text()
         assert put(later, "after", "v").status == 201
@@ -66,28 +66,28 @@ def test_fields_and_messages_of_a_later_version_are_ignored_and_counted(make_clu
         later.kill()
 
 
-def ask_for_roots(node: NodeProcess) -> None:
+def request_roots(node: NodeProcess) -> None:
     """Let a node ask the others for their roots."""
     assert call(node, "GET", "/v1/cluster/check").status == 200
 
 
-def test_another_wire_version_is_refused_on_both_sides_and_both_go_on(make_cluster: MakeCluster) -> None:
+def test_different_wire_version_is_rejected_and_both_sides_keep_serving(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
-    one, two, next_one = cluster.nodes
+    first, second, newer = cluster.nodes
     with mutated_package(NEXT_WIRE) as (directory, environment):
-        run_as(next_one, directory, environment)
+        run_as(newer, directory, environment)
         cluster.start()
         cluster.wait_ready()
-        assert put(one, "one", "v").status == 201
-        assert put(next_one, "next", "v").status == 201
-        until(lambda: get(two, "one").status == 200, "those of one version gossip")
+        assert put(first, "one", "v").status == 201
+        assert put(newer, "next", "v").status == 201
+        until(lambda: get(second, "one").status == 200, "those of one version gossip")
         for node in cluster.nodes:
-            until(partial(says_version, node.log), f"{node.name} names both versions")
-        assert get(one, "next").status == get(next_one, "one").status == 404
-        assert "n3" not in members(one)
-        next_one.kill()
+            until(partial(reports_version_mismatch, node.log), f"{node.name} names both versions")
+        assert get(first, "next").status == get(newer, "one").status == 404
+        assert "n3" not in members(first)
+        newer.kill()
 
 
-def says_version(log: Path) -> bool:
+def reports_version_mismatch(log: Path) -> bool:
     text = log.read_text()
     return "wire version" in text and "upgrade the older one" in text

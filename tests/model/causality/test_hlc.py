@@ -26,13 +26,13 @@ from kvgossip.model.ids import Kind, ReplicaId
 from tests.model.strategies import KEYS, LAWS
 
 WALL_MS = 1_700_000_000_000
-walls = st.integers(0, 3).map(lambda ms: WALL_MS + ms)
+wall_times = st.integers(0, 3).map(lambda ms: WALL_MS + ms)
 DOT = Dot(ReplicaId(1), 1)
 
 
 @LAWS
-@given(st.lists(walls, max_size=20))
-def test_own_stamps_rise_whatever_the_wall_clock_does(walls_ms: list[int]) -> None:
+@given(st.lists(wall_times, max_size=20))
+def test_local_timestamps_increase_for_any_wall_clock(walls_ms: list[int]) -> None:
     last = STAMP_ZERO
     for wall_ms in walls_ms:
         stamp = next_stamp(last, wall_ms=wall_ms)
@@ -41,7 +41,7 @@ def test_own_stamps_rise_whatever_the_wall_clock_does(walls_ms: list[int]) -> No
         last = stamp
 
 
-def test_the_logic_carries_into_the_milliseconds_when_the_wall_clock_stands_still() -> None:
+def test_logical_counter_carries_into_milliseconds_when_the_wall_clock_stalls() -> None:
     last = stamp_at(WALL_MS)
     for _ in range(70_000):
         stamp = next_stamp(last, wall_ms=WALL_MS)
@@ -51,17 +51,17 @@ def test_the_logic_carries_into_the_milliseconds_when_the_wall_clock_stands_stil
     assert format_stamp(last) == f"{WALL_MS + 1}.{70_000 - 65_536}"
 
 
-def test_a_restart_after_a_backward_jump_reissues_no_stamp_because_the_last_one_is_kept() -> None:
-    kept = next_stamp(STAMP_ZERO, wall_ms=WALL_MS)
-    assert next_stamp(kept, wall_ms=WALL_MS - 3_600_000) == kept + 1
+def test_restart_after_a_backward_clock_jump_reissues_no_timestamp() -> None:
+    persisted = next_stamp(STAMP_ZERO, wall_ms=WALL_MS)
+    assert next_stamp(persisted, wall_ms=WALL_MS - 3_600_000) == persisted + 1
 
 
-def test_a_write_is_above_the_stamp_of_the_entry_that_it_replaces_even_one_from_the_future() -> None:
+def test_write_exceeds_the_replaced_timestamp_even_if_that_is_in_the_future() -> None:
     future = stamp_at(WALL_MS + 86_400_000)
     assert next_stamp(STAMP_ZERO, wall_ms=WALL_MS, above=future) == future + 1
 
 
-def test_a_stamp_from_elsewhere_pulls_the_clock_along_up_to_the_drift_limit() -> None:
+def test_remote_timestamp_advances_the_clock_up_to_the_drift_limit() -> None:
     def observe(seen: Stamp) -> Stamp:
         return observe_stamp(stamp_at(WALL_MS), seen, wall_ms=WALL_MS, drift_ms_max=5_000)
 
@@ -81,14 +81,18 @@ def test_stamps_are_strings_for_javascript() -> None:
     assert format_stamp(Stamp((WALL_MS << 16) + 7)) == "1700000000000.7"
 
 
-def test_a_stamp_beyond_the_year_3000_is_malformed_and_the_last_one_is_not() -> None:
+def test_timestamps_are_valid_only_until_the_year_3000() -> None:
     """What a node could not issue itself it does not take either, or nothing could supersede it."""
     assert stamp_ms(STAMP_MAX) == STAMP_MS_MAX - 1
-    for stamp, is_taken in ((STAMP_MAX, True), (Stamp(STAMP_MAX + 1), False), (Stamp((1 << 64) - 1), False)):
+    for stamp, is_accepted in (
+        (STAMP_MAX, True),
+        (Stamp(STAMP_MAX + 1), False),
+        (Stamp((1 << 64) - 1), False),
+    ):
         kv = encode_entry(LwwRegister(DOT, stamp, Value(b"a")))
         mv = encode_entry(mv_of(Sibling(DOT, stamp, None)))
         for kind, data in ((Kind.KV, kv), (Kind.MV, mv)):
-            if is_taken:
+            if is_accepted:
                 assert decode_entry(KEYS[kind], data).stamp == stamp
                 continue
             with pytest.raises(EncodingError, match="year 3000"):

@@ -61,14 +61,14 @@ def test_includes_is_the_subset_relation(a: NodeClock, b: NodeClock) -> None:
 
 @LAWS
 @given(clocks)
-def test_greatest_and_holes_are_those_of_the_set(clock: NodeClock) -> None:
+def test_max_counter_and_gap_count_match_the_set(clock: NodeClock) -> None:
     for replica in (R1, R2, R3):
         counters = sorted(dot.counter for dot in dots_of(clock) if dot.writer == replica)
-        assert clock.greatest(replica) == (counters[-1] if counters else 0)
-    runs = sum(
+        assert clock.max_counter(replica) == (counters[-1] if counters else 0)
+    gaps = sum(
         1 for dot in ALL_DOTS if not clock.covers(dot) and clock.covers(Dot(dot.writer, dot.counter + 1))
     )
-    assert clock.hole_count() == runs
+    assert clock.gap_count() == gaps
 
 
 @LAWS
@@ -82,28 +82,28 @@ def test_a_split_clock_joins_back(clock: NodeClock, replicas_max: int) -> None:
     assert joined == clock
 
 
-def test_a_clock_does_not_change_under_whoever_read_it() -> None:
+def test_clock_is_immutable() -> None:
     read = NodeClock().with_dots([Dot(R1, 1)])
     read.with_dots([Dot(R1, 2), Dot(R2, 1)])
     read.join(scattered(5))
     assert dots_of(read) == {Dot(R1, 1)}
 
 
-def test_dots_that_arrive_out_of_order_leave_a_hole_until_it_is_filled() -> None:
+def test_out_of_order_dots_leave_a_gap_until_it_is_filled() -> None:
     clock = NodeClock().with_dots([Dot(R1, 1), Dot(R1, 3)])
     assert not clock.covers(Dot(R1, 2))
-    assert clock.hole_count() == 1
+    assert clock.gap_count() == 1
     filled = clock.with_dots([Dot(R1, 2)])
     assert filled.ranges[R1] == ((1, 3),)
-    assert filled.hole_count() == 0
+    assert filled.gap_count() == 0
 
 
-def test_a_start_that_begins_far_above_the_last_one_leaves_no_hole() -> None:
+def test_counter_jump_at_restart_is_not_a_gap() -> None:
     last = Dot(R1, 3)
     first = first_counter(last.counter, wall_ms=1_700_000_000_000)
     clock = NodeClock().with_dots([Dot(R1, 1), Dot(R1, 2), last, Dot(R1, first), Dot(R1, first + 2)])
     assert clock.ranges[R1] == ((1, 3), (first, first), (first + 2, first + 2))
-    assert clock.hole_count() == 1
+    assert clock.gap_count() == 1
 
 
 @settings(LAWS, max_examples=30)
@@ -119,31 +119,31 @@ def test_many_dots_at_once_are_the_same_as_one_by_one(counters: list[int]) -> No
 # -- the bound ---------------------------------------------------------------------------------------------
 
 
-def test_the_bound_keeps_the_greatest_and_invents_nothing() -> None:
+def test_range_limit_keeps_the_highest_counter_and_adds_no_dots() -> None:
     full = scattered(CLOCK_RANGES_MAX)
-    over = full.with_dots([Dot(R1, 2 * CLOCK_RANGES_MAX + 2)])
-    over.check_invariants()
-    assert over.greatest(R1) == 2 * CLOCK_RANGES_MAX + 2
-    assert all(counter % 2 == 0 for first, last in over.ranges[R1] for counter in range(first, last + 1))
+    overfull = full.with_dots([Dot(R1, 2 * CLOCK_RANGES_MAX + 2)])
+    overfull.check_invariants()
+    assert overfull.max_counter(R1) == 2 * CLOCK_RANGES_MAX + 2
+    assert all(counter % 2 == 0 for first, last in overfull.ranges[R1] for counter in range(first, last + 1))
 
 
-def test_a_full_clock_has_no_room_between_its_last_two_ranges() -> None:
+def test_full_clock_cannot_record_dots_between_its_last_two_ranges() -> None:
     last = 2 * (CLOCK_RANGES_MAX - 1)
-    roomy = scattered(CLOCK_RANGES_MAX - 2).with_dots([Dot(R1, 900)])
-    full = roomy.with_dots([Dot(R1, last), Dot(R2, 1), Dot(R2, 900)])
+    below_limit = scattered(CLOCK_RANGES_MAX - 2).with_dots([Dot(R1, 900)])
+    full = below_limit.with_dots([Dot(R1, last), Dot(R2, 1), Dot(R2, 900)])
     offered = [Dot(writer, counter) for writer in (R1, R2, R3) for counter in range(1, 1_000)]
-    assert roomy.with_room_for(offered) == offered
-    left_out = set(offered) - set(full.with_room_for(offered))
-    assert left_out == {Dot(R1, counter) for counter in range(last + 2, 899)}
-    assert all(full.with_dots([dot]) is full for dot in left_out)
+    assert below_limit.recordable_dots(offered) == offered
+    dropped = set(offered) - set(full.recordable_dots(offered))
+    assert dropped == {Dot(R1, counter) for counter in range(last + 2, 899)}
+    assert all(full.with_dots([dot]) is full for dot in dropped)
 
 
-def test_the_bound_holds_for_a_join() -> None:
+def test_range_limit_applies_to_a_join() -> None:
     odd = NodeClock({R1: tuple((4 * i + 1, 4 * i + 1) for i in range(CLOCK_RANGES_MAX))})
     even = NodeClock({R1: tuple((4 * i + 3, 4 * i + 3) for i in range(CLOCK_RANGES_MAX))})
     joined = odd.join(even)
     joined.check_invariants()
-    assert joined.greatest(R1) == even.greatest(R1)
+    assert joined.max_counter(R1) == even.max_counter(R1)
     covered = [c for first, last in joined.ranges[R1] for c in range(first, last + 1)]
     assert all(odd.covers(Dot(R1, c)) or even.covers(Dot(R1, c)) for c in covered)
 
@@ -156,7 +156,7 @@ def test_no_order_of_arrival_invents_coverage(counters: list[int]) -> None:
     for counter in counters:
         clock = clock.with_dots([Dot(R1, counter)])
     clock.check_invariants()
-    assert clock.greatest(R1) == max(counters)
+    assert clock.max_counter(R1) == max(counters)
     covered = {c for first, last in clock.ranges[R1] for c in range(first, last + 1)}
     assert covered <= set(counters)
 
@@ -166,7 +166,7 @@ def test_no_order_of_arrival_invents_coverage(counters: list[int]) -> None:
 
 @LAWS
 @given(clocks)
-def test_a_clock_survives_its_bytes(clock: NodeClock) -> None:
+def test_clock_round_trips(clock: NodeClock) -> None:
     assert decode_clock(encode_clock(clock)) == clock
 
 
@@ -193,20 +193,20 @@ def test_decoding_a_clock_is_total(raw: bytes) -> None:
     [(), ((0, 1),), ((2, 1),), ((1, 2), (3, 4)), ((1, 3), (3, 4)), ((5, 6), (1, 2))],
     ids=["none", "counter 0", "reversed", "adjacent", "overlapping", "descending"],
 )
-def test_no_other_bytes_decode_as_a_clock(ranges: tuple[tuple[int, int], ...]) -> None:
+def test_non_canonical_ranges_are_rejected(ranges: tuple[tuple[int, int], ...]) -> None:
     with pytest.raises(EncodingError):
         decode_clock(encode_clock(NodeClock({R1: ranges})))
 
 
-def test_a_clock_with_more_ranges_than_are_kept_is_no_clock() -> None:
+def test_clock_with_too_many_ranges_is_rejected() -> None:
     ranges = tuple((2 * i, 2 * i) for i in range(1, CLOCK_RANGES_MAX + 2))
     with pytest.raises(EncodingError, match="too many"):
         decode_clock(encode_clock(NodeClock({R1: ranges})))
 
 
-def test_a_clock_that_names_replica_0_or_one_twice_is_no_clock() -> None:
-    one = encode_clock(NodeClock({R1: ((1, 2),)}))
+def test_clock_with_replica_0_or_a_duplicate_replica_is_rejected() -> None:
+    encoded = encode_clock(NodeClock({R1: ((1, 2),)}))
     with pytest.raises(EncodingError, match="replica"):
         decode_clock(encode_clock(NodeClock({ReplicaId(0): ((1, 2),)})))
     with pytest.raises(EncodingError, match="replica"):
-        decode_clock(one[:1] + (2).to_bytes(4, "big") + 2 * one[5:])
+        decode_clock(encoded[:1] + (2).to_bytes(4, "big") + 2 * encoded[5:])

@@ -12,16 +12,18 @@ from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.encoding.entries import decode_entry, encode_entry, written_bytes
+from kvgossip.model.encoding.entries import decode_entry, encode_entry, encode_without_touch
 from kvgossip.model.ids import Kind
-from tests.model.strategies import END_ROW, ENTRIES, KEYS, LAWS, mutated
+from tests.model.strategies import COLLECTION_EXPIRY, ENTRIES, KEYS, LAWS, mutated
 
 kinds = pytest.mark.parametrize("kind", list(ENTRIES), ids=lambda kind: getattr(kind, "name", kind))
-plain_kinds = pytest.mark.parametrize("kind", [Kind.MV, Kind.SET, Kind.RECEIPT], ids=lambda kind: kind.name)
+register_kinds = pytest.mark.parametrize(
+    "kind", [Kind.MV, Kind.SET, Kind.RECEIPT], ids=lambda kind: kind.name
+)
 
 
 def test_every_kind_is_in_the_law_suite() -> None:
-    assert set(ENTRIES) == {*Kind, END_ROW}
+    assert set(ENTRIES) == {*Kind, COLLECTION_EXPIRY}
 
 
 @kinds
@@ -54,12 +56,12 @@ def test_merge_is_idempotent(kind: Kind, data: st.DataObject) -> None:
 @kinds
 @LAWS
 @given(data=st.data())
-def test_was_news_is_exact(kind: Kind, data: st.DataObject) -> None:
+def test_merge_returns_the_same_object_only_if_nothing_changed(kind: Kind, data: st.DataObject) -> None:
     """The merge is the object ``mine`` exactly if nothing changed, to the byte."""
-    mine, theirs = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
-    merged = merge_entries(mine, theirs)
-    assert (merged is mine) == (encode_entry(merged) == encode_entry(mine))
-    assert merge_entries(None, theirs) is theirs
+    local, remote = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
+    merged = merge_entries(local, remote)
+    assert (merged is local) == (encode_entry(merged) == encode_entry(local))
+    assert merge_entries(None, remote) is remote
 
 
 @kinds
@@ -74,7 +76,7 @@ def test_equal_states_give_equal_bytes_and_others_do_not(kind: Kind, data: st.Da
 @kinds
 @LAWS
 @given(data=st.data())
-def test_what_is_encoded_is_decoded(kind: Kind, data: st.DataObject) -> None:
+def test_entry_round_trips(kind: Kind, data: st.DataObject) -> None:
     entry = data.draw(ENTRIES[kind])
     assert decode_entry(KEYS[kind], encode_entry(entry)) == entry
 
@@ -97,18 +99,16 @@ def test_decoding_is_total_and_accepts_canonical_bytes_only(kind: Kind, data: st
 @kinds
 @LAWS
 @given(data=st.data(), expired_ms=st.sampled_from([0, 1, 7]))
-def test_a_node_may_take_the_bytes_of_expired_values_alone(
-    kind: Kind, data: st.DataObject, expired_ms: int
-) -> None:
+def test_node_can_drop_expired_values_independently(kind: Kind, data: st.DataObject, expired_ms: int) -> None:
     """Others still hold them; a merge then keeps them gone, and readers see no difference."""
     entry = data.draw(ENTRIES[kind])
-    husk = entry.after_expiry(expired_ms)
-    assert (husk is entry) == (husk == entry)
-    assert husk.after_expiry(expired_ms) is husk
-    assert (husk.dots(), husk.known_dots()) == (entry.dots(), entry.known_dots())
-    assert merge_entries(husk, entry) is husk
-    assert merge_entries(entry, husk) == husk
-    assert seen_by_readers(husk, expired_ms) == seen_by_readers(entry, expired_ms)
+    expired = entry.after_expiry(expired_ms)
+    assert (expired is entry) == (expired == entry)
+    assert expired.after_expiry(expired_ms) is expired
+    assert (expired.dots(), expired.known_dots()) == (entry.dots(), entry.known_dots())
+    assert merge_entries(expired, entry) is expired
+    assert merge_entries(entry, expired) == expired
+    assert seen_by_readers(expired, expired_ms) == seen_by_readers(entry, expired_ms)
 
 
 def seen_by_readers(entry: Entry, wall_ms: int) -> object:
@@ -119,46 +119,46 @@ def seen_by_readers(entry: Entry, wall_ms: int) -> object:
 @kinds
 @LAWS
 @given(data=st.data())
-def test_what_is_over_stays_over(kind: Kind, data: st.DataObject) -> None:
+def test_writes_deleted_before_a_cutoff_stay_deleted(kind: Kind, data: st.DataObject) -> None:
     """Each node removes by itself what has ended for good. A merge with one that has not brings nothing."""
     entry = data.draw(ENTRIES[kind])
     if not isinstance(entry, MvRegister | CounterEntry) or isinstance(
-        getattr(entry, "plain", None), LwwRegister
+        getattr(entry, "register", None), LwwRegister
     ):
         return
-    closed = entry.closed(Stamp(2))
-    assert (closed is entry) == (closed == entry)
-    assert closed.closed(Stamp(2)) is closed
-    assert closed.known_dots() == entry.known_dots()
-    assert merge_entries(closed, entry) is closed
-    assert merge_entries(entry, closed) == closed
-    assert seen_by_readers(closed, 0) == seen_by_readers(closed.closed(Stamp(2)), 0)
+    cleared = entry.delete_before(Stamp(2))
+    assert (cleared is entry) == (cleared == entry)
+    assert cleared.delete_before(Stamp(2)) is cleared
+    assert cleared.known_dots() == entry.known_dots()
+    assert merge_entries(cleared, entry) is cleared
+    assert merge_entries(entry, cleared) == cleared
+    assert seen_by_readers(cleared, 0) == seen_by_readers(cleared.delete_before(Stamp(2)), 0)
 
 
 @kinds
 @LAWS
 @given(data=st.data())
-def test_a_version_tells_no_renewal(kind: Kind, data: st.DataObject) -> None:
+def test_version_ignores_ttl_changes(kind: Kind, data: st.DataObject) -> None:
     entry = data.draw(ENTRIES[kind])
-    written = entry.unrenewed()
-    assert written.unrenewed() is written or written.unrenewed() == written
-    assert (written_bytes(entry, encode_entry(entry)) == encode_entry(entry)) == (written == entry)
+    written = entry.without_touch()
+    assert written.without_touch() is written or written.without_touch() == written
+    assert (encode_without_touch(entry, encode_entry(entry)) == encode_entry(entry)) == (written == entry)
 
 
-@plain_kinds
+@register_kinds
 @LAWS
 @given(data=st.data())
 def test_merge_loses_no_dot_that_the_other_side_does_not_supersede(kind: Kind, data: st.DataObject) -> None:
     a, b = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
     merged = merge_entries(a, b)
-    for one, other in ((a, b), (b, a)):
-        for dot in one.dots():
-            assert dot in merged.dots() or supersedes(other, dot, one)
+    for entry, other in ((a, b), (b, a)):
+        for dot in entry.dots():
+            assert dot in merged.dots() or supersedes(other, dot, entry)
 
 
-def supersedes(entry: Entry, dot: Dot, held_by: Entry) -> bool:
+def supersedes(entry: Entry, dot: Dot, source: Entry) -> bool:
     """True if ``entry`` knows better than ``held_by`` about ``dot``."""
     if isinstance(entry, MvRegister):
-        return entry.cover.covers(dot) and dot not in entry.dots()
-    assert isinstance(held_by, LwwRegister)
-    return entry.merge(held_by) is entry and entry != held_by
+        return entry.version_vector.covers(dot) and dot not in entry.dots()
+    assert isinstance(source, LwwRegister)
+    return entry.merge(source) is entry and entry != source

@@ -9,7 +9,13 @@ from hypothesis import strategies as st
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvRegister, Sibling, find_repeated, write_mv
+from kvgossip.model.crdt.mv_register import (
+    CONTEXT_CLOUD_MAX,
+    MvRegister,
+    Sibling,
+    find_duplicate_write,
+    write_mv,
+)
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
 from tests.hypothesis_inputs import examples
@@ -51,18 +57,18 @@ def test_a_write_replaces_exactly_what_its_context_saw() -> None:
     assert entry.dots() == (Dot(B, 1), Dot(C, 1))
 
 
-def test_the_context_of_an_answer_covers_no_value_that_stands_beside_it() -> None:
+def test_response_context_does_not_cover_a_concurrent_sibling() -> None:
     """Alice and Bob write at one node, and meet at another: what Bob saw there is not what Alice wrote."""
     alice = put(None, None, A, 1)
     both, bob = write_mv(alice, None, sibling(A, 2, b"bob 1"))
-    assert bob == VersionVector().with_run(A, 2, 2)
+    assert bob == VersionVector().with_interval(A, 2, 2)
     again, bob = write_mv(both, bob, sibling(A, 3, b"bob 2"))
     assert again.dots() == (Dot(A, 1), Dot(A, 3))
     elsewhere, _ = write_mv(None, bob, sibling(B, 1, b"bob 3"))
-    assert elsewhere.cover.cloud == ((A, 2, 3),)
-    met = elsewhere.merge(again)
-    assert met.dots() == (Dot(A, 1), Dot(B, 1))
-    assert met.cover == VersionVector.up_to([Dot(A, 3), Dot(B, 1)])
+    assert elsewhere.version_vector.cloud == ((A, 2, 3),)
+    merged = elsewhere.merge(again)
+    assert merged.dots() == (Dot(A, 1), Dot(B, 1))
+    assert merged.version_vector == VersionVector.up_to([Dot(A, 3), Dot(B, 1)])
 
 
 def test_a_client_that_is_alone_on_a_key_never_has_a_cloud() -> None:
@@ -70,44 +76,44 @@ def test_a_client_that_is_alone_on_a_key_never_has_a_cloud() -> None:
     for counter in (1, 5, 9):
         entry, context = write_mv(entry, context, sibling(A, counter, b"%d" % counter))
         assert entry.dots() == (Dot(A, counter),)
-        assert context == entry.cover == VersionVector.up_to([Dot(A, counter)])
+        assert context == entry.version_vector == VersionVector.up_to([Dot(A, counter)])
 
 
 def test_a_context_ahead_of_the_node_supersedes_what_arrives_later() -> None:
     first = put(None, None, A, 1)
-    elsewhere = put(None, first.cover, B, 1)
+    elsewhere = put(None, first.version_vector, B, 1)
     assert elsewhere.merge(first).dots() == (Dot(B, 1),)
     assert first.merge(elsewhere).dots() == (Dot(B, 1),)
 
 
-def test_a_cover_keeps_a_dot_when_its_value_is_gone_so_a_late_copy_does_not_resurrect() -> None:
+def test_version_vector_keeps_superseded_dots_to_prevent_resurrection() -> None:
     old = put(None, None, A, 1)
-    replaced = put(old, old.cover, B, 1)
-    assert replaced.cover.covers(Dot(A, 1))
+    replaced = put(old, old.version_vector, B, 1)
+    assert replaced.version_vector.covers(Dot(A, 1))
     assert replaced.merge(old) is replaced
-    re_added = put(delete(replaced, replaced.cover, B, 2), None, C, 1)
+    re_added = put(delete(replaced, replaced.version_vector, B, 2), None, C, 1)
     assert Dot(A, 1) not in re_added.merge(old).dots()
 
 
-def test_node_wide_dots_with_holes_are_not_taken_for_a_compact_set() -> None:
+def test_siblings_keep_their_dots_when_counters_have_gaps() -> None:
     """A replica's dots of one key may be 3 and 9: the vector covers 9, but that says nothing of 4 to 8."""
-    mine = put(None, None, A, 3)
-    theirs = put(mine, None, A, 9)
-    assert theirs.dots() == (Dot(A, 3), Dot(A, 9))
-    assert mine.merge(theirs) == theirs
-    assert theirs.merge(mine) is theirs
+    local = put(None, None, A, 3)
+    remote = put(local, None, A, 9)
+    assert remote.dots() == (Dot(A, 3), Dot(A, 9))
+    assert local.merge(remote) == remote
+    assert remote.merge(local) is remote
 
 
 def test_a_delete_concurrent_with_a_write_leaves_the_write_visible() -> None:
     base = put(None, None, A, 1)
-    deleted = delete(base, base.cover, A, 2)
-    written = put(base, base.cover, B, 1, b"w")
+    deleted = delete(base, base.version_vector, A, 2)
+    written = put(base, base.version_vector, B, 1, b"w")
     merged = deleted.merge(written)
     assert not merged.is_tombstone
     assert [s.value for s in merged.live(0)] == [Value(b"w")]
 
 
-def test_a_deleted_key_is_usable_again_and_its_tombstone_takes_no_room() -> None:
+def test_put_after_a_delete_replaces_the_tombstone() -> None:
     entry = put(None, None, A, 1)
     entry = delete(entry, None, A, 2)
     assert entry.is_tombstone
@@ -119,41 +125,45 @@ def test_one_dot_with_two_values_still_has_one_winner_everywhere() -> None:
     """Only a node that broke its word issues this."""
     one = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, b"a"),))
     two = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, b"b"),))
-    gone = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, None),))
+    tombstone = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, None),))
     assert one.merge(two) == two.merge(one) == two
-    assert one.merge(gone) == gone.merge(one) == gone
+    assert one.merge(tombstone) == tombstone.merge(one) == tombstone
 
 
 # -- equal values, and writes that come twice
 
 
-def test_a_write_that_comes_twice_is_one_write() -> None:
+def test_retried_write_is_detected_as_a_duplicate() -> None:
     base = put(None, None, A, 1)
-    entry, first = write_mv(base, base.cover, sibling(A, 2, b"new"))
-    found = find_repeated(entry, base.cover, Value(b"new"))
-    assert found is not None
-    assert (found[0].dot, found[1]) == (Dot(A, 2), first)
+    entry, first = write_mv(base, base.version_vector, sibling(A, 2, b"new"))
+    duplicate = find_duplicate_write(entry, base.version_vector, Value(b"new"))
+    assert duplicate is not None
+    assert (duplicate[0].dot, duplicate[1]) == (Dot(A, 2), first)
 
 
-def test_a_write_that_its_client_wants_anew_is_no_repeat() -> None:
+def test_intentional_rewrite_is_not_a_duplicate() -> None:
     entry = put(None, None, A, 1, b"same")
-    assert find_repeated(entry, entry.cover, Value(b"same")) is None, "it replaces what it has seen"
-    assert find_repeated(entry, None, Value(b"other")) is None
-    assert find_repeated(entry, VersionVector.up_to([Dot(B, 4)]), Value(b"same")) is None, "it knows more"
+    assert find_duplicate_write(entry, entry.version_vector, Value(b"same")) is None, (
+        "it replaces what it has seen"
+    )
+    assert find_duplicate_write(entry, None, Value(b"other")) is None
+    assert find_duplicate_write(entry, VersionVector.up_to([Dot(B, 4)]), Value(b"same")) is None, (
+        "it knows more"
+    )
     expiring, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"s", "", 50)))
-    assert find_repeated(expiring, None, Value(b"s", "", 50)) is None, "its time begins anew"
+    assert find_duplicate_write(expiring, None, Value(b"s", "", 50)) is None, "its time begins anew"
 
 
-def test_a_delete_that_comes_twice_is_one_delete() -> None:
+def test_retried_delete_is_detected_as_a_duplicate() -> None:
     entry = put(None, None, A, 1)
-    for context in (None, entry.cover):
+    for context in (None, entry.version_vector):
         deleted = delete(entry, context, A, 2)
-        found = find_repeated(deleted, context, None)
-        assert found is not None
-        assert found[0].dot == Dot(A, 2)
+        duplicate = find_duplicate_write(deleted, context, None)
+        assert duplicate is not None
+        assert duplicate[0].dot == Dot(A, 2)
 
 
-def test_equal_values_are_shown_as_one_and_replaced_as_one() -> None:
+def test_equal_values_are_read_and_replaced_as_one() -> None:
     both = put(None, None, A, 1, b"milk").merge(put(None, None, B, 1, b"milk"))
     assert len(both.siblings) == 2
     assert [s.value for s in both.live(0)] == [Value(b"milk")]
@@ -161,19 +171,19 @@ def test_equal_values_are_shown_as_one_and_replaced_as_one() -> None:
 
 
 @pytest.mark.parametrize(
-    ("standing", "written", "stands_for"),
+    ("existing", "written", "replaces"),
     [(0, 0, True), (9, 9, True), (9, 12, True), (9, 0, True), (12, 9, False), (0, 9, False)],
 )
-def test_a_value_stands_for_an_equal_one_that_ends_no_later(
-    standing: int, written: int, stands_for: bool
+def test_value_replaces_an_equal_one_that_expires_no_later(
+    existing: int, written: int, replaces: bool
 ) -> None:
-    entry, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"s", "", standing)))
+    entry, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"s", "", existing)))
     after, _ = write_mv(entry, None, Sibling(Dot(A, 2), Stamp(2), Value(b"s", "", written)))
-    assert len(after.siblings) == (1 if stands_for else 2)
-    assert [s.value for s in after.live(0)] == [Value(b"s", "", written if stands_for else standing)]
+    assert len(after.siblings) == (1 if replaces else 2)
+    assert [s.value for s in after.live(0)] == [Value(b"s", "", written if replaces else existing)]
 
 
-def test_the_version_of_what_is_shown_changes_when_one_of_two_values_expires() -> None:
+def test_version_changes_when_one_of_two_values_expires() -> None:
     entry, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"goes", "", 50)))
     entry = put(entry, None, A, 2)
     assert entry.version("v", 49) == "v"
@@ -182,14 +192,14 @@ def test_the_version_of_what_is_shown_changes_when_one_of_two_values_expires() -
     assert alone.version("v", 50) == "v", "as a release that knows no such versions told it"
 
 
-def test_the_context_of_an_answer_has_a_bounded_cloud() -> None:
+def test_response_context_has_a_bounded_cloud() -> None:
     """Two clients in turn that never read: each context has a run for each write of the other in between."""
     entry, contexts = None, [EMPTY, EMPTY]
-    for i in range(1, 6 * CONTEXT_RUNS_MAX):
+    for i in range(1, 6 * CONTEXT_CLOUD_MAX):
         entry, contexts[i % 2] = write_mv(entry, contexts[i % 2], sibling(A, i, b"%d" % i))
-        assert len(contexts[i % 2].cloud) <= CONTEXT_RUNS_MAX
+        assert len(contexts[i % 2].cloud) <= CONTEXT_CLOUD_MAX
         assert len(entry.siblings) <= 2
-        assert not entry.cover.cloud
+        assert not entry.version_vector.cloud
 
 
 # -- the oracle
@@ -200,7 +210,7 @@ class Client:
     """It always sends the last context that it got, with reads too."""
 
     context: VersionVector | None = None
-    shown: frozenset[bytes] = frozenset()
+    observed: frozenset[bytes] = frozenset()
 
 
 @dataclass
@@ -214,40 +224,44 @@ class World:
     dots: dict[Dot, bytes] = field(default_factory=dict)
     owners: dict[bytes, int] = field(default_factory=dict)
 
-    def write(self, at: ReplicaId, client: Client, number: int, body: bytes | None) -> None:
-        held = self.entries[at]
+    def write(self, replica: ReplicaId, client: Client, client_id: int, body: bytes | None) -> None:
+        stored = self.entries[replica]
         value = None if body is None else Value(body)
-        found = find_repeated(held, client.context, value)
-        if found is not None:
-            dot, client.context = found[0].dot, found[1]
+        duplicate = find_duplicate_write(stored, client.context, value)
+        if duplicate is not None:
+            dot, client.context = duplicate[0].dot, duplicate[1]
         else:
-            self.counters[at] += 2  # another key has the dot in between
-            dot = Dot(at, self.counters[at])
-            self.entries[at], client.context = write_mv(held, client.context, Sibling(dot, Stamp(1), value))
+            self.counters[replica] += 2  # another key has the dot in between
+            dot = Dot(replica, self.counters[replica])
+            self.entries[replica], client.context = write_mv(
+                stored, client.context, Sibling(dot, Stamp(1), value)
+            )
             self.dots[dot] = body or b"deleted %d" % len(self.dots)
         name = body or self.dots[dot]
-        deleted = {self.dots[s.dot] for s in (held.siblings if held else ()) if s.value is None}
-        self.replaced[name] = self.replaced.get(name, frozenset()) | (client.shown | deleted) - {name}
-        client.shown |= {name}
+        deleted = {self.dots[s.dot] for s in (stored.siblings if stored else ()) if s.value is None}
+        self.replaced[name] = self.replaced.get(name, frozenset()) | (client.observed | deleted) - {name}
+        client.observed |= {name}
         if body is not None:
-            self.owners[body] = -1 if self.owners.get(body, number) != number else number
+            self.owners[body] = -1 if self.owners.get(body, client_id) != client_id else client_id
 
-    def read(self, at: ReplicaId, client: Client) -> None:
-        entry = self.entries[at]
+    def read(self, replica: ReplicaId, client: Client) -> None:
+        entry = self.entries[replica]
         if entry is not None:
-            client.context = entry.cover if client.context is None else entry.cover.join(client.context)
-            client.shown |= {self.dots[dot] for dot in entry.dots()}
+            client.context = (
+                entry.version_vector if client.context is None else entry.version_vector.join(client.context)
+            )
+            client.observed |= {self.dots[dot] for dot in entry.dots()}
 
     def check(self, entry: MvRegister) -> None:
         """Nothing that the entry has seen is gone unseen, and no client stands beside itself."""
         entry.check_invariants()
-        standing = {self.dots[dot] for dot in entry.dots()}
-        past, todo = set(standing), list(standing)
+        surviving = {self.dots[dot] for dot in entry.dots()}
+        past, todo = set(surviving), list(surviving)
         while todo:
             new = self.replaced[todo.pop()] - past
             past |= new
             todo += new
-        seen = {body for dot, body in self.dots.items() if entry.cover.covers(dot)}
+        seen = {body for dot, body in self.dots.items() if entry.version_vector.covers(dot)}
         assert not {body for body in seen - past if not body.startswith(b"deleted")}
         live = [s.value.body for s in entry.live(0) if s.value is not None]
         owners = [self.owners[body] for body in live if self.owners[body] >= 0]
@@ -257,27 +271,27 @@ class World:
 @pytest.mark.long
 @settings(LAWS, max_examples=examples(600))
 @given(st.data())
-def test_no_value_goes_unseen_and_no_client_makes_siblings_with_itself(data: st.DataObject) -> None:
+def test_no_unobserved_value_is_lost_and_no_client_conflicts_with_itself(data: st.DataObject) -> None:
     world, clients = World(), [Client() for _ in range(3)]
     for step in range(data.draw(st.integers(1, 14))):
-        at = data.draw(st.sampled_from((A, B, C)))
-        number = data.draw(st.integers(0, 2))
+        replica = data.draw(st.sampled_from((A, B, C)))
+        client_id = data.draw(st.integers(0, 2))
         match data.draw(st.sampled_from(("put", "put", "put", "repeat", "delete", "read", "merge", "merge"))):
             case "put":
-                world.write(at, clients[number], number, b"%d by %d" % (step, number))
+                world.write(replica, clients[client_id], client_id, b"%d by %d" % (step, client_id))
             case "repeat":  # the answer goes the way of the first one
-                before = Client(clients[number].context, clients[number].shown)
-                world.write(at, clients[number], number, b"%d by %d" % (step, number))
-                world.write(at, before, number, b"%d by %d" % (step, number))
-                clients[number] = before if data.draw(st.booleans()) else clients[number]
-            case "delete" if clients[number].context is not None:
-                world.write(at, clients[number], number, None)
+                before = Client(clients[client_id].context, clients[client_id].observed)
+                world.write(replica, clients[client_id], client_id, b"%d by %d" % (step, client_id))
+                world.write(replica, before, client_id, b"%d by %d" % (step, client_id))
+                clients[client_id] = before if data.draw(st.booleans()) else clients[client_id]
+            case "delete" if clients[client_id].context is not None:
+                world.write(replica, clients[client_id], client_id, None)
             case "read":
-                world.read(at, clients[number])
+                world.read(replica, clients[client_id])
             case "merge":
-                theirs, mine = world.entries[data.draw(st.sampled_from((A, B, C)))], world.entries[at]
-                if theirs is not None:
-                    world.entries[at] = theirs if mine is None else mine.merge(theirs)
+                remote, local = world.entries[data.draw(st.sampled_from((A, B, C)))], world.entries[replica]
+                if remote is not None:
+                    world.entries[replica] = remote if local is None else local.merge(remote)
         for entry in world.entries.values():
             if entry is not None:
                 world.check(entry)

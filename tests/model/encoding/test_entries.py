@@ -8,7 +8,7 @@ from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX
 from kvgossip.errors import EncodingError, KeyNameError, LimitError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.intervals import Runs
+from kvgossip.model.causality.intervals import Intervals
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -21,13 +21,13 @@ from kvgossip.model.ids import (
     ReplicaId,
     check_key,
     collection_of,
+    element_bounds,
     element_name,
-    elements_of,
+    is_collection_key,
     is_element,
-    is_whole,
     kind_of,
     make_collection_key,
-    make_element,
+    make_element_key,
     make_key,
     name_of,
 )
@@ -38,18 +38,18 @@ DOT = Dot(R1, 1)
 STAMP = Stamp(1 << 16)
 KV = LwwRegister(DOT, STAMP, Value(b"body", "text/plain", 9))
 PUT = Sibling(DOT, STAMP, Value(b"a"))
-GONE = Sibling(Dot(R1, 2), STAMP, None)
+DELETE = Sibling(Dot(R1, 2), STAMP, None)
 VECTOR = VersionVector.up_to([Dot(R1, 2), Dot(R2, 1)])
-MV = MvRegister(VECTOR, (PUT, GONE))
+MV = MvRegister(VECTOR, (PUT, DELETE))
 
 
-def refused(entry: Entry, kind: Kind, match: str) -> None:
+def assert_rejected(entry: Entry, kind: Kind, match: str) -> None:
     with pytest.raises(EncodingError, match=match):
         decode_entry(KEYS[kind], encode_entry(entry))
 
 
 @pytest.mark.parametrize(("kind", "entry"), [(Kind.KV, KV), (Kind.MV, MV)])
-def test_every_truncation_is_refused_or_is_another_entry(kind: Kind, entry: Entry) -> None:
+def test_every_truncation_is_rejected_or_is_another_entry(kind: Kind, entry: Entry) -> None:
     data = encode_entry(entry)
     for length in range(len(data)):
         try:
@@ -61,58 +61,58 @@ def test_every_truncation_is_refused_or_is_another_entry(kind: Kind, entry: Entr
 
 
 @pytest.mark.parametrize(("kind", "entry"), [(Kind.KV, KV), (Kind.MV, MV)])
-def test_another_format_version_is_refused(kind: Kind, entry: Entry) -> None:
+def test_another_format_version_is_rejected(kind: Kind, entry: Entry) -> None:
     with pytest.raises(EncodingError, match="format 9 is unknown"):
         decode_entry(KEYS[kind], b"\x09" + encode_entry(entry)[1:])
 
 
-def test_the_default_content_type_has_one_spelling() -> None:
-    refused(LwwRegister(DOT, STAMP, Value(b"", DEFAULT_CONTENT_TYPE)), Kind.KV, "spelled out")
+def test_default_content_type_has_one_encoding() -> None:
+    assert_rejected(LwwRegister(DOT, STAMP, Value(b"", DEFAULT_CONTENT_TYPE)), Kind.KV, "spelled out")
 
 
-def test_a_content_type_that_could_split_a_header_is_refused() -> None:
-    refused(LwwRegister(DOT, STAMP, Value(b"", "a\r\nSet-Cookie: b")), Kind.KV, "printable")
+def test_content_type_that_could_split_a_header_is_rejected() -> None:
+    assert_rejected(LwwRegister(DOT, STAMP, Value(b"", "a\r\nSet-Cookie: b")), Kind.KV, "printable")
     data = encode_entry(LwwRegister(DOT, STAMP, Value(b"", "ab")))
     with pytest.raises(EncodingError):
         decode_entry(KEYS[Kind.KV], data.replace(b"ab", b"a\xff"))
 
 
-def test_an_expiry_beyond_the_year_3000_is_refused() -> None:
+def test_expiry_beyond_the_year_3000_is_rejected() -> None:
     latest = LwwRegister(DOT, STAMP, Value(b"", "", STAMP_MS_MAX))
     assert decode_entry(KEYS[Kind.KV], encode_entry(latest)) == latest
-    refused(LwwRegister(DOT, STAMP, Value(b"", "", STAMP_MS_MAX + 1)), Kind.KV, "expiry")
+    assert_rejected(LwwRegister(DOT, STAMP, Value(b"", "", STAMP_MS_MAX + 1)), Kind.KV, "expiry")
 
 
-def test_an_expiry_of_zero_has_one_spelling() -> None:
+def test_expiry_of_zero_has_one_encoding() -> None:
     data = bytearray(encode_entry(LwwRegister(DOT, STAMP, Value(b"", "", 9))))
     data[data.index(9)] = 0
     with pytest.raises(EncodingError, match="expiry"):
         decode_entry(KEYS[Kind.KV], bytes(data))
 
 
-def test_bytes_behind_a_tombstone_are_refused() -> None:
+def test_trailing_bytes_after_a_tombstone_are_rejected() -> None:
     tombstone = encode_entry(LwwRegister(DOT, STAMP, None))
     with pytest.raises(EncodingError, match="tombstone"):
         decode_entry(KEYS[Kind.KV], tombstone + b"\0")
 
 
 @pytest.mark.parametrize("flags", [2 | 1, 4 | 2 | 1, 0x80])
-def test_unknown_flags_are_refused(flags: int) -> None:
+def test_unknown_flags_are_rejected(flags: int) -> None:
     data = bytearray(encode_entry(LwwRegister(DOT, STAMP, Value(b"a" * 50))))
     data[1] = flags
     with pytest.raises(EncodingError, match="flags"):
         decode_entry(KEYS[Kind.KV], bytes(data))
 
 
-def test_a_dot_is_of_a_replica_and_counted_from_1() -> None:
-    refused(LwwRegister(Dot(ReplicaId(0), 1), STAMP, None), Kind.KV, "dot")
-    refused(LwwRegister(Dot(R1, 0), STAMP, None), Kind.KV, "dot")
-    refused(MvRegister(VersionVector({R1: ((1, 0),)}), ()), Kind.MV, "dot")
+def test_dot_needs_a_nonzero_writer_and_counter() -> None:
+    assert_rejected(LwwRegister(Dot(ReplicaId(0), 1), STAMP, None), Kind.KV, "dot")
+    assert_rejected(LwwRegister(Dot(R1, 0), STAMP, None), Kind.KV, "dot")
+    assert_rejected(MvRegister(VersionVector({R1: ((1, 0),)}), ()), Kind.MV, "dot")
 
 
-def test_siblings_and_vector_have_one_order() -> None:
-    refused(MvRegister(VECTOR, (GONE, PUT)), Kind.MV, "order of dot")
-    refused(MvRegister(VECTOR, (PUT, PUT)), Kind.MV, "order of dot")
+def test_siblings_and_vector_must_be_sorted() -> None:
+    assert_rejected(MvRegister(VECTOR, (DELETE, PUT)), Kind.MV, "order of dot")
+    assert_rejected(MvRegister(VECTOR, (PUT, PUT)), Kind.MV, "order of dot")
     data = encode_entry(MvRegister(VECTOR, ()))
     first, second = data[5:21], data[21:37]
     for vector in (second + first, first + first):
@@ -120,27 +120,27 @@ def test_siblings_and_vector_have_one_order() -> None:
             decode_entry(KEYS[Kind.MV], data[:5] + vector + data[37:])
 
 
-def test_a_sibling_above_the_vector_is_refused() -> None:
-    refused(MvRegister(VersionVector.up_to([Dot(R1, 1)]), (PUT, GONE)), Kind.MV, "above the vector")
-    refused(MvRegister(VersionVector({R1: ((2, 2),)}), (GONE,)), Kind.MV, "above the vector")
+def test_sibling_above_the_vector_is_rejected() -> None:
+    assert_rejected(MvRegister(VersionVector.up_to([Dot(R1, 1)]), (PUT, DELETE)), Kind.MV, "above the vector")
+    assert_rejected(MvRegister(VersionVector({R1: ((2, 2),)}), (DELETE,)), Kind.MV, "above the vector")
 
 
 @pytest.mark.parametrize(
-    "runs", [((1, 2), (3, 4)), ((1, 2), (2, 4)), ((4, 4), (2, 2)), ((5, 4),), ((1, 1), (4, 3))], ids=str
+    "intervals", [((1, 2), (3, 4)), ((1, 2), (2, 4)), ((4, 4), (2, 2)), ((5, 4),), ((1, 1), (4, 3))], ids=str
 )
-def test_a_cloud_has_one_form(runs: Runs) -> None:
+def test_non_canonical_dot_cloud_is_rejected(intervals: Intervals) -> None:
     """Runs that touch are one, in order, and not reversed."""
-    refused(MvRegister(VersionVector({R1: runs}), ()), Kind.MV, "cloud")
+    assert_rejected(MvRegister(VersionVector({R1: intervals}), ()), Kind.MV, "cloud")
 
 
-def test_an_empty_cloud_is_refused() -> None:
+def test_empty_cloud_is_rejected() -> None:
     data = encode_entry(MvRegister(VECTOR, ()))
     with pytest.raises(EncodingError, match="cloud"):
         decode_entry(KEYS[Kind.MV], b"\x02" + data[1:37] + bytes(4) + data[37:])
 
 
-def test_counts_and_lengths_that_lie_cost_nothing() -> None:
-    lies = [
+def test_inflated_counts_and_lengths_allocate_no_memory() -> None:
+    inflated = [
         (Kind.MV, b"\x01\xff\xff\xff\xff"),
         (Kind.MV, b"\x01\0\0\0\0\xff\xff\xff\xff"),
         (Kind.MV, b"\x02\0\0\0\0\xff\xff\xff\xff"),
@@ -149,7 +149,7 @@ def test_counts_and_lengths_that_lie_cost_nothing() -> None:
     ]
     tracemalloc.start()
     try:
-        for kind, data in lies:
+        for kind, data in inflated:
             with pytest.raises(EncodingError):
                 decode_entry(KEYS[kind], data)
         with pytest.raises(EncodingError):
@@ -181,7 +181,7 @@ def test_a_key_is_opaque_bytes(name: bytes) -> None:
     assert name_of(make_key(Kind.KV, name)) == name
 
 
-def test_a_key_out_of_bounds_is_refused() -> None:
+def test_key_out_of_bounds_is_rejected() -> None:
     with pytest.raises(KeyNameError, match="empty"):
         make_key(Kind.KV, b"")
     with pytest.raises(KeyNameError, match="UTF-8"):
@@ -194,28 +194,33 @@ def test_a_key_out_of_bounds_is_refused() -> None:
 @pytest.mark.parametrize(
     "raw", [b"", b"\x01", b"\x00a", b"\x06a", b"\x03\0a", b"\x01\xff", b"\x01" + b"x" * 1025]
 )
-def test_a_key_of_a_peer_is_checked(raw: bytes) -> None:
+def test_malformed_key_from_a_peer_is_rejected(raw: bytes) -> None:
     with pytest.raises(EncodingError):
         check_key(Key(raw))
 
 
-def test_a_set_or_map_and_its_elements_lie_side_by_side() -> None:
-    whole = make_collection_key(Kind.SET, b"a/b")
-    member = make_element(whole, "x\0é".encode())
-    assert (collection_of(member), element_name(member)) == (whole, "x\0é".encode())
-    assert (is_whole(whole), is_element(whole)) == (True, False)
-    assert (is_whole(member), is_element(member)) == (False, True)
-    first, end = elements_of(whole)
+def test_collection_key_sorts_directly_before_its_elements() -> None:
+    collection = make_collection_key(Kind.SET, b"a/b")
+    member = make_element_key(collection, "x\0é".encode())
+    assert (collection_of(member), element_name(member)) == (collection, "x\0é".encode())
+    assert (is_collection_key(collection), is_element(collection)) == (True, False)
+    assert (is_collection_key(member), is_element(member)) == (False, True)
+    first, end = element_bounds(collection)
     assert (
-        whole < first == make_element(whole, b"") <= member < end <= make_collection_key(Kind.SET, b"a/b\x01")
+        collection
+        < first
+        == make_element_key(collection, b"")
+        <= member
+        < end
+        <= make_collection_key(Kind.SET, b"a/b\x01")
     )
-    assert not is_whole(make_key(Kind.KV, b"a"))
+    assert not is_collection_key(make_key(Kind.KV, b"a"))
 
 
-def test_an_element_out_of_bounds_is_refused() -> None:
+def test_element_out_of_bounds_is_rejected() -> None:
     with pytest.raises(KeyNameError, match="zero byte"):
         make_collection_key(Kind.MAP, b"a\0b")
-    whole = make_collection_key(Kind.MAP, b"a" * 1000)
-    assert len(make_element(whole, b"x" * 23)) == KEY_BYTES_MAX + 1
+    collection = make_collection_key(Kind.MAP, b"a" * 1000)
+    assert len(make_element_key(collection, b"x" * 23)) == KEY_BYTES_MAX + 1
     with pytest.raises(LimitError, match="total 1024 bytes, but the limit is 1023; use a hash"):
-        make_element(whole, b"x" * 24)
+        make_element_key(collection, b"x" * 24)

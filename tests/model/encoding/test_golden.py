@@ -8,9 +8,9 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.counter import CounterEntry
-from kvgossip.model.crdt.counter_shards import Part
+from kvgossip.model.crdt.counter_shards import CounterShard
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import CollectionExpiry, End
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
@@ -24,7 +24,7 @@ from kvgossip.model.ids import (
     Kind,
     ReplicaId,
     make_collection_key,
-    make_element,
+    make_element_key,
     make_key,
 )
 from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
@@ -59,18 +59,18 @@ ENTRIES: dict[str, tuple[Kind, Entry]] = {
         MvRegister(VECTOR, (Sibling(DOT, STAMP, Value(b"one")), Sibling(Dot(R2, 2), STAMP, None))),
     ),
 }
-CLOUD = VECTOR.with_run(R1, 400, 402).with_run(ReplicaId(3), 7, 7)
+CLOUD = VECTOR.with_interval(R1, 400, 402).with_interval(ReplicaId(3), 7, 7)
 ENTRIES["mv with a cloud"] = (Kind.MV, MvRegister(CLOUD, (Sibling(DOT, STAMP, Value(b"one")),)))
-END = End(Dot(R2, 9), STAMP, 1_800_000_000_000, Stamp(5))
-TALLY = (Part(R1, 300, 17, STAMP, 299, 0), Part(R2, 5, -3, STAMP, 5, -3))
+EXPIRY = Expiry(Dot(R2, 9), STAMP, 1_800_000_000_000, Stamp(5))
+SHARDS = (CounterShard(R1, 300, 17, STAMP, 299, 0), CounterShard(R2, 5, -3, STAMP, 5, -3))
 FIVE = LwwRegister(DOT, STAMP, Value(b"5"))
 ENTRIES |= {
     "kv touch": (
         Kind.KV,
-        LwwRegister(DOT, STAMP, Value(b"hello")).touched(Dot(R2, 9), STAMP, 1_800_000_000_000),
+        LwwRegister(DOT, STAMP, Value(b"hello")).with_touch(Dot(R2, 9), STAMP, 1_800_000_000_000),
     ),
-    "kv number": (Kind.KV, CounterEntry(FIVE, TALLY, END)),
-    "map number": (Kind.MAP, CounterEntry(None, TALLY[:1], None)),
+    "kv number": (Kind.KV, CounterEntry(FIVE, SHARDS, EXPIRY)),
+    "map number": (Kind.MAP, CounterEntry(None, SHARDS[:1], None)),
 }
 CLOCK = NodeClock({R1: ((1, 300), (302, 302)), R2: ((2, 9),)})
 MEMBER = MemberRow(
@@ -162,32 +162,37 @@ GOLDEN: dict[str, str] = {
 
 
 @pytest.mark.parametrize("name", ENTRIES)
-def test_the_bytes_of_entries_stand_still(name: str) -> None:
+def test_entry_encoding_is_stable(name: str) -> None:
     kind, entry = ENTRIES[name]
-    key = make_element(make_collection_key(kind, b"k"), b"e") if kind is Kind.MAP else make_key(kind, b"k")
+    key = (
+        make_element_key(make_collection_key(kind, b"k"), b"e") if kind is Kind.MAP else make_key(kind, b"k")
+    )
     assert encode_entry(entry).hex() == GOLDEN[name]
     assert decode_entry(key, bytes.fromhex(GOLDEN[name])) == entry
 
 
-def test_the_bytes_of_ends_stand_still() -> None:
-    row, frontier = CollectionExpiry(END), GcHorizon(7, CLOCK, STAMP, 1_700_000_000_000, 1_600_000_000_000)
+def test_collection_expiry_and_gc_horizon_encodings_are_stable() -> None:
+    row, gc_horizon = (
+        CollectionExpiry(EXPIRY),
+        GcHorizon(7, CLOCK, STAMP, 1_700_000_000_000, 1_600_000_000_000),
+    )
     assert encode_entry(row).hex() == GOLDEN["end row"]
     assert decode_entry(make_collection_key(Kind.SET, b"k"), bytes.fromhex(GOLDEN["end row"])) == row
-    assert frontier.encode().hex() == GOLDEN["frontier with ends"]
-    assert GcHorizon.decode(bytes.fromhex(GOLDEN["frontier with ends"])) == frontier
+    assert gc_horizon.encode().hex() == GOLDEN["frontier with ends"]
+    assert GcHorizon.decode(bytes.fromhex(GOLDEN["frontier with ends"])) == gc_horizon
 
 
-def test_the_bytes_of_a_clock_stand_still() -> None:
+def test_node_clock_encoding_is_stable() -> None:
     assert encode_clock(CLOCK).hex() == GOLDEN["clock"]
     assert decode_clock(bytes.fromhex(GOLDEN["clock"])) == CLOCK
 
 
-def test_the_bytes_of_a_member_stand_still() -> None:
+def test_member_encoding_is_stable() -> None:
     assert encode_member(MEMBER).hex() == GOLDEN["member"]
     assert decode_member(bytes.fromhex(GOLDEN["member"])) == MEMBER
 
 
-def test_the_hash_of_a_key_and_the_digest_of_an_entry_stand_still() -> None:
+def test_key_hash_and_entry_digest_are_stable() -> None:
     """They are at rest in the Merkle tree, and what peers compare."""
     data = bytes.fromhex(GOLDEN["kv value"])
     key = make_key(Kind.KV, b"k")
@@ -196,7 +201,7 @@ def test_the_hash_of_a_key_and_the_digest_of_an_entry_stand_still() -> None:
     assert f"{bytes_digest(SECRET.digest_seed, data):032x}" == GOLDEN["bytes digest"]
 
 
-def test_the_digest_tells_kind_key_and_every_byte_of_the_entry_apart() -> None:
+def test_digest_depends_on_seed_kind_key_and_data() -> None:
     seen = {
         entry_digest(seed, make_key(kind, name), data)
         for seed in (1, 2)
@@ -206,13 +211,13 @@ def test_the_digest_tells_kind_key_and_every_byte_of_the_entry_apart() -> None:
     assert len(seen) == 8 * len(Kind)
 
 
-def test_the_keys_derived_from_a_secret_stand_still() -> None:
+def test_derived_keys_are_stable() -> None:
     assert f"{SECRET.digest_seed:016x}" == GOLDEN["digest seed"]
     assert SECRET.context_key.hex() == GOLDEN["context key"]
     assert SECRET.check.hex() == GOLDEN["check"]
 
 
-def test_a_context_stands_still() -> None:
+def test_causal_context_encoding_is_stable() -> None:
     """Clients keep contexts across an upgrade of the cluster."""
     assert encode_context(SECRET, KEY, VECTOR) == GOLDEN["context"]
     assert decode_context(SECRET, KEY, GOLDEN["context"]) == VECTOR

@@ -13,12 +13,12 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
-from kvgossip.model.gc.horizon import FIRST, NO_FRONTIER, NUMBER_MAX, GcHorizon
+from kvgossip.model.gc.horizon import HORIZON_NUMBER_MAX, INITIAL_HORIZON, NO_HORIZON, GcHorizon
 from kvgossip.model.ids import ReplicaId
 from tests.model.strategies import LAWS, clocks, mutated, stamps
 
 R1, R2 = ReplicaId(1), ReplicaId(2)
-frontiers = st.builds(GcHorizon, st.integers(1, 3), clocks, stamps)
+horizons = st.builds(GcHorizon, st.integers(1, 3), clocks, stamps)
 
 
 def seen(*dots: Dot) -> NodeClock:
@@ -26,60 +26,60 @@ def seen(*dots: Dot) -> NodeClock:
 
 
 @LAWS
-@given(frontiers)
-def test_what_is_encoded_is_decoded(frontier: GcHorizon) -> None:
-    assert GcHorizon.decode(frontier.encode()) == frontier
+@given(horizons)
+def test_horizon_round_trips(gc_horizon: GcHorizon) -> None:
+    assert GcHorizon.decode(gc_horizon.encode()) == gc_horizon
 
 
 @LAWS
 @given(st.data())
 def test_decoding_is_total_and_accepts_canonical_bytes_only(data: st.DataObject) -> None:
-    raw = data.draw(st.binary(max_size=80) | mutated(frontiers.map(GcHorizon.encode)))
+    raw = data.draw(st.binary(max_size=80) | mutated(horizons.map(GcHorizon.encode)))
     try:
-        frontier = GcHorizon.decode(raw)
+        gc_horizon = GcHorizon.decode(raw)
     except EncodingError:
         return
-    assert frontier.encode() == raw
+    assert gc_horizon.encode() == raw
 
 
-def test_bytes_on_the_disk_and_on_the_wire_stay_what_they_are() -> None:
-    frontier = GcHorizon(2, seen(Dot(R1, 1), Dot(R1, 2)), Stamp(5))
-    assert frontier.encode().hex() == f"0100000002{5:016x}{encode_clock(frontier.seen).hex()}"
+def test_horizon_encoding_is_stable() -> None:
+    gc_horizon = GcHorizon(2, seen(Dot(R1, 1), Dot(R1, 2)), Stamp(5))
+    assert gc_horizon.encode().hex() == f"0100000002{5:016x}{encode_clock(gc_horizon.seen).hex()}"
 
 
 @pytest.mark.parametrize(("number", "until"), [(0, 0), (1, STAMP_MAX + 1)])
-def test_a_frontier_without_a_number_or_with_an_impossible_time_is_refused(number: int, until: int) -> None:
+def test_horizon_with_number_0_or_an_invalid_timestamp_is_rejected(number: int, until: int) -> None:
     with pytest.raises(EncodingError):
         GcHorizon.decode(GcHorizon(number, until=Stamp(until)).encode())
 
 
 @LAWS
-@given(frontiers, frontiers)
-def test_names_tell_frontiers_apart_and_the_later_one_is_greater(one: GcHorizon, other: GcHorizon) -> None:
-    assert (one.name == other.name) == (one == other)
-    if one.number < other.number:
-        assert one.name < other.name
-    assert one.name > NO_FRONTIER
-    assert one.name < GcHorizon(NUMBER_MAX).name < 1 << 64
+@given(horizons, horizons)
+def test_ids_are_unique_and_increase_with_the_horizon_number(first: GcHorizon, second: GcHorizon) -> None:
+    assert (first.id == second.id) == (first == second)
+    if first.number < second.number:
+        assert first.id < second.id
+    assert first.id > NO_HORIZON
+    assert first.id < GcHorizon(HORIZON_NUMBER_MAX).id < 1 << 64
 
 
-def test_a_tombstone_retires_when_all_have_had_it_and_its_time_is_past() -> None:
-    frontier = GcHorizon(2, seen(Dot(R1, 1)), until=Stamp(9))
-    assert frontier.retires(LwwRegister(Dot(R1, 1), Stamp(9), None))
-    assert not frontier.retires(LwwRegister(Dot(R1, 1), Stamp(9), Value(b"v")))
-    assert not frontier.retires(LwwRegister(Dot(R1, 1), Stamp(10), None)), (
+def test_tombstone_is_collectable_once_its_dot_and_timestamp_are_within_the_horizon() -> None:
+    gc_horizon = GcHorizon(2, seen(Dot(R1, 1)), until=Stamp(9))
+    assert gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Stamp(9), None))
+    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Stamp(9), Value(b"v")))
+    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 1), Stamp(10), None)), (
         "a later write might lose to nothing"
     )
-    assert not frontier.retires(LwwRegister(Dot(R1, 2), Stamp(9), None)), "somebody has not had it"
+    assert not gc_horizon.can_collect(LwwRegister(Dot(R1, 2), Stamp(9), None)), "somebody has not had it"
 
 
-def test_of_an_mv_entry_all_must_have_had_every_write_that_it_covers() -> None:
+def test_mv_tombstone_needs_its_version_vector_within_the_horizon() -> None:
     deleted = Sibling(Dot(R1, 2), Stamp(1), None)
     entry = MvRegister(VersionVector.up_to([Dot(R1, 2), Dot(R2, 3)]), (deleted,))
-    assert GcHorizon(2, seen(Dot(R1, 2), Dot(R2, 3)), until=Stamp(9)).retires(entry)
-    assert not GcHorizon(2, seen(Dot(R1, 2)), until=Stamp(9)).retires(entry)
+    assert GcHorizon(2, seen(Dot(R1, 2), Dot(R2, 3)), until=Stamp(9)).can_collect(entry)
+    assert not GcHorizon(2, seen(Dot(R1, 2)), until=Stamp(9)).can_collect(entry)
 
 
-def test_the_first_frontier_forgets_nothing_and_asks_for_nothing() -> None:
-    assert not FIRST.retires(LwwRegister(Dot(R1, 1), Stamp(1), None))
-    assert NodeClock().includes(FIRST.seen)
+def test_initial_horizon_collects_nothing_and_requires_nothing() -> None:
+    assert not INITIAL_HORIZON.can_collect(LwwRegister(Dot(R1, 1), Stamp(1), None))
+    assert NodeClock().includes(INITIAL_HORIZON.seen)

@@ -23,18 +23,18 @@ def value(dot: Dot, stamp: int = 1) -> LwwRegister:
     return LwwRegister(dot, Stamp(stamp), Value(b"v"))
 
 
-def siblings(*dots: Dot, cover: tuple[Dot, ...] = ()) -> MvRegister:
+def siblings(*dots: Dot, superseded: tuple[Dot, ...] = ()) -> MvRegister:
     return MvRegister(
-        VersionVector.up_to([*dots, *cover]), tuple(Sibling(dot, Stamp(1), Value(b"v")) for dot in dots)
+        VersionVector.up_to([*dots, *superseded]), tuple(Sibling(dot, Stamp(1), Value(b"v")) for dot in dots)
     )
 
 
-def test_a_write_that_was_never_seen_is_alive() -> None:
+def test_unseen_write_is_not_deleted() -> None:
     assert not find_deleted_dots(None, value(OLD), lambda dot: False)
     assert not find_deleted_dots(None, siblings(OLD, NEW), lambda dot: False)
 
 
-def test_a_write_that_was_seen_and_left_nothing_is_dead() -> None:
+def test_seen_write_that_is_no_longer_stored_is_deleted() -> None:
     assert find_deleted_dots(None, value(OLD), lambda dot: dot == OLD) == {OLD}
     assert find_deleted_dots(None, siblings(OLD, NEW), lambda dot: dot == OLD) == {OLD}
     assert find_deleted_dots(value(NEW, 1), value(OLD, 2), lambda dot: dot == OLD) == {OLD}, (
@@ -42,34 +42,34 @@ def test_a_write_that_was_seen_and_left_nothing_is_dead() -> None:
     )
 
 
-def test_a_write_that_is_held_or_superseded_needs_no_verdict() -> None:
+def test_stored_or_superseded_write_is_not_reported() -> None:
     assert not find_deleted_dots(value(OLD), value(OLD), lambda dot: True)
     assert not find_deleted_dots(value(NEW, 2), value(OLD, 1), lambda dot: True)
-    assert not find_deleted_dots(siblings(NEW, cover=(OLD,)), siblings(OLD), lambda dot: True)
+    assert not find_deleted_dots(siblings(NEW, superseded=(OLD,)), siblings(OLD), lambda dot: True)
 
 
-def test_the_living_siblings_stay() -> None:
-    theirs = siblings(OLD, NEW)
-    left = without_deleted(theirs, {OLD})
-    assert isinstance(left, MvRegister)
-    assert left.dots() == (NEW,)
-    assert left.cover == theirs.cover
-    assert without_deleted(theirs, {OLD, NEW}) is None
+def test_removing_deleted_writes_keeps_the_other_siblings() -> None:
+    remote = siblings(OLD, NEW)
+    remaining = without_deleted(remote, {OLD})
+    assert isinstance(remaining, MvRegister)
+    assert remaining.dots() == (NEW,)
+    assert remaining.version_vector == remote.version_vector
+    assert without_deleted(remote, {OLD, NEW}) is None
     assert without_deleted(value(OLD), {OLD}) is None
     assert without_deleted(value(OLD), {NEW}) == value(OLD)
 
 
 @LAWS
 @given(st.sampled_from(Kind), st.data())
-def test_a_grave_kills_the_write_wherever_it_is_merged(kind: Kind, data: st.DataObject) -> None:
+def test_generated_tombstone_deletes_the_write_in_any_merge(kind: Kind, data: st.DataObject) -> None:
     entry: Entry = data.draw(ENTRIES[kind])
-    dead = data.draw(st.sets(st.sampled_from(entry.dots()))) if entry.dots() else set()
-    buried = with_tombstones(entry, dead)
-    for merged in (merge_entries(entry, buried), merge_entries(buried, entry)):
-        assert merged == buried
-    if isinstance(buried, MvRegister):
-        assert all(sibling.value is None for sibling in buried.siblings if sibling.dot in dead)
-    elif isinstance(buried, LwwRegister) and buried.dot in dead:
-        assert buried.is_tombstone
-    elif isinstance(buried, CounterEntry):
-        assert all(part.is_dead for part in buried.parts if part.dot in dead)
+    deleted = data.draw(st.sets(st.sampled_from(entry.dots()))) if entry.dots() else set()
+    tombstoned = with_tombstones(entry, deleted)
+    for merged in (merge_entries(entry, tombstoned), merge_entries(tombstoned, entry)):
+        assert merged == tombstoned
+    if isinstance(tombstoned, MvRegister):
+        assert all(sibling.value is None for sibling in tombstoned.siblings if sibling.dot in deleted)
+    elif isinstance(tombstoned, LwwRegister) and tombstoned.dot in deleted:
+        assert tombstoned.is_tombstone
+    elif isinstance(tombstoned, CounterEntry):
+        assert all(shard.is_reset for shard in tombstoned.shards if shard.dot in deleted)

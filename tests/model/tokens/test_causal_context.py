@@ -12,7 +12,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret, mac
 from kvgossip.model.ids import ID_MAX, Key, Kind, ReplicaId, make_key
 from kvgossip.model.tokens.causal_context import CONTEXT_CHARS_MAX, decode_context, encode_context
-from tests.model.strategies import LAWS, covers
+from tests.model.strategies import LAWS, version_vectors
 
 SECRET = ClusterSecret.derive("test", b"sixteen bytes or more")
 KEY = make_key(Kind.MV, b"k")
@@ -22,14 +22,14 @@ CONTEXT = encode_context(SECRET, KEY, VECTOR)
 
 def with_mac(body: bytes) -> str:
     """What only a holder of the secret can make."""
-    bound = b"%d:%b%b" % (len(KEY), KEY, body)
-    return urlsafe_b64encode(body + mac(SECRET.context_key, bound)).decode()
+    mac_input = b"%d:%b%b" % (len(KEY), KEY, body)
+    return urlsafe_b64encode(body + mac(SECRET.context_key, mac_input)).decode()
 
 
 @LAWS
-@given(covers)
-def test_a_context_comes_back_as_the_cover_it_was(cover: VersionVector) -> None:
-    assert decode_context(SECRET, KEY, encode_context(SECRET, KEY, cover)) == cover
+@given(version_vectors)
+def test_context_round_trips(version_vector: VersionVector) -> None:
+    assert decode_context(SECRET, KEY, encode_context(SECRET, KEY, version_vector)) == version_vector
     assert decode_context(SECRET, KEY, CONTEXT) == VECTOR
 
 
@@ -43,22 +43,22 @@ def test_a_context_comes_back_as_the_cover_it_was(cover: VersionVector) -> None:
     ],
     ids=["another key", "another kind", "another secret", "another cluster"],
 )
-def test_a_foreign_context_is_refused(secret: ClusterSecret, key: Key) -> None:
+def test_foreign_context_is_rejected(secret: ClusterSecret, key: Key) -> None:
     with pytest.raises(ContextError, match="issued for another key"):
         decode_context(secret, key, CONTEXT)
 
 
 def test_a_context_is_valid_as_long_as_its_secret_is_accepted() -> None:
     old, new = b"the old secret of all", b"the new secret of all"
-    given_out = encode_context(ClusterSecret.derive("test", old), KEY, VECTOR)
+    issued = encode_context(ClusterSecret.derive("test", old), KEY, VECTOR)
     for accepting in ((old,), (old, new), (new, old)):
-        assert decode_context(ClusterSecret.derive("test", *accepting), KEY, given_out) == VECTOR
+        assert decode_context(ClusterSecret.derive("test", *accepting), KEY, issued) == VECTOR
     with pytest.raises(ContextError, match="read the key again"):
-        decode_context(ClusterSecret.derive("test", new), KEY, given_out)
+        decode_context(ClusterSecret.derive("test", new), KEY, issued)
 
 
 @pytest.mark.parametrize("text", ["", "A", "%%%%", "not base64!", "é", CONTEXT[:-1], CONTEXT + "A", " "])
-def test_what_is_no_base64_is_refused(text: str) -> None:
+def test_invalid_base64_is_rejected(text: str) -> None:
     with pytest.raises(ContextError):
         decode_context(SECRET, KEY, text)
 
@@ -72,7 +72,7 @@ def test_every_flipped_bit_is_a_forgery() -> None:
             decode_context(SECRET, KEY, urlsafe_b64encode(forged).decode())
 
 
-def test_every_truncation_is_refused() -> None:
+def test_every_truncation_is_rejected() -> None:
     for length in range(0, len(CONTEXT) - 4, 4):
         with pytest.raises(ContextError):
             decode_context(SECRET, KEY, CONTEXT[:length])
@@ -81,7 +81,7 @@ def test_every_truncation_is_refused() -> None:
 @pytest.mark.long
 @LAWS
 @given(st.text(max_size=80) | st.binary(max_size=80).map(lambda raw: urlsafe_b64encode(raw).decode()))
-def test_no_text_but_ours_is_taken(text: str) -> None:
+def test_arbitrary_text_is_rejected(text: str) -> None:
     with pytest.raises(ContextError):
         decode_context(SECRET, KEY, text)
 
@@ -89,12 +89,12 @@ def test_no_text_but_ours_is_taken(text: str) -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"\x02", b"\x02" + b"\0" * 5, b"\x01" + b"\0" * 15, b"\x00" + b"\0" * 16]
 )
-def test_a_context_of_another_format_is_refused_though_its_mac_is_right(body: bytes) -> None:
+def test_context_of_another_format_is_rejected_though_its_mac_is_right(body: bytes) -> None:
     with pytest.raises(ContextError, match="unknown format version"):
         decode_context(SECRET, KEY, with_mac(body))
 
 
-def test_an_oversize_context_is_refused_before_it_is_decoded() -> None:
+def test_oversize_context_is_rejected_before_it_is_decoded() -> None:
     with pytest.raises(ContextError, match=f"the limit is {CONTEXT_CHARS_MAX}"):
         decode_context(SECRET, KEY, "A" * (CONTEXT_CHARS_MAX + 1))
 

@@ -6,167 +6,166 @@ delete, and who has a session sees nothing again that it has seen gone.
 
 import pytest
 
-from kvgossip.model.gc.horizon import FIRST
+from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Key, Kind
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
 from kvgossip.node.interface.effects import Send
-from kvgossip.node.watches import cursor as watching
-from kvgossip.node.watches.cursor import Target
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
-from tests.node.gc.test_tombstone_collector import EACH_KIND, is_gone, quick, three
-from tests.node.manual_replica import SECRET, WALL_MS, Hand, kv, run
-from tests.node.watches.test_cursor import Client
+from kvgossip.node.watches import cursor
+from kvgossip.node.watches.cursor import WatchTarget
+from kvgossip.wire import codec, messages
+from tests.node.gc.test_tombstone_collector import EACH_KIND, fast_gc_node, is_collected, three_node_cluster
+from tests.node.manual_replica import SECRET, WALL_MS, ManualReplica, kv, run
+from tests.node.watches.test_cursor import WatchClient
 
-ALL = Target((Key(bytes([Kind.KV])), Key(bytes([Kind.MV]))))
+ALL = WatchTarget((Key(bytes([Kind.KV])), Key(bytes([Kind.MV]))))
 
 
-class Reader:
+class SessionClient:
     """A client with a session, which it takes from node to node as its token."""
 
     def __init__(self) -> None:
-        self.token = encode_session(SECRET, Session(), FIRST)
+        self.token = encode_session(SECRET, Session(), INITIAL_HORIZON)
 
-    def read(self, hand: Hand, key: Key) -> list[bytes] | None:
+    def read(self, node: ManualReplica, key: Key) -> list[bytes] | None:
         """The values; None if the node must not answer yet."""
-        session, replica = decode_session(SECRET, self.token), hand.replica
-        if not session.is_held(replica.clock, replica.frontier):
+        session, replica = decode_session(SECRET, self.token), node.replica
+        if not session.is_satisfied_by(replica.clock, replica.frontier):
             return None
         entry = replica.get(key)
         after = replica.go_on(session, () if entry is None else entry.dots())
         if after is not session:  # otherwise a client gets the same token back
             self.token = encode_session(SECRET, after, replica.frontier)
-        return hand.bodies(key)
+        return node.bodies(key)
 
 
-def forgotten(key: Key) -> list[Hand]:
+def cluster_with_forgotten_member(key: Key) -> list[ManualReplica]:
     """Three members that hold ``key``. The last one is cut off, and the others have forgotten it."""
-    one, two, away = hands = three()
-    one.write(key, b"1")
-    run(hands, 1_000)
-    run([one, two], 30_000)
-    for hand in (one, two):
-        assert hand.replica.forget(away.replica.status().replica, hand.now)
-        hand.pump()
-    assert away.bodies(key) == [b"1"]
-    return hands
+    n1, n2, isolated = nodes = three_node_cluster()
+    n1.write(key, b"1")
+    run(nodes, 1_000)
+    run([n1, n2], 30_000)
+    for node in (n1, n2):
+        assert node.replica.forget(isolated.replica.status().replica, node.now)
+        node.pump()
+    assert isolated.bodies(key) == [b"1"]
+    return nodes
 
 
-def delete_for_good(hands: list[Hand], key: Key) -> None:
-    hands[0].write(key, None)
-    run(hands, 10_000)
-    assert [is_gone(hand, key) for hand in hands] == [True] * len(hands)
+def delete_and_collect(nodes: list[ManualReplica], key: Key) -> None:
+    nodes[0].write(key, None)
+    run(nodes, 10_000)
+    assert [is_collected(node, key) for node in nodes] == [True] * len(nodes)
 
 
-def is_clock(send: Send) -> bool:
+def is_clock_share(send: Send) -> bool:
     """True for what ends an exchange. Without it, a member that was away stays behind."""
-    return isinstance(codec.decode(send.data), m.ClockShare | m.ClockShared)
+    return isinstance(codec.decode(send.data), messages.ClockShare | messages.ClockShared)
 
 
 @pytest.mark.long
 @EACH_KIND
-def test_who_follows_a_key_at_that_member_is_told_that_it_was_deleted(key: Key) -> None:
-    *others, away = hands = forgotten(key)
-    client = Client(away, ALL)
+def test_watch_on_a_forgotten_member_reports_the_collected_delete(key: Key) -> None:
+    *others, isolated = nodes = cluster_with_forgotten_member(key)
+    client = WatchClient(isolated, ALL)
     assert client.read() == ["a"]
-    delete_for_good(others, key)
-    run(hands, 5_000)
-    assert is_gone(away, key)
+    delete_and_collect(others, key)
+    run(nodes, 5_000)
+    assert is_collected(isolated, key)
     assert client.read() == ["a"]
-    assert (client.held, client.anew) == ({}, [])
+    assert (client.state, client.resets) == ({}, [])
 
 
 @pytest.mark.long
 @EACH_KIND
-def test_who_comes_back_to_that_member_while_it_is_judged_misses_no_delete(key: Key) -> None:
-    *others, away = hands = forgotten(key)
-    before = Client(away, ALL)
+def test_watch_resumed_while_stale_rows_are_dropped_misses_no_delete(key: Key) -> None:
+    *others, isolated = nodes = cluster_with_forgotten_member(key)
+    before = WatchClient(isolated, ALL)
     before.read()
-    delete_for_good(others, key)
-    run(hands, 3_000, drops=is_clock)
-    assert is_gone(away, key)
-    assert away.replica.retirement().is_behind
-    client = Client(away, ALL, before.token)
-    client.held = before.held
+    delete_and_collect(others, key)
+    run(nodes, 3_000, drops=is_clock_share)
+    assert is_collected(isolated, key)
+    assert isolated.replica.retirement().is_behind
+    client = WatchClient(isolated, ALL, before.token)
+    client.state = before.state
     assert client.read() == []
     assert client.watch.is_behind
-    run(hands, 5_000)
+    run(nodes, 5_000)
     client.read()
-    assert (client.held, client.anew) == ({}, [watching.FORGOTTEN])
+    assert (client.state, client.resets) == ({}, [cursor.RESET_TOMBSTONES_COLLECTED])
 
 
 @pytest.mark.long
 @EACH_KIND
-def test_a_session_that_saw_a_value_gone_does_not_see_it_again(key: Key) -> None:
-    *others, away = hands = forgotten(key)
-    early, late = Reader(), Reader()
+def test_session_never_sees_a_deleted_value_again(key: Key) -> None:
+    *others, isolated = nodes = cluster_with_forgotten_member(key)
+    early, late = SessionClient(), SessionClient()
     for reader in (early, late):
         assert reader.read(others[0], key) == [b"1"]
-        assert reader.read(away, key) == [b"1"]
+        assert reader.read(isolated, key) == [b"1"]
     others[0].write(key, None)
     assert early.read(others[0], key) == []
-    assert early.read(away, key) is None
+    assert early.read(isolated, key) is None
     run(others, 10_000)
-    assert is_gone(others[0], key)
+    assert is_collected(others[0], key)
     assert late.read(others[0], key) == []
-    assert late.read(away, key) is None
-    run(hands, 5_000)
-    assert [reader.read(away, key) for reader in (early, late)] == [[], []]
+    assert late.read(isolated, key) is None
+    run(nodes, 5_000)
+    assert [reader.read(isolated, key) for reader in (early, late)] == [[], []]
 
 
-def test_a_value_beside_a_new_one_counts_too() -> None:
+def test_session_never_sees_a_deleted_sibling_next_to_a_new_one() -> None:
     """The new write of an ``mv`` key does not say that the earlier one was deleted: that was forgotten."""
     key = Key(bytes([Kind.MV]) + b"a")
-    *others, away = forgotten(key)
-    reader = Reader()
+    *others, isolated = cluster_with_forgotten_member(key)
+    reader = SessionClient()
     assert reader.read(others[0], key) == [b"1"]
-    delete_for_good(others, key)
+    delete_and_collect(others, key)
     rumors: list[bytes] = []
 
-    def keep(send: Send) -> bool:
-        if isinstance(codec.decode(send.data), m.RumorPush):
+    def capture(send: Send) -> bool:
+        if isinstance(codec.decode(send.data), messages.RumorPush):
             rumors.append(send.data)
         return False
 
     others[1].write(key, b"2")
-    run(others, 100, drops=keep)
+    run(others, 100, drops=capture)
     assert reader.read(others[0], key) == [b"2"]
-    away.receive_bytes(others[1], rumors[0])
-    away.commit()
-    assert sorted(away.bodies(key)) == [b"1", b"2"]
-    assert reader.read(away, key) is None
+    isolated.receive_bytes(others[1], rumors[0])
+    isolated.commit()
+    assert sorted(isolated.bodies(key)) == [b"1", b"2"]
+    assert reader.read(isolated, key) is None
 
 
 @pytest.mark.long
 @EACH_KIND
-def test_what_a_judged_member_shows_no_other_forgotten_member_undoes(key: Key) -> None:
+def test_session_that_saw_a_stale_row_dropped_rejects_another_stale_member(key: Key) -> None:
     """Also after a restart: one has removed the value, and the other one still has it."""
-    *others, away = hands = forgotten(key)
-    like_it = quick("n4", store=away.store.copy(), start=4, wall_ms=WALL_MS + away.ms)
-    early, late = Reader(), Reader()
-    assert early.read(away, key) == late.read(away, key) == [b"1"]
-    delete_for_good(others, key)
-    run(hands, 3_000, drops=is_clock)
-    assert early.read(away, key) == []
-    assert early.read(like_it, key) is None
-    again = away.crashed(start=5)
-    assert late.read(again, key) == []
-    assert late.read(like_it, key) is None
+    *others, isolated = nodes = cluster_with_forgotten_member(key)
+    clone = fast_gc_node("n4", store=isolated.store.copy(), start=4, wall_ms=WALL_MS + isolated.ms)
+    early, late = SessionClient(), SessionClient()
+    assert early.read(isolated, key) == late.read(isolated, key) == [b"1"]
+    delete_and_collect(others, key)
+    run(nodes, 3_000, drops=is_clock_share)
+    assert early.read(isolated, key) == []
+    assert early.read(clone, key) is None
+    restarted = isolated.crash_and_restart(start=5)
+    assert late.read(restarted, key) == []
+    assert late.read(clone, key) is None
 
 
 @pytest.mark.long
-def test_a_member_that_stays_alone_while_it_is_judged_serves_its_sessions_again() -> None:
+def test_member_left_alone_while_dropping_stale_rows_serves_sessions_again() -> None:
     """Nobody is left who could end it, and there is no tombstone to agree on."""
     key = kv("a")
-    *others, away = hands = forgotten(key)
-    delete_for_good(others, key)
-    run(hands, 3_000, drops=is_clock)
-    reader = Reader()
-    assert reader.read(away, key) == []
-    assert reader.read(away, key) is None
-    run([away], 20_000)
+    *others, isolated = nodes = cluster_with_forgotten_member(key)
+    delete_and_collect(others, key)
+    run(nodes, 3_000, drops=is_clock_share)
+    reader = SessionClient()
+    assert reader.read(isolated, key) == []
+    assert reader.read(isolated, key) is None
+    run([isolated], 20_000)
     for other in others:
-        assert away.replica.forget(other.replica.status().replica, away.now)
-        away.pump()
-    run([away], 5_000)
-    assert reader.read(away, key) == []
+        assert isolated.replica.forget(other.replica.status().replica, isolated.now)
+        isolated.pump()
+    run([isolated], 5_000)
+    assert reader.read(isolated, key) == []

@@ -6,111 +6,109 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, make_collection_key, make_element
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element_key
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.write_path.operations import Touch, Write
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ExchangeOpen
-from tests.node.manual_replica import Hand, kv, mv, roots, run, with_tuning
+from tests.node.manual_replica import ManualReplica, kv, mv, roots, run, with_tuning
 
-KEPT_MS = 30_000
+GRACE_MS = 30_000
 TUNING = with_tuning(
-    frontier_interval_ms=1_200, expired_kept_ms=KEPT_MS, exchange_interval_ms=1_000, probe_interval_ms=3_000
+    frontier_interval_ms=1_200, expired_kept_ms=GRACE_MS, exchange_interval_ms=1_000, probe_interval_ms=3_000
 )
 
 
-def two(tuning: Tuning = TUNING) -> list[Hand]:
-    hands = [Hand("n1", tuning=tuning), Hand("n2", seeds=("n1",), tuning=tuning, start=2)]
-    run(hands, 2_000)
-    return hands
+def two_node_cluster(tuning: Tuning = TUNING) -> list[ManualReplica]:
+    nodes = [ManualReplica("n1", tuning=tuning), ManualReplica("n2", seeds=("n1",), tuning=tuning, start=2)]
+    run(nodes, 2_000)
+    return nodes
 
 
-def agree_on_a_frontier(hands: list[Hand]) -> None:
-    hands[0].write(kv("deleted"), None)
-    run(hands, 5_000)
-    assert all(hand.replica.get(kv("deleted")) is None for hand in hands)
+def advance_gc_horizon(nodes: list[ManualReplica]) -> None:
+    nodes[0].write(kv("deleted"), None)
+    run(nodes, 5_000)
+    assert all(node.replica.get(kv("deleted")) is None for node in nodes)
 
 
-def is_opening(send: Send) -> bool:
+def is_exchange_open(send: Send) -> bool:
     return isinstance(decode(send.data), ExchangeOpen)
 
 
-def next_sweep_ms(hand: Hand) -> int:
+def next_sweep_ms(node: ManualReplica) -> int:
     """The wall time of a sweep for expired values that is at least a minute away."""
-    return (hand.now.wall_ms // (2 * KEPT_MS) + 2) * 2 * KEPT_MS
+    return (node.now.wall_ms // (2 * GRACE_MS) + 2) * 2 * GRACE_MS
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
-@pytest.mark.parametrize("opener", [0, 1], ids=["the other node opens", "the restarted node opens"])
-def test_a_node_that_restarted_during_a_sweep_soon_loses_the_expired_values_too(
-    key: Key, opener: int
-) -> None:
-    hands = two()
-    sweep_ms = next_sweep_ms(hands[0])
-    hands[0].begin(Write(key, Value(b"x", "", sweep_ms - KEPT_MS - 1)))
-    hands[0].begin(Write(kv("later"), Value(b"x", "", sweep_ms + 10 * KEPT_MS)))
-    agree_on_a_frontier(hands)
-    run(hands, sweep_ms - hands[0].now.wall_ms - 3_000)
-    hands[1] = hands[1].crashed(start=3, seeds=("n1",))
-    run(hands, 2_900)
-    run(hands, 7_000, drops=lambda send: send.to == hands[opener].address and is_opening(send))
-    assert [hand.replica.get(key) for hand in hands] == [None, None]
-    assert [hand.bodies(kv("later")) for hand in hands] == [[b"x"]] * 2
-    assert len(roots(hands)) == 1
-    for hand in hands:
-        hand.replica.check_invariants()
+@pytest.mark.parametrize("initiator", [0, 1], ids=["the other node opens", "the restarted node opens"])
+def test_node_restarted_during_a_sweep_soon_removes_the_expired_values(key: Key, initiator: int) -> None:
+    nodes = two_node_cluster()
+    sweep_ms = next_sweep_ms(nodes[0])
+    nodes[0].begin(Write(key, Value(b"x", "", sweep_ms - GRACE_MS - 1)))
+    nodes[0].begin(Write(kv("later"), Value(b"x", "", sweep_ms + 10 * GRACE_MS)))
+    advance_gc_horizon(nodes)
+    run(nodes, sweep_ms - nodes[0].now.wall_ms - 3_000)
+    nodes[1] = nodes[1].crash_and_restart(start=3, seeds=("n1",))
+    run(nodes, 2_900)
+    run(nodes, 7_000, drops=lambda send: send.to == nodes[initiator].address and is_exchange_open(send))
+    assert [node.replica.get(key) for node in nodes] == [None, None]
+    assert [node.bodies(kv("later")) for node in nodes] == [[b"x"]] * 2
+    assert len(roots(nodes)) == 1
+    for node in nodes:
+        node.replica.check_invariants()
 
 
 @pytest.mark.long
 def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() -> None:
-    hands = two(replace(TUNING, exchange_interval_ms=600_000))
-    sweep_ms = next_sweep_ms(hands[0])
-    hands[0].begin(Write(kv("a"), Value(b"x", "", sweep_ms - KEPT_MS - 1)))
-    agree_on_a_frontier(hands)
-    run(hands, sweep_ms - hands[0].now.wall_ms - 5_000)
-    hands[1] = hands[1].crashed(start=3, seeds=("n1",))
-    run(hands, 5_500)
-    assert [hand.replica.get(kv("a")) is None for hand in hands] == [True, False]
-    run(hands, 3_500)
-    assert [hand.replica.get(kv("a")) for hand in hands] == [None, None]
+    nodes = two_node_cluster(replace(TUNING, exchange_interval_ms=600_000))
+    sweep_ms = next_sweep_ms(nodes[0])
+    nodes[0].begin(Write(kv("a"), Value(b"x", "", sweep_ms - GRACE_MS - 1)))
+    advance_gc_horizon(nodes)
+    run(nodes, sweep_ms - nodes[0].now.wall_ms - 5_000)
+    nodes[1] = nodes[1].crash_and_restart(start=3, seeds=("n1",))
+    run(nodes, 5_500)
+    assert [node.replica.get(kv("a")) is None for node in nodes] == [True, False]
+    run(nodes, 3_500)
+    assert [node.replica.get(kv("a")) for node in nodes] == [None, None]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("lasts_ms", [-KEPT_MS // 2, 10 * KEPT_MS], ids=["just expired", "live"])
-def test_a_lost_value_that_no_sweep_can_have_removed_is_repaired(lasts_ms: int) -> None:
-    one, other = hands = two()
-    sweep_ms = next_sweep_ms(one)
-    one.begin(Write(kv("a"), Value(b"x", "", sweep_ms + lasts_ms)))
-    agree_on_a_frontier(hands)
-    run(hands, sweep_ms - one.now.wall_ms + 1_000)
-    entry, staging = one.replica.get(kv("a")), other.replica._machines.staging
-    mark = staging.find_mark(kv("a"), {})
-    assert mark is not None
-    staging.stage_removal(kv("a"), mark)
+@pytest.mark.parametrize("ttl_ms", [-GRACE_MS // 2, 10 * GRACE_MS], ids=["just expired", "live"])
+def test_lost_value_is_repaired_unless_a_sweep_may_have_removed_it(ttl_ms: int) -> None:
+    n1, other = nodes = two_node_cluster()
+    sweep_ms = next_sweep_ms(n1)
+    n1.begin(Write(kv("a"), Value(b"x", "", sweep_ms + ttl_ms)))
+    advance_gc_horizon(nodes)
+    run(nodes, sweep_ms - n1.now.wall_ms + 1_000)
+    entry, group_commit = n1.replica.get(kv("a")), other.replica._components.group_commit
+    summary = group_commit.find_summary(kv("a"), {})
+    assert summary is not None
+    group_commit.stage_removal(kv("a"), summary)
     other.write(kv("b"), b"1")
     assert other.replica.get(kv("a")) is None
-    run(hands, 5_000)
-    assert [hand.replica.get(kv("a")) for hand in hands] == [entry] * 2
+    run(nodes, 5_000)
+    assert [node.replica.get(kv("a")) for node in nodes] == [entry] * 2
 
 
 def test_an_element_that_becomes_a_tombstone_in_a_merge_is_collected_within_seconds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A slow member still has the element of a set that has ended, and offers it to the other one."""
-    whole = make_collection_key(Kind.SET, b"session")
-    element = make_element(whole, b"ada")
-    one, slow = hands = two()
-    one.write(element, b"")
-    one.begin(Touch(whole, one.now.wall_ms + 500))
-    run(hands, KEPT_MS - 2_000)
-    forgetting = slow.replica._machines.forgetting
-    monkeypatch.setattr(forgetting, "_close", lambda closing: forgetting._closings.popleft())
-    monkeypatch.setattr(slow.replica._machines.retirement, "_read_closed_ms", lambda: 0)
-    while not one.replica.frontier.ended_ms > one.replica.get(whole).end.at_ms:
-        run(hands, 100)
-    for hand in hands:  # no later frontier starts another sweep
-        monkeypatch.setattr(hand.replica._machines.retirement, "_leads", lambda: False)
-    run(hands, 8_000)
-    assert [hand.replica.get(element) for hand in hands] == [None, None]
-    assert len(roots(hands)) == 1
+    collection = make_collection_key(Kind.SET, b"session")
+    element = make_element_key(collection, b"ada")
+    n1, slow = nodes = two_node_cluster()
+    n1.write(element, b"")
+    n1.begin(Touch(collection, n1.now.wall_ms + 500))
+    run(nodes, GRACE_MS - 2_000)
+    collector = slow.replica._components.tombstone_collector
+    monkeypatch.setattr(collector, "_step_collection", lambda closing: collector._collection_sweeps.popleft())
+    monkeypatch.setattr(slow.replica._components.gc_coordinator, "_read_cleared_ms", lambda: 0)
+    while not n1.replica.frontier.expired_ms > n1.replica.get(collection).expiry.at_ms:
+        run(nodes, 100)
+    for node in nodes:  # no later frontier starts another sweep
+        monkeypatch.setattr(node.replica._components.gc_coordinator, "_should_start_round", lambda: False)
+    run(nodes, 8_000)
+    assert [node.replica.get(element) for node in nodes] == [None, None]
+    assert len(roots(nodes)) == 1

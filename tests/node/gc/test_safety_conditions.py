@@ -26,69 +26,69 @@ from kvgossip.sim.world.mutant import Mutant
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[3]
-FORGETTING = "tests/node/gc/test_tombstone_collector.py::test_"
-ROUND = "tests/protocol/test_gc_agreement.py::test_"
+COLLECTOR_TEST = "tests/node/gc/test_tombstone_collector.py::test_"
+AGREEMENT_TEST = "tests/protocol/test_gc_agreement.py::test_"
 
 
-def without(clause: str, path: str, old: str, new: str, case: str) -> object:
-    return pytest.param(Mutant(clause, path, old, new, promise=""), case, id=clause)
+def mutant_without(condition: str, path: str, old: str, new: str, case: str) -> object:
+    return pytest.param(Mutant(condition, path, old, new, invariant=""), case, id=condition)
 
 
 @pytest.mark.parametrize(
     ("mutant", "case"),
     [
-        without(
+        mutant_without(
             "a frontier has all that any member has seen",
             "protocol/gc_agreement.py",
             "        round_.seen = round_.seen.join(clock)\n",
             "",
-            f"{ROUND}all_that_any_has_seen_must_be_seen_by_all",
+            f"{AGREEMENT_TEST}all_that_any_has_seen_must_be_seen_by_all",
         ),
-        without(
+        mutant_without(
             "a node takes a frontier over when it has seen all of that",
             "node/gc/horizon_state.py",
-            " or not self._staging.committed_clock.includes(heard.seen)",
+            " or not self._group_commit.committed_clock.includes(latest.seen)",
             "",
-            f"{FORGETTING}who_was_away_brings_nothing_back_and_keeps_what_only_it_had",
+            f"{COLLECTOR_TEST}who_was_away_brings_nothing_back_and_keeps_what_only_it_had",
         ),
-        without(
+        mutant_without(
             "a rumor of a dot that was seen is no news",
             "node/replication/merger.py",
-            "        if not self._staging.holds(theirs.dots()):\n",
-            "        if isinstance(theirs, KvEntry):\n",
-            f"{FORGETTING}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[kv]",
+            "        if not self._group_commit.has_applied(remote.dots()):\n",
+            "        if isinstance(remote, KvEntry):\n",
+            f"{COLLECTOR_TEST}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[kv]",
         ),
-        without(
+        mutant_without(
             "a rumor brings back no sibling that was forgotten",
             "node/replication/merger.py",
-            "            may_be_dead = not isinstance(theirs, KvEntry) or theirs.touch is not None\n",
-            "            may_be_dead = False\n",
-            f"{FORGETTING}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[mv]",
+            "            may_be_deleted = not isinstance(remote, KvEntry) or remote.touch is not None\n",
+            "            may_be_deleted = False\n",
+            f"{COLLECTOR_TEST}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[mv]",
         ),
-        without(
+        mutant_without(
             "the end of a set goes a frontier after its elements",
             "model/gc/horizon.py",
-            "entry.end.at_ms <= self.closed_ms and entry.stamp < stamp_at(self.closed_ms)\n",
-            "entry.end.at_ms <= self.ended_ms and entry.stamp < stamp_at(self.ended_ms)\n",
-            f"{FORGETTING}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
+            "entry.expiry.at_ms <= self.cleared_ms and entry.stamp < stamp_at(self.cleared_ms)\n",
+            "entry.expiry.at_ms <= self.expired_ms and entry.stamp < stamp_at(self.expired_ms)\n",
+            f"{COLLECTOR_TEST}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
         ),
-        without(
+        mutant_without(
             "a member that removes slowly holds up the ends of sets",
             "protocol/gc_agreement.py",
-            "        round_.closed_ms = min(round_.closed_ms, told.closed_ms)\n",
+            "        round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)\n",
             "",
-            f"{FORGETTING}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
+            f"{COLLECTOR_TEST}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
         ),
-        without(
+        mutant_without(
             "all wait for the same members",
             "protocol/gc_agreement.py",
-            "        if told.members != round_.witness.members:\n",
+            "        if response.members != round_.report.members:\n",
             "        if False:\n",
-            f"{ROUND}members_that_wait_for_others_than_the_leader_end_the_round",
+            f"{AGREEMENT_TEST}members_that_wait_for_others_than_the_leader_end_the_round",
         ),
     ],
 )
-def test_the_case_of_a_clause_fails_without_it(mutant: Mutant, case: str) -> None:
+def test_removing_a_safety_condition_fails_its_test(mutant: Mutant, case: str) -> None:
     with mutated_package(mutant) as (directory, environment):
         environment["PYTHONPATH"] = os.pathsep.join((directory, str(ROOT)))
         command = (sys.executable, "-m", "pytest", "-q", "--import-mode=append", "--rootdir", ROOT)

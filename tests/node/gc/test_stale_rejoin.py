@@ -6,171 +6,172 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp, stamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
-from kvgossip.model.crdt.counter_shards import Part
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.counter_shards import CounterShard
+from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.model.gc.resurrection import without_outdated_end
+from kvgossip.model.gc.resurrection import revoke_outdated_expiry
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.node.gc import counter_resets as resets
-from kvgossip.node.write_path.operations import Add, Drop, Touch, Write
-from kvgossip.sim.datatypes import late_updates as late_news
-from kvgossip.sim.datatypes import stale_rejoin as comebacks
+from kvgossip.node.gc import counter_resets
+from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
+from kvgossip.sim.datatypes import late_updates, stale_rejoin
 from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
-from kvgossip.sim.datatypes.partition_cases import MAP, STR, X
+from kvgossip.sim.datatypes.partition_cases import KEY, MAP, X
 from kvgossip.sim.datatypes.stale_rejoin import COLLECTED_MS
-from tests.node.manual_replica import Hand, kv
+from tests.node.manual_replica import ManualReplica, kv
 from tests.suites import long
 
 TTL_MS = 120_000
 
 
-def shown(trio: ThreeNodeCluster, key: Key) -> list[bytes | None]:
-    return [None if (value := trio.read(node, key)) is None else value.body for node in trio.nodes]
+def values_on_all_nodes(cluster: ThreeNodeCluster, key: Key) -> list[bytes | None]:
+    return [None if (value := cluster.read(node, key)) is None else value.body for node in cluster.nodes]
 
 
-def come_back(trio: ThreeNodeCluster) -> None:
-    trio.cut = frozenset()
-    trio.advance(DOWN_MS)
-    trio.heal()
+def rejoin(cluster: ThreeNodeCluster) -> None:
+    cluster.isolated = frozenset()
+    cluster.advance(DOWN_MS)
+    cluster.heal()
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("key", [STR, X])
+@pytest.mark.parametrize("key", [KEY, X])
 def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None:
-    trio = ThreeNodeCluster(1)
-    one, two, away = trio.nodes
-    trio.change(away, Add(key, 1_000))
-    trio.cut_off_and_forget(away)
-    trio.change(away, Add(key, 20))  # which the DELETE does not see
-    trio.change(one, Write(key, None))
-    trio.advance(COLLECTED_MS)
-    for node in (one, two):
+    cluster = ThreeNodeCluster(1)
+    n1, n2, isolated = cluster.nodes
+    cluster.change(isolated, Increment(key, 1_000))
+    cluster.isolate_and_forget(isolated)
+    cluster.change(isolated, Increment(key, 20))  # which the DELETE does not see
+    cluster.change(n1, Write(key, None))
+    cluster.advance(COLLECTED_MS)
+    for node in (n1, n2):
         assert node.replica.get(key) is None, "the tombstone is kept"
-        trio.restore(node, node.store)  # a restart
-    trio.change(away, Add(key, 1))
-    come_back(trio)
-    assert shown(trio, key) == [b"21"] * 3
+        cluster.restore(node, node.store)  # a restart
+    cluster.change(isolated, Increment(key, 1))
+    rejoin(cluster)
+    assert values_on_all_nodes(cluster, key) == [b"21"] * 3
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("key", [STR, X])
+@pytest.mark.parametrize("key", [KEY, X])
 @pytest.mark.parametrize("added", [0, 1])
 def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key, added: int) -> None:
-    trio = ThreeNodeCluster(1)
-    one, restored, away = trio.nodes
-    trio.change(away, Add(key, 1_000))
-    trio.heal()
+    cluster = ThreeNodeCluster(1)
+    n1, restored, isolated = cluster.nodes
+    cluster.change(isolated, Increment(key, 1_000))
+    cluster.heal()
     backup = restored.store.copy()
-    trio.change(away, Add(key, 200))
-    trio.cut_off_and_forget(away)
-    trio.change(one, Write(key, None))
-    trio.advance(COLLECTED_MS)
-    assert one.replica.get(key) is None, "the tombstone is kept"
-    trio.cut = frozenset((restored,))
-    trio.restore(restored, backup)
-    trio.change(restored, Add(key, 30))
-    trio.cut = frozenset((away,))
-    trio.advance(DOWN_MS)
-    assert trio.read(one, key) == trio.read(restored, key) is not None
+    cluster.change(isolated, Increment(key, 200))
+    cluster.isolate_and_forget(isolated)
+    cluster.change(n1, Write(key, None))
+    cluster.advance(COLLECTED_MS)
+    assert n1.replica.get(key) is None, "the tombstone is kept"
+    cluster.isolated = frozenset((restored,))
+    cluster.restore(restored, backup)
+    cluster.change(restored, Increment(key, 30))
+    cluster.isolated = frozenset((isolated,))
+    cluster.advance(DOWN_MS)
+    assert cluster.read(n1, key) == cluster.read(restored, key) is not None
     if added:
-        trio.change(away, Add(key, added))
-    come_back(trio)
-    assert shown(trio, key) == [b"%d" % (30 + added)] * 3
+        cluster.change(isolated, Increment(key, added))
+    rejoin(cluster)
+    assert values_on_all_nodes(cluster, key) == [b"%d" % (30 + added)] * 3
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_forgotten: bool) -> None:
-    trio = ThreeNodeCluster(1)
-    one, restored, writer = trio.nodes
-    trio.change(writer, Add(STR, 1_000))
-    trio.heal()
+    cluster = ThreeNodeCluster(1)
+    n1, restored, writer = cluster.nodes
+    cluster.change(writer, Increment(KEY, 1_000))
+    cluster.heal()
     backup = restored.store.copy()
-    trio.change(writer, Add(STR, 200))
-    trio.heal()
+    cluster.change(writer, Increment(KEY, 200))
+    cluster.heal()
     if is_forgotten:  # then it never holds the tombstone, and has no reset record
-        trio.cut_off_and_forget(writer)
-    trio.change(one, Write(STR, None))
-    trio.advance(COLLECTED_MS)
-    come_back(trio)
-    trio.cut = frozenset((restored,))
-    trio.restore(restored, backup)
-    trio.change(restored, Add(STR, 30))
-    trio.cut = frozenset((one,))
-    trio.advance(DOWN_MS)
-    assert shown(trio, STR) == [None, b"30", b"30"]
-    trio.change(writer, Add(STR, 1))
-    come_back(trio)
-    assert shown(trio, STR) == [b"31"] * 3
+        cluster.isolate_and_forget(writer)
+    cluster.change(n1, Write(KEY, None))
+    cluster.advance(COLLECTED_MS)
+    rejoin(cluster)
+    cluster.isolated = frozenset((restored,))
+    cluster.restore(restored, backup)
+    cluster.change(restored, Increment(KEY, 30))
+    cluster.isolated = frozenset((n1,))
+    cluster.advance(DOWN_MS)
+    assert values_on_all_nodes(cluster, KEY) == [None, b"30", b"30"]
+    cluster.change(writer, Increment(KEY, 1))
+    rejoin(cluster)
+    assert values_on_all_nodes(cluster, KEY) == [b"31"] * 3
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_past", [False, long(True)])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bool) -> None:
-    trio = ThreeNodeCluster(1)
-    one, _, restored = trio.nodes
-    for key, whole in ((STR, STR), (X, MAP)):
-        trio.change(one, Add(key, 5))
-        trio.change(one, Touch(whole, trio.wall_ms(one) + TTL_MS))
-    trio.heal()
+    cluster = ThreeNodeCluster(1)
+    n1, _, restored = cluster.nodes
+    for key, collection in ((KEY, KEY), (X, MAP)):
+        cluster.change(n1, Increment(key, 5))
+        cluster.change(n1, Touch(collection, cluster.wall_ms(n1) + TTL_MS))
+    cluster.heal()
     backup = restored.store.copy()
-    for change in (Write(STR, None), Drop(MAP)) if is_deleted else (Touch(STR, 0), Touch(MAP, 0)):
-        trio.change(one, change)
-    trio.advance(COLLECTED_MS)
-    assert one.replica.get(MAP) is None
-    for key in (STR, X) if is_deleted else ():
-        trio.change(one, Add(key, 5))
-    trio.change(one, Write(kv("keeps frontiers coming"), Value(b"", "", trio.wall_ms(one) + TTL_MS)))
-    trio.advance(is_past * (TTL_MS + COLLECTED_MS))
-    trio.restore(restored, backup)
-    come_back(trio)
-    trio.advance(TTL_MS)
-    assert shown(trio, STR) == shown(trio, X) == [b"5"] * 3
+    for change in (Write(KEY, None), DropCollection(MAP)) if is_deleted else (Touch(KEY, 0), Touch(MAP, 0)):
+        cluster.change(n1, change)
+    cluster.advance(COLLECTED_MS)
+    assert n1.replica.get(MAP) is None
+    for key in (KEY, X) if is_deleted else ():
+        cluster.change(n1, Increment(key, 5))
+    cluster.change(n1, Write(kv("keeps frontiers coming"), Value(b"", "", cluster.wall_ms(n1) + TTL_MS)))
+    cluster.advance(is_past * (TTL_MS + COLLECTED_MS))
+    cluster.restore(restored, backup)
+    rejoin(cluster)
+    cluster.advance(TTL_MS)
+    assert values_on_all_nodes(cluster, KEY) == values_on_all_nodes(cluster, X) == [b"5"] * 3
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [0, len(late_news.CASES)])
-def test_what_a_forgotten_node_holds_still_ends_with_a_ttl_that_nobody_removed(seed: int) -> None:
-    late_news.ended_while_forgotten(seed)
+@pytest.mark.parametrize("seed", [0, len(late_updates.CASES)])
+def test_data_on_a_forgotten_node_still_expires_by_its_ttl(seed: int) -> None:
+    late_updates.expiry_while_member_removed(seed)
 
 
 @pytest.mark.long
-def test_what_a_forgotten_node_wrote_outlasts_a_ttl_that_was_removed() -> None:
-    late_news.kept_while_forgotten(0)
+def test_writes_of_a_forgotten_node_survive_a_removed_ttl() -> None:
+    late_updates.ttl_cleared_while_member_removed(0)
 
 
-def test_a_member_that_has_not_collected_a_counter_yet_does_not_give_its_ttl_to_the_next() -> None:
-    old = End(Dot(ReplicaId(1), 1), stamp_at(1_000), 90_000, Stamp(0))
-    frontier = GcHorizon(2, NodeClock().with_dots([old.dot]), stamp_at(2_000))
-    anew = CounterEntry(None, (Part(ReplicaId(2), 1, 5, stamp_at(3_000), 0, 0),), None)
-    theirs = anew.merge(CounterEntry(None, (), old))
-    assert theirs.live(90_000) is None
-    assert theirs.merge(without_outdated_end(anew, theirs, frontier)).live(90_000) == anew.live(90_000)
-    assert without_outdated_end(anew, theirs, GcHorizon(2)) is theirs, "an end that is news counts"
+def test_recreated_counter_does_not_inherit_the_ttl_of_a_collected_one() -> None:
+    old = Expiry(Dot(ReplicaId(1), 1), stamp_at(1_000), 90_000, Stamp(0))
+    gc_horizon = GcHorizon(2, NodeClock().with_dots([old.dot]), stamp_at(2_000))
+    recreated = CounterEntry(None, (CounterShard(ReplicaId(2), 1, 5, stamp_at(3_000), 0, 0),), None)
+    remote = recreated.merge(CounterEntry(None, (), old))
+    assert remote.live(90_000) is None
+    assert remote.merge(revoke_outdated_expiry(recreated, remote, gc_horizon)).live(90_000) == recreated.live(
+        90_000
+    )
+    assert revoke_outdated_expiry(recreated, remote, GcHorizon(2)) is remote, "an end that is news counts"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [0, *map(long, range(1, 8))])
-def test_the_cluster_answers_as_one_server_after_a_comeback(seed: int) -> None:
-    assert comebacks.run(seed)
+def test_cluster_behaves_like_a_single_server_after_a_rejoin(seed: int) -> None:
+    assert stale_rejoin.run(seed)
 
 
-def test_busy_writers_displace_their_own_reset_records_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resets, "BUCKETS", 2)
-    staging = Hand().replica._staging
-    away, busy = ReplicaId(1), ReplicaId(2)
+def test_busy_writers_evict_their_own_reset_points_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(counter_resets, "BUCKETS", 2)
+    group_commit = ManualReplica().replica._group_commit
+    isolated, busy = ReplicaId(1), ReplicaId(2)
 
     def counter(writer: ReplicaId, last: int, total: int, reset: int, reset_total: int) -> CounterEntry:
-        return CounterEntry(None, (Part(writer, last, total, Stamp(1), reset, reset_total),), None)
+        return CounterEntry(None, (CounterShard(writer, last, total, Stamp(1), reset, reset_total),), None)
 
-    records = resets.CounterResets(staging)
-    records.note(STR, counter(away, 7, 1_000, 7, 1_000))
+    records = counter_resets.CounterResets(group_commit)
+    records.record(KEY, counter(isolated, 7, 1_000, 7, 1_000))
     for number in range(500):
-        records.note(kv(f"{number}"), counter(busy, 7, 1, 7, 1))
-    sizes = [len(staging.find_meta(f"{resets.META_RESETS}{index}") or b"") for index in range(2)]
-    assert sizes == [40 * resets.BUCKET_READINGS] * 2
-    read_again = resets.CounterResets(staging)
-    assert read_again.applied(STR, counter(away, 9, 1_001, 0, 0), None).parts[0].worth == 1
-    assert read_again.applied(STR, counter(away, 9, 3, 8, 0), None).parts[0].worth == 3, "a later life"
+        records.record(kv(f"{number}"), counter(busy, 7, 1, 7, 1))
+    sizes = [len(group_commit.find_meta(f"{counter_resets.META_RESETS}{index}") or b"") for index in range(2)]
+    assert sizes == [40 * counter_resets.RESETS_PER_BUCKET] * 2
+    reloaded = counter_resets.CounterResets(group_commit)
+    assert reloaded.apply(KEY, counter(isolated, 9, 1_001, 0, 0), None).shards[0].net_total == 1
+    assert reloaded.apply(KEY, counter(isolated, 9, 3, 8, 0), None).shards[0].net_total == 3, "a later life"

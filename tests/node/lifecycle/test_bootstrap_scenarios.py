@@ -11,11 +11,11 @@ from tests.suites import long
 
 @pytest.mark.parametrize("seed", [0, *map(long, range(1, 12))])
 @pytest.mark.parametrize("name", EXPERIMENTS)
-def test_a_new_site_never_passes_for_complete(name: str, seed: int) -> None:
+def test_new_site_is_never_treated_as_complete_too_early(name: str, seed: int) -> None:
     assert run(name, seed) is None
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.experiment in EXPERIMENTS], ids=lambda m: m.name)
 def test_a_scenario_catches_its_mutant(mutant: Mutant) -> None:
-    assert try_mutant(mutant, seeds=10).promise == mutant.promise
+    assert try_mutant(mutant, seeds=10).invariant == mutant.invariant

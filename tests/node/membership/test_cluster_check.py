@@ -6,171 +6,182 @@ from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address
 from kvgossip.node.membership.cluster_check import META_CLUSTER
 from kvgossip.store.memory import MemoryStore
-from kvgossip.wire import messages as m
-from tests.node.manual_replica import SECRET, WALL_MS, Hand, kv, roots, run
+from kvgossip.wire import messages
+from tests.node.manual_replica import SECRET, WALL_MS, ManualReplica, kv, roots, run
 
 OTHER_SEED = 4_711
 
 
-def ids(hands: list[Hand]) -> set[str]:
-    return {hand.replica.status().cluster_id for hand in hands}
+def cluster_ids(nodes: list[ManualReplica]) -> set[str]:
+    return {node.replica.status().cluster_id for node in nodes}
 
 
 @pytest.mark.long
-def test_a_cluster_does_not_merge_with_whoever_has_the_address_of_a_node_that_is_gone() -> None:
-    ours = [Hand("n1"), Hand("n2", seeds=("n1",), start=2), Hand("n3", seeds=("n1",), start=3)]
-    run(ours, 3_000)
-    ours[0].write(kv("ours"), b"1")
-    run(ours, 1_000)
-    theirs = Hand("n3", start=33, wall_ms=WALL_MS + 60_000)
-    theirs.write(kv("theirs"), b"2")
-    both = [*ours[:2], theirs]
+def test_cluster_does_not_merge_with_a_foreign_node_at_a_former_address() -> None:
+    cluster = [
+        ManualReplica("n1"),
+        ManualReplica("n2", seeds=("n1",), start=2),
+        ManualReplica("n3", seeds=("n1",), start=3),
+    ]
+    run(cluster, 3_000)
+    cluster[0].write(kv("ours"), b"1")
+    run(cluster, 1_000)
+    foreign = ManualReplica("n3", start=33, wall_ms=WALL_MS + 60_000)
+    foreign.write(kv("theirs"), b"2")
+    both = [*cluster[:2], foreign]
     run(both, 30_000)
-    assert theirs.bodies(kv("ours")) == []
-    assert ours[0].bodies(kv("theirs")) == ours[1].bodies(kv("theirs")) == []
-    assert len(ids(both)) == 2
-    told = [event.fields["peer"] for event in ours[0].events if event.name == "cluster-differs"]
-    assert told == [theirs.address], "once"
+    assert foreign.bodies(kv("ours")) == []
+    assert cluster[0].bodies(kv("theirs")) == cluster[1].bodies(kv("theirs")) == []
+    assert len(cluster_ids(both)) == 2
+    logged = [event.fields["peer"] for event in cluster[0].events if event.name == "cluster-differs"]
+    assert logged == [foreign.address], "once"
 
-    theirs.replica.join(Address("n2:1"), theirs.now)
-    theirs.pump()
+    foreign.replica.join(Address("n2:1"), foreign.now)
+    foreign.pump()
     run(both, 30_000)
-    assert len(roots(both)) == len(ids(both)) == 1
-    assert ours[0].bodies(kv("theirs")) == [b"2"]
-    assert "clusters-joined" in [event.name for event in theirs.events]
+    assert len(roots(both)) == len(cluster_ids(both)) == 1
+    assert cluster[0].bodies(kv("theirs")) == [b"2"]
+    assert "clusters-joined" in [event.name for event in foreign.events]
 
 
-def test_a_stranger_at_a_known_address_is_no_longer_taken_for_the_member_that_was_there() -> None:
+def test_foreign_node_at_a_known_address_is_not_mistaken_for_the_member() -> None:
     """Else data for that member would go to the stranger."""
-    one, two = Hand("n1"), Hand("n2", seeds=("n1",), start=2)
-    run([one, two], 3_000)
-    assert one.replica._peers.acquaintances.has_word_of(two.address)
-    stranger, me = Hand("n2", start=22, wall_ms=WALL_MS + 60_000), one.replica._me.known()
-    theirs = stranger.replica._me.known()
-    one.receive(stranger, m.Hello(theirs, None, False, me.start_number, bytes(range(16)), 7))
-    assert one.replica._peers.acquaintances.replica_at(two.address) is None
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
+    run([n1, n2], 3_000)
+    assert n1.replica._peers.address_book.is_handshake_complete(n2.address)
+    foreign, local_id = (
+        ManualReplica("n2", start=22, wall_ms=WALL_MS + 60_000),
+        n1.replica._local_member.replica_info(),
+    )
+    foreign_id = foreign.replica._local_member.replica_info()
+    n1.receive(foreign, messages.Hello(foreign_id, None, False, local_id.start_number, bytes(range(16)), 7))
+    assert n1.replica._peers.address_book.replica_at(n2.address) is None
 
 
 @pytest.mark.long
-def test_the_elder_identity_reaches_all_of_the_younger_cluster() -> None:
-    elder = [Hand("a1"), Hand("a2", seeds=("a1",), start=2)]
-    younger = [Hand(f"b{i}", seeds=("b1",), start=10 + i, wall_ms=WALL_MS + 9_000) for i in (1, 2, 3)]
-    run(elder, 3_000)
+def test_older_identity_spreads_to_the_entire_younger_cluster() -> None:
+    older = [ManualReplica("a1"), ManualReplica("a2", seeds=("a1",), start=2)]
+    younger = [
+        ManualReplica(f"b{i}", seeds=("b1",), start=10 + i, wall_ms=WALL_MS + 9_000) for i in (1, 2, 3)
+    ]
+    run(older, 3_000)
     run(younger, 3_000)
-    (stays,) = ids(elder)
-    assert ids(younger) != {stays}
+    (surviving_id,) = cluster_ids(older)
+    assert cluster_ids(younger) != {surviving_id}
     younger[2].replica.handle_seeds([Address("a2:1")], younger[2].now)
-    everybody = [*elder, *younger]
-    run(everybody, 20_000)
-    assert ids(everybody) == {stays}
-    assert ids([hand.crashed(start=50) for hand in everybody]) == {stays}
+    all_nodes = [*older, *younger]
+    run(all_nodes, 20_000)
+    assert cluster_ids(all_nodes) == {surviving_id}
+    assert cluster_ids([node.crash_and_restart(start=50) for node in all_nodes]) == {surviving_id}
 
 
-def test_both_sides_are_told_once_when_two_clusters_with_data_become_one() -> None:
-    elder = [Hand("a1"), Hand("a2", seeds=("a1",), start=2)]
-    younger = [Hand(f"b{i}", seeds=("b1",), start=10 + i, wall_ms=WALL_MS + 9_000) for i in (1, 2)]
-    for cluster in (elder, younger):
+def test_merge_of_two_clusters_with_data_is_logged_once_on_each_side() -> None:
+    older = [ManualReplica("a1"), ManualReplica("a2", seeds=("a1",), start=2)]
+    younger = [ManualReplica(f"b{i}", seeds=("b1",), start=10 + i, wall_ms=WALL_MS + 9_000) for i in (1, 2)]
+    for cluster in (older, younger):
         run(cluster, 3_000)
         cluster[0].write(kv(cluster[0].address), b"1")
         run(cluster, 1_000)
-    younger[0].replica.join(elder[0].address, younger[0].now)
-    run([*elder, *younger], 20_000)
-    for cluster in (elder, younger):
-        told = [event.name for hand in cluster for event in hand.events if event.name == "clusters-joined"]
-        assert told == ["clusters-joined"]
+    younger[0].replica.join(older[0].address, younger[0].now)
+    run([*older, *younger], 20_000)
+    for cluster in (older, younger):
+        logged = [event.name for node in cluster for event in node.events if event.name == "clusters-joined"]
+        assert logged == ["clusters-joined"]
 
 
 @pytest.mark.long
-def test_empty_nodes_with_each_other_as_seeds_find_together_whenever_the_line_allows_it() -> None:
-    hands = [Hand(f"n{i}", seeds=("n1", "n2"), start=i) for i in (1, 2, 3, 4)]
+def test_empty_nodes_with_common_seeds_merge_when_a_partition_heals() -> None:
+    nodes = [ManualReplica(f"n{i}", seeds=("n1", "n2"), start=i) for i in (1, 2, 3, 4)]
     halves = ({"n1:1", "n3:1"}, {"n2:1", "n4:1"})
-    run([hands[0], hands[2]], 5_000)
-    run([hands[1], hands[3]], 5_000)
-    assert len(ids(hands)) == len(halves)
-    run(hands, 20_000)
-    assert len(ids(hands)) == 1
+    run([nodes[0], nodes[2]], 5_000)
+    run([nodes[1], nodes[3]], 5_000)
+    assert len(cluster_ids(nodes)) == len(halves)
+    run(nodes, 20_000)
+    assert len(cluster_ids(nodes)) == 1
 
 
-def test_a_seed_that_advertises_another_address_is_asked_again_if_the_first_hello_is_lost() -> None:
-    seed, node = Hand("n1"), Hand("n2", seeds=("elsewhere",), start=2)
+def test_lost_hello_to_a_seed_with_another_advertised_address_is_retried() -> None:
+    seed, node = ManualReplica("n1"), ManualReplica("n2", seeds=("elsewhere",), start=2)
     node.replica.handle_advertised(Address("elsewhere:1"), seed.address)
     node.replica.handle_connected(Address("elsewhere:1"), node.now)
     node.pump()
     node.sends = []  # lost
     for _ in range(200):
-        for one, other in ((seed, node), (node, seed)):
-            one.advance(100)
-            one.commit()
-            sends, one.sends = one.sends, []
+        for sender, other in ((seed, node), (node, seed)):
+            sender.advance(100)
+            sender.commit()
+            sends, sender.sends = sender.sends, []
             for send in sends:
-                other.receive_bytes(one, send.data)
-    assert len(ids([seed, node])) == 1
+                other.receive_bytes(sender, send.data)
+    assert len(cluster_ids([seed, node])) == 1
     assert len(seed.replica.members(seed.now)) == 2
 
 
-def test_a_seed_that_advertises_another_address_is_not_called_a_stranger() -> None:
-    seed, node = Hand("n1"), Hand("n2", seeds=("elsewhere",), start=2)
+def test_seed_with_another_advertised_address_is_not_logged_as_foreign() -> None:
+    seed, node = ManualReplica("n1"), ManualReplica("n2", seeds=("elsewhere",), start=2)
     node.replica.handle_advertised(Address("elsewhere:1"), seed.address)
     node.replica.handle_connected(Address("elsewhere:1"), node.now)
     seed.replica.handle_connected(node.address, seed.now)
-    for hand in (seed, node):
-        hand.pump()
+    for member in (seed, node):
+        member.pump()
     for _ in range(200):
-        for one, other in ((seed, node), (node, seed)):
-            sends, one.sends = one.sends, []
+        for sender, other in ((seed, node), (node, seed)):
+            sends, sender.sends = sender.sends, []
             for send in sends:
-                other.receive_bytes(one, send.data)
-            one.advance(100)
-            one.commit()
-    assert len(ids([seed, node])) == 1
-    met = [hand.replica.status().counters.get("strangers_met", 0) for hand in (seed, node)]
-    assert sum(met) > 0, "or this test shows nothing"
-    assert not [event for hand in (seed, node) for event in hand.events if event.name == "cluster-differs"]
+                other.receive_bytes(sender, send.data)
+            sender.advance(100)
+            sender.commit()
+    assert len(cluster_ids([seed, node])) == 1
+    foreign_counts = [member.replica.status().counters.get("strangers_met", 0) for member in (seed, node)]
+    assert sum(foreign_counts) > 0, "or this test shows nothing"
+    assert not [
+        event for member in (seed, node) for event in member.events if event.name == "cluster-differs"
+    ]
 
 
-def test_a_new_node_with_a_wrong_clock_does_not_change_how_a_cluster_hashes() -> None:
+def test_new_node_with_a_wrong_clock_does_not_change_the_digest_seed() -> None:
     """Else every node with data computes all digests anew."""
-    one = Hand("n1")
-    one.write(kv("a"), b"1")
-    before = ids([one])
-    new = Hand("n2", seeds=("n1",), start=2, store=MemoryStore(OTHER_SEED), wall_ms=60_000)
-    run([one, new], 20_000)
-    assert ids([one, new]) == before
-    assert one.store.digest_seed == SECRET.digest_seed
+    n1 = ManualReplica("n1")
+    n1.write(kv("a"), b"1")
+    before = cluster_ids([n1])
+    new = ManualReplica("n2", seeds=("n1",), start=2, store=MemoryStore(OTHER_SEED), wall_ms=60_000)
+    run([n1, new], 20_000)
+    assert cluster_ids([n1, new]) == before
+    assert n1.store.digest_seed == SECRET.digest_seed
     assert new.bodies(kv("a")) == [b"1"]
 
 
 def test_directories_of_release_0_1_0_that_know_each_other_are_one_cluster() -> None:
-    hands = [Hand("n1"), Hand("n2", seeds=("n1",), start=2)]
-    run(hands, 3_000)
-    hands[0].write(kv("k"), b"v")
-    run(hands, 1_000)
-    for hand in hands:
-        del hand.store._meta[META_CLUSTER]
-    again = [hand.crashed(start=20 + number) for number, hand in enumerate(hands)]
-    assert len(ids(again)) == 2
-    run(again, 20_000)
-    assert len(ids(again)) == 1
-    assert not [event for hand in again for event in hand.events if event.name == "clusters-joined"]
+    nodes = [ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)]
+    run(nodes, 3_000)
+    nodes[0].write(kv("k"), b"v")
+    run(nodes, 1_000)
+    for node in nodes:
+        del node.store._meta[META_CLUSTER]
+    restarted = [node.crash_and_restart(start=20 + number) for number, node in enumerate(nodes)]
+    assert len(cluster_ids(restarted)) == 2
+    run(restarted, 20_000)
+    assert len(cluster_ids(restarted)) == 1
+    assert not [event for node in restarted for event in node.events if event.name == "clusters-joined"]
 
 
-def test_a_node_of_another_secrets_time_takes_over_how_the_cluster_hashes() -> None:
+def test_node_created_after_a_secret_change_adopts_the_digest_seed() -> None:
     """Digests are of the secret at the birth of a cluster, so a node that comes later has others."""
-    one = Hand("n1")
-    one.write(kv("a"), b"1")
-    two = Hand("n2", seeds=("n1",), start=2, store=MemoryStore(OTHER_SEED), wall_ms=WALL_MS + 1)
-    two.write(kv("b"), b"2")
-    late = two.put(kv("c"), b"3")
-    run([one, two], 20_000)
-    assert two.store.digest_seed == SECRET.digest_seed
-    assert late in two.results
-    assert len(roots([one, two])) == 1
-    for hand in (one, two):
-        assert [hand.bodies(kv(name)) for name in "abc"] == [[b"1"], [b"2"], [b"3"]]
-        hand.store.check_invariants()
-        hand.replica.check_invariants()
-    found = two.replica.read(kv("a"))
-    data = two.store.get(kv("a"))
+    n1 = ManualReplica("n1")
+    n1.write(kv("a"), b"1")
+    n2 = ManualReplica("n2", seeds=("n1",), start=2, store=MemoryStore(OTHER_SEED), wall_ms=WALL_MS + 1)
+    n2.write(kv("b"), b"2")
+    late = n2.put(kv("c"), b"3")
+    run([n1, n2], 20_000)
+    assert n2.store.digest_seed == SECRET.digest_seed
+    assert late in n2.results
+    assert len(roots([n1, n2])) == 1
+    for node in (n1, n2):
+        assert [node.bodies(kv(name)) for name in "abc"] == [[b"1"], [b"2"], [b"3"]]
+        node.store.check_invariants()
+        node.replica.check_invariants()
+    found = n2.replica.read(kv("a"))
+    data = n2.store.get(kv("a"))
     assert found is not None
     assert data is not None
     assert found[1] == f"{entry_digest(SECRET.digest_seed, kv('a'), data):032x}"

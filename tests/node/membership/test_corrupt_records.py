@@ -1,20 +1,20 @@
 """A member record on disk that cannot be read is named in the log, and gossip brings it anew."""
 
 from kvgossip.store.interface import Batch
-from tests.node.manual_replica import Hand, run
+from tests.node.manual_replica import ManualReplica, run
 
 
-def test_a_garbled_member_record_is_told_and_learned_again() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
-    run([one, two], 100)
-    [(name, _)] = one.store.scan_meta("member/")
+def test_corrupt_member_record_is_logged_and_relearned() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
+    run([n1, n2], 100)
+    [(name, _)] = n1.store.scan_meta("member/")
     batch = Batch(meta={name: b"garbage"})
-    one.store.prepare(batch)
-    one.store.write(batch)
-    again = one.crashed(start=2)
-    assert [event.fields["record"] for event in again.events if event.name == "member-record-garbled"] == [
-        name
-    ]
-    assert len(again.replica.members(again.now)) == 1
-    run([again, two], 3_000)
-    assert len(again.replica.members(again.now)) == 2
+    n1.store.prepare(batch)
+    n1.store.write(batch)
+    restarted = n1.crash_and_restart(start=2)
+    assert [
+        event.fields["record"] for event in restarted.events if event.name == "member-record-garbled"
+    ] == [name]
+    assert len(restarted.replica.members(restarted.now)) == 1
+    run([restarted, n2], 3_000)
+    assert len(restarted.replica.members(restarted.now)) == 2

@@ -3,53 +3,53 @@
 from collections import deque
 
 from kvgossip.node.interface.effects import Send
-from tests.node.manual_replica import Hand, kv, roots
+from tests.node.manual_replica import ManualReplica, kv, roots
 
-BYTES_A_MS = 32
+BYTES_PER_MS = 32
 STEP_MS = 10
 
 
-class Line:
+class OneWayLink:
     """One direction: frames go one after another, each as long as its bytes take."""
 
     def __init__(self) -> None:
         self.queue: deque[Send] = deque()
-        self.left = 0.0
+        self.bytes_left = 0.0
         self.bytes_carried = 0
 
     def step(self) -> list[Send]:
         """What arrives within one step."""
         arrived = []
-        budget = float(BYTES_A_MS * STEP_MS)
+        budget = float(BYTES_PER_MS * STEP_MS)
         while self.queue and budget > 0:
-            if self.left <= 0:
-                self.left = len(self.queue[0].data)
-            used = min(budget, self.left)
-            self.left -= used
+            if self.bytes_left <= 0:
+                self.bytes_left = len(self.queue[0].data)
+            used = min(budget, self.bytes_left)
+            self.bytes_left -= used
             budget -= used
-            if self.left <= 0:
+            if self.bytes_left <= 0:
                 arrived.append(self.queue.popleft())
                 self.bytes_carried += len(arrived[-1].data)
         return arrived
 
 
-def test_an_exchange_over_a_narrow_link_completes_without_filling_it_with_copies() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
+def test_exchange_over_a_slow_link_completes_without_duplicates() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
     count, body = 3_000, b"x" * 300
     for i in range(count):
-        one.put(kv(f"{i:05}"), body)
+        n1.put(kv(f"{i:05}"), body)
         if i % 500 == 499:
-            one.commit()
-    hands, lines = (one, two), {one.address: Line(), two.address: Line()}
-    least_ms = count * 340 // BYTES_A_MS
-    while len(roots([one, two])) > 1:
-        assert one.ms < 4 * least_ms, "more than four times what the bytes alone take"
-        for hand in hands:
-            hand.advance(STEP_MS)
-            hand.commit()
-            sends, hand.sends = hand.sends, []
-            lines[hand.address].queue.extend(sends)
-        for sender, receiver in (hands, hands[::-1]):
-            for send in lines[sender.address].step():
+            n1.commit()
+    nodes, links = (n1, n2), {n1.address: OneWayLink(), n2.address: OneWayLink()}
+    minimum_ms = count * 340 // BYTES_PER_MS
+    while len(roots([n1, n2])) > 1:
+        assert n1.ms < 4 * minimum_ms, "more than four times what the bytes alone take"
+        for node in nodes:
+            node.advance(STEP_MS)
+            node.commit()
+            sends, node.sends = node.sends, []
+            links[node.address].queue.extend(sends)
+        for sender, receiver in (nodes, nodes[::-1]):
+            for send in links[sender.address].step():
                 receiver.receive_bytes(sender, send.data)
-    assert lines[one.address].bytes_carried < 1.2 * count * 340
+    assert links[n1.address].bytes_carried < 1.2 * count * 340

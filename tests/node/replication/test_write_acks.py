@@ -4,192 +4,201 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.node.interface.effects import Send
-from kvgossip.node.interface.status import Copies
-from kvgossip.node.replication.write_acks import FIRST_ASKED, Goal, Part
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.replication.write_acks import INITIAL_FANOUT, AckGoal, Quorum
+from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import RumorPush
-from tests.node.manual_replica import Hand, kv, run
+from tests.node.manual_replica import ManualReplica, kv, run
 
 
-def cluster(count: int) -> list[Hand]:
-    hands = [Hand(f"n{i}", seeds=["n0"]) for i in range(count)]
-    run(hands, 2_000)
-    return hands
+def cluster(count: int) -> list[ManualReplica]:
+    nodes = [ManualReplica(f"n{i}", seeds=["n0"]) for i in range(count)]
+    run(nodes, 2_000)
+    return nodes
 
 
-def ask(hand: Hand, dot: Dot, goal: Goal | None = None, wait_ms: int = 1_000) -> int:
-    ticket = hand.replica.find_copies(dot, hand.now, goal=goal, wait_ms=wait_ms)
-    hand.pump()
+def query_acks(node: ManualReplica, dot: Dot, goal: AckGoal | None = None, wait_ms: int = 1_000) -> int:
+    ticket = node.replica.find_copies(dot, node.now, goal=goal, wait_ms=wait_ms)
+    node.pump()
     return ticket
 
 
-def answer(hand: Hand, ticket: int) -> Copies:
-    found = hand.results[ticket]
-    assert isinstance(found, Copies)
-    return found
+def report_of(node: ManualReplica, ticket: int) -> WriteAckReport:
+    report = node.results[ticket]
+    assert isinstance(report, WriteAckReport)
+    return report
 
 
 @pytest.mark.long
-def test_a_write_is_waited_for_until_enough_members_have_it_on_disk() -> None:
-    hands = cluster(3)
-    written = hands[0].write(kv("a"), b"1")
-    tickets = [ask(hands[0], written.dot, goal) for goal in (Goal(2), Goal(Part.MAJORITY), Goal(Part.ALL))]
-    assert not hands[0].results.keys() & set(tickets)
-    run(hands, 100)
-    found = [answer(hands[0], ticket) for ticket in tickets]
-    assert [copies.is_reached for copies in found] == [True] * 3
-    assert found[2].count == 3
-    assert [copy.name for copy in found[0].members] == ["n0", "n1", "n2"]
+def test_query_waits_until_enough_members_have_the_write_on_disk() -> None:
+    nodes = cluster(3)
+    written = nodes[0].write(kv("a"), b"1")
+    tickets = [
+        query_acks(nodes[0], written.dot, goal)
+        for goal in (AckGoal(2), AckGoal(Quorum.MAJORITY), AckGoal(Quorum.ALL))
+    ]
+    assert not nodes[0].results.keys() & set(tickets)
+    run(nodes, 100)
+    reports = [report_of(nodes[0], ticket) for ticket in tickets]
+    assert [report.is_goal_reached for report in reports] == [True] * 3
+    assert reports[2].count == 3
+    assert [member.name for member in reports[0].members] == ["n0", "n1", "n2"]
 
 
 def test_a_member_that_has_received_a_write_and_not_stored_it_does_not_count() -> None:
-    one, other = hands = cluster(2)
-    written = one.write(kv("a"), b"1")
-    ticket = ask(one, written.dot, Goal(2))
+    n1, other = nodes = cluster(2)
+    written = n1.write(kv("a"), b"1")
+    ticket = query_acks(n1, written.dot, AckGoal(2))
     for _ in range(10):
-        one.advance(1)
-        one.commit()
-        sends, one.sends = one.sends, []
+        n1.advance(1)
+        n1.commit()
+        sends, n1.sends = n1.sends, []
         for send in sends:
-            other.receive_bytes(one, send.data)
+            other.receive_bytes(n1, send.data)
     assert other.commits, "the write is on its way to the disk"
-    run_one_way(other, one)
-    assert ticket not in one.results
+    run_one_way(other, n1)
+    assert ticket not in n1.results
     other.commit()
-    run_one_way(other, one)
-    assert answer(one, ticket).count == 2
-    assert len(hands) == 2
+    run_one_way(other, n1)
+    assert report_of(n1, ticket).count == 2
+    assert len(nodes) == 2
 
 
-def run_one_way(sender: Hand, receiver: Hand) -> None:
+def run_one_way(sender: ManualReplica, receiver: ManualReplica) -> None:
     sends, sender.sends = sender.sends, []
     for send in sends:
         receiver.receive_bytes(sender, send.data)
 
 
-def test_a_member_that_is_cut_off_is_not_counted_and_the_time_ends() -> None:
-    hands = cluster(3)
-    cut = hands[2].address
-    written = hands[0].write(kv("a"), b"1")
-    ticket = ask(hands[0], written.dot, Goal(Part.ALL), wait_ms=700)
+def test_query_times_out_without_counting_a_partitioned_member() -> None:
+    nodes = cluster(3)
+    unreachable = nodes[2].address
+    written = nodes[0].write(kv("a"), b"1")
+    ticket = query_acks(nodes[0], written.dot, AckGoal(Quorum.ALL), wait_ms=700)
 
-    def is_cut(send: Send) -> bool:
-        return send.to == cut
+    def is_partitioned(send: Send) -> bool:
+        return send.to == unreachable
 
-    run(hands, 699, drops=is_cut)
-    assert ticket not in hands[0].results
-    run(hands, 2, drops=is_cut)
-    found = answer(hands[0], ticket)
-    assert (found.is_reached, found.count) == (False, 2)
-    assert [copy.has_it for copy in found.members] == [True, True, None]
+    run(nodes, 699, drops=is_partitioned)
+    assert ticket not in nodes[0].results
+    run(nodes, 2, drops=is_partitioned)
+    report = report_of(nodes[0], ticket)
+    assert (report.is_goal_reached, report.count) == (False, 2)
+    assert [member.has_write for member in report.members] == [True, True, None]
 
 
-def test_whoever_only_asks_hears_no_from_those_that_lack_it() -> None:
-    hands = cluster(3)
-    written = hands[0].write(kv("a"), b"1")
+def test_query_without_a_goal_reports_members_that_are_missing_the_write() -> None:
+    nodes = cluster(3)
+    written = nodes[0].write(kv("a"), b"1")
 
     def is_rumor(send: Send) -> bool:
-        return isinstance(codec.decode(send.data), m.RumorPush)
+        return isinstance(codec.decode(send.data), messages.RumorPush)
 
-    ticket = ask(hands[1], written.dot)
-    run(hands, 5, drops=is_rumor)
-    found = answer(hands[1], ticket)
-    assert {copy.name: copy.has_it for copy in found.members} == {"n0": True, "n1": False, "n2": False}
-    assert found.members[0].name == "n1", "the node that was asked comes first"
+    ticket = query_acks(nodes[1], written.dot)
+    run(nodes, 5, drops=is_rumor)
+    report = report_of(nodes[1], ticket)
+    assert {member.name: member.has_write for member in report.members} == {
+        "n0": True,
+        "n1": False,
+        "n2": False,
+    }
+    assert report.members[0].name == "n1", "the node that was asked comes first"
 
 
-def test_what_no_wait_can_reach_is_answered_at_once() -> None:
-    hands = cluster(2)
-    written = hands[0].write(kv("a"), b"1")
-    for goal in (Goal(3), Goal(1, "nowhere")):
-        assert not answer(hands[0], ask(hands[0], written.dot, goal)).is_reached
+def test_unreachable_goal_fails_immediately() -> None:
+    nodes = cluster(2)
+    written = nodes[0].write(kv("a"), b"1")
+    for goal in (AckGoal(3), AckGoal(1, "nowhere")):
+        assert not report_of(nodes[0], query_acks(nodes[0], written.dot, goal)).is_goal_reached
 
 
 @pytest.mark.long
-def test_in_a_large_cluster_a_few_are_asked_first_and_the_others_if_need_be() -> None:
-    hands = cluster(FIRST_ASKED + 8)
-    one = hands[0]
-    asked: list[Send] = []
+def test_large_cluster_queries_a_subset_first_and_the_rest_if_needed() -> None:
+    nodes = cluster(INITIAL_FANOUT + 8)
+    n1 = nodes[0]
+    requests: list[Send] = []
 
-    def note(send: Send) -> bool:
-        if isinstance(codec.decode(send.data), m.WriteAsk):
-            asked.append(send)
+    def record(send: Send) -> bool:
+        if isinstance(codec.decode(send.data), messages.WriteAsk):
+            requests.append(send)
         return False
 
-    written = one.write(kv("a"), b"1")
-    ask(one, written.dot, Goal(2))
-    run(hands, 50, drops=note)
-    assert len(asked) == FIRST_ASKED
-    written = one.write(kv("a"), b"2")
-    ticket = ask(one, written.dot, Goal(Part.ALL), wait_ms=5_000)
-    run(hands, 1_500, drops=note)
-    assert answer(one, ticket).count == len(hands)
+    written = n1.write(kv("a"), b"1")
+    query_acks(n1, written.dot, AckGoal(2))
+    run(nodes, 50, drops=record)
+    assert len(requests) == INITIAL_FANOUT
+    written = n1.write(kv("a"), b"2")
+    ticket = query_acks(n1, written.dot, AckGoal(Quorum.ALL), wait_ms=5_000)
+    run(nodes, 1_500, drops=record)
+    assert report_of(n1, ticket).count == len(nodes)
 
 
-def test_a_write_on_a_node_that_knows_nobody_has_one_copy() -> None:
-    hand = Hand()
-    written = hand.write(kv("a"), b"1")
-    assert answer(hand, ask(hand, written.dot, Goal(Part.ALL))).count == 1
-    assert not answer(hand, ask(hand, written.dot, Goal(2))).is_reached
+def test_write_on_a_single_node_has_one_copy() -> None:
+    node = ManualReplica()
+    written = node.write(kv("a"), b"1")
+    assert report_of(node, query_acks(node, written.dot, AckGoal(Quorum.ALL))).count == 1
+    assert not report_of(node, query_acks(node, written.dot, AckGoal(2))).is_goal_reached
 
 
-def test_a_member_that_comes_up_during_the_wait_is_asked_too() -> None:
-    hands = cluster(2)
-    late = Hand("n2", seeds=["n0"])
-    late.ms = hands[0].ms
-    run([*hands, late], 2_000)
-    run(hands, 20_000, drops=lambda send: send.to == late.address)
-    written = hands[0].write(kv("a"), b"1")
-    ticket = ask(hands[0], written.dot, Goal(Part.ALL), wait_ms=20_000)
-    run(hands, 1_000, drops=lambda send: send.to == late.address)
-    assert ticket not in hands[0].results
-    late.ms = hands[0].ms
-    run([*hands, late], 15_000)
-    assert answer(hands[0], ticket).count == 3
+def test_member_that_recovers_during_the_wait_is_queried() -> None:
+    nodes = cluster(2)
+    late = ManualReplica("n2", seeds=["n0"])
+    late.ms = nodes[0].ms
+    run([*nodes, late], 2_000)
+    run(nodes, 20_000, drops=lambda send: send.to == late.address)
+    written = nodes[0].write(kv("a"), b"1")
+    ticket = query_acks(nodes[0], written.dot, AckGoal(Quorum.ALL), wait_ms=20_000)
+    run(nodes, 1_000, drops=lambda send: send.to == late.address)
+    assert ticket not in nodes[0].results
+    late.ms = nodes[0].ms
+    run([*nodes, late], 15_000)
+    assert report_of(nodes[0], ticket).count == 3
 
 
-def test_an_answer_to_an_earlier_start_counts_for_nothing() -> None:
-    one, other = hands = cluster(2)
-    first = ask(one, Dot(one.replica.writer, 1 << 60), Goal(2), wait_ms=60_000)
-    [number] = one.replica._machines.copies._questions
-    run(hands, 10)
-    again = one.crashed(start=2)
-    run([again, other], 2_000)
-    ask(again, Dot(again.replica.writer, 1 << 60), Goal(2), wait_ms=60_000)
-    assert number not in again.replica._machines.copies._questions
-    assert first not in one.results
+def test_query_ids_are_not_reused_after_a_restart() -> None:
+    n1, other = nodes = cluster(2)
+    first = query_acks(n1, Dot(n1.replica.writer, 1 << 60), AckGoal(2), wait_ms=60_000)
+    [number] = n1.replica._components.write_acks._queries
+    run(nodes, 10)
+    restarted = n1.crash_and_restart(start=2)
+    run([restarted, other], 2_000)
+    query_acks(restarted, Dot(restarted.replica.writer, 1 << 60), AckGoal(2), wait_ms=60_000)
+    assert number not in restarted.replica._components.write_acks._queries
+    assert first not in n1.results
 
 
-def test_a_node_that_has_not_met_its_cluster_does_not_know_how_many_are_all() -> None:
-    hand = Hand(seeds=["n9"])
-    written = hand.write(kv("a"), b"1")
-    assert not answer(hand, ask(hand, written.dot, Goal(Part.ALL))).is_reached
-    assert not answer(hand, ask(hand, written.dot, Goal(Part.MAJORITY))).is_reached
-    assert answer(hand, ask(hand, written.dot, Goal(1))).is_reached
+def test_relative_goals_fail_before_the_node_has_found_its_cluster() -> None:
+    node = ManualReplica(seeds=["n9"])
+    written = node.write(kv("a"), b"1")
+    assert not report_of(node, query_acks(node, written.dot, AckGoal(Quorum.ALL))).is_goal_reached
+    assert not report_of(node, query_acks(node, written.dot, AckGoal(Quorum.MAJORITY))).is_goal_reached
+    assert report_of(node, query_acks(node, written.dot, AckGoal(1))).is_goal_reached
 
 
-@pytest.mark.parametrize("goal", [Goal(Part.ALL), None])
-def test_only_a_client_that_waits_for_copies_ends_a_pause_of_the_log(goal: Goal | None) -> None:
+@pytest.mark.parametrize("goal", [AckGoal(Quorum.ALL), None])
+def test_only_a_query_with_a_goal_skips_the_log_batching_delay(goal: AckGoal | None) -> None:
     writer = cluster(3)[0]
-    pace = writer.replica._machines.spreading._log._pace
+    pace = writer.replica._components.disseminator._log._pacer
     pace.pause_ends_ms = writer.now.monotonic_ms + 80
-    ask(writer, writer.write(kv("a"), b"1").dot, goal)
+    query_acks(writer, writer.write(kv("a"), b"1").dot, goal)
     writer.advance(10)
     is_pushed = any(isinstance(message, RumorPush) for message in writer.take_messages())
     assert is_pushed == (goal is not None)
 
 
 def test_a_member_that_lacks_an_earlier_write_of_a_range_does_not_count() -> None:
-    one, other = hands = cluster(2)
-    first, last = one.write(kv("a"), b"1").dot, one.write(kv("b"), b"2").dot
-    run(hands, 100)
-    writer_runs = other.replica.clock.ranges
-    whole, writer_runs[last.writer] = writer_runs[last.writer], ((last.counter, last.counter),)
-    tickets = [ask(one, last, goal, wait_ms=20) for goal in (Goal(2), Goal(2, first=first.counter))]
-    run(hands, 50)
-    assert [answer(one, ticket).count for ticket in tickets] == [2, 1]
-    writer_runs[last.writer] = whole
-    ticket = ask(one, last, Goal(2, first=first.counter))
-    run(hands, 50)
-    assert answer(one, ticket).count == 2
+    n1, other = nodes = cluster(2)
+    first, last = n1.write(kv("a"), b"1").dot, n1.write(kv("b"), b"2").dot
+    run(nodes, 100)
+    intervals = other.replica.clock.ranges
+    all_intervals, intervals[last.writer] = intervals[last.writer], ((last.counter, last.counter),)
+    tickets = [
+        query_acks(n1, last, goal, wait_ms=20)
+        for goal in (AckGoal(2), AckGoal(2, first_counter=first.counter))
+    ]
+    run(nodes, 50)
+    assert [report_of(n1, ticket).count for ticket in tickets] == [2, 1]
+    intervals[last.writer] = all_intervals
+    ticket = query_acks(n1, last, AckGoal(2, first_counter=first.counter))
+    run(nodes, 50)
+    assert report_of(n1, ticket).count == 2

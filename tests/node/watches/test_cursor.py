@@ -10,359 +10,366 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
-from kvgossip.model.gc.horizon import FIRST, GcHorizon
+from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.watch_token import WatchToken, decode_token, encode_token
-from kvgossip.node.watches import cursor as watching
-from kvgossip.node.watches import recent_changes as recent
-from kvgossip.node.watches.cursor import Step, Target, Watch
-from kvgossip.node.watches.recent_changes import KEYS_MAX, MARK_EVERY, MARKS_MAX, Recent
+from kvgossip.node.watches import cursor, recent_changes
+from kvgossip.node.watches.cursor import Watch, WatchStep, WatchTarget
+from kvgossip.node.watches.recent_changes import CHECKPOINT_INTERVAL, CHECKPOINTS_MAX, KEYS_MAX, RecentChanges
 from kvgossip.node.write_path.operations import Write
-from kvgossip.wire import messages as m
-from tests.node.gc.test_tombstone_collector import QUICK, quick, three
-from tests.node.manual_replica import SECRET, Hand, kv, mv, of_0_1_0, run
+from kvgossip.wire import messages
+from tests.node.gc.test_tombstone_collector import FAST_GC, fast_gc_node, three_node_cluster
+from tests.node.manual_replica import SECRET, ManualReplica, as_release_0_1_0, kv, mv, run
 
-ALL = Target((Key(b"\1"),))
+ALL = WatchTarget((Key(b"\1"),))
 
 
-class Client:
+class WatchClient:
     """Holds what it was shown, by name."""
 
-    def __init__(self, hand: Hand, target: Target = ALL, token: str = "") -> None:
-        self.hand, self.news, self.held, self.events = hand, 0, {}, []
-        seen = decode_token(SECRET, token, hand.replica.find_frontier) if token else None
-        anew = watching.UNKNOWN if token and seen is None else ""
-        self.watch: Watch = hand.replica.watch(target, self.wake, seen=seen, anew=anew, now=hand.now)
-        hand.pump()
-        self.anew, self.token, self.is_present = [], token, False
+    def __init__(self, node: ManualReplica, target: WatchTarget = ALL, token: str = "") -> None:
+        self.node, self.wake_count, self.state, self.events = node, 0, {}, []
+        position = decode_token(SECRET, token, node.replica.find_frontier) if token else None
+        reset_reason = cursor.RESET_TOKEN_UNKNOWN if token and position is None else ""
+        self.watch: Watch = node.replica.watch(
+            target, self.wake, token=position, reset_reason=reset_reason, now=node.now
+        )
+        node.pump()
+        self.resets, self.token, self.is_caught_up = [], token, False
 
     def wake(self) -> None:
-        self.news += 1
+        self.wake_count += 1
 
     def read(self) -> list[str]:
         """Take all that there is. Returns the names that were shown."""
-        shown = []
-        while (step := self.watch.take(self.hand.now)) is not None:
-            shown += self.take(step)
-        return shown
+        delivered = []
+        while (step := self.watch.take(self.node.now)) is not None:
+            delivered += self.take(step)
+        return delivered
 
-    def take(self, step: Step) -> list[str]:
-        if step.anew:
-            self.held.clear()
-            self.anew.append(step.anew)
+    def take(self, step: WatchStep) -> list[str]:
+        if step.reset_reason:
+            self.state.clear()
+            self.resets.append(step.reset_reason)
         for key, entry, *_ in step.changes:
-            live = None if entry is None else entry.live(self.hand.now.wall_ms)
-            self.held.pop(key[1:].decode(), None)
+            live = None if entry is None else entry.live(self.node.now.wall_ms)
+            self.state.pop(key[1:].decode(), None)
             if live:
-                self.held[key[1:].decode()] = live.body if isinstance(live, Value) else len(live)
-        _, self.token = step.tokens(SECRET, self.hand.replica.frontier, "" if step.anew else self.token)
-        self.is_present = step.is_present
+                self.state[key[1:].decode()] = live.body if isinstance(live, Value) else len(live)
+        _, self.token = step.tokens(
+            SECRET, self.node.replica.frontier, "" if step.reset_reason else self.token
+        )
+        self.is_caught_up = step.is_caught_up
         return [key[1:].decode() for key, *_ in step.changes]
 
 
-def test_what_is_there_comes_first_and_then_each_change():
-    hand = Hand()
-    hand.write(kv("a"), b"1")
-    hand.write(kv("b"), b"1")
-    hand.write(mv("c"), b"1")
-    client = Client(hand)
+def test_watch_delivers_the_current_state_and_then_each_change():
+    node = ManualReplica()
+    node.write(kv("a"), b"1")
+    node.write(kv("b"), b"1")
+    node.write(mv("c"), b"1")
+    client = WatchClient(node)
     assert client.read() == ["a", "b"]
-    assert client.is_present
-    assert client.news == 0
-    hand.write(kv("a"), b"2")
-    hand.write(kv("b"), None)
-    assert client.news == 1
+    assert client.is_caught_up
+    assert client.wake_count == 0
+    node.write(kv("a"), b"2")
+    node.write(kv("b"), None)
+    assert client.wake_count == 1
     assert client.read() == ["a", "b"]
-    assert client.held == {"a": b"2"}
+    assert client.state == {"a": b"2"}
 
 
-def test_a_client_can_begin_with_what_is_new():
-    hand = Hand()
-    hand.write(kv("a"), b"1")
-    hand.begin(Write(kv("b"), Value(b"x", "", hand.now.wall_ms + 1_000)))
-    hand.commit()
-    seen = hand.replica.seen_now(ALL, hand.now)
-    client = Client(hand, token=encode_token(SECRET, seen, hand.replica.frontier))
+def test_watch_can_skip_the_current_state():
+    node = ManualReplica()
+    node.write(kv("a"), b"1")
+    node.begin(Write(kv("b"), Value(b"x", "", node.now.wall_ms + 1_000)))
+    node.commit()
+    position = node.replica.seen_now(ALL, node.now)
+    client = WatchClient(node, token=encode_token(SECRET, position, node.replica.frontier))
     assert client.read() == []
-    assert client.anew == []
-    hand.write(kv("c"), b"1")
+    assert client.resets == []
+    node.write(kv("c"), b"1")
     assert client.read() == ["c"]
-    hand.replica.end_watch(client.watch)
-    run([hand], 2_000)
-    assert Client(hand, token=client.token).read() == ["b"], "nobody tells it what has expired"
+    node.replica.end_watch(client.watch)
+    run([node], 2_000)
+    assert WatchClient(node, token=client.token).read() == ["b"], "nobody tells it what has expired"
 
 
 def test_a_slow_client_gets_the_last_state_of_each_key():
-    hand = Hand()
-    client = Client(hand)
+    node = ManualReplica()
+    client = WatchClient(node)
     client.read()
     for number in range(100):
-        hand.write(kv("a"), b"%d" % number)
+        node.write(kv("a"), b"%d" % number)
     assert client.read() == ["a"]
-    assert client.held == {"a": b"99"}
+    assert client.state == {"a": b"99"}
 
 
-def test_what_changes_behind_the_walk_is_shown_after_it():
-    hand = Hand()
+def test_change_behind_the_scan_cursor_is_delivered_after_the_scan():
+    node = ManualReplica()
     for number in range(200):
-        hand.put(kv(f"{number:03}"), b"1")
-    hand.commit()
-    client = Client(hand)
-    client.take(client.watch.take(hand.now))
-    hand.write(kv("000"), b"2")
-    hand.write(kv("150"), b"2")
+        node.put(kv(f"{number:03}"), b"1")
+    node.commit()
+    client = WatchClient(node)
+    client.take(client.watch.take(node.now))
+    node.write(kv("000"), b"2")
+    node.write(kv("150"), b"2")
     assert client.read()[-1] == "000"
-    assert client.held["150"] == client.held["000"] == b"2"
+    assert client.state["150"] == client.state["000"] == b"2"
 
 
 @pytest.mark.parametrize(
-    ("target", "shown"),
+    ("target", "delivered"),
     [
-        (Target((kv("a"),)), ["a", "a/1"]),
-        (Target((kv("a"),), is_key=True), ["a"]),
-        (Target((kv("a/"), kv("c"))), ["a/1", "c"]),
-        (Target(()), []),
+        (WatchTarget((kv("a"),)), ["a", "a/1"]),
+        (WatchTarget((kv("a"),), is_key=True), ["a"]),
+        (WatchTarget((kv("a/"), kv("c"))), ["a/1", "c"]),
+        (WatchTarget(()), []),
     ],
 )
-def test_only_the_keys_of_the_target_are_shown(target, shown):
-    hand = Hand()
+def test_only_keys_of_the_target_are_delivered(target, delivered):
+    node = ManualReplica()
     for name in ("a", "a/1", "b", "c"):
-        hand.write(kv(name), b"1")
-    client = Client(hand, target)
-    assert client.read() == shown
+        node.write(kv(name), b"1")
+    client = WatchClient(node, target)
+    assert client.read() == delivered
     for name in ("a", "a/1", "b", "c"):
-        hand.write(kv(name), b"2")
-    assert client.read() == shown
-    hand.replica.end_watch(client.watch)
-    hand.write(kv("a"), b"3")
+        node.write(kv(name), b"2")
+    assert client.read() == delivered
+    node.replica.end_watch(client.watch)
+    node.write(kv("a"), b"3")
 
 
-def test_an_interrupted_walk_goes_on_at_another_node():
-    one, two = quick("n1"), quick("n2", "n1", start=2)
+def test_interrupted_scan_resumes_on_another_node():
+    n1, n2 = fast_gc_node("n1"), fast_gc_node("n2", "n1", start=2)
     for number in range(300):
-        one.put(kv(f"{number:03}"), b"1")
-    one.commit()
-    run([one, two], 4_000)
-    client = Client(one)
-    first = client.take(client.watch.take(one.now))
-    one.write(kv("000"), b"2")
-    run([one, two], 500)
-    later = Client(two, token=client.token)
-    later.held = client.held
-    shown = later.read()
-    assert shown[0] == "000"
-    assert not {*shown[1:]} & {*first}
-    assert len(later.held) == 300
+        n1.put(kv(f"{number:03}"), b"1")
+    n1.commit()
+    run([n1, n2], 4_000)
+    client = WatchClient(n1)
+    first = client.take(client.watch.take(n1.now))
+    n1.write(kv("000"), b"2")
+    run([n1, n2], 500)
+    resumed = WatchClient(n2, token=client.token)
+    resumed.state = client.state
+    delivered = resumed.read()
+    assert delivered[0] == "000"
+    assert not {*delivered[1:]} & {*first}
+    assert len(resumed.state) == 300
 
 
-def test_a_token_goes_on_at_another_node_with_what_is_new():
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"], start=2)
-    one.write(kv("a"), b"1")
-    one.write(kv("b"), b"1")
-    run([one, two], 3_000)
-    client = Client(one)
+def test_token_resumes_on_another_node_with_only_the_changes():
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"], start=2)
+    n1.write(kv("a"), b"1")
+    n1.write(kv("b"), b"1")
+    run([n1, n2], 3_000)
+    client = WatchClient(n1)
     client.read()
-    two.write(kv("b"), None)
-    two.write(kv("c"), b"1")
-    run([one, two], 200)
-    assert Client(two, token=client.token).read() == ["b", "c"]
-    assert Client(one, token=client.token).read() == ["b", "c"]
+    n2.write(kv("b"), None)
+    n2.write(kv("c"), b"1")
+    run([n1, n2], 200)
+    assert WatchClient(n2, token=client.token).read() == ["b", "c"]
+    assert WatchClient(n1, token=client.token).read() == ["b", "c"]
 
 
-def test_a_node_that_has_seen_less_waits_and_then_begins_anew():
-    one, two = quick("n1"), quick("n2", "n1", start=2)
-    run([one, two], 3_000)
-    one.write(kv("a"), b"1")
-    client = Client(one)
+def test_node_behind_the_client_waits_and_then_resets():
+    n1, n2 = fast_gc_node("n1"), fast_gc_node("n2", "n1", start=2)
+    run([n1, n2], 3_000)
+    n1.write(kv("a"), b"1")
+    client = WatchClient(n1)
     client.read()
-    later = Client(two, token=client.token)
-    assert later.watch.take(two.now) is None
-    run([one, two], 2_000)
-    assert later.news
-    assert later.read() == []
-    assert later.is_present
-    one.write(kv("a"), b"2")
+    resumed = WatchClient(n2, token=client.token)
+    assert resumed.watch.take(n2.now) is None
+    run([n1, n2], 2_000)
+    assert resumed.wake_count
+    assert resumed.read() == []
+    assert resumed.is_caught_up
+    n1.write(kv("a"), b"2")
     client.read()
-    cut_off = Client(two, token=client.token)
-    assert cut_off.read() == []
-    late = two.now._replace(monotonic_ms=two.now.monotonic_ms + watching.CATCH_UP_MS_MAX)
-    cut_off.take(cut_off.watch.take(late))
-    two.replica.check_invariants()  # there is more to show, and the client asks for it
-    cut_off.read()
-    assert cut_off.held == {"a": b"1"}
-    assert cut_off.anew == [watching.LACKING]
+    partitioned = WatchClient(n2, token=client.token)
+    assert partitioned.read() == []
+    late = n2.now._replace(monotonic_ms=n2.now.monotonic_ms + cursor.CATCH_UP_MS_MAX)
+    partitioned.take(partitioned.watch.take(late))
+    n2.replica.check_invariants()  # there is more to show, and the client asks for it
+    partitioned.read()
+    assert partitioned.state == {"a": b"1"}
+    assert partitioned.resets == [cursor.RESET_NODE_BEHIND]
 
 
 @pytest.mark.long
-def test_who_missed_a_delete_that_was_forgotten_begins_anew():
-    one, _, third = hands = three()
-    one.write(kv("a"), b"1")
-    one.write(kv("b"), b"1")
-    run(hands, 1_000)
-    client = Client(one)
+def test_client_that_missed_a_collected_delete_is_reset():
+    n1, _, third = nodes = three_node_cluster()
+    n1.write(kv("a"), b"1")
+    n1.write(kv("b"), b"1")
+    run(nodes, 1_000)
+    client = WatchClient(n1)
     client.read()
-    one.write(kv("a"), None)
-    run(hands, 12_000)
-    assert one.replica.get(kv("a")) is None
-    later = Client(third, token=client.token)
-    assert later.read() == ["b"]
-    assert later.anew == [watching.FORGOTTEN]
+    n1.write(kv("a"), None)
+    run(nodes, 12_000)
+    assert n1.replica.get(kv("a")) is None
+    resumed = WatchClient(third, token=client.token)
+    assert resumed.read() == ["b"]
+    assert resumed.resets == [cursor.RESET_TOMBSTONES_COLLECTED]
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_value_that_expires_is_told_also_while_older_rows_get_their_dues(is_older):
-    hand = quick()
-    hand.write(kv("b"), b"1")
-    if is_older:
-        hand = quick(store=of_0_1_0(hand.store), start=2)
-    client = Client(hand)
+@pytest.mark.parametrize("is_legacy_store", [False, True])
+def test_expiry_is_delivered_even_during_a_gc_index_rebuild(is_legacy_store):
+    node = fast_gc_node()
+    node.write(kv("b"), b"1")
+    if is_legacy_store:
+        node = fast_gc_node(store=as_release_0_1_0(node.store), start=2)
+    client = WatchClient(node)
     client.read()
-    hand.begin(Write(kv("a"), Value(b"x", "", hand.now.wall_ms + 500)))
-    hand.commit()
+    node.begin(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 500)))
+    node.commit()
     client.read()
-    assert client.held == {"a": b"x", "b": b"1"}
-    news = client.news
-    run([hand], 1_100)
-    assert client.news > news
+    assert client.state == {"a": b"x", "b": b"1"}
+    wake_count = client.wake_count
+    run([node], 1_100)
+    assert client.wake_count > wake_count
     assert client.read() == ["a"]
-    assert client.held == {"b": b"1"}
+    assert client.state == {"b": b"1"}
 
 
 @pytest.mark.long
-def test_a_value_that_expired_while_the_client_was_away_is_told():
-    hand = quick()
-    run([hand], 4_000)
-    hand.begin(Write(kv("a"), Value(b"x", "", hand.now.wall_ms + 300)))
-    hand.commit()
-    client = Client(hand)
+def test_expiry_during_a_disconnect_is_delivered():
+    node = fast_gc_node()
+    run([node], 4_000)
+    node.begin(Write(kv("a"), Value(b"x", "", node.now.wall_ms + 300)))
+    node.commit()
+    client = WatchClient(node)
     client.read()
-    hand.replica.end_watch(client.watch)
-    run([hand], 600)
-    assert Client(hand, token=client.token).read() == ["a"]
-    run([hand], 20_000)
-    assert hand.replica.get(kv("a")) is None
-    late = Client(hand, token=client.token)
+    node.replica.end_watch(client.watch)
+    run([node], 600)
+    assert WatchClient(node, token=client.token).read() == ["a"]
+    run([node], 20_000)
+    assert node.replica.get(kv("a")) is None
+    late = WatchClient(node, token=client.token)
     late.read()
-    assert late.anew in ([watching.EXPIRED], [watching.FORGOTTEN])
+    assert late.resets in ([cursor.RESET_EXPIRED_COLLECTED], [cursor.RESET_TOMBSTONES_COLLECTED])
 
 
-MV = Target((Key(b"\2"),))
+MV = WatchTarget((Key(b"\2"),))
 
 
-def write_siblings(hand, *last_ms):
-    for number, ms in enumerate(last_ms):
-        hand.begin(Write(mv("m"), Value(b"%d" % number, "", hand.now.wall_ms + ms)))
-    hand.commit()
+def write_siblings(node, *ttls_ms):
+    for number, ms in enumerate(ttls_ms):
+        node.begin(Write(mv("m"), Value(b"%d" % number, "", node.now.wall_ms + ms)))
+    node.commit()
 
 
-@pytest.mark.parametrize("comes_ms", [0, 700])
+@pytest.mark.parametrize("connect_after_ms", [0, 700])
 @pytest.mark.parametrize("age_ms", [0, 4_000])
-def test_of_several_values_each_is_told_that_expires(age_ms, comes_ms):
-    hand = quick()
-    run([hand], age_ms)
-    write_siblings(hand, 300, 1_500, 2_700)
-    run([hand], comes_ms)
-    client = Client(hand, MV)
+def test_expiry_of_each_sibling_is_delivered(age_ms, connect_after_ms):
+    node = fast_gc_node()
+    run([node], age_ms)
+    write_siblings(node, 300, 1_500, 2_700)
+    run([node], connect_after_ms)
+    client = WatchClient(node, MV)
     client.read()
-    left = [client.held["m"]]
+    remaining = [client.state["m"]]
     for _ in range(4):
-        run([hand], 1_000)
+        run([node], 1_000)
         client.read()
-        left.append(client.held.get("m"))
-    assert left == ([2, 1, None, None, None] if comes_ms else [3, 2, 1, None, None])
+        remaining.append(client.state.get("m"))
+    assert remaining == ([2, 1, None, None, None] if connect_after_ms else [3, 2, 1, None, None])
 
 
-def test_of_several_values_a_later_one_may_expire_while_the_client_is_away(monkeypatch):
+def test_expiry_of_a_later_sibling_during_a_disconnect_is_delivered(monkeypatch):
     """The store has the due of the first one, until that has lost its bytes."""
-    monkeypatch.setattr(recent, "MARK_EVERY", 1)
-    hand = Hand(tuning=replace(QUICK, expired_kept_ms=60_000))
-    run([hand], 4_000)
-    write_siblings(hand, 100, 1_700, 50_000)
-    hand.write(mv("a later change"), b"1")
-    run([hand], 1_300)
-    client = Client(hand, MV)
+    monkeypatch.setattr(recent_changes, "CHECKPOINT_INTERVAL", 1)
+    node = ManualReplica(tuning=replace(FAST_GC, expired_kept_ms=60_000))
+    run([node], 4_000)
+    write_siblings(node, 100, 1_700, 50_000)
+    node.write(mv("a later change"), b"1")
+    run([node], 1_300)
+    client = WatchClient(node, MV)
     client.read()
-    assert client.held["m"] == 2
-    hand.replica.end_watch(client.watch)
-    run([hand], 500)
-    later = Client(hand, MV, token=client.token)
-    assert later.read() == ["m"]
-    assert (later.held, later.anew) == ({"m": 1}, [])
+    assert client.state["m"] == 2
+    node.replica.end_watch(client.watch)
+    run([node], 500)
+    resumed = WatchClient(node, MV, token=client.token)
+    assert resumed.read() == ["m"]
+    assert (resumed.state, resumed.resets) == ({"m": 1}, [])
 
 
-def test_a_client_that_is_far_behind_is_shown_what_it_has_not_seen(monkeypatch):
-    monkeypatch.setattr(watching, "WAITING_MAX", 10)
-    hand = Hand()
+def test_queue_overflow_delivers_only_unseen_changes(monkeypatch):
+    monkeypatch.setattr(cursor, "PENDING_KEYS_MAX", 10)
+    node = ManualReplica()
     for number in range(50):
-        hand.write(kv(f"{number:02}"), b"1")
-    client = Client(hand)
+        node.write(kv(f"{number:02}"), b"1")
+    client = WatchClient(node)
     client.read()
     for number in range(20):
-        hand.write(kv(f"{number:02}"), b"2")
+        node.write(kv(f"{number:02}"), b"2")
     assert client.read() == [f"{number:02}" for number in range(20)]
-    assert not client.anew
+    assert not client.resets
 
 
-def test_a_client_with_too_much_to_show_is_told_when_the_node_has_caught_up(monkeypatch):
-    monkeypatch.setattr(watching, "WAITING_MAX", 10)
-    hand, unseen = Hand(), NodeClock().with_dots([Dot(ReplicaId(9), 9)])
-    client = Client(hand)
+def test_overflowed_watch_is_woken_when_the_node_has_caught_up(monkeypatch):
+    monkeypatch.setattr(cursor, "PENDING_KEYS_MAX", 10)
+    node, unseen = ManualReplica(), NodeClock().with_dots([Dot(ReplicaId(9), 9)])
+    client = WatchClient(node)
     client.read()
-    frontiers = hand.replica._machines.frontiers
-    frontiers.hear(GcHorizon(5, unseen))
-    frontiers.handle_verdict()
+    horizon_state = node.replica._components.horizon_state
+    horizon_state.observe(GcHorizon(5, unseen))
+    horizon_state.handle_stale_row()
     for number in range(20):
-        hand.write(kv(f"{number:02}"), b"1")
+        node.write(kv(f"{number:02}"), b"1")
     assert client.read() == [], "others have removed a part of what this node holds"
-    hand.replica.check_invariants()
-    told = client.news
-    hand.replica._staging.stage_clock(unseen)
-    hand.write(kv("z"), b"1")
-    assert client.news == told + 1
+    node.replica.check_invariants()
+    wake_count = client.wake_count
+    node.replica._group_commit.stage_clock(unseen)
+    node.write(kv("z"), b"1")
+    assert client.wake_count == wake_count + 1
     assert client.read() == [*(f"{number:02}" for number in range(20)), "z"]
 
 
-def test_a_token_of_other_keys_begins_anew():
-    hand = Hand()
-    hand.write(kv("a"), b"1")
-    client = Client(hand)
+def test_token_for_another_target_resets_the_watch():
+    node = ManualReplica()
+    node.write(kv("a"), b"1")
+    client = WatchClient(node)
     client.read()
-    other = Client(hand, Target((kv("a"),)), token=client.token)
-    assert (other.read(), other.anew) == (["a"], [watching.OTHER])
+    other = WatchClient(node, WatchTarget((kv("a"),)), token=client.token)
+    assert (other.read(), other.resets) == (["a"], [cursor.RESET_OTHER_TARGET])
 
 
-def test_after_a_restart_a_client_goes_on():
-    hand = quick("n1")
+def test_watch_resumes_after_a_node_restart():
+    node = fast_gc_node("n1")
     for name in "abc":
-        hand.write(kv(name), b"1")
-    client = Client(hand)
+        node.write(kv(name), b"1")
+    client = WatchClient(node)
     client.read()
-    hand.write(kv("b"), b"2")
-    again = quick("n1", store=hand.store.reopen(), start=2)
-    later = Client(again, token=client.token)
-    assert (later.read(), later.anew) == (["b"], [])
+    node.write(kv("b"), b"2")
+    restarted = fast_gc_node("n1", store=node.store.reopen(), start=2)
+    resumed = WatchClient(restarted, token=client.token)
+    assert (resumed.read(), resumed.resets) == (["b"], [])
 
 
-def test_a_token_survives_its_way():
+def test_token_round_trips():
     clock = NodeClock({ReplicaId(7): ((1, 4), (9, 9)), ReplicaId(8): ((1 << 60, 5 + (1 << 60)),)})
-    seen = WatchToken(5, clock, 1_700_000_000_000, 3, Key(b"\1a"), clock.with_dots([Dot(ReplicaId(9), 1)]))
-    assert decode_token(SECRET, encode_token(SECRET, seen, FIRST), lambda name: None) == seen
+    position = WatchToken(
+        5, clock, 1_700_000_000_000, 3, Key(b"\1a"), clock.with_dots([Dot(ReplicaId(9), 1)])
+    )
+    assert (
+        decode_token(SECRET, encode_token(SECRET, position, INITIAL_HORIZON), lambda name: None) == position
+    )
 
 
 @pytest.mark.long
-def test_the_last_changes_are_known_until_there_are_too_many():
-    recent, clock = Recent(NodeClock()), NodeClock()
+def test_recent_changes_are_kept_up_to_the_limit():
+    recent, clock = RecentChanges(NodeClock()), NodeClock()
     clocks = []
-    end = 2 * KEYS_MAX + 2 * MARK_EVERY
+    end = 2 * KEYS_MAX + 2 * CHECKPOINT_INTERVAL
     for number in range(1, end):
         clocks.append(clock)
-        recent.note([kv(f"{number}")], clock)
+        recent.record([kv(f"{number}")], clock)
         clock = clock.with_dots([Dot(ReplicaId(1), number)])
     assert recent.since(clocks[0]) is None
     found = recent.since(clocks[-100])
     assert found is not None
     assert found[-100:] == [kv(f"{number}") for number in range(end - 100, end)]
-    assert len(found) <= 100 + MARK_EVERY
+    assert len(found) <= 100 + CHECKPOINT_INTERVAL
     found = recent.since(clocks[-KEYS_MAX])
     assert found is not None
     assert found[-KEYS_MAX:] == [kv(f"{number}") for number in range(end - KEYS_MAX, end)]
@@ -371,22 +378,22 @@ def test_the_last_changes_are_known_until_there_are_too_many():
 
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(20))
-def test_the_last_changes_have_each_key_once_and_in_order(monkeypatch: pytest.MonkeyPatch, seed: int):
+def test_recent_changes_list_each_key_once_and_in_order(monkeypatch: pytest.MonkeyPatch, seed: int):
     for name, limit in (("KEYS_MAX", 12), ("MARK_EVERY", 2), ("MARKS_MAX", 8)):
         monkeypatch.setattr(f"kvgossip.node.watches.recent_changes.{name}", limit)
-    rng, recent, clock = Random(seed), Recent(NodeClock()), NodeClock()
+    rng, recent, clock = Random(seed), RecentChanges(NodeClock()), NodeClock()
     keys = [kv(f"{number}") for number in range(rng.choice((6, 14, 60)))]
     missed: list[tuple[NodeClock, dict[Key, None]]] = []
     for number in range(1, 80):
         missed.append((clock, {}))
         changed = rng.sample(keys, rng.randrange(4))
-        recent.note(changed, clock)
+        recent.record(changed, clock)
         recent.check_invariants()
         clock = clock.with_dots([Dot(ReplicaId(1), number)])
-        for seen, since in missed:
+        for position, since in missed:
             for key in changed:
                 since[key] = since.pop(key, None)
-            found = recent.since(seen)
+            found = recent.since(position)
             if found is None:
                 assert len(since) >= 12 - 3, "only the commit of the last mark may be too early"
             else:
@@ -395,124 +402,124 @@ def test_the_last_changes_have_each_key_once_and_in_order(monkeypatch: pytest.Mo
 
 
 @pytest.mark.long
-def test_one_key_that_changes_for_ever_takes_no_more_and_more_memory():
-    recent, clock = Recent(NodeClock()), NodeClock()
-    recent.note([kv("early")], clock)
-    for number in range(1, 3 * MARKS_MAX):
+def test_hot_key_does_not_grow_recent_changes_without_bound():
+    recent, clock = RecentChanges(NodeClock()), NodeClock()
+    recent.record([kv("early")], clock)
+    for number in range(1, 3 * CHECKPOINTS_MAX):
         clock = clock.with_dots([Dot(ReplicaId(1), number)])
-        for _ in range(MARK_EVERY):
-            recent.note([kv("heartbeat")], clock)
-    assert len(recent._marks) <= MARKS_MAX
+        for _ in range(CHECKPOINT_INTERVAL):
+            recent.record([kv("heartbeat")], clock)
+    assert len(recent._checkpoints) <= CHECKPOINTS_MAX
     assert recent.since(NodeClock()) == [kv("early"), kv("heartbeat")]
     assert recent.since(clock) == [kv("heartbeat")]
 
 
-def test_what_was_shown_after_the_last_mark_does_not_go_back_at_another_node():
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"], start=2)
+def test_resuming_mid_batch_on_another_node_never_goes_back_in_time():
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"], start=2)
     for number in range(200):
-        one.put(kv(f"{number:03}"), b"1")
-    one.commit()
-    run([one, two], 3_000)
-    one.write(kv("000"), b"2")
-    run([one, two], 200)
-    client = Client(one)
+        n1.put(kv(f"{number:03}"), b"1")
+    n1.commit()
+    run([n1, n2], 3_000)
+    n1.write(kv("000"), b"2")
+    run([n1, n2], 200)
+    client = WatchClient(n1)
     client.read()
     for number in range(200):
-        one.put(kv(f"{number:03}"), b"3")
-    one.commit()
-    client.take(client.watch.take(one.now))
-    assert not client.is_present
-    later = Client(two, token=client.token)
-    assert later.watch.take(two.now) is None, "it lacks what was shown"
-    run([one, two], 15_000)
-    later.held = client.held
-    later.read()
-    assert set(later.held.values()) == {b"3"}
+        n1.put(kv(f"{number:03}"), b"3")
+    n1.commit()
+    client.take(client.watch.take(n1.now))
+    assert not client.is_caught_up
+    resumed = WatchClient(n2, token=client.token)
+    assert resumed.watch.take(n2.now) is None, "it lacks what was shown"
+    run([n1, n2], 15_000)
+    resumed.state = client.state
+    resumed.read()
+    assert set(resumed.state.values()) == {b"3"}
 
 
-def test_a_row_that_cannot_be_read_keeps_the_token_where_it_is(monkeypatch):
-    hand = Hand()
-    client = Client(hand)
+def test_corrupt_row_stops_the_token_from_advancing(monkeypatch):
+    node = ManualReplica()
+    client = WatchClient(node)
     client.read()
-    before = decode_token(SECRET, client.token, hand.replica.find_frontier).clock
-    hand.write(kv("a"), b"1")
-    hand.write(kv("b"), b"1")
-    get_many, get = hand.store.get_many, hand.store.get
+    before = decode_token(SECRET, client.token, node.replica.find_frontier).clock
+    node.write(kv("a"), b"1")
+    node.write(kv("b"), b"1")
+    get_many, get = node.store.get_many, node.store.get
 
     def fail(keys):
         if kv("a") in keys:
             raise CorruptRowError("damaged")
         return get_many(keys)
 
-    monkeypatch.setattr(hand.store, "get_many", fail)
-    monkeypatch.setattr(hand.store, "get", lambda key: fail([key]) and get(key))
+    monkeypatch.setattr(node.store, "get_many", fail)
+    monkeypatch.setattr(node.store, "get", lambda key: fail([key]) and get(key))
     assert client.read() == ["b"]
-    assert decode_token(SECRET, client.token, hand.replica.find_frontier).clock == before
+    assert decode_token(SECRET, client.token, node.replica.find_frontier).clock == before
     monkeypatch.undo()
-    hand.write(kv("a"), b"2")
+    node.write(kv("a"), b"2")
     assert client.read() == ["a"]
-    assert decode_token(SECRET, client.token, hand.replica.find_frontier).clock != before
+    assert decode_token(SECRET, client.token, node.replica.find_frontier).clock != before
 
 
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(30))
-def test_a_connection_may_break_behind_any_event(seed, monkeypatch):
+def test_watch_survives_a_disconnect_after_any_event(seed, monkeypatch):
     """Whatever the client has been shown, nothing of it stays that was deleted meanwhile."""
-    monkeypatch.setattr(watching, "STEP_ROWS", 4)
-    rng, hand = Random(seed), Hand()
+    monkeypatch.setattr(cursor, "STEP_ROWS", 4)
+    rng, node = Random(seed), ManualReplica()
     names = [f"{number:02}" for number in range(30)]
     for name in names[::2]:
-        hand.write(kv(name), b"0")
-    held, token, breaks = {}, "", 0
+        node.write(kv(name), b"0")
+    state, token, disconnects = {}, "", 0
     while True:
-        client = Client(hand, ALL, token)
-        client.held, left = held, rng.randrange(1, 8) if breaks < 20 else 10_000
-        while (step := client.watch.take(hand.now)) is not None:
-            tokens, _ = step.tokens(SECRET, hand.replica.frontier, "" if step.anew else client.token)
-            if step.changes and left <= len(step.changes):
-                client.take(step._replace(changes=step.changes[:left]))
-                client.token = tokens[left - 1]
+        client = WatchClient(node, ALL, token)
+        client.state, remaining = state, rng.randrange(1, 8) if disconnects < 20 else 10_000
+        while (step := client.watch.take(node.now)) is not None:
+            tokens, _ = step.tokens(SECRET, node.replica.frontier, "" if step.reset_reason else client.token)
+            if step.changes and remaining <= len(step.changes):
+                client.take(step._replace(changes=step.changes[:remaining]))
+                client.token = tokens[remaining - 1]
                 break
             client.take(step)
-            left -= len(step.changes)
-        hand.replica.end_watch(client.watch)
-        held, token, breaks = client.held, client.token, breaks + 1
-        if breaks > 20:
+            remaining -= len(step.changes)
+        node.replica.end_watch(client.watch)
+        state, token, disconnects = client.state, client.token, disconnects + 1
+        if disconnects > 20:
             break
         for _ in range(rng.randrange(4)):
-            hand.write(kv(rng.choice(names)), rng.choice((None, b"%d" % breaks)))
+            node.write(kv(rng.choice(names)), rng.choice((None, b"%d" % disconnects)))
         if rng.random() < 0.2:  # and go on elsewhere, or after a restart
-            hand = hand.crashed(start=breaks + 2)
-    there = {name: hand.bodies(kv(name)) for name in names}
-    assert held == {name: bodies[0] for name, bodies in there.items() if bodies}
+            node = node.crash_and_restart(start=disconnects + 2)
+    stored = {name: node.bodies(kv(name)) for name in names}
+    assert state == {name: bodies[0] for name, bodies in stored.items() if bodies}
 
 
-def test_a_value_that_another_node_has_forgotten_first_is_told():
+def test_expiry_swept_first_by_a_peer_is_delivered():
     """Its husk comes from there before this node has looked, and does not say that a value expired."""
-    one, other = hands = [Hand("n1"), Hand("n2", seeds=["n1"])]
-    run(hands, 2_000)
-    value = Value(b"1", "", one.now.wall_ms + 1_000)
-    one.begin(Write(kv("a"), value))
-    run(hands, 100)
-    client = Client(one)
+    n1, other = nodes = [ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])]
+    run(nodes, 2_000)
+    value = Value(b"1", "", n1.now.wall_ms + 1_000)
+    n1.begin(Write(kv("a"), value))
+    run(nodes, 100)
+    client = WatchClient(n1)
     client.read()
-    assert client.held == {"a": b"1"}
-    entry = one.replica.get(kv("a"))
-    for hand in hands:
-        hand.ms += 90_000  # without a timer: this node has not looked
-    data = encode_entry(entry.after_expiry(one.now.wall_ms))
-    one.receive(other, m.RumorPush(1, (m.Carried(kv("a"), data),), ()))
-    one.commit()
-    again = Client(one, token=client.token)
-    again.held = client.held
-    again.read()
-    assert again.held == {}
+    assert client.state == {"a": b"1"}
+    entry = n1.replica.get(kv("a"))
+    for node in nodes:
+        node.ms += 90_000  # without a timer: this node has not looked
+    data = encode_entry(entry.after_expiry(n1.now.wall_ms))
+    n1.receive(other, messages.RumorPush(1, (messages.InlineEntry(kv("a"), data),), ()))
+    n1.commit()
+    resumed = WatchClient(n1, token=client.token)
+    resumed.state = client.state
+    resumed.read()
+    assert resumed.state == {}
 
 
-def test_a_token_claims_nothing_of_a_later_frontier():
-    shown, later = NodeClock({ReplicaId(1): ((1, 5),)}), NodeClock({ReplicaId(1): ((1, 9),)})
-    frontier = GcHorizon(2, later)
+def test_token_does_not_claim_the_writes_of_a_later_gc_horizon():
+    delivered, later = NodeClock({ReplicaId(1): ((1, 5),)}), NodeClock({ReplicaId(1): ((1, 9),)})
+    gc_horizon = GcHorizon(2, later)
     for needed in (None, later):
-        token = encode_token(SECRET, WatchToken(1, shown, 0, needed=needed), frontier)
-        seen = decode_token(SECRET, token, {frontier.name: later}.get)
-        assert (seen.clock, seen.needed) == (shown, needed)
+        token = encode_token(SECRET, WatchToken(1, delivered, 0, required=needed), gc_horizon)
+        position = decode_token(SECRET, token, {gc_horizon.id: later}.get)
+        assert (position.clock, position.required) == (delivered, needed)

@@ -20,12 +20,12 @@ def store_with(records: dict[str, bytes], store: MemoryStore | None = None) -> M
     return store
 
 
-def gone(count: int) -> NodeClock:
+def clock_of_inactive_writers(count: int) -> NodeClock:
     return NodeClock().with_dots(Dot(ReplicaId(replica), 1) for replica in range(1, count + 1))
 
 
-def test_whatever_is_written_the_next_start_reads_the_clock() -> None:
-    rng, clock = Random(3), gone(20)
+def test_restart_always_reads_the_last_written_clock() -> None:
+    rng, clock = Random(3), clock_of_inactive_writers(20)
     store = store_with({META_CLOCK: encode_clock(clock)})  # as release 0.1.0 leaves it
     record = ClockRecord(store)
     for step in range(400):
@@ -38,12 +38,12 @@ def test_whatever_is_written_the_next_start_reads_the_clock() -> None:
             record = ClockRecord(store)
             assert record.clock == clock, step
         elif rng.random() < 0.05:
-            record.handle_lost()
+            record.force_full_write()
     assert ClockRecord(store).clock == clock
 
 
-def test_replicas_that_are_gone_cost_a_commit_nothing() -> None:
-    clock, writer = gone(10_000), ReplicaId(77_777)
+def test_inactive_writers_add_nothing_to_a_commit() -> None:
+    clock, writer = clock_of_inactive_writers(10_000), ReplicaId(77_777)
     record, written = ClockRecord(MemoryStore(1)), []
     for counter in range(1, 1_001):
         clock = clock.with_dots([Dot(writer, counter)])

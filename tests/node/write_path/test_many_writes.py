@@ -7,35 +7,35 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Commit, Done
-from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Ticket, Written
+from kvgossip.node.interface.results import Rejected, RejectReason, Ticket, WriteOutcomes, Written
 from kvgossip.node.write_path.operations import Condition, Write
-from tests.node.manual_replica import Hand, kv, mv
-from tests.node.test_corrupt_rows import RottenStore
+from tests.node.manual_replica import ManualReplica, kv, mv
+from tests.node.test_corrupt_rows import CorruptingStore
 
 
-class GarbledStore(RottenStore):
+class UndecodableStore(CorruptingStore):
     """The row of one key is no entry."""
 
     def get(self, key: Key) -> bytes | None:
         return b"\xff" if key == kv("garbled") else super().get(key)
 
 
-def begin(hand: Hand, *writes: Write) -> Ticket:
-    ticket = hand.replica.write(writes, hand.now)
-    hand.pump()
+def submit(node: ManualReplica, *writes: Write) -> Ticket:
+    ticket = node.replica.write(writes, node.now)
+    node.pump()
     return ticket
 
 
-def outcomes(hand: Hand, ticket: Ticket) -> tuple[object, ...]:
-    result = hand.results[ticket]
-    assert isinstance(result, Outcomes)
-    return result.of_each
+def outcomes(node: ManualReplica, ticket: Ticket) -> tuple[object, ...]:
+    result = node.results[ticket]
+    assert isinstance(result, WriteOutcomes)
+    return result.per_change
 
 
-def test_many_writes_end_as_they_do_one_by_one() -> None:
-    together, alone = Hand(), Hand()
-    for hand in (together, alone):
-        hand.write(kv("old"), b"0")
+def test_batch_gives_the_same_results_as_single_writes() -> None:
+    batched, sequential = ManualReplica(), ManualReplica()
+    for node in (batched, sequential):
+        node.write(kv("old"), b"0")
     writes = [
         Write(kv("old"), Value(b"1")),
         Write(kv("new"), Value(b"1")),
@@ -45,87 +45,89 @@ def test_many_writes_end_as_they_do_one_by_one() -> None:
         Write(kv("old"), None),
         Write(kv("new"), Value(b"3"), None, Condition(if_none_match=("*",))),
     ]
-    ticket = begin(together, *writes)
-    assert ticket not in together.results
-    together.commit()
-    tickets = [alone.begin(write) for write in writes]
-    alone.commit()
-    assert outcomes(together, ticket) == tuple(alone.results[ticket] for ticket in tickets)
-    assert together.store.tree.root == alone.store.tree.root
-    together.replica.check_invariants()
+    ticket = submit(batched, *writes)
+    assert ticket not in batched.results
+    batched.commit()
+    tickets = [sequential.begin(write) for write in writes]
+    sequential.commit()
+    assert outcomes(batched, ticket) == tuple(sequential.results[ticket] for ticket in tickets)
+    assert batched.store.tree.root == sequential.store.tree.root
+    batched.replica.check_invariants()
 
 
-def test_writes_behind_a_batch_in_flight_see_what_is_in_it() -> None:
-    hand = Hand()
-    begin(hand, Write(kv("a"), Value(b"1")), Write(mv("b"), Value(b"1")))
-    assert len(hand.commits) == 1
-    ticket = begin(hand, Write(kv("a"), Value(b"2")), Write(mv("b"), Value(b"2")))
-    hand.commit()
-    one, two = outcomes(hand, ticket)
-    assert isinstance(one, Written)
-    assert isinstance(two, Written)
-    assert (one.created, two.created) == (False, False)
-    assert hand.bodies(kv("a")) == [b"2"]
-    assert hand.bodies(mv("b")) == [b"1", b"2"]
+def test_writes_see_the_in_flight_batch() -> None:
+    node = ManualReplica()
+    submit(node, Write(kv("a"), Value(b"1")), Write(mv("b"), Value(b"1")))
+    assert len(node.commits) == 1
+    ticket = submit(node, Write(kv("a"), Value(b"2")), Write(mv("b"), Value(b"2")))
+    node.commit()
+    first, second = outcomes(node, ticket)
+    assert isinstance(first, Written)
+    assert isinstance(second, Written)
+    assert (first.created, second.created) == (False, False)
+    assert node.bodies(kv("a")) == [b"2"]
+    assert node.bodies(mv("b")) == [b"1", b"2"]
 
 
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
-        (CommitRefusedError("no"), Refusal.DISK_FAILED),
-        (OutcomeUnknownError("maybe"), Refusal.OUTCOME_UNKNOWN),
+        (CommitRefusedError("no"), RejectReason.DISK_FAILED),
+        (OutcomeUnknownError("maybe"), RejectReason.OUTCOME_UNKNOWN),
     ],
 )
-def test_a_commit_that_fails_refuses_each_of_them(
-    error: CommitRefusedError | OutcomeUnknownError, reason: Refusal
+def test_failed_commit_rejects_every_write_of_the_batch(
+    error: CommitRefusedError | OutcomeUnknownError, reason: RejectReason
 ) -> None:
-    hand = Hand()
-    ticket = begin(hand, Write(kv("a"), Value(b"1")), Write(kv("b"), Value(b"1")))
-    hand.replica.handle_commit_failed(hand.commits.pop(), error, hand.now)
-    hand.pump()
-    assert [refused.reason for refused in outcomes(hand, ticket) if isinstance(refused, Refused)] == [
+    node = ManualReplica()
+    ticket = submit(node, Write(kv("a"), Value(b"1")), Write(kv("b"), Value(b"1")))
+    node.replica.handle_commit_failed(node.commits.pop(), error, node.now)
+    node.pump()
+    assert [rejected.reason for rejected in outcomes(node, ticket) if isinstance(rejected, Rejected)] == [
         reason
     ] * 2
-    if reason is Refusal.OUTCOME_UNKNOWN:
-        later = begin(hand, Write(kv("a"), Value(b"1")))
-        assert [r.reason for r in outcomes(hand, later) if isinstance(r, Refused)] == [Refusal.READ_ONLY]
+    if reason is RejectReason.OUTCOME_UNKNOWN:
+        later = submit(node, Write(kv("a"), Value(b"1")))
+        assert [r.reason for r in outcomes(node, later) if isinstance(r, Rejected)] == [
+            RejectReason.READ_ONLY
+        ]
 
 
-def test_a_row_that_cannot_be_read_fails_its_own_write_and_read_alone() -> None:
-    store = GarbledStore()
-    hand = Hand(store=store)
-    store.rots = {kv("bad")}
+def test_corrupt_row_fails_only_its_own_read_and_write() -> None:
+    store = UndecodableStore()
+    node = ManualReplica(store=store)
+    store.keys_to_corrupt = {kv("bad")}
     for name in ("bad", "good"):
-        hand.write(kv(name), b"1")
-    found = hand.replica.read_many([kv("good"), kv("bad"), kv("none"), kv("garbled")])
+        node.write(kv(name), b"1")
+    found = node.replica.read_many([kv("good"), kv("bad"), kv("none"), kv("garbled")])
     assert isinstance(found[0], tuple)
     assert isinstance(found[0][0], LwwRegister)
     assert [type(row) for row in found[1:]] == [CorruptRowError, type(None), EncodingError]
-    ticket = begin(hand, *(Write(kv(name), Value(b"2")) for name in ("good", "bad", "new", "garbled")))
-    hand.commit()
-    assert [type(outcome) for outcome in outcomes(hand, ticket)] == [
+    ticket = submit(node, *(Write(kv(name), Value(b"2")) for name in ("good", "bad", "new", "garbled")))
+    node.commit()
+    assert [type(outcome) for outcome in outcomes(node, ticket)] == [
         Written,
         CorruptRowError,
         Written,
         EncodingError,
     ]
-    assert hand.bodies(kv("good")) == hand.bodies(kv("new")) == [b"2"]
-    hand.replica.check_invariants()
+    assert node.bodies(kv("good")) == node.bodies(kv("new")) == [b"2"]
+    node.replica.check_invariants()
 
 
-def test_a_commit_that_is_put_off_takes_later_writes_too_and_holds_back_no_answer() -> None:
-    hand = Hand()
-    first = begin(hand, Write(kv("first"), Value(b"1")))
-    second = begin(hand, Write(kv("second"), Value(b"1")))
-    batch = hand.commits.pop()
-    hand.store.write(batch)
-    hand.replica.handle_committed(batch, hand.now)
-    effects = hand.replica.take_effects(may_commit=False)
+def test_deferred_commit_includes_later_writes_and_delays_no_response() -> None:
+    node = ManualReplica()
+    first = submit(node, Write(kv("first"), Value(b"1")))
+    second = submit(node, Write(kv("second"), Value(b"1")))
+    batch = node.commits.pop()
+    node.store.write(batch)
+    node.replica.handle_committed(batch, node.now)
+    effects = node.replica.take_effects(may_commit=False)
     assert [effect.ticket for effect in effects if isinstance(effect, Done)] == [first]
     assert not any(isinstance(effect, Commit) for effect in effects)
-    assert hand.replica.get(kv("second")) is None
-    hand.replica.check_invariants()
-    third = begin(hand, Write(kv("third"), Value(b"1")))
-    assert [change.key for change in hand.commits[0].changes] == [kv("second"), kv("third")]
-    hand.commit()
-    assert all(isinstance(outcomes(hand, ticket)[0], Written) for ticket in (second, third))
+    assert node.replica.get(kv("second")) is None
+    node.replica.check_invariants()
+    third = submit(node, Write(kv("third"), Value(b"1")))
+    assert [change.key for change in node.commits[0].changes] == [kv("second"), kv("third")]
+    node.commit()
+    assert all(isinstance(outcomes(node, ticket)[0], Written) for ticket in (second, third))

@@ -3,74 +3,74 @@
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
-from kvgossip.node.interface.results import Refusal, Refused
+from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.node.write_path.operations import Write
-from tests.node.manual_replica import WALL_MS, Hand, mv, run
+from tests.node.manual_replica import WALL_MS, ManualReplica, mv, run
 
 
-def test_the_sibling_limit_refuses_and_tells_nothing_that_was_not_shown() -> None:
-    hand = Hand()
+def test_sibling_limit_rejects_a_write_without_returning_a_context() -> None:
+    node = ManualReplica()
     for i in range(64):
-        hand.write(mv("a"), b"%d" % i)
-    ticket = hand.put(mv("a"), b"one too many")
-    hand.commit()
-    refused = hand.results[ticket]
-    assert isinstance(refused, Refused)
-    assert refused.reason is Refusal.TOO_MANY_SIBLINGS
-    assert refused.context is None
-    assert len(hand.bodies(mv("a"))) == 64
-    held = hand.replica.get(mv("a"))
-    assert isinstance(held, MvRegister)
-    hand.write(mv("a"), b"resolved", context=held.cover)
-    assert hand.bodies(mv("a")) == [b"resolved"]
+        node.write(mv("a"), b"%d" % i)
+    ticket = node.put(mv("a"), b"one too many")
+    node.commit()
+    rejected = node.results[ticket]
+    assert isinstance(rejected, Rejected)
+    assert rejected.reason is RejectReason.TOO_MANY_SIBLINGS
+    assert rejected.context is None
+    assert len(node.bodies(mv("a"))) == 64
+    stored = node.replica.get(mv("a"))
+    assert isinstance(stored, MvRegister)
+    node.write(mv("a"), b"resolved", context=stored.version_vector)
+    assert node.bodies(mv("a")) == [b"resolved"]
 
 
-def test_values_that_have_expired_keep_nobody_out() -> None:
-    hand = Hand()
+def test_expired_siblings_do_not_count_toward_the_limit() -> None:
+    node = ManualReplica()
     for i in range(64):
-        hand.begin(Write(mv("a"), Value(b"%d" % i, "", WALL_MS + 10)))
-    hand.commit()
-    assert len(hand.bodies(mv("a"))) == 64
-    hand.advance(10)
-    assert hand.bodies(mv("a")) == []
-    hand.write(mv("a"), b"new")
-    assert hand.bodies(mv("a")) == [b"new"]
+        node.begin(Write(mv("a"), Value(b"%d" % i, "", WALL_MS + 10)))
+    node.commit()
+    assert len(node.bodies(mv("a"))) == 64
+    node.advance(10)
+    assert node.bodies(mv("a")) == []
+    node.write(mv("a"), b"new")
+    assert node.bodies(mv("a")) == [b"new"]
 
 
-def test_deletes_that_are_repeated_take_no_room() -> None:
-    hand = Hand()
-    seen = hand.write(mv("a"), b"1").context
+def test_repeated_deletes_add_no_siblings() -> None:
+    node = ManualReplica()
+    context = node.write(mv("a"), b"1").context
     for _ in range(70):
-        hand.write(mv("a"), None, context=seen)
-    hand.write(mv("a"), b"2")
-    held = hand.replica.get(mv("a"))
-    assert isinstance(held, MvRegister)
-    assert len(held.siblings) == 1
+        node.write(mv("a"), None, context=context)
+    node.write(mv("a"), b"2")
+    stored = node.replica.get(mv("a"))
+    assert isinstance(stored, MvRegister)
+    assert len(stored.siblings) == 1
 
 
-def test_a_write_that_leaves_fewer_siblings_than_there_were_is_never_refused() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
+def test_write_that_reduces_the_sibling_count_is_never_rejected() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
     for i in range(64):
-        one.write(mv("a"), b"one %d" % i)
-        two.write(mv("a"), b"two %d" % i)
-    shown = one.replica.get(mv("a"))
-    assert isinstance(shown, MvRegister)
-    run([one, two], 3_000)
-    assert len(one.bodies(mv("a"))) == 128
-    one.write(mv("a"), b"resolved", context=shown.cover)
-    assert len(one.bodies(mv("a"))) == 65
+        n1.write(mv("a"), b"one %d" % i)
+        n2.write(mv("a"), b"two %d" % i)
+    entry = n1.replica.get(mv("a"))
+    assert isinstance(entry, MvRegister)
+    run([n1, n2], 3_000)
+    assert len(n1.bodies(mv("a"))) == 128
+    n1.write(mv("a"), b"resolved", context=entry.version_vector)
+    assert len(n1.bodies(mv("a"))) == 65
 
 
-def test_the_entry_limit_refuses_what_adds_to_the_entry() -> None:
-    hand = Hand()
+def test_size_limit_rejects_only_writes_that_grow_the_entry() -> None:
+    node = ManualReplica()
     for i in range(3):
-        hand.write(mv("a"), b"%d" % i * VALUE_BYTES_MAX)
-    ticket = hand.put(mv("a"), b"3" * VALUE_BYTES_MAX)
-    hand.commit()
-    refused = hand.results[ticket]
-    assert isinstance(refused, Refused)
-    assert refused.reason is Refusal.ENTRY_TOO_LARGE
-    held = hand.replica.get(mv("a"))
-    assert isinstance(held, MvRegister)
-    hand.write(mv("a"), b"small", context=held.cover)
-    assert hand.bodies(mv("a")) == [b"small"]
+        node.write(mv("a"), b"%d" % i * VALUE_BYTES_MAX)
+    ticket = node.put(mv("a"), b"3" * VALUE_BYTES_MAX)
+    node.commit()
+    rejected = node.results[ticket]
+    assert isinstance(rejected, Rejected)
+    assert rejected.reason is RejectReason.ENTRY_TOO_LARGE
+    stored = node.replica.get(mv("a"))
+    assert isinstance(stored, MvRegister)
+    node.write(mv("a"), b"small", context=stored.version_vector)
+    assert node.bodies(mv("a")) == [b"small"]

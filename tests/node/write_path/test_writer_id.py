@@ -6,64 +6,64 @@ from random import Random
 import pytest
 
 from kvgossip.errors import OutcomeUnknownError
-from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, begins_start
+from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, is_restart_counter
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Generation, ReplicaId, StartNumber
 from kvgossip.model.member import MemberClaim
 from kvgossip.node.interface.identity import Identity
-from kvgossip.node.write_path.writer_id import META_WRITER, RANGES_MAX, Writer
+from kvgossip.node.write_path.writer_id import META_WRITER, RANGES_MAX, DotIssuer
 from kvgossip.store.memory import MemoryStore
-from kvgossip.wire import messages as m
-from tests.node.manual_replica import WALL_MS, Hand, kv, mv, roots, run
+from kvgossip.wire import messages
+from tests.node.manual_replica import WALL_MS, ManualReplica, kv, mv, roots, run
 
-KEPT = ReplicaId(7)
-AGAIN = Identity(ReplicaId(7), Generation(2), StartNumber(1))
+STORED_ID = ReplicaId(7)
+RESTARTED = Identity(ReplicaId(7), Generation(2), StartNumber(1))
 
 
 class StoreWithRecord(MemoryStore):
     """What the last start left."""
 
     def get_meta(self, name: str) -> bytes | None:
-        return KEPT.to_bytes(8, "big") + b"here" if name == META_WRITER else None
+        return STORED_ID.to_bytes(8, "big") + b"here" if name == META_WRITER else None
 
 
-def writer(
-    identity: Identity = AGAIN,
+def make_issuer(
+    identity: Identity = RESTARTED,
     *,
     counter: int = 5,
     place: str = "here",
     lost_rows: bool = False,
     ranges: int = 1,
-    told: Callable[[str], None] = lambda why: None,
-) -> Writer:
-    runs = tuple((10 * i + 1, 10 * i + counter) for i in range(ranges))
-    return Writer(
+    on_renewed: Callable[[str], None] = lambda why: None,
+) -> DotIssuer:
+    intervals = tuple((10 * i + 1, 10 * i + counter) for i in range(ranges))
+    return DotIssuer(
         StoreWithRecord(0),
-        NodeClock({KEPT: runs}),
+        NodeClock({STORED_ID: intervals}),
         identity,
-        place=place,
+        location=place,
         rng=Random(1),
         lost_rows=lost_rows,
-        handle_renewed=told,
+        handle_renewed=on_renewed,
     )
 
 
 # -- the id of a start
 
 
-def test_a_start_writes_under_an_id_of_its_own_until_it_is_proven() -> None:
-    start = writer()
-    first = start.next_dot()
-    assert first.writer != KEPT
+def test_restart_uses_a_temporary_id_until_the_stored_one_is_verified() -> None:
+    issuer = make_issuer()
+    first = issuer.next_dot()
+    assert first.writer != STORED_ID
     assert first.counter == 1
-    start.prove(WALL_MS)
-    second = start.next_dot()
-    assert second.writer == KEPT
+    issuer.mark_verified(WALL_MS)
+    second = issuer.next_dot()
+    assert second.writer == STORED_ID
     assert second.counter == WALL_MS << 20
-    assert begins_start(second.counter)
-    start.note_issued(second)
-    assert start.next_dot() == Dot(KEPT, second.counter + 1)
+    assert is_restart_counter(second.counter)
+    issuer.record_issued(second)
+    assert issuer.next_dot() == Dot(STORED_ID, second.counter + 1)
 
 
 @pytest.mark.parametrize(
@@ -71,232 +71,232 @@ def test_a_start_writes_under_an_id_of_its_own_until_it_is_proven() -> None:
     [{"place": "elsewhere"}, {"lost_rows": True}, {"ranges": RANGES_MAX}],
     ids=["at another place", "rows were lost", "the clock is full of starts"],
 )
-def test_a_start_that_cannot_go_on_takes_a_new_id_for_good(changes: dict[str, object]) -> None:
-    start = writer(**changes)  # type: ignore[arg-type]
-    assert start.is_proven
-    assert start.kept_id != KEPT
-    assert start.next_dot() == Dot(start.kept_id, 1)
-    assert start.record()[:8] == start.kept_id.to_bytes(8, "big")
+def test_unusable_stored_id_is_replaced_permanently(changes: dict[str, object]) -> None:
+    issuer = make_issuer(**changes)  # type: ignore[arg-type]
+    assert issuer.is_verified
+    assert issuer.persistent_id != STORED_ID
+    assert issuer.next_dot() == Dot(issuer.persistent_id, 1)
+    assert issuer.record()[:8] == issuer.persistent_id.to_bytes(8, "big")
 
 
-def test_an_empty_directory_writes_under_the_id_of_the_member() -> None:
+def test_empty_directory_writes_under_its_replica_id() -> None:
     new = Identity(ReplicaId(9), Generation(1), StartNumber(1), is_new=True)
-    assert writer(new).next_dot() == Dot(ReplicaId(9), 1)
+    assert make_issuer(new).next_dot() == Dot(ReplicaId(9), 1)
 
 
-def test_a_wall_clock_that_no_counter_has_room_for_proves_nothing() -> None:
-    start = writer()
-    start.prove(START_WALL_MS_MAX)
-    assert start.next_dot().writer != KEPT
+def test_wall_clock_beyond_the_counter_range_prevents_verification() -> None:
+    issuer = make_issuer()
+    issuer.mark_verified(START_WALL_MS_MAX)
+    assert issuer.next_dot().writer != STORED_ID
 
 
-def test_a_wall_clock_that_went_back_does_not_issue_a_dot_again() -> None:
-    start = writer(counter=(WALL_MS << 20) + 3)
-    start.prove(WALL_MS - 1_000)
-    assert start.next_dot() == Dot(KEPT, (WALL_MS << 20) + 4)
+def test_wall_clock_set_back_does_not_reuse_a_dot() -> None:
+    issuer = make_issuer(counter=(WALL_MS << 20) + 3)
+    issuer.mark_verified(WALL_MS - 1_000)
+    assert issuer.next_dot() == Dot(STORED_ID, (WALL_MS << 20) + 4)
 
 
-def test_who_hears_of_its_own_dots_from_elsewhere_takes_a_new_id() -> None:
-    why: list[str] = []
-    start = writer(told=why.append)
-    assert not start.is_beyond(lambda replica: 5 if replica == KEPT else 0)
-    assert start.is_beyond(lambda replica: 6 if replica == KEPT else 0)
-    start.renew("somebody else writes")
-    assert why == ["somebody else writes"]
-    assert start.next_dot() == Dot(start.kept_id, 1)
-    assert start.kept_id != KEPT
+def test_foreign_dot_under_the_local_id_forces_a_new_id() -> None:
+    reasons: list[str] = []
+    issuer = make_issuer(on_renewed=reasons.append)
+    assert not issuer.has_conflict(lambda replica: 5 if replica == STORED_ID else 0)
+    assert issuer.has_conflict(lambda replica: 6 if replica == STORED_ID else 0)
+    issuer.renew("somebody else writes")
+    assert reasons == ["somebody else writes"]
+    assert issuer.next_dot() == Dot(issuer.persistent_id, 1)
+    assert issuer.persistent_id != STORED_ID
 
 
 # -- the proof
 
 
 @pytest.mark.long
-def test_a_restart_goes_on_with_its_id_once_all_members_have_answered() -> None:
-    one, two, three = Hand("n1"), Hand("n2", seeds=["n1"]), Hand("n3", seeds=["n1"])
-    run([one, two, three], 2_000)
-    before = two.write(kv("a"), b"1").dot
-    run([one, two, three], 500)
-    again = two.crashed(start=2)
-    early = again.write(kv("b"), b"2").dot
+def test_restart_reuses_its_id_once_all_members_have_confirmed() -> None:
+    n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
+    run([n1, n2, n3], 2_000)
+    before = n2.write(kv("a"), b"1").dot
+    run([n1, n2, n3], 500)
+    restarted = n2.crash_and_restart(start=2)
+    early = restarted.write(kv("b"), b"2").dot
     assert early.writer != before.writer
-    run([one, again, three], 2_000)
-    late = again.write(kv("c"), b"3").dot
+    run([n1, restarted, n3], 2_000)
+    late = restarted.write(kv("c"), b"3").dot
     assert late.writer == before.writer
-    assert begins_start(late.counter)
-    run([one, again, three], 12_000)
-    assert len(roots([one, again, three])) == 1
-    assert one.replica.status().clock.hole_count() == 0
+    assert is_restart_counter(late.counter)
+    run([n1, restarted, n3], 12_000)
+    assert len(roots([n1, restarted, n3])) == 1
+    assert n1.replica.status().clock.gap_count() == 0
 
 
-def test_a_restart_is_not_proven_while_a_member_does_not_answer() -> None:
-    one, two, three = Hand("n1"), Hand("n2", seeds=["n1"]), Hand("n3", seeds=["n1"])
-    run([one, two, three], 2_000)
-    before = two.write(kv("a"), b"1").dot
-    run([one, two, three], 500)
-    again = two.crashed(start=2)
-    run([one, again], 5_000)
-    assert again.write(kv("b"), b"2").dot.writer != before.writer
-    run([one, again, three], 6_000)
-    assert again.write(kv("c"), b"3").dot.writer == before.writer
+def test_id_is_not_verified_while_a_member_is_silent() -> None:
+    n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
+    run([n1, n2, n3], 2_000)
+    before = n2.write(kv("a"), b"1").dot
+    run([n1, n2, n3], 500)
+    restarted = n2.crash_and_restart(start=2)
+    run([n1, restarted], 5_000)
+    assert restarted.write(kv("b"), b"2").dot.writer != before.writer
+    run([n1, restarted, n3], 6_000)
+    assert restarted.write(kv("c"), b"3").dot.writer == before.writer
 
 
-def test_an_answer_that_comes_after_the_proof_may_know_what_was_written_since() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
-    run([one, two], 2_000)
-    before = two.write(kv("a"), b"1").dot
-    run([one, two], 500)
-    again = two.crashed(start=2)
-    run([one, again], 2_000)
-    since = again.write(kv("b"), b"2").dot
-    run([one, again], 500)
+def test_late_response_may_include_writes_made_after_verification() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
+    run([n1, n2], 2_000)
+    before = n2.write(kv("a"), b"1").dot
+    run([n1, n2], 500)
+    restarted = n2.crash_and_restart(start=2)
+    run([n1, restarted], 2_000)
+    since = restarted.write(kv("b"), b"2").dot
+    run([n1, restarted], 500)
     assert since.writer == before.writer
-    again.receive(one, m.WriterAnswer(StartNumber(2), since.writer, since.counter, 0))
-    assert again.write(kv("c"), b"3").dot.writer == before.writer
-    again.receive(one, m.WriterAnswer(StartNumber(2), since.writer, since.counter + 9, 0))
-    assert again.write(kv("d"), b"4").dot.writer != before.writer, "somebody else writes too"
+    restarted.receive(n1, messages.WriterAnswer(StartNumber(2), since.writer, since.counter, 0))
+    assert restarted.write(kv("c"), b"3").dot.writer == before.writer
+    restarted.receive(n1, messages.WriterAnswer(StartNumber(2), since.writer, since.counter + 9, 0))
+    assert restarted.write(kv("d"), b"4").dot.writer != before.writer, "somebody else writes too"
 
 
-def test_a_lone_node_goes_on_at_once_and_one_with_seeds_that_it_never_met_does_not() -> None:
-    lone, lost = Hand("n1"), Hand("n2", seeds=["n1"])
-    for hand, goes_on in ((lone, True), (lost, False)):
-        before = hand.write(kv("a"), b"1").dot
-        again = Hand(hand.address[:2], store=hand.store.reopen(), start=2, seeds=["n1"])
-        again.advance(1_000)
-        assert (again.write(kv("a"), b"2").dot.writer == before.writer) is goes_on
+def test_single_node_reuses_its_id_at_once_unless_it_has_unreached_seeds() -> None:
+    lone, lost = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
+    for node, reuses_id in ((lone, True), (lost, False)):
+        before = node.write(kv("a"), b"1").dot
+        restarted = ManualReplica(node.address[:2], store=node.store.reopen(), start=2, seeds=["n1"])
+        restarted.advance(1_000)
+        assert (restarted.write(kv("a"), b"2").dot.writer == before.writer) is reuses_id
 
 
 # -- copies
 
 
-def backup_of(hand: Hand) -> MemoryStore:
-    return hand.store.copy()
+def backup_of(node: ManualReplica) -> MemoryStore:
+    return node.store.copy()
 
 
-def restored(hand: Hand, backup: MemoryStore, *, start: int) -> Hand:
+def restored(node: ManualReplica, backup: MemoryStore, *, start: int) -> ManualReplica:
     """The same name and address on an earlier state of its directory."""
-    return Hand(hand.address[:2], store=backup, seeds=["n1"], start=start, wall_ms=WALL_MS + hand.ms)
+    return ManualReplica(node.address[:2], store=backup, seeds=["n1"], start=start, wall_ms=WALL_MS + node.ms)
 
 
-def test_a_restored_node_loses_nothing_of_others_and_keeps_what_it_wrote_since() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
-    run([one, two], 50)
-    two.write(kv("before"), b"1")
-    backup = backup_of(two)
+def test_restored_node_loses_neither_original_nor_new_writes() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
+    run([n1, n2], 50)
+    n2.write(kv("before"), b"1")
+    backup = backup_of(n2)
     for i in range(5):
-        two.write(mv(f"m{i}"), b"original %d" % i)
-        two.write(kv(f"k{i}"), b"original %d" % i)
-    run([one, two], 500)
-    again = restored(two, backup, start=2)
+        n2.write(mv(f"m{i}"), b"original %d" % i)
+        n2.write(kv(f"k{i}"), b"original %d" % i)
+    run([n1, n2], 500)
+    restarted = restored(n2, backup, start=2)
     for i in range(5):  # cut off, and restarted before it meets anybody
-        again.write(mv(f"m{i}"), b"restored %d" % i)
-        again.write(kv(f"other{i}"), b"restored %d" % i)
-        again = again.crashed(start=3 + i)
-    run([one, again], 15_000)
-    assert len(roots([one, again])) == 1
+        restarted.write(mv(f"m{i}"), b"restored %d" % i)
+        restarted.write(kv(f"other{i}"), b"restored %d" % i)
+        restarted = restarted.crash_and_restart(start=3 + i)
+    run([n1, restarted], 15_000)
+    assert len(roots([n1, restarted])) == 1
     for i in range(5):
-        assert sorted(one.bodies(mv(f"m{i}"))) == [b"original %d" % i, b"restored %d" % i]
-        assert one.bodies(kv(f"k{i}")) == [b"original %d" % i]
-        assert one.bodies(kv(f"other{i}")) == [b"restored %d" % i]
-    assert one.bodies(kv("before")) == [b"1"]
-    assert one.replica.status().clock == again.replica.status().clock
+        assert sorted(n1.bodies(mv(f"m{i}"))) == [b"original %d" % i, b"restored %d" % i]
+        assert n1.bodies(kv(f"k{i}")) == [b"original %d" % i]
+        assert n1.bodies(kv(f"other{i}")) == [b"restored %d" % i]
+    assert n1.bodies(kv("before")) == [b"1"]
+    assert n1.replica.status().clock == restarted.replica.status().clock
 
 
 def test_the_context_of_a_restored_node_covers_nothing_that_it_has_not_seen() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
-    run([one, two], 50)
-    backup = backup_of(two)
-    two.write(mv("m"), b"alice")
-    run([one, two], 500)
-    again = restored(two, backup, start=2)
-    bob = again.write(mv("m"), b"bob 1")
-    run([one, again], 12_000)
-    one.write(mv("m"), b"bob 2", context=bob.context)
-    run([one, again], 12_000)
-    assert one.bodies(mv("m")) == again.bodies(mv("m"))
-    assert sorted(one.bodies(mv("m"))) == [b"alice", b"bob 2"]
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
+    run([n1, n2], 50)
+    backup = backup_of(n2)
+    n2.write(mv("m"), b"alice")
+    run([n1, n2], 500)
+    restarted = restored(n2, backup, start=2)
+    bob = restarted.write(mv("m"), b"bob 1")
+    run([n1, restarted], 12_000)
+    n1.write(mv("m"), b"bob 2", context=bob.context)
+    run([n1, restarted], 12_000)
+    assert n1.bodies(mv("m")) == restarted.bodies(mv("m"))
+    assert sorted(n1.bodies(mv("m"))) == [b"alice", b"bob 2"]
 
 
-def test_one_directory_live_twice_ends_as_two_members_and_loses_nothing() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
-    run([one, two], 50)
-    two.write(mv("m"), b"base")
-    run([one, two], 500)
-    twin = Hand("n3", store=two.store.copy(), seeds=["n1"], start=7, wall_ms=WALL_MS + one.ms)
-    two.write(mv("m"), b"of two")
-    twin.write(mv("m"), b"of twin")
-    assert two.replica.writer != twin.replica.writer
-    run([one, two, twin], 20_000)
-    assert any(event.name == "peer-was-copy" for event in one.events)
-    assert len({hand.replica.status().replica for hand in (one, two, twin)}) == 3
-    assert len(roots([one, two, twin])) == 1
-    assert sorted(one.bodies(mv("m"))) == [b"base", b"of twin", b"of two"]
+def test_cloned_directory_becomes_a_second_member_without_data_loss() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
+    run([n1, n2], 50)
+    n2.write(mv("m"), b"base")
+    run([n1, n2], 500)
+    clone = ManualReplica("n3", store=n2.store.copy(), seeds=["n1"], start=7, wall_ms=WALL_MS + n1.ms)
+    n2.write(mv("m"), b"of two")
+    clone.write(mv("m"), b"of twin")
+    assert n2.replica.writer != clone.replica.writer
+    run([n1, n2, clone], 20_000)
+    assert any(event.name == "peer-was-copy" for event in n1.events)
+    assert len({node.replica.status().replica for node in (n1, n2, clone)}) == 3
+    assert len(roots([n1, n2, clone])) == 1
+    assert sorted(n1.bodies(mv("m"))) == [b"base", b"of twin", b"of two"]
 
 
-def test_two_copies_that_cannot_write_do_not_greet_each_other_without_end() -> None:
-    one = Hand("n1")
-    one.write(kv("a"), b"1")
-    twins = [one, Hand("n2", store=one.store.copy(), seeds=["n1"], start=7)]
-    for hand in twins:
-        hand.put(kv("b"), b"2")
-        hand.replica.handle_commit_failed(hand.commits.pop(), OutcomeUnknownError("EIO"), hand.now)
-        hand.pump()
-    assert run(twins, 1_000) < 5_000
+def test_two_read_only_clones_do_not_exchange_hellos_forever() -> None:
+    n1 = ManualReplica("n1")
+    n1.write(kv("a"), b"1")
+    clones = [n1, ManualReplica("n2", store=n1.store.copy(), seeds=["n1"], start=7)]
+    for node in clones:
+        node.put(kv("b"), b"2")
+        node.replica.handle_commit_failed(node.commits.pop(), OutcomeUnknownError("EIO"), node.now)
+        node.pump()
+    assert run(clones, 1_000) < 5_000
 
 
-def test_a_restart_is_no_copy() -> None:
-    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
-    run([one, two], 50)
-    two.write(kv("a"), b"1")
-    run([one, two], 500)
-    old_id = two.replica.status().replica
-    again = two.crashed(start=2)
-    run([one, again], 3_000)
-    assert again.replica.status().replica == old_id
-    for hand, name in ((again, "copy-found"), (again, "writer-renewed"), (one, "peer-was-copy")):
-        assert not any(event.name == name for event in hand.events)
+def test_restart_is_not_mistaken_for_a_clone() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
+    run([n1, n2], 50)
+    n2.write(kv("a"), b"1")
+    run([n1, n2], 500)
+    old_id = n2.replica.status().replica
+    restarted = n2.crash_and_restart(start=2)
+    run([n1, restarted], 3_000)
+    assert restarted.replica.status().replica == old_id
+    for node, name in ((restarted, "copy-found"), (restarted, "writer-renewed"), (n1, "peer-was-copy")):
+        assert not any(event.name == name for event in node.events)
 
 
-def test_a_context_from_its_own_lost_future_covers_no_new_write() -> None:
-    two = Hand("n2")
-    backup = backup_of(two)
-    lost = two.write(mv("a"), b"lost")
-    again = restored(two, backup, start=2)
-    again.write(mv("a"), b"of another client")
-    result = again.write(mv("a"), b"new", context=lost.context)
+def test_context_from_before_a_restore_covers_no_new_write() -> None:
+    n2 = ManualReplica("n2")
+    backup = backup_of(n2)
+    lost = n2.write(mv("a"), b"lost")
+    restarted = restored(n2, backup, start=2)
+    restarted.write(mv("a"), b"of another client")
+    result = restarted.write(mv("a"), b"new", context=lost.context)
     assert result.dot.writer != lost.dot.writer
-    assert again.bodies(mv("a")) == [b"of another client", b"new"]
+    assert restarted.bodies(mv("a")) == [b"of another client", b"new"]
 
 
-def test_an_entry_that_has_seen_later_dots_of_this_node_is_taken_and_shows_a_copy() -> None:
+def test_entry_covering_unissued_local_dots_is_merged_and_forces_a_new_id() -> None:
     """A client read at another node on this directory and wrote elsewhere."""
-    one, two = Hand("n1"), Hand("n2")
-    one.meet(two)
-    before = two.replica.writer
-    one.write(mv("m"), b"of one", context=VersionVector.up_to([Dot(before, 9)]))
-    data = one.store.get(mv("m"))
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2")
+    n1.meet(n2)
+    before = n2.replica.writer
+    n1.write(mv("m"), b"of one", context=VersionVector.up_to([Dot(before, 9)]))
+    data = n1.store.get(mv("m"))
     assert data is not None
-    two.receive(one, m.RumorPush(1, (m.Carried(mv("m"), data),), ()))
-    two.commit()
-    assert two.bodies(mv("m")) == [b"of one"]
-    assert two.replica.writer != before
-    assert any(event.name == "writer-renewed" for event in two.events)
+    n2.receive(n1, messages.RumorPush(1, (messages.InlineEntry(mv("m"), data),), ()))
+    n2.commit()
+    assert n2.bodies(mv("m")) == [b"of one"]
+    assert n2.replica.writer != before
+    assert any(event.name == "writer-renewed" for event in n2.events)
 
 
 @pytest.mark.long
 def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
     """Its old self is a member at its own address: a Hello to that would show it as a copy of itself."""
-    one, two, three = Hand("n1"), Hand("n2", seeds=["n1"]), Hand("n3", seeds=["n1"])
-    run([one, two, three], 3_000)
-    two.write(kv("a"), b"1")
-    run([one, two, three], 3_000)
-    anew = Hand("n2", seeds=["n3"], start=9, wall_ms=WALL_MS + one.ms)
-    id_at_start = anew.replica.status().replica
-    anew.commit()
-    anew.meet(three)
-    old_self = two.replica._me.record()
-    record = m.Record(old_self, MemberClaim(old_self.generation))
-    anew.receive(three, m.MemberAck2((record,), ()))
-    assert all(send.to != anew.address for send in anew.sends)
-    run([one, anew, three], 15_000)
-    assert anew.bodies(kv("a")) == [b"1"]
-    assert anew.replica.status().replica == id_at_start
+    n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
+    run([n1, n2, n3], 3_000)
+    n2.write(kv("a"), b"1")
+    run([n1, n2, n3], 3_000)
+    wiped = ManualReplica("n2", seeds=["n3"], start=9, wall_ms=WALL_MS + n1.ms)
+    id_at_start = wiped.replica.status().replica
+    wiped.commit()
+    wiped.meet(n3)
+    old_self = n2.replica._local_member.record()
+    record = messages.Record(old_self, MemberClaim(old_self.generation))
+    wiped.receive(n3, messages.MemberAck2((record,), ()))
+    assert all(send.to != wiped.address for send in wiped.sends)
+    run([n1, wiped, n3], 15_000)
+    assert wiped.bodies(kv("a")) == [b"1"]
+    assert wiped.replica.status().replica == id_at_start

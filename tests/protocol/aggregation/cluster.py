@@ -11,7 +11,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.aggregate import Aggregate, Mass
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
-from kvgossip.protocol.aggregation.epochs import FIRST_MS, ROUND_MS, Aggregation, epoch_ms
+from kvgossip.protocol.aggregation.epochs import ROUND_MS, START_DELAY_MS, Aggregation, epoch_ms
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import codec
 from kvgossip.wire.messages import AggregateAnswer, AggregatePush
@@ -31,14 +31,14 @@ class Node:
         self.start(cluster)
 
     def start(self, cluster: "Cluster") -> None:
-        self.machine = Aggregation(
+        self.aggregation = Aggregation(
             cluster.tuning,
             Random(f"{cluster.seed} {self.number} {cluster.now_ms}"),
             self.outbox,
-            read_me=lambda: ReplicaId(self.number),
+            read_local_id=lambda: ReplicaId(self.number),
             read_live=lambda: cluster.live_without(self.number),
             count_members=lambda: cluster.up_count,
-            choose=lambda count: cluster.choose(self, count),
+            choose_peers=lambda count: cluster.choose(self, count),
             read_load=lambda: self.load,
             now_ms=cluster.now_ms,
         )
@@ -68,19 +68,19 @@ class Cluster:
     def join(self, load: Load) -> Node:
         node = Node(self, len(self.nodes) + 1, load)
         self.nodes[node.address] = node
-        self._count()
-        self.look_at(node)
+        self._refresh_members()
+        self.flush(node)
         return node
 
     def crash(self, node: Node) -> None:
         node.is_up = False
-        self._count()
+        self._refresh_members()
 
     def restart(self, node: Node) -> None:
         node.is_up = True
-        self._count()
+        self._refresh_members()
         node.start(self)
-        self.look_at(node)
+        self.flush(node)
 
     def up(self) -> list[Node]:
         return [node for node in self.nodes.values() if node.is_up]
@@ -93,14 +93,14 @@ class Cluster:
         assert count == 1
         if len(self._up) == 1:
             return []
-        is_far = self._zone_count > 1 and self._rng.random() < self.tuning.cross_zone_share
+        wants_other_zone = self._zone_count > 1 and self._rng.random() < self.tuning.cross_zone_share
         while True:
             number = self._rng.choice(self._up)
-            is_elsewhere = (number - node.number) % self._zone_count != 0
-            if number != node.number and is_far == is_elsewhere:
+            is_other_zone = (number - node.number) % self._zone_count != 0
+            if number != node.number and wants_other_zone == is_other_zone:
                 return [Address(f"n{number}:1")]
 
-    def _count(self) -> None:
+    def _refresh_members(self) -> None:
         self._up = [ReplicaId(node.number) for node in self.nodes.values() if node.is_up]
         self.up_count = len(self._up)
 
@@ -116,14 +116,14 @@ class Cluster:
                 sender, data = frame
                 message = codec.decode(data)
                 assert isinstance(message, AggregatePush | AggregateAnswer)
-                node.machine.receive(sender, message, self.now_ms)
+                node.aggregation.receive(sender, message, self.now_ms)
             elif self.now_ms == node.timer_ms:
                 node.timer_ms = None
-                node.machine.handle_timer(self.now_ms)
-            self.look_at(node)
+                node.aggregation.handle_timer(self.now_ms)
+            self.flush(node)
         self.now_ms = end_ms
 
-    def look_at(self, node: Node) -> None:
+    def flush(self, node: Node) -> None:
         """Carry what it sends, and set its timer."""
         for to, message in node.outbox.take():
             data = codec.encode(message)
@@ -133,7 +133,7 @@ class Cluster:
                 self.lost_count += 1
             else:
                 self._push(self.now_ms + self._rng.randint(1, 20), to, (node.address, data))
-        due_ms = max(node.machine.next_deadline_ms(), self.now_ms)
+        due_ms = max(node.aggregation.next_deadline_ms(), self.now_ms)
         if due_ms != node.timer_ms:
             node.timer_ms = due_ms
             self._push(due_ms, node.address, None)
@@ -145,7 +145,7 @@ class Cluster:
     # -- what came of it
 
     def aggregates(self, metric: str) -> list[Aggregate]:
-        found = [node.machine.aggregate(metric, self.now_ms) for node in self.up()]
+        found = [node.aggregation.aggregate(metric, self.now_ms) for node in self.up()]
         return [aggregate for aggregate in found if aggregate is not None]
 
 
@@ -166,10 +166,10 @@ def loads(count: int, seed: int) -> list[Load]:
 
 def run_epoch(cluster: Cluster) -> None:
     """From the start until its first epoch is over everywhere."""
-    cluster.run_until(FIRST_MS + epoch_ms(len(cluster.nodes)) + 2_000)
+    cluster.run_until(START_DELAY_MS + epoch_ms(len(cluster.nodes)) + 2_000)
 
 
-def off_by(aggregate: Aggregate, values: list[int]) -> float:
+def relative_error(aggregate: Aggregate, values: list[int]) -> float:
     """How far count, sum and average are from those of ``values``, at worst, as ``error`` tells it."""
     count, total = len(values), sum(values)
     if not aggregate.sum:
@@ -186,13 +186,15 @@ def off_by(aggregate: Aggregate, values: list[int]) -> float:
 
 def rounds_to_one_percent(count: int, seed: int, loss: float) -> tuple[int, int]:
     """(rounds until every node is within 1 % of all three, bytes that a node sent in the epoch)."""
-    given = loads(count, seed)
-    cluster = Cluster(given, seed=seed, loss=loss)
-    cluster.run_until(FIRST_MS)
+    node_loads = loads(count, seed)
+    cluster = Cluster(node_loads, seed=seed, loss=loss)
+    cluster.run_until(START_DELAY_MS)
     for rounds in range(1, epoch_ms(count) // ROUND_MS):
-        cluster.run_until(FIRST_MS + rounds * ROUND_MS)
-        held = [node.machine._running.mass for node in cluster.up() if node.machine._running is not None]
-        if len(held) == count and all(_is_close(mass, given) for mass in held):
+        cluster.run_until(START_DELAY_MS + rounds * ROUND_MS)
+        masses = [
+            node.aggregation._running.mass for node in cluster.up() if node.aggregation._running is not None
+        ]
+        if len(masses) == count and all(_is_close(mass, node_loads) for mass in masses):
             break
     else:
         raise AssertionError(f"{count} nodes with seed {seed} have not converged")
@@ -200,8 +202,8 @@ def rounds_to_one_percent(count: int, seed: int, loss: float) -> tuple[int, int]
     return rounds, sum(node.sent_bytes for node in cluster.up()) // count
 
 
-def _is_close(mass: Mass, given: Sequence[Load]) -> bool:
-    count, total = len(given), sum(load.keys for load in given)
+def _is_close(mass: Mass, node_loads: Sequence[Load]) -> bool:
+    count, total = len(node_loads), sum(load.keys for load in node_loads)
     return (
         abs(mass.count - count * mass.weight) <= 0.01 * count * mass.weight
         and abs(mass.sums[0] - total * mass.weight) <= 0.01 * total * mass.weight

@@ -10,9 +10,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.interface.effects import Lane, Send
 from kvgossip.node.write_path.operations import Write
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
-from tests.node.manual_replica import WALL_MS, Hand, kv, roots
+from kvgossip.wire import codec, messages
+from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots
 
 DELAY_MS = 75
 """One way between zones. Within a zone a frame takes a millisecond."""
@@ -28,11 +27,11 @@ class Sites:
         tuning: Tuning | None = None,
         bytes_per_ms: int = 1_250,
         delay_ms: int = DELAY_MS,
-        cuts: Iterable[tuple[str, str]] = (),
+        blocked_links: Iterable[tuple[str, str]] = (),
     ) -> None:
         self.ms = 0
-        self.hands: dict[str, Hand] = {}
-        self.cuts: set[tuple[str, str]] = set(cuts)
+        self.nodes: dict[str, ManualReplica] = {}
+        self.blocked_links: set[tuple[str, str]] = set(blocked_links)
         self.delay_ms = delay_ms
         self.drops: Callable[[str, str, str], bool] = lambda sender, receiver, name: False
         """Whether a message, given by the name of its type, is lost."""
@@ -52,56 +51,58 @@ class Sites:
         self.wait(self.are_all_alive)
         self.run(5_000)
 
-    def __getitem__(self, name: str) -> Hand:
-        return self.hands[name]
+    def __getitem__(self, name: str) -> ManualReplica:
+        return self.nodes[name]
 
     def start(self, names: str) -> None:
         """Start empty nodes."""
         for name in names.split():
             self._open(name, None)
 
-    def restart(self, name: str, stopped: Hand) -> None:
+    def restart(self, name: str, stopped: ManualReplica) -> None:
         self._open(name, stopped)
 
-    def stop(self, name: str) -> Hand:
+    def stop(self, name: str) -> ManualReplica:
         """Stop a node without notice. Frames for it vanish."""
-        return self.hands.pop(name)
+        return self.nodes.pop(name)
 
-    def cut(self, some: str, others: str) -> None:
-        pairs = [(one, other) for one in some.split() for other in others.split()]
-        self.cuts.update(pairs, ((other, one) for one, other in pairs))
+    def partition(self, left: str, right: str) -> None:
+        pairs = [(first, second) for first in left.split() for second in right.split()]
+        self.blocked_links.update(pairs, ((second, first) for first, second in pairs))
 
     def isolate_zones(self) -> None:
-        self.cuts.update((one, other) for one in self.hands for other in self.hands if one[0] != other[0])
+        self.blocked_links.update(
+            (first, second) for first in self.nodes for second in self.nodes if first[0] != second[0]
+        )
 
     def write(self, name: str, keys: Iterable[str], size: int = 100) -> list[Key]:
-        hand, written = self.hands[name], [kv(key) for key in keys]
-        hand.advance(self.ms - hand.ms)
+        node, written = self.nodes[name], [kv(key) for key in keys]
+        node.advance(self.ms - node.ms)
         for first in range(0, len(written), 500):
-            hand.replica.write([Write(key, Value(bytes(size))) for key in written[first:][:500]], hand.now)
-            hand.pump()
-            hand.commit()
+            node.replica.write([Write(key, Value(bytes(size))) for key in written[first:][:500]], node.now)
+            node.pump()
+            node.commit()
         return written
 
     def holders(self, key: Key) -> set[str]:
-        return {name for name, hand in self.hands.items() if hand.replica.get(key) is not None}
+        return {name for name, node in self.nodes.items() if node.replica.get(key) is not None}
 
-    def are_equal(self) -> bool:
-        hands = list(self.hands.values())
-        return len(roots(hands)) == 1 and not any(hand.replica.is_catching_up for hand in hands)
+    def have_converged(self) -> bool:
+        nodes = list(self.nodes.values())
+        return len(roots(nodes)) == 1 and not any(node.replica.is_catching_up for node in nodes)
 
     def are_all_alive(self) -> bool:
         return all(
-            sum(member.state == "alive" for member in hand.replica.members(hand.now)) == len(self.hands)
-            for hand in self.hands.values()
+            sum(member.state == "alive" for member in node.replica.members(node.now)) == len(self.nodes)
+            for node in self.nodes.values()
         )
 
     def wait(self, is_done: Callable[[], bool], limit_ms: int = 120_000) -> int:
         """Run until ``is_done``, and return how many milliseconds that took."""
         for passed_ms in range(0, limit_ms + 1, 50):
             if is_done():
-                for hand in self.hands.values():
-                    hand.replica.check_invariants()
+                for node in self.nodes.values():
+                    node.replica.check_invariants()
                 return passed_ms
             self.run(50)
         raise AssertionError(f"not done after {limit_ms} ms")
@@ -110,20 +111,20 @@ class Sites:
         end_ms = self.ms + duration_ms
         while True:
             due = [self._frames[0][0]] if self._frames else []
-            for name, hand in self.hands.items():
-                hand.advance(self.ms - hand.ms)
-                hand.commit()
-                sends, hand.sends = hand.sends, []
+            for name, node in self.nodes.items():
+                node.advance(self.ms - node.ms)
+                node.commit()
+                sends, node.sends = node.sends, []
                 due += [self._send(name, send) for send in sends]
-                due.append(self.ms + hand.calm_ms())
+                due.append(self.ms + node.idle_ms())
             if self.ms >= end_ms:
                 return
             self.ms = min(end_ms, *due)
             while self._frames and self._frames[0][0] <= self.ms:
                 self._deliver(*heapq.heappop(self._frames)[2:])
 
-    def _open(self, name: str, stopped: Hand | None) -> None:
-        self.hands[name] = Hand(
+    def _open(self, name: str, stopped: ManualReplica | None) -> None:
+        self.nodes[name] = ManualReplica(
             name,
             store=None if stopped is None else stopped.store.reopen(),
             seeds=[self._seed] * (name != self._seed),
@@ -137,20 +138,20 @@ class Sites:
     def _send(self, sender: str, send: Send) -> int:
         """Frames queue for the line between two zones, and overtake those of lower priority."""
         receiver = send.to.split(":")[0]
-        at_ms, line = self.ms + 1, (sender[0], receiver[0])
-        if (sender, receiver) in self.cuts:
+        at_ms, link = self.ms + 1, (sender[0], receiver[0])
+        if (sender, receiver) in self.blocked_links:
             return at_ms
-        if line[0] != line[1]:
-            for queue in [(*line, lane) for lane in Lane if lane >= send.lane]:
+        if link[0] != link[1]:
+            for queue in [(*link, lane) for lane in Lane if lane >= send.lane]:
                 begins_ms = max(self._free_ms.get(queue, 0), self.ms)
                 self._free_ms[queue] = begins_ms + len(send.data) / self.bytes_per_ms
-            at_ms = self.delay_ms + int(self._free_ms[*line, send.lane])
+            at_ms = self.delay_ms + int(self._free_ms[*link, send.lane])
         heapq.heappush(self._frames, (at_ms, next(self._order), sender, receiver, send.data))
         return at_ms
 
     def _deliver(self, sender: str, receiver: str, data: bytes) -> None:
-        hand = self.hands.get(receiver)
-        if hand is None or (sender, receiver) in self.cuts:
+        node = self.nodes.get(receiver)
+        if node is None or (sender, receiver) in self.blocked_links:
             return
         message = codec.decode(data)
         if self.drops(sender, receiver, type(message).__name__):
@@ -158,11 +159,11 @@ class Sites:
         self.messages[type(message).__name__] += 1
         if sender[0] != receiver[0]:
             self.entries[receiver[0]] += len(getattr(message, "entries", ()))
-            self.chunk_bytes[receiver[0]] += len(message.data) if isinstance(message, m.Chunk) else 0
-        hand.advance(self.ms - hand.ms)
-        hand.replica.receive(Address(f"{sender}:1"), data, hand.now)
-        hand.pump()
+            self.chunk_bytes[receiver[0]] += len(message.data) if isinstance(message, messages.Chunk) else 0
+        node.advance(self.ms - node.ms)
+        node.replica.receive(Address(f"{sender}:1"), data, node.now)
+        node.pump()
 
 
-def named(prefix: str, key_count: int) -> list[str]:
+def numbered_keys(prefix: str, key_count: int) -> list[str]:
     return [f"{prefix}/{number}" for number in range(key_count)]

@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip.config import RELAYS_SINCE
 from tests.node.manual_replica import with_tuning
-from tests.protocol.cross_zone.sites import Sites, named
+from tests.protocol.cross_zone.sites import Sites, numbered_keys
 from tests.suites import long
 
 NO_PERIODIC_ROUNDS = with_tuning(exchange_interval_ms=600_000)
@@ -23,11 +23,13 @@ both_origins = pytest.mark.parametrize("was_mesh", [True, False], ids=["cut-late
 def star(hub: str, branches: str, *, was_mesh: bool = True, delay_ms: int = 1) -> Sites:
     """Start a cluster in which the comma-separated ``branches`` have no links to each other."""
     groups = [branch.split() for branch in branches.split(",")]
-    cuts = [(a, b) for one, other in permutations(groups, 2) for a in one for b in other]
+    blocked_links = [(a, b) for one, other in permutations(groups, 2) for a in one for b in other]
     names = f"{hub} {branches.replace(',', ' ')}"
-    sites = Sites(names, tuning=NO_PERIODIC_ROUNDS, delay_ms=delay_ms, cuts=() if was_mesh else cuts)
-    sites.wait(sites.are_equal)
-    sites.cuts.update(cuts)
+    sites = Sites(
+        names, tuning=NO_PERIODIC_ROUNDS, delay_ms=delay_ms, blocked_links=() if was_mesh else blocked_links
+    )
+    sites.wait(sites.have_converged)
+    sites.blocked_links.update(blocked_links)
     return sites
 
 
@@ -39,12 +41,12 @@ def without_repair(sites: Sites) -> Sites:
 
 def replicate(sites: Sites, writer: str, limit_ms: int, size: int = 100) -> None:
     sites.write(writer, [f"{writer}/{sites.ms}"], size)
-    sites.wait(sites.are_equal, limit_ms)
+    sites.wait(sites.have_converged, limit_ms)
 
 
 def downgrade(sites: Sites, name: str) -> None:
     table = sites[name].replica._peers.membership.table
-    table.set_me(replace(table.me, features=RELAYS_SINCE - 1))
+    table.set_local_member(replace(table.local_member, features=RELAYS_SINCE - 1))
     sites.run(5_000)
 
 
@@ -57,9 +59,9 @@ def test_every_write_arrives_promptly_and_once_per_zone(layout: tuple[str, str],
     sites = without_repair(star(*layout, was_mesh=was_mesh))
     expected: Counter[str] = Counter()
     for limit_ms in (300, 50):  # a node's first write has to find the route
-        for writer in sites.hands:
+        for writer in sites.nodes:
             replicate(sites, writer, limit_ms)
-            expected.update({name[0] for name in sites.hands} - {writer[0]})
+            expected.update({name[0] for name in sites.nodes} - {writer[0]})
     sites.run(5_000)
     assert sites.entries == expected
     assert not sites.chunk_bytes.total()
@@ -70,8 +72,8 @@ def test_a_burst_and_a_large_value_cross_each_link_once() -> None:
     sites = without_repair(star(*SMALL))
     sites.write("a1", ["first"])
     sites.run(10)
-    sites.write("a1", named("k", 600))
-    sites.wait(sites.are_equal, 500)
+    sites.write("a1", numbered_keys("k", 600))
+    sites.wait(sites.have_converged, 500)
     replicate(sites, "a1", 500, size=100_000)
     assert [(sites.entries[zone], sites.chunk_bytes[zone] // 100_000) for zone in "hbc"] == [(601, 1)] * 3
 
@@ -90,7 +92,7 @@ def test_the_direct_link_is_used_again_when_it_returns() -> None:
     sites = star(*SMALL, delay_ms=75)
     replicate(sites, "a1", 1_000)
     replicate(sites, "a1", 200)
-    sites.cuts.clear()
+    sites.blocked_links.clear()
     sites.run(11_000)
     replicate(sites, "a1", 100)
 
@@ -110,7 +112,7 @@ def test_another_hub_node_takes_over(layout: tuple[str, str], failed: str) -> No
 def test_a_hub_that_loses_a_branch_is_replaced(hub: str) -> None:
     sites = star(*TWO_HUBS)
     replicate(sites, "a1", 300)
-    sites.cut(hub, "b1")
+    sites.partition(hub, "b1")
     for limit_ms in (500, 500, 500, 50):
         replicate(sites, "a1", limit_ms)
 
@@ -121,11 +123,11 @@ def test_a_hub_that_loses_a_branch_is_replaced(hub: str) -> None:
 def test_relaying_resumes_after_an_outage(branch: str, outage_ms: int) -> None:
     sites = star(*SMALL)
     replicate(sites, "a1", 300)
-    sites.cut(branch, "h1")
+    sites.partition(branch, "h1")
     sites.write("a1", ["during"])
     sites.run(outage_ms)
-    sites.cuts -= {(branch, "h1"), ("h1", branch)}
-    sites.wait(lambda: sites.are_all_alive() and sites.are_equal(), 30_000)
+    sites.blocked_links -= {(branch, "h1"), ("h1", branch)}
+    sites.wait(lambda: sites.are_all_alive() and sites.have_converged(), 30_000)
     sites.run(2_000)
     replicate(without_repair(sites), "a1", 300)
 
@@ -156,7 +158,7 @@ def test_a_hub_of_an_older_release_is_not_asked_to_relay() -> None:
 def test_branches_never_suspect_each_other(hub: str, branches: str, was_mesh: bool) -> None:
     sites = star(hub, branches, was_mesh=was_mesh)
     sites.run(40_000)
-    views = [view for hand in sites.hands.values() for view in hand.replica.members(hand.now)]
+    views = [view for node in sites.nodes.values() for view in node.replica.members(node.now)]
     assert {(view.state, view.incarnation) for view in views} == {("alive", 0)}, "refuting raises it"
 
 
@@ -164,6 +166,6 @@ def test_a_branch_that_dies_is_still_declared_down() -> None:
     sites = star(*SMALL)
     sites.run(10_000)
     sites.stop("c1")
-    hand = sites["a1"]
+    node = sites["a1"]
     expected = {"a1": "alive", "b1": "alive", "c1": "down", "h1": "alive"}
-    sites.wait(lambda: {v.member.name: v.state for v in hand.replica.members(hand.now)} == expected, 30_000)
+    sites.wait(lambda: {v.member.name: v.state for v in node.replica.members(node.now)} == expected, 30_000)

@@ -3,16 +3,16 @@
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.congestion_window import (
-    QUEUE_MS,
-    WINDOW_BYTES_FIRST,
+    INITIAL_WINDOW_BYTES,
+    QUEUE_DELAY_MS,
     WINDOW_BYTES_MIN,
-    Window,
+    CongestionWindow,
 )
 from kvgossip.protocol.flow_control.retransmission import (
     LARGE_BYTES,
     SLOW_BYTES_PER_MS,
     STALL_MS_MAX,
-    Backlog,
+    LinkBacklog,
     PushTimer,
 )
 
@@ -20,36 +20,36 @@ A, B = Address("a:1"), Address("b:1")
 BYTES_MAX = 2 << 20
 
 
-def respond(window: Window, count: int, delay_ms: int) -> int:
+def respond(window: CongestionWindow, count: int, delay_ms: int) -> int:
     for _ in range(count):
         window.handle_response(CHUNK_BYTES, delay_ms=delay_ms, in_flight=window.size)
     return window.size
 
 
 def test_a_window_grows_until_responses_queue_and_stays_within_its_limits() -> None:
-    window = Window(BYTES_MAX)
-    assert respond(window, 4, 300) == 2 * WINDOW_BYTES_FIRST
-    assert respond(window, 100, 300 + QUEUE_MS) == BYTES_MAX
-    assert respond(window, 1, 301 + QUEUE_MS) == BYTES_MAX - CHUNK_BYTES
-    assert respond(window, 100, 301 + QUEUE_MS) == WINDOW_BYTES_MIN
+    window = CongestionWindow(BYTES_MAX)
+    assert respond(window, 4, 300) == 2 * INITIAL_WINDOW_BYTES
+    assert respond(window, 100, 300 + QUEUE_DELAY_MS) == BYTES_MAX
+    assert respond(window, 1, 301 + QUEUE_DELAY_MS) == BYTES_MAX - CHUNK_BYTES
+    assert respond(window, 100, 301 + QUEUE_DELAY_MS) == WINDOW_BYTES_MIN
 
 
 def test_a_window_that_is_hardly_used_does_not_grow() -> None:
-    window = Window(BYTES_MAX)
+    window = CongestionWindow(BYTES_MAX)
     window.handle_response(5_000, delay_ms=1, in_flight=5_000)
-    assert window.size == WINDOW_BYTES_FIRST
+    assert window.size == INITIAL_WINDOW_BYTES
 
 
-def test_one_quick_response_shows_that_a_peer_is_not_distant() -> None:
-    window = Window(BYTES_MAX)
+def test_one_fast_response_rules_out_high_latency() -> None:
+    window = CongestionWindow(BYTES_MAX)
     respond(window, 1, 150)
-    assert window.is_distant
+    assert window.is_high_latency
     respond(window, 1, 5)
     respond(window, 1, 150)
-    assert not window.is_distant
+    assert not window.is_high_latency
 
 
-def waits_until_ms(backlog: Backlog, peer: Address) -> int:
+def waits_until_ms(backlog: LinkBacklog, peer: Address) -> int:
     timer = PushTimer(peer, 1_000, backlog)
     timer.restart(0)
     while timer.extend(timer.deadline_ms):
@@ -58,14 +58,14 @@ def waits_until_ms(backlog: Backlog, peer: Address) -> int:
 
 
 def test_a_push_waits_longer_only_behind_large_frames_on_its_own_link() -> None:
-    backlog = Backlog()
-    backlog.note_frame(A, 3_000 * SLOW_BYTES_PER_MS, 0)
+    backlog = LinkBacklog()
+    backlog.record_frame(A, 3_000 * SLOW_BYTES_PER_MS, 0)
     for _ in range(100):
-        backlog.note_frame(B, LARGE_BYTES - 1, 0)
+        backlog.record_frame(B, LARGE_BYTES - 1, 0)
     assert (waits_until_ms(backlog, A), waits_until_ms(backlog, B)) == (4_000, 1_000)
 
 
 def test_a_push_does_not_wait_forever_on_a_link_that_stays_busy() -> None:
-    backlog = Backlog()
-    backlog.note_frame(A, 1 << 20, 10 * STALL_MS_MAX)
+    backlog = LinkBacklog()
+    backlog.record_frame(A, 1 << 20, 10 * STALL_MS_MAX)
     assert waits_until_ms(backlog, A) == STALL_MS_MAX

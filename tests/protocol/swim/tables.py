@@ -10,8 +10,7 @@ from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberChange
 from kvgossip.protocol.swim.membership import MemberMessage, Membership
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
 ALIVE, SUSPECT, DOWN = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DOWN
 LEFT, FORGOTTEN = MemberState.LEFT, MemberState.FORGOTTEN
@@ -32,50 +31,50 @@ def member(
     )
 
 
-def standing(state: MemberState = ALIVE, *, incarnation: int = 0, generation: int = 1) -> MemberClaim:
+def member_claim(state: MemberState = ALIVE, *, incarnation: int = 0, generation: int = 1) -> MemberClaim:
     return MemberClaim(Generation(generation), incarnation, state)
 
 
-def record(told: Member, state: MemberState = ALIVE, *, incarnation: int = 0) -> m.Record:
-    return m.Record(told, MemberClaim(told.generation, incarnation, state))
+def record(subject: Member, state: MemberState = ALIVE, *, incarnation: int = 0) -> messages.Record:
+    return messages.Record(subject, MemberClaim(subject.generation, incarnation, state))
 
 
 def claim(
     number: int, state: MemberState, *, incarnation: int = 0, generation: int = 1, by: int = 0
-) -> m.Claim:
-    told = standing(state, incarnation=incarnation, generation=generation)
-    return m.Claim(ReplicaId(number), told, ReplicaId(by))
+) -> messages.Claim:
+    state_claim = member_claim(state, incarnation=incarnation, generation=generation)
+    return messages.Claim(ReplicaId(number), state_claim, ReplicaId(by))
 
 
-def news(*told: m.Record | m.Claim) -> m.MemberNews:
-    records = tuple(item for item in told if isinstance(item, m.Record))
-    return m.MemberNews(records, tuple(item for item in told if isinstance(item, m.Claim)))
+def update_message(*updates: messages.Record | messages.Claim) -> messages.MemberNews:
+    records = tuple(item for item in updates if isinstance(item, messages.Record))
+    return messages.MemberNews(records, tuple(item for item in updates if isinstance(item, messages.Claim)))
 
 
 def rows(members: Iterable[Member]) -> list[MemberRow]:
     return [MemberRow(known, MemberClaim(known.generation), 0) for known in members]
 
 
-class Hand:
+class SwimNode:
     """The membership of one node."""
 
     def __init__(
         self,
-        me: Member | int,
+        local_member: Member | int,
         *known: Member,
         seeds: tuple[str, ...] = (),
         tuning: Tuning | None = None,
         now_ms: int = 0,
         rng_seed: int | None = None,
     ) -> None:
-        me = member(me) if isinstance(me, int) else me
+        local_member = member(local_member) if isinstance(local_member, int) else local_member
         self.outbox = Outbox()
         self.tuning = tuning or Tuning()
         self.membership = Membership(
-            me,
+            local_member,
             rows(known),
             tuning=self.tuning,
-            rng=Random(me.replica if rng_seed is None else rng_seed),
+            rng=Random(local_member.replica if rng_seed is None else rng_seed),
             outbox=self.outbox,
             now_ms=now_ms,
         )
@@ -84,23 +83,23 @@ class Hand:
 
     @property
     def address(self) -> Address:
-        return self.table.me.peer
+        return self.table.local_member.peer
 
     @property
     def replica(self) -> ReplicaId:
-        return self.table.me.replica
+        return self.table.local_member.replica
 
-    def sent(self) -> list[tuple[Address, m.Message]]:
+    def sent(self) -> list[tuple[Address, messages.Message]]:
         self.membership.check_invariants()
         return self.outbox.take()
 
-    def receive(self, sender: "Hand", message: m.Message, now_ms: int) -> None:
+    def receive(self, sender: "SwimNode", message: messages.Message, now_ms: int) -> None:
         """As the replica does: something was heard, and then the message."""
         frame = codec.encode(message)
         assert len(frame) <= self.tuning.member_message_bytes_max
         received = codec.decode(frame)
         assert isinstance(received, MemberMessage)
-        self.membership.handle_heard(sender.replica, now_ms)
+        self.membership.handle_peer_activity(sender.replica, now_ms)
         self.membership.receive(sender.address, received, now_ms)
         self.membership.check_invariants()
 
@@ -110,32 +109,32 @@ class Hand:
     def take_changes(self) -> list[MemberChange]:
         return self.table.take_changes()
 
-    def knows(self) -> set[int]:
+    def known_ids(self) -> set[int]:
         return {peer.member.replica for peer in self.table.known()}
 
     def live(self) -> set[int]:
         return {peer.member.replica for peer in self.table.live()}
 
     def state_of(self, number: int) -> MemberState:
-        return self.table.peers[ReplicaId(number)].standing.state
+        return self.table.peers[ReplicaId(number)].claim.state
 
     def handle_timer(self, now_ms: int) -> None:
         self.membership.handle_timer(now_ms)
 
 
-Drops = Callable[[Hand, Hand], bool]
+Drops = Callable[[SwimNode, SwimNode], bool]
 """(from, to): True if the frame is lost."""
 
 
-def drops_nothing(sender: Hand, receiver: Hand) -> bool:
+def drops_nothing(sender: SwimNode, receiver: SwimNode) -> bool:
     return False
 
 
-def talk(hands: list[Hand], now_ms: int, *, drops: Drops = drops_nothing) -> int:
+def deliver_all(nodes: list[SwimNode], now_ms: int, *, drops: Drops = drops_nothing) -> int:
     """Deliver until nobody says anything more; returns how many messages arrived."""
-    by_address = {hand.address: hand for hand in hands}
+    by_address = {node.address: node for node in nodes}
     count = 0
-    while sent := [(hand, to, message) for hand in hands for to, message in hand.sent()]:
+    while sent := [(node, to, message) for node in nodes for to, message in node.sent()]:
         assert count < 100_000, "they talk for ever"
         for sender, to, message in sent:
             receiver = by_address.get(to)
@@ -146,29 +145,32 @@ def talk(hands: list[Hand], now_ms: int, *, drops: Drops = drops_nothing) -> int
 
 
 def run(
-    hands: list[Hand], from_ms: int, to_ms: int, *, step_ms: int = 50, drops: Drops = drops_nothing
+    nodes: list[SwimNode], from_ms: int, to_ms: int, *, step_ms: int = 50, drops: Drops = drops_nothing
 ) -> int:
     """Let time pass; returns how many messages arrived."""
     count = 0
     for now_ms in range(from_ms, to_ms, step_ms):
-        for hand in hands:
-            if hand.membership.next_deadline_ms() <= now_ms:
-                hand.handle_timer(now_ms)
-        count += talk(hands, now_ms, drops=drops)
+        for node in nodes:
+            if node.membership.next_deadline_ms() <= now_ms:
+                node.handle_timer(now_ms)
+        count += deliver_all(nodes, now_ms, drops=drops)
     return count
 
 
-def acquainted(*numbers: int, tuning: Tuning | None = None, zone: str = "") -> list[Hand]:
+def connected_nodes(*numbers: int, tuning: Tuning | None = None, zone: str = "") -> list[SwimNode]:
     """Nodes that know and have heard each other."""
     everyone = [member(number, zone=zone) for number in numbers]
-    hands = [Hand(me, *(other for other in everyone if other is not me), tuning=tuning) for me in everyone]
-    for hand in hands:
-        for other in hands:
-            if other is not hand:
-                hand.membership.handle_heard(other.replica, 0)
-        hand.take_changes()
-        hand.sent()
-    return hands
+    nodes = [
+        SwimNode(local_member, *(other for other in everyone if other is not local_member), tuning=tuning)
+        for local_member in everyone
+    ]
+    for node in nodes:
+        for other in nodes:
+            if other is not node:
+                node.membership.handle_peer_activity(other.replica, 0)
+        node.take_changes()
+        node.sent()
+    return nodes
 
 
 def with_tuning(**changes: int | float) -> Tuning:

@@ -5,119 +5,126 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
-from kvgossip.protocol.swim.failure_detector import FIRST_PROBES, LARGE_CLUSTER, PATIENCE_MS, RELAYED_MAX
-from kvgossip.wire import messages as m
-from tests.protocol.swim.tables import SUSPECT, Hand, acquainted, claim, member, run
+from kvgossip.protocol.swim.failure_detector import (
+    LARGE_CLUSTER,
+    NEWCOMER_GRACE_WINDOW_MS,
+    NEWCOMER_PROBES,
+    RELAYED_MAX,
+)
+from kvgossip.wire import messages
+from tests.protocol.swim.tables import SUSPECT, SwimNode, claim, connected_nodes, member, run
 
 TUNING = Tuning()
 PROBE_MS = TUNING.probe_interval_ms
 TIMEOUT_MS = TUNING.probe_timeout_ms
 
 
-def of_type(hand: Hand, kind: type) -> list[tuple[Address, m.Message]]:
-    return [(to, message) for to, message in hand.sent() if isinstance(message, kind)]
+def of_type(node: SwimNode, kind: type) -> list[tuple[Address, messages.Message]]:
+    return [(to, message) for to, message in node.sent() if isinstance(message, kind)]
 
 
-def begin_probe(hand: Hand) -> tuple[m.Ping, int]:
+def begin_probe(node: SwimNode) -> tuple[messages.Ping, int]:
     """(the ping that it sent, when)."""
     for now_ms in range(0, 3_000, 10):
-        hand.handle_timer(now_ms)
-        for _, message in of_type(hand, m.Ping):
-            assert isinstance(message, m.Ping)
+        node.handle_timer(now_ms)
+        for _, message in of_type(node, messages.Ping):
+            assert isinstance(message, messages.Ping)
             return message, now_ms
     raise AssertionError("no probe")
 
 
-def wait(hand: Hand, from_ms: int, to_ms: int) -> None:
+def wait(node: SwimNode, from_ms: int, to_ms: int) -> None:
     """Not asleep: its timer is handled on the way, up to just before ``to_ms``."""
     for now_ms in (*range(from_ms, to_ms - 1, 100), to_ms - 1):
-        hand.handle_timer(now_ms)
+        node.handle_timer(now_ms)
 
 
 # -- one probe -----------------------------------------------------------------------------------------------
 
 
-def test_a_probe_that_nobody_answers_is_ping_then_ping_req_and_then_an_accusation() -> None:
-    hand = acquainted(1, 2, 3, 4, 5)[0]
-    ping, began_ms = begin_probe(hand)
-    hand.handle_timer(began_ms + TIMEOUT_MS - 1)
-    assert of_type(hand, m.PingReq) == []
-    hand.handle_timer(began_ms + TIMEOUT_MS)
-    asked = of_type(hand, m.PingReq)
-    assert {to for to, _ in asked} == {f"n{i}:1" for i in range(2, 6)} - {f"n{ping.target}:1"}
-    assert {message for _, message in asked} == {m.PingReq(ping.sequence, ping.target)}
-    hand.handle_timer(began_ms + PROBE_MS - 1)
-    assert hand.changes() == []
-    hand.handle_timer(began_ms + PROBE_MS)
-    assert hand.changes() == [("suspect", ping.target)]
-    assert hand.table.suspects[ping.target].by == {hand.replica}
+def test_unanswered_probe_sends_ping_then_ping_req_then_suspects() -> None:
+    node = connected_nodes(1, 2, 3, 4, 5)[0]
+    ping, started_ms = begin_probe(node)
+    node.handle_timer(started_ms + TIMEOUT_MS - 1)
+    assert of_type(node, messages.PingReq) == []
+    node.handle_timer(started_ms + TIMEOUT_MS)
+    requests = of_type(node, messages.PingReq)
+    assert {to for to, _ in requests} == {f"n{i}:1" for i in range(2, 6)} - {f"n{ping.target}:1"}
+    assert {message for _, message in requests} == {messages.PingReq(ping.sequence, ping.target)}
+    node.handle_timer(started_ms + PROBE_MS - 1)
+    assert node.changes() == []
+    node.handle_timer(started_ms + PROBE_MS)
+    assert node.changes() == [("suspect", ping.target)]
+    assert node.table.suspects[ping.target].accusers == {node.replica}
 
 
 @pytest.mark.parametrize("proof", ["ack", "any frame", "ack of a helper"])
 def test_any_frame_of_the_target_or_an_ack_of_a_helper_is_proof_of_life(proof: str) -> None:
-    hand = acquainted(1, 2, 3, 4, 5)[0]
-    ping, began_ms = begin_probe(hand)
+    node = connected_nodes(1, 2, 3, 4, 5)[0]
+    ping, started_ms = begin_probe(node)
     target = Address(f"n{ping.target}:1")
-    hand.handle_timer(began_ms + TIMEOUT_MS)
+    node.handle_timer(started_ms + TIMEOUT_MS)
     match proof:
         case "ack":
-            hand.membership.receive(target, m.Ack(ping.sequence, 0), began_ms + 900)
+            node.membership.receive(target, messages.Ack(ping.sequence, 0), started_ms + 900)
         case "any frame":
-            hand.membership.handle_heard(ping.target, began_ms + 900)
+            node.membership.handle_peer_activity(ping.target, started_ms + 900)
         case _:
             helper = next(f"n{i}:1" for i in range(2, 6) if i != ping.target)
-            hand.membership.receive(Address(helper), m.Ack(ping.sequence, 0), began_ms + 900)
-    hand.handle_timer(began_ms + PROBE_MS)
-    assert hand.changes() == []
-    assert hand.membership.probing.failed_count == 0
+            node.membership.receive(Address(helper), messages.Ack(ping.sequence, 0), started_ms + 900)
+    node.handle_timer(started_ms + PROBE_MS)
+    assert node.changes() == []
+    assert node.membership.failure_detector.failed_count == 0
 
 
 def test_an_ack_of_another_sequence_proves_nothing() -> None:
-    hand = acquainted(1, 2, 3)[0]
-    ping, began_ms = begin_probe(hand)
-    hand.membership.receive(Address("n3:1"), m.Ack(ping.sequence + 1, 0), began_ms + 1)
-    hand.handle_timer(began_ms + TIMEOUT_MS)
-    hand.handle_timer(began_ms + PROBE_MS)
-    assert hand.changes() == [("suspect", ping.target)]
+    node = connected_nodes(1, 2, 3)[0]
+    ping, started_ms = begin_probe(node)
+    node.membership.receive(Address("n3:1"), messages.Ack(ping.sequence + 1, 0), started_ms + 1)
+    node.handle_timer(started_ms + TIMEOUT_MS)
+    node.handle_timer(started_ms + PROBE_MS)
+    assert node.changes() == [("suspect", ping.target)]
 
 
-def test_a_lost_link_asks_helpers_at_once() -> None:
-    hand = acquainted(1, 2, 3)[0]
-    ping, began_ms = begin_probe(hand)
-    hand.membership.handle_send_failed(Address(f"n{ping.target}:1"), began_ms + 10)
-    hand.handle_timer(began_ms + 10)
-    assert len(of_type(hand, m.PingReq)) == 1
+def test_lost_connection_starts_the_indirect_probe_immediately() -> None:
+    node = connected_nodes(1, 2, 3)[0]
+    ping, started_ms = begin_probe(node)
+    node.membership.handle_send_failed(Address(f"n{ping.target}:1"), started_ms + 10)
+    node.handle_timer(started_ms + 10)
+    assert len(of_type(node, messages.PingReq)) == 1
 
 
-def test_a_history_that_says_not_late_acquits_whom_a_probe_failed() -> None:
-    hand, _ = acquainted(1, 2)
+def test_low_phi_overrides_a_failed_probe() -> None:
+    node, _ = connected_nodes(1, 2)
     for now_ms in range(0, 60_000, PROBE_MS):
-        hand.membership.handle_heard(ReplicaId(2), now_ms)
-    hand.membership.probing._next_probe_ms = 59_000
-    hand.membership._next_try_ms = 59_000
-    hand.handle_timer(59_010)
-    hand.handle_timer(59_010 + TIMEOUT_MS)
-    hand.handle_timer(59_010 + PROBE_MS)
-    assert hand.membership.probing.failed_count == 1
-    assert hand.changes() == []
+        node.membership.handle_peer_activity(ReplicaId(2), now_ms)
+    node.membership.failure_detector._next_probe_ms = 59_000
+    node.membership._next_reconnect_ms = 59_000
+    node.handle_timer(59_010)
+    node.handle_timer(59_010 + TIMEOUT_MS)
+    node.handle_timer(59_010 + PROBE_MS)
+    assert node.membership.failure_detector.failed_count == 1
+    assert node.changes() == []
 
 
 def test_a_round_trip_is_measured_by_the_targets_own_ack_only() -> None:
-    hand = acquainted(1, 2, 3)[0]
-    ping, began_ms = begin_probe(hand)
+    node = connected_nodes(1, 2, 3)[0]
+    ping, started_ms = begin_probe(node)
     helper = Address("n2:1" if ping.target == 3 else "n3:1")
-    hand.membership.receive(helper, m.Ack(ping.sequence, 0), began_ms + 30)
-    assert [peer.round_trip_ms for peer in hand.table.peers.values()] == [None, None]
-    again, later_ms = ping, began_ms
-    for now_ms in range(began_ms + 30, 3_000, 10):
-        hand.handle_timer(now_ms)
-        for _, message in of_type(hand, m.Ping):
-            assert isinstance(message, m.Ping)
-            again, later_ms = message, now_ms
-        if again is not ping:
+    node.membership.receive(helper, messages.Ack(ping.sequence, 0), started_ms + 30)
+    assert [peer.round_trip_ms for peer in node.table.peers.values()] == [None, None]
+    next_ping, later_ms = ping, started_ms
+    for now_ms in range(started_ms + 30, 3_000, 10):
+        node.handle_timer(now_ms)
+        for _, message in of_type(node, messages.Ping):
+            assert isinstance(message, messages.Ping)
+            next_ping, later_ms = message, now_ms
+        if next_ping is not ping:
             break
-    hand.membership.receive(Address(f"n{again.target}:1"), m.Ack(again.sequence, 0), later_ms + 7)
-    assert hand.table.peers[again.target].round_trip_ms == 7
+    node.membership.receive(
+        Address(f"n{next_ping.target}:1"), messages.Ack(next_ping.sequence, 0), later_ms + 7
+    )
+    assert node.table.peers[next_ping.target].round_trip_ms == 7
 
 
 # -- whom ----------------------------------------------------------------------------------------------------
@@ -125,197 +132,199 @@ def test_a_round_trip_is_measured_by_the_targets_own_ack_only() -> None:
 
 @pytest.mark.long
 def test_each_member_is_probed_within_two_passes_and_none_more_than_its_share() -> None:
-    hands = acquainted(*range(1, 21))
-    hand = hands[0]
+    nodes = connected_nodes(*range(1, 21))
+    node = nodes[0]
     probed: list[int] = []
     for now_ms in range(0, 76 * PROBE_MS, 10):
-        hand.handle_timer(now_ms)
-        for to, message in of_type(hand, m.Ping):
-            assert isinstance(message, m.Ping)
+        node.handle_timer(now_ms)
+        for to, message in of_type(node, messages.Ping):
+            assert isinstance(message, messages.Ping)
             probed.append(message.target)
-            hand.membership.receive(to, m.Ack(message.sequence, hand.table.fingerprint), now_ms)
-    in_turn = probed[1::2]  # the other half is the successor's, node 2
-    assert sorted(in_turn[:19]) == list(range(2, 21)), "the first pass: everybody once"
-    assert max(map(in_turn.count, range(2, 21))) <= 2
+            node.membership.receive(to, messages.Ack(message.sequence, node.table.fingerprint), now_ms)
+    round_robin = probed[1::2]  # the other half is the successor's, node 2
+    assert sorted(round_robin[:19]) == list(range(2, 21)), "the first pass: everybody once"
+    assert max(map(round_robin.count, range(2, 21))) <= 2
 
 
-def test_a_member_that_is_late_by_its_history_comes_first() -> None:
-    hand = acquainted(*range(1, 31))[0]
+def test_overdue_member_is_probed_first() -> None:
+    node = connected_nodes(*range(1, 31))[0]
     for now_ms in range(0, 20_000, PROBE_MS):
         for number in range(2, 31):
             if number != 17 or now_ms < 10_000:
-                hand.membership.handle_heard(ReplicaId(number), now_ms)
-    hand.membership.probing._next_probe_ms = hand.membership._next_try_ms = 19_500
-    hand.handle_timer(19_500)
-    assert [message.target for _, message in of_type(hand, m.Ping) if isinstance(message, m.Ping)] == [17]
+                node.membership.handle_peer_activity(ReplicaId(number), now_ms)
+    node.membership.failure_detector._next_probe_ms = node.membership._next_reconnect_ms = 19_500
+    node.handle_timer(19_500)
+    assert [
+        message.target for _, message in of_type(node, messages.Ping) if isinstance(message, messages.Ping)
+    ] == [17]
 
 
 @pytest.mark.long
-def test_who_stands_accused_is_looked_after_by_some_few_of_all_nodes() -> None:
+def test_only_a_few_nodes_prioritize_a_suspect() -> None:
     """Eight of a hundred on average, not all: or a suspect would be buried under pings."""
-    hurried = 0
+    prioritized_count = 0
     for seed in range(300):
-        hand = Hand(1, *[member(i) for i in range(2, 101)], rng_seed=seed)
-        hand.table.take_claim(claim(50, SUSPECT, by=2), 0)
-        hurried += ReplicaId(50) in hand.membership.probing._urgent
-    assert 10 <= hurried <= 45, hurried
+        node = SwimNode(1, *[member(i) for i in range(2, 101)], rng_seed=seed)
+        node.table.merge_claim(claim(50, SUSPECT, by=2), 0)
+        prioritized_count += ReplicaId(50) in node.membership.failure_detector._urgent
+    assert 10 <= prioritized_count <= 45, prioritized_count
 
 
-def test_a_suspect_is_told_of_what_it_is_suspected_with_the_ping() -> None:
+def test_ping_to_a_suspect_is_preceded_by_the_suspicion() -> None:
     """It cannot refute what it has not heard."""
-    hand = acquainted(1, 2)[0]
-    hand.table.accuse(ReplicaId(2), 0)
-    hand.sent()
-    hand.membership.probing.ask(hand.table.peers[ReplicaId(2)])
-    told, ping = [message for _, message in hand.sent()]
-    assert told == m.MemberNews((), (claim(2, SUSPECT, by=1),))
-    assert isinstance(ping, m.Ping)
+    node = connected_nodes(1, 2)[0]
+    node.table.suspect(ReplicaId(2), 0)
+    node.sent()
+    node.membership.failure_detector.ping_now(node.table.peers[ReplicaId(2)])
+    notice, ping = [message for _, message in node.sent()]
+    assert notice == messages.MemberNews((), (claim(2, SUSPECT, by=1),))
+    assert isinstance(ping, messages.Ping)
 
 
 def test_a_ping_for_another_replica_at_this_address_is_not_answered() -> None:
-    hand = Hand(1)
-    hand.membership.receive(Address("n2:1"), m.Ping(5, ReplicaId(9)), 0)
-    assert hand.sent() == []
-    hand.membership.receive(Address("n2:1"), m.Ping(5, ReplicaId(1)), 0)
-    assert hand.sent() == [(Address("n2:1"), m.Ack(5, hand.table.fingerprint))]
+    node = SwimNode(1)
+    node.membership.receive(Address("n2:1"), messages.Ping(5, ReplicaId(9)), 0)
+    assert node.sent() == []
+    node.membership.receive(Address("n2:1"), messages.Ping(5, ReplicaId(1)), 0)
+    assert node.sent() == [(Address("n2:1"), messages.Ack(5, node.table.fingerprint))]
 
 
 # -- for others ----------------------------------------------------------------------------------------------
 
 
-def test_a_helper_pings_and_hands_on_the_ack_under_the_askers_sequence() -> None:
-    helper, asker, target = acquainted(1, 2, 3)
-    helper.membership.receive(asker.address, m.PingReq(77, target.replica), 0)
-    [(to, ping)] = of_type(helper, m.Ping)
-    assert isinstance(ping, m.Ping)
+def test_helper_forwards_the_ack_with_the_requesters_sequence_number() -> None:
+    helper, requester, target = connected_nodes(1, 2, 3)
+    helper.membership.receive(requester.address, messages.PingReq(77, target.replica), 0)
+    [(to, ping)] = of_type(helper, messages.Ping)
+    assert isinstance(ping, messages.Ping)
     assert to == target.address
-    helper.membership.receive(target.address, m.Ack(ping.sequence, helper.table.fingerprint), 5)
-    assert of_type(helper, m.Ack) == [(asker.address, m.Ack(77, helper.table.fingerprint))]
+    helper.membership.receive(target.address, messages.Ack(ping.sequence, helper.table.fingerprint), 5)
+    assert of_type(helper, messages.Ack) == [(requester.address, messages.Ack(77, helper.table.fingerprint))]
     helper.handle_timer(TIMEOUT_MS)
-    assert of_type(helper, m.Nack) == []
+    assert of_type(helper, messages.Nack) == []
 
 
-def test_a_helper_that_hears_nothing_in_time_says_nack() -> None:
-    helper, asker, target = acquainted(1, 2, 3)
-    helper.membership.receive(asker.address, m.PingReq(77, target.replica), 0)
+def test_helper_sends_a_nack_on_timeout() -> None:
+    helper, requester, target = connected_nodes(1, 2, 3)
+    helper.membership.receive(requester.address, messages.PingReq(77, target.replica), 0)
     helper.sent()
     helper.handle_timer(TIMEOUT_MS - 1)
-    assert of_type(helper, m.Nack) == []
+    assert of_type(helper, messages.Nack) == []
     assert helper.membership.next_deadline_ms() <= TIMEOUT_MS
     helper.handle_timer(TIMEOUT_MS)
-    assert of_type(helper, m.Nack) == [(asker.address, m.Nack(77))]
+    assert of_type(helper, messages.Nack) == [(requester.address, messages.Nack(77))]
 
 
-def test_a_helper_does_a_bounded_number_of_pings_and_none_to_strangers() -> None:
-    helper, asker, target = acquainted(1, 2, 3)
-    helper.membership.receive(asker.address, m.PingReq(1, ReplicaId(99)), 0)
+def test_helper_limits_its_pings_and_ignores_unknown_targets() -> None:
+    helper, requester, target = connected_nodes(1, 2, 3)
+    helper.membership.receive(requester.address, messages.PingReq(1, ReplicaId(99)), 0)
     assert helper.sent() == []
     for sequence in range(RELAYED_MAX + 20):
-        helper.membership.receive(asker.address, m.PingReq(sequence, target.replica), 0)
-    assert len(of_type(helper, m.Ping)) == RELAYED_MAX
+        helper.membership.receive(requester.address, messages.PingReq(sequence, target.replica), 0)
+    assert len(of_type(helper, messages.Ping)) == RELAYED_MAX
 
 
 # -- own health ----------------------------------------------------------------------------------------------
 
 
-def test_a_failed_probe_without_a_nack_speaks_against_this_node_and_one_with_it_does_not() -> None:
+def test_failed_probe_degrades_local_health_only_without_a_nack() -> None:
     """Suspicion from a node that is itself slow counts less: it comes later."""
     for nacks, multiplier in ((0, 2), (1, 1)):
-        hand = acquainted(1, 2, 3, 4, 5)[0]
-        ping, began_ms = begin_probe(hand)
-        hand.handle_timer(began_ms + TIMEOUT_MS)
+        node = connected_nodes(1, 2, 3, 4, 5)[0]
+        ping, started_ms = begin_probe(node)
+        node.handle_timer(started_ms + TIMEOUT_MS)
         for _ in range(nacks):
-            hand.membership.receive(Address("n2:1"), m.Nack(ping.sequence), began_ms + 800)
-        hand.handle_timer(began_ms + PROBE_MS)
-        assert hand.membership.health.multiplier == multiplier
+            node.membership.receive(Address("n2:1"), messages.Nack(ping.sequence), started_ms + 800)
+        node.handle_timer(started_ms + PROBE_MS)
+        assert node.membership.health.multiplier == multiplier
 
 
 def test_a_node_in_bad_health_probes_less_often_and_waits_longer() -> None:
-    hand = acquainted(1, 2, 3)[0]
-    hand.membership.health.blame(3)
-    assert hand.membership.health.multiplier == 4
-    _, began_ms = begin_probe(hand)
-    wait(hand, began_ms, began_ms + 4 * TIMEOUT_MS)
-    assert of_type(hand, m.PingReq) == []
-    hand.handle_timer(began_ms + 4 * TIMEOUT_MS)
-    assert len(of_type(hand, m.PingReq)) == 1
-    wait(hand, began_ms + 4 * TIMEOUT_MS, began_ms + 4 * PROBE_MS)
-    assert hand.changes() == []
-    hand.handle_timer(began_ms + 4 * PROBE_MS)
-    assert [kind for kind, _ in hand.changes()] == ["suspect"]
+    node = connected_nodes(1, 2, 3)[0]
+    node.membership.health.record_failure(3)
+    assert node.membership.health.multiplier == 4
+    _, started_ms = begin_probe(node)
+    wait(node, started_ms, started_ms + 4 * TIMEOUT_MS)
+    assert of_type(node, messages.PingReq) == []
+    node.handle_timer(started_ms + 4 * TIMEOUT_MS)
+    assert len(of_type(node, messages.PingReq)) == 1
+    wait(node, started_ms + 4 * TIMEOUT_MS, started_ms + 4 * PROBE_MS)
+    assert node.changes() == []
+    node.handle_timer(started_ms + 4 * PROBE_MS)
+    assert [kind for kind, _ in node.changes()] == ["suspect"]
 
 
 def test_health_is_bounded_and_comes_back_with_answered_probes() -> None:
-    hands = acquainted(1, 2, 3)
-    health = hands[0].membership.health
-    health.blame(1_000)
+    nodes = connected_nodes(1, 2, 3)
+    health = nodes[0].membership.health
+    health.record_failure(1_000)
     assert health.multiplier == TUNING.health_multiplier_max
-    run(hands, 0, 60_000)
+    run(nodes, 0, 60_000)
     assert health.multiplier == 1
 
 
 def test_a_member_of_another_zone_is_given_more_time() -> None:
-    hand = Hand(member(1, zone="a"), member(2, zone="b"), member(3, zone="b"))
+    node = SwimNode(member(1, zone="a"), member(2, zone="b"), member(3, zone="b"))
     for number in (2, 3):
-        hand.membership.handle_heard(ReplicaId(number), 0)
-    _, began_ms = begin_probe(hand)
-    wait(hand, began_ms, began_ms + TUNING.probe_timeout_far_ms)
-    assert of_type(hand, m.PingReq) == []
-    hand.handle_timer(began_ms + TUNING.probe_timeout_far_ms)
-    assert len(of_type(hand, m.PingReq)) == 1
+        node.membership.handle_peer_activity(ReplicaId(number), 0)
+    _, started_ms = begin_probe(node)
+    wait(node, started_ms, started_ms + TUNING.probe_timeout_far_ms)
+    assert of_type(node, messages.PingReq) == []
+    node.handle_timer(started_ms + TUNING.probe_timeout_far_ms)
+    assert len(of_type(node, messages.PingReq)) == 1
 
 
-def test_a_probe_under_way_while_this_node_slept_blames_nobody() -> None:
+def test_probe_during_a_local_stall_raises_no_suspicion() -> None:
     """What it did not hear says nothing; nor does it owe anybody a nack by then."""
-    hand = acquainted(1, 2, 3)[0]
-    _, began_ms = begin_probe(hand)
-    hand.membership.receive(Address("n3:1"), m.PingReq(7, ReplicaId(2)), began_ms)
-    hand.handle_timer(began_ms + 60_000)
-    assert hand.changes() == []
-    assert hand.membership.probing.failed_count == 0
-    assert of_type(hand, m.Nack) == []
-    assert hand.membership.health.multiplier == 3
+    node = connected_nodes(1, 2, 3)[0]
+    _, started_ms = begin_probe(node)
+    node.membership.receive(Address("n3:1"), messages.PingReq(7, ReplicaId(2)), started_ms)
+    node.handle_timer(started_ms + 60_000)
+    assert node.changes() == []
+    assert node.membership.failure_detector.failed_count == 0
+    assert of_type(node, messages.Nack) == []
+    assert node.membership.health.multiplier == 3
 
 
 @pytest.mark.parametrize(
     ("count", "was_heard", "probe_count"),
-    [(LARGE_CLUSTER + 1, False, FIRST_PROBES), (LARGE_CLUSTER + 1, True, 1), (LARGE_CLUSTER, False, 1)],
+    [(LARGE_CLUSTER + 1, False, NEWCOMER_PROBES), (LARGE_CLUSTER + 1, True, 1), (LARGE_CLUSTER, False, 1)],
     ids=["never heard", "heard", "small cluster"],
 )
 def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_times(
     count: int, was_heard: bool, probe_count: int
 ) -> None:
-    hand = Hand(1)
+    node = SwimNode(1)
     for number in range(2, count + 1):
-        hand.table.take_record(m.Record(member(number), MemberClaim(member(number).generation)), 0)
+        node.table.merge_record(messages.Record(member(number), MemberClaim(member(number).generation)), 0)
         if was_heard:
-            hand.membership.handle_heard(ReplicaId(number), 0)
+            node.membership.handle_peer_activity(ReplicaId(number), 0)
     probed = []
     for now_ms in range(0, 60_000, 50):
-        hand.handle_timer(now_ms)
-        if hand.table.suspects:
+        node.handle_timer(now_ms)
+        if node.table.suspects:
             break
-        probed += [ping.target for _, ping in hand.sent() if isinstance(ping, m.Ping)]
-    assert probed == [*hand.table.suspects] * probe_count
+        probed += [ping.target for _, ping in node.sent() if isinstance(ping, messages.Ping)]
+    assert probed == [*node.table.suspects] * probe_count
 
 
 @pytest.mark.long
-def test_a_node_excuses_the_probes_of_one_newcomer_a_minute() -> None:
-    hand = Hand(1)
+def test_newcomer_grace_is_granted_once_per_minute() -> None:
+    node = SwimNode(1)
     for number in range(2, 200):
-        hand.table.take_record(m.Record(member(number), MemberClaim(member(number).generation)), 0)
+        node.table.merge_record(messages.Record(member(number), MemberClaim(member(number).generation)), 0)
     first_ms: dict[ReplicaId, int] = {}
     repeated_ms = []
-    for now_ms in range(0, 2 * PATIENCE_MS, 50):
-        hand.handle_timer(now_ms)
-        for _, ping in hand.sent():
+    for now_ms in range(0, 2 * NEWCOMER_GRACE_WINDOW_MS, 50):
+        node.handle_timer(now_ms)
+        for _, ping in node.sent():
             if (
-                not isinstance(ping, m.Ping)
-                or hand.table.peers[ping.target].standing.state > MemberState.ALIVE
+                not isinstance(ping, messages.Ping)
+                or node.table.peers[ping.target].claim.state > MemberState.ALIVE
             ):
                 continue
             if first_ms.setdefault(ping.target, now_ms) != now_ms:
                 repeated_ms.append(now_ms)
     assert len(first_ms) > 2
-    assert sum(at_ms < PATIENCE_MS for at_ms in repeated_ms) == FIRST_PROBES - 1
-    assert max(repeated_ms) > PATIENCE_MS
+    assert sum(at_ms < NEWCOMER_GRACE_WINDOW_MS for at_ms in repeated_ms) == NEWCOMER_PROBES - 1
+    assert max(repeated_ms) > NEWCOMER_GRACE_WINDOW_MS

@@ -14,249 +14,259 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import INCARNATION_MAX, MemberClaim, MemberState
 from kvgossip.protocol.swim import member_table
-from kvgossip.protocol.swim.dissemination import NEWS_MEMBERS_MAX
+from kvgossip.protocol.swim.dissemination import QUEUED_MEMBERS_MAX
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX
 from kvgossip.sim.swim.cluster import MemberCluster
 from kvgossip.sim.swim.node import MemberNode
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 
 REFUTED_MS = 1_000
 """A refutation reaches everybody within this, on a network that works."""
 THIRD_PARTY = Address("203.0.113.9:443")
 
 
-class Lair:
+class ByzantineCluster:
     """Ten nodes; the last one lies."""
 
     def __init__(self, seed: int = 1) -> None:
         self.cluster = MemberCluster(10, seed)
         self.cluster.run(6_000)
-        self.victim, self.liar = self.cluster.nodes[3], self.cluster.nodes[-1]
+        self.victim, self.faulty = self.cluster.nodes[3], self.cluster.nodes[-1]
         self.honest = self.cluster.nodes[:-1]
 
-    def tell_all(self, message: m.Message, but: MemberNode | None = None) -> None:
+    def send_to_all(self, message: messages.Message, excluded: MemberNode | None = None) -> None:
         for node in self.honest:
-            if node is not but:
-                self.cluster.inject(self.liar.address, node.address, codec.encode(message))
+            if node is not excluded:
+                self.cluster.inject(self.faulty.address, node.address, codec.encode(message))
 
-    def absent_ms(self, tell: Callable[[], None], duration_ms: int = 30_000) -> int:
+    def absent_ms(self, inject: Callable[[], None], duration_ms: int = 30_000) -> int:
         """The longest time for which an honest node held an honest one neither alive nor suspect."""
-        tell()
+        inject()
         absent: Counter[tuple[ReplicaId, ReplicaId]] = Counter()
         for _ in range(duration_ms // 50):
             self.cluster.run(50)
             for a in self.honest:
                 for b in self.honest:
-                    if a is not b and a.holds(b.replica) not in (MemberState.ALIVE, MemberState.SUSPECT):
+                    if a is not b and a.state_of(b.replica) not in (MemberState.ALIVE, MemberState.SUSPECT):
                         absent[(a.replica, b.replica)] += 50
         return max(absent.values(), default=0)
 
     def check(self) -> None:
         """Everybody is there again, nobody has lost its mind."""
         self.cluster.check()
-        assert self.cluster.settle(self.cluster.all_alive, 10_000) is not None
+        assert self.cluster.run_until(self.cluster.all_alive, 10_000) is not None
 
 
-def claim(node: MemberNode, state: MemberState, *, incarnation: int = 0, generation: int = 1) -> m.MemberNews:
-    standing = MemberClaim(Generation(generation), incarnation, state)
-    return m.MemberNews((), (m.Claim(node.replica, standing, ReplicaId(0)),))
+def claim(
+    node: MemberNode, state: MemberState, *, incarnation: int = 0, generation: int = 1
+) -> messages.MemberNews:
+    member_claim = MemberClaim(Generation(generation), incarnation, state)
+    return messages.MemberNews((), (messages.Claim(node.replica, member_claim, ReplicaId(0)),))
 
 
 @pytest.mark.parametrize("state", [MemberState.SUSPECT, MemberState.DOWN])
-def test_a_live_node_that_is_said_to_be_gone_never_goes(state: MemberState) -> None:
-    lair = Lair()
-    assert lair.absent_ms(lambda: lair.tell_all(claim(lair.victim, state))) == 0
-    assert lair.victim.incarnation >= 1
-    lair.check()
+def test_false_suspect_or_down_claim_never_removes_a_live_node(state: MemberState) -> None:
+    scenario = ByzantineCluster()
+    assert scenario.absent_ms(lambda: scenario.send_to_all(claim(scenario.victim, state))) == 0
+    assert scenario.victim.incarnation >= 1
+    scenario.check()
 
 
 @pytest.mark.parametrize("state", [MemberState.LEFT, MemberState.FORGOTTEN])
-def test_a_live_node_that_is_said_to_have_left_is_back_at_once(state: MemberState) -> None:
+def test_false_left_claim_is_refuted_promptly(state: MemberState) -> None:
     """Even if the liar takes care not to tell the victim."""
-    lair = Lair()
-    absent_ms = lair.absent_ms(lambda: lair.tell_all(claim(lair.victim, state), but=lair.victim))
+    scenario = ByzantineCluster()
+    absent_ms = scenario.absent_ms(
+        lambda: scenario.send_to_all(claim(scenario.victim, state), excluded=scenario.victim)
+    )
     assert absent_ms <= REFUTED_MS
-    lair.check()
+    scenario.check()
 
 
 @pytest.mark.long
-def test_the_same_lie_again_and_again_is_refuted_again_and_again() -> None:
-    lair = Lair()
+def test_repeated_false_claims_are_each_refuted() -> None:
+    scenario = ByzantineCluster()
     for incarnation in range(20):
-        lie = claim(lair.victim, MemberState.DOWN, incarnation=lair.victim.incarnation + incarnation)
-        assert lair.absent_ms(partial(lair.tell_all, lie), 500) == 0
-    lair.cluster.run(3_000)
-    lair.check()
+        false_claim = claim(
+            scenario.victim, MemberState.DOWN, incarnation=scenario.victim.incarnation + incarnation
+        )
+        assert scenario.absent_ms(partial(scenario.send_to_all, false_claim), 500) == 0
+    scenario.cluster.run(3_000)
+    scenario.check()
 
 
-def test_a_replayed_claim_of_the_past_does_nothing() -> None:
-    lair = Lair()
-    old = claim(lair.victim, MemberState.DOWN)
-    lair.tell_all(old)
-    lair.cluster.run(10_000)
-    incarnation = lair.victim.incarnation
-    before = len(lair.cluster.seen)
+def test_replayed_old_claim_has_no_effect() -> None:
+    scenario = ByzantineCluster()
+    old = claim(scenario.victim, MemberState.DOWN)
+    scenario.send_to_all(old)
+    scenario.cluster.run(10_000)
+    incarnation = scenario.victim.incarnation
+    before = len(scenario.cluster.table_changes)
     for _ in range(20):
-        lair.tell_all(old)
-        lair.cluster.run(200)
-    assert lair.victim.incarnation == incarnation
-    assert len(lair.cluster.seen) == before
+        scenario.send_to_all(old)
+        scenario.cluster.run(200)
+    assert scenario.victim.incarnation == incarnation
+    assert len(scenario.cluster.table_changes) == before
 
 
-def test_an_incarnation_of_63_bits_is_no_message() -> None:
-    lair = Lair()
-    fits = codec.encode(claim(lair.victim, MemberState.DOWN, incarnation=INCARNATION_MAX))
+def test_out_of_range_incarnation_fails_to_decode() -> None:
+    scenario = ByzantineCluster()
+    fits = codec.encode(claim(scenario.victim, MemberState.DOWN, incarnation=INCARNATION_MAX))
     assert codec.decode(fits) is not None
     for incarnation in (INCARNATION_MAX + 1, 1 << 63):
         with pytest.raises(EncodingError):
-            codec.decode(codec.encode(claim(lair.victim, MemberState.DOWN, incarnation=incarnation)))
+            codec.decode(codec.encode(claim(scenario.victim, MemberState.DOWN, incarnation=incarnation)))
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "state", [MemberState.ALIVE, MemberState.SUSPECT, MemberState.DOWN, MemberState.LEFT]
 )
-def test_the_last_incarnation_removes_nobody_for_longer_than_a_refutation(state: MemberState) -> None:
+def test_claim_with_the_maximum_incarnation_does_not_remove_a_live_node(state: MemberState) -> None:
     """The victim cannot outrank it. It is told so; a start of it that can is not up to this machine."""
-    lair = Lair()
-    lie = claim(lair.victim, state, incarnation=INCARNATION_MAX)
+    scenario = ByzantineCluster()
+    false_claim = claim(scenario.victim, state, incarnation=INCARNATION_MAX)
     if state is MemberState.LEFT:
-        lair.tell_all(lie)
-        lair.cluster.run(2_000)
-        assert lair.victim.membership.table.found_copy
+        scenario.send_to_all(false_claim)
+        scenario.cluster.run(2_000)
+        assert scenario.victim.membership.table.clone_detected
         return
-    assert lair.absent_ms(lambda: lair.tell_all(lie)) == 0
-    lair.cluster.check()
+    assert scenario.absent_ms(lambda: scenario.send_to_all(false_claim)) == 0
+    scenario.cluster.check()
 
 
-def test_a_later_generation_of_a_live_node_is_told_to_it_as_a_copy() -> None:
+def test_forged_later_generation_triggers_clone_detection() -> None:
     """It takes another replica id then, which is the answer to a copy of its directory, too."""
-    lair = Lair()
-    me = replace(lair.victim.me, generation=Generation(9))
-    record = m.Record(me, MemberClaim(me.generation))
-    absent_ms = lair.absent_ms(lambda: lair.tell_all(m.MemberNews((record,), ())), 10_000)
-    assert lair.victim.membership.table.found_copy
+    scenario = ByzantineCluster()
+    forged = replace(scenario.victim.me, generation=Generation(9))
+    record = messages.Record(forged, MemberClaim(forged.generation))
+    absent_ms = scenario.absent_ms(lambda: scenario.send_to_all(messages.MemberNews((record,), ())), 10_000)
+    assert scenario.victim.membership.table.clone_detected
     assert absent_ms == 0, "its address is the same, and it answers there"
-    lair.cluster.check()
+    scenario.cluster.check()
 
 
 @pytest.mark.long
-def test_a_record_with_another_address_makes_nobody_send_much_there() -> None:
+def test_fake_members_cause_little_traffic_to_a_third_party() -> None:
     """Fifty members that do not exist, at the address of a third party: news and pings until they are given
     up, and then a ping now and then. (A whole node sends none of it before whoever is there has proven that
     it holds the secret.)
     """
-    lair = Lair()
-    ghosts = []
+    scenario = ByzantineCluster()
+    fake_records = []
     for number in range(50):
-        ghost = replace(
-            lair.victim.me,
+        fake = replace(
+            scenario.victim.me,
             replica=ReplicaId(10_000 + number),
             name=f"ghost-{number}",
             peer=THIRD_PARTY,
         )
-        ghosts.append(m.Record(ghost, MemberClaim(ghost.generation)))
-    lair.tell_all(m.MemberNews(tuple(ghosts), ()))
-    lair.cluster.run(60_000)
-    sent = lair.cluster.sent_to[THIRD_PARTY] / 60 / len(lair.honest)
+        fake_records.append(messages.Record(fake, MemberClaim(fake.generation)))
+    scenario.send_to_all(messages.MemberNews(tuple(fake_records), ()))
+    scenario.cluster.run(60_000)
+    sent = scenario.cluster.sent_to[THIRD_PARTY] / 60 / len(scenario.honest)
     assert 0 < sent <= 1_000, f"{sent:.0f} bytes/s a node"
-    lair.cluster.run(20_000)  # they make the cluster large, so the first of them get several probes
-    before = lair.cluster.sent_to[THIRD_PARTY]
-    lair.cluster.run(60_000)
-    later = (lair.cluster.sent_to[THIRD_PARTY] - before) / 60 / len(lair.honest)
+    scenario.cluster.run(20_000)  # they make the cluster large, so the first of them get several probes
+    before = scenario.cluster.sent_to[THIRD_PARTY]
+    scenario.cluster.run(60_000)
+    later = (scenario.cluster.sent_to[THIRD_PARTY] - before) / 60 / len(scenario.honest)
     assert later <= 100, f"{later:.0f} bytes/s a node"
-    lair.check()
+    scenario.check()
 
 
-def ghosts(lair: Lair, first: int, count: int) -> m.MemberNews:
+def fake_members(scenario: ByzantineCluster, first: int, count: int) -> messages.MemberNews:
     """Members that do not exist, each at an address of its own."""
-    told = []
+    records = []
     for number in range(first, first + count):
         address = Address(f"198.51.{number >> 8 & 255}.{number & 255}:7001")
-        ghost = replace(
-            lair.liar.me, replica=ReplicaId(10_000 + number), name=f"ghost-{number}", peer=address
+        fake = replace(
+            scenario.faulty.me, replica=ReplicaId(10_000 + number), name=f"ghost-{number}", peer=address
         )
-        told.append(m.Record(ghost, MemberClaim(ghost.generation)))
-    return m.MemberNews(tuple(told), ())
+        records.append(messages.Record(fake, MemberClaim(fake.generation)))
+    return messages.MemberNews(tuple(records), ())
 
 
 @pytest.mark.long
-def test_who_invents_members_without_end_fills_a_bounded_table_and_pushes_nobody_out(
+def test_flood_of_fake_members_fills_a_bounded_table_and_evicts_no_real_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nor does it keep a real one out for longer than it takes to find out that its ghosts are none."""
     limit = 60
     monkeypatch.setattr(member_table, "MEMBERS_MAX", limit)
-    lair = Lair()
+    scenario = ByzantineCluster()
     for first in range(0, 2_000, 20):
-        lair.tell_all(ghosts(lair, first, 20))
-        lair.cluster.run(50)
-        assert all(len(node.membership.table.peers) <= limit for node in lair.honest)
+        scenario.send_to_all(fake_members(scenario, first, 20))
+        scenario.cluster.run(50)
+        assert all(len(node.membership.table.peers) <= limit for node in scenario.honest)
         assert all(
-            a.holds_alive(b.replica, Generation(1)) for a in lair.honest for b in lair.honest if a is not b
+            a.sees_alive(b.replica, Generation(1))
+            for a in scenario.honest
+            for b in scenario.honest
+            if a is not b
         )
-    assert all(node.membership.table.strangers_refused for node in lair.honest)
-    lair.check()
-    lair.cluster.run(60_000)
-    new = lair.cluster.join()
-    lair.check()
-    assert all(node.holds(new.replica) is MemberState.ALIVE for node in lair.honest)
+    assert all(node.membership.table.rejected_count for node in scenario.honest)
+    scenario.check()
+    scenario.cluster.run(60_000)
+    new = scenario.cluster.join()
+    scenario.check()
+    assert all(node.state_of(new.replica) is MemberState.ALIVE for node in scenario.honest)
     assert len(new.membership.table.peers) <= limit
-    lair.cluster.run(10_000)
-    before = lair.cluster.sent_bytes()
-    lair.cluster.run(20_000)
-    sent = (lair.cluster.sent_bytes() - before) / 20 / len(lair.cluster.nodes)
+    scenario.cluster.run(10_000)
+    before = scenario.cluster.sent_bytes()
+    scenario.cluster.run(20_000)
+    sent = (scenario.cluster.sent_bytes() - before) / 20 / len(scenario.cluster.nodes)
     assert sent <= 2_000, f"{sent:.0f} bytes/s a node although nothing happens"
 
 
 @pytest.mark.long
 def test_a_hundred_thousand_invented_members_cost_one_node_a_bounded_amount_of_memory() -> None:
-    lair = Lair()
-    membership = lair.victim.membership
+    scenario = ByzantineCluster()
+    membership = scenario.victim.membership
     for first in range(0, 100_000, 50):
-        membership.receive(lair.liar.address, ghosts(lair, first, 50), lair.cluster.now_ms)
+        membership.receive(
+            scenario.faulty.address, fake_members(scenario, first, 50), scenario.cluster.now_ms
+        )
     assert len(membership.table.peers) == MEMBERS_MAX
-    assert membership.table.strangers_refused == 100_000 - (MEMBERS_MAX - 9)
-    assert len(membership.news) <= NEWS_MEMBERS_MAX
-    assert len(membership.probing._urgent) <= MEMBERS_MAX
+    assert membership.table.rejected_count == 100_000 - (MEMBERS_MAX - 9)
+    assert len(membership.updates) <= QUEUED_MEMBERS_MAX
+    assert len(membership.failure_detector._urgent) <= MEMBERS_MAX
     membership.check_invariants()
 
 
 def test_a_forged_record_of_a_live_node_that_moves_it_elsewhere_is_corrected() -> None:
-    lair = Lair()
-    moved = replace(lair.victim.me, version=lair.victim.me.version + 5, peer=THIRD_PARTY)
-    record = m.Record(moved, MemberClaim(moved.generation))
-    assert lair.absent_ms(lambda: lair.tell_all(m.MemberNews((record,), ()))) == 0
-    for node in lair.honest:
-        if node is not lair.victim:
-            found = node.membership.table.find(lair.victim.replica)
+    scenario = ByzantineCluster()
+    moved = replace(scenario.victim.me, version=scenario.victim.me.version + 5, peer=THIRD_PARTY)
+    record = messages.Record(moved, MemberClaim(moved.generation))
+    assert scenario.absent_ms(lambda: scenario.send_to_all(messages.MemberNews((record,), ()))) == 0
+    for node in scenario.honest:
+        if node is not scenario.victim:
+            found = node.membership.table.find(scenario.victim.replica)
             assert found is not None
-            assert found.peer == lair.victim.address
-    lair.check()
+            assert found.peer == scenario.victim.address
+    scenario.check()
 
 
 @pytest.mark.long
-def test_pings_on_behalf_of_a_liar_are_bounded() -> None:
+def test_pings_on_behalf_of_a_faulty_member_are_bounded() -> None:
     """A ping-req makes one ping, to a member; what comes faster than answers is dropped."""
-    lair = Lair()
-    before = lair.cluster.sent_to[lair.victim.address]
-    helper = lair.honest[0]
+    scenario = ByzantineCluster()
+    before = scenario.cluster.sent_to[scenario.victim.address]
+    helper = scenario.honest[0]
     for sequence in range(5_000):
-        request = codec.encode(m.PingReq(sequence, lair.victim.replica))
-        lair.cluster.inject(lair.liar.address, helper.address, request)
-    lair.cluster.crash(lair.victim)
-    lair.cluster.run(300)
-    assert lair.cluster.sent_to[lair.victim.address] - before <= 64 * 40
+        request = codec.encode(messages.PingReq(sequence, scenario.victim.replica))
+        scenario.cluster.inject(scenario.faulty.address, helper.address, request)
+    scenario.cluster.crash(scenario.victim)
+    scenario.cluster.run(300)
+    assert scenario.cluster.sent_to[scenario.victim.address] - before <= 64 * 40
 
 
-def test_garbled_and_random_membership_frames_crash_nobody() -> None:
-    lair = Lair()
-    rng = lair.cluster.rng
+def test_corrupted_membership_frames_crash_no_node() -> None:
+    scenario = ByzantineCluster()
+    rng = scenario.cluster.rng
     frames = [
-        codec.encode(claim(lair.victim, MemberState.DOWN)),
-        codec.encode(m.MemberSyn((), True)),
-        codec.encode(m.PingReq(7, ReplicaId(77))),
+        codec.encode(claim(scenario.victim, MemberState.DOWN)),
+        codec.encode(messages.MemberSyn((), True)),
+        codec.encode(messages.PingReq(7, ReplicaId(77))),
     ]
     for _ in range(3_000):
         data = bytearray(rng.choice(frames))
@@ -266,9 +276,17 @@ def test_garbled_and_random_membership_frames_crash_nobody() -> None:
             message = codec.decode(bytes(data))
         except EncodingError:
             continue
-        if isinstance(message, m.MemberNews | m.MemberSyn | m.Ping | m.Ack | m.PingReq | m.Nack):
-            target = rng.choice(lair.honest)
-            lair.cluster.inject(lair.liar.address, target.address, codec.encode(message))
-            lair.cluster.run(10)
-    lair.cluster.run(10_000)
-    lair.cluster.check()
+        if isinstance(
+            message,
+            messages.MemberNews
+            | messages.MemberSyn
+            | messages.Ping
+            | messages.Ack
+            | messages.PingReq
+            | messages.Nack,
+        ):
+            target = rng.choice(scenario.honest)
+            scenario.cluster.inject(scenario.faulty.address, target.address, codec.encode(message))
+            scenario.cluster.run(10)
+    scenario.cluster.run(10_000)
+    scenario.cluster.check()

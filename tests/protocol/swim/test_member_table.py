@@ -10,7 +10,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Generation, ReplicaId
 from kvgossip.model.member import INCARNATION_MAX, Load, MemberRow, MemberState
 from kvgossip.protocol.swim.member_table import MemberTable
-from kvgossip.wire import messages as m
+from kvgossip.wire import messages
 from tests.model.strategies import LAWS
 from tests.protocol.swim.tables import (
     ALIVE,
@@ -18,30 +18,32 @@ from tests.protocol.swim.tables import (
     FORGOTTEN,
     LEFT,
     SUSPECT,
-    Hand,
+    SwimNode,
     claim,
     member,
+    member_claim,
     record,
     rows,
-    standing,
 )
 
 R2 = ReplicaId(2)
 
 
-class Table:
+class TableDriver:
     """One table and what it spreads."""
 
-    def __init__(self, *known: MemberRow, me: int = 1) -> None:
-        self.spread: list[m.Record | m.Claim] = []
-        self.table = MemberTable(member(me), known, tuning=Tuning(), spread=self.spread.append)
+    def __init__(self, *known: MemberRow, local_id: int = 1) -> None:
+        self.disseminated: list[messages.Record | messages.Claim] = []
+        self.table = MemberTable(
+            member(local_id), known, tuning=Tuning(), disseminate=self.disseminated.append
+        )
 
-    def take(self, *told: m.Record | m.Claim, now_ms: int = 0) -> "Table":
-        for item in told:
-            if isinstance(item, m.Record):
-                self.table.take_record(item, now_ms)
+    def merge(self, *updates: messages.Record | messages.Claim, now_ms: int = 0) -> "TableDriver":
+        for item in updates:
+            if isinstance(item, messages.Record):
+                self.table.merge_record(item, now_ms)
             else:
-                self.table.take_claim(item, now_ms)
+                self.table.merge_claim(item, now_ms)
             self.table.check_invariants()
         return self
 
@@ -49,28 +51,28 @@ class Table:
         return [change.kind for change in self.table.take_changes()]
 
     def state_of(self, number: int = 2) -> MemberState:
-        return self.table.peers[ReplicaId(number)].standing.state
+        return self.table.peers[ReplicaId(number)].claim.state
 
 
-def with_peer(state: MemberState, incarnation: int = 5) -> Table:
+def with_peer(state: MemberState, incarnation: int = 5) -> TableDriver:
     """A table that knows member 2, of generation 3, in this state."""
-    held = Table().take(record(member(2, generation=3), ALIVE, incarnation=incarnation))
+    driver = TableDriver().merge(record(member(2, generation=3), ALIVE, incarnation=incarnation))
     match state:
         case MemberState.SUSPECT:
-            held.table.accuse(R2, 0)
+            driver.table.suspect(R2, 0)
         case MemberState.DOWN | MemberState.FORGOTTEN:
-            held.table.declare(R2, state)
+            driver.table.declare(R2, state)
         case MemberState.LEFT:
-            held.take(claim(2, LEFT, incarnation=incarnation, generation=3))
-    held.spread.clear()
-    held.changes()
-    assert held.state_of() is state
-    return held
+            driver.merge(claim(2, LEFT, incarnation=incarnation, generation=3))
+    driver.disseminated.clear()
+    driver.changes()
+    assert driver.state_of() is state
+    return driver
 
 
 # -- transitions ---------------------------------------------------------------------------------------------
 
-TRANSITIONS: list[tuple[MemberState, m.Claim, MemberState, list[str]]] = [
+TRANSITIONS: list[tuple[MemberState, messages.Claim, MemberState, list[str]]] = [
     (ALIVE, claim(2, SUSPECT, incarnation=5, generation=3, by=9), SUSPECT, ["suspect"]),
     (ALIVE, claim(2, SUSPECT, incarnation=6, generation=3, by=9), SUSPECT, ["suspect"]),
     (ALIVE, claim(2, SUSPECT, incarnation=4, generation=3, by=9), ALIVE, []),
@@ -98,167 +100,171 @@ TRANSITIONS: list[tuple[MemberState, m.Claim, MemberState, list[str]]] = [
 ]
 
 
-@pytest.mark.parametrize(("before", "told", "after", "kinds"), TRANSITIONS, ids=str)
-def test_each_transition(before: MemberState, told: m.Claim, after: MemberState, kinds: list[str]) -> None:
+@pytest.mark.parametrize(("before", "update", "after", "kinds"), TRANSITIONS, ids=str)
+def test_each_transition(
+    before: MemberState, update: messages.Claim, after: MemberState, kinds: list[str]
+) -> None:
     """Of a member of generation 3 and incarnation 5."""
-    held = with_peer(before).take(told)
-    assert held.state_of() is after
-    assert held.changes() == kinds
-    if told.standing.generation != 3:
-        assert held.spread == [], "of another start than the one known here"
-    held.spread.clear()
-    assert held.take(told).spread == [], "twice is no news"
+    driver = with_peer(before).merge(update)
+    assert driver.state_of() is after
+    assert driver.changes() == kinds
+    if update.claim.generation != 3:
+        assert driver.disseminated == [], "of another start than the one known here"
+    driver.disseminated.clear()
+    assert driver.merge(update).disseminated == [], "twice is no news"
 
 
 @pytest.mark.parametrize("state", list(MemberState))
-def test_a_later_start_is_alive_whatever_was_said_of_the_earlier_one(state: MemberState) -> None:
-    held = with_peer(state, incarnation=900)
+def test_restarted_member_is_alive_regardless_of_its_previous_state(state: MemberState) -> None:
+    driver = with_peer(state, incarnation=900)
     restarted = member(2, generation=4, at="elsewhere:1")
-    held.take(record(restarted))
-    assert held.table.peers[R2].standing == standing(ALIVE, generation=4)
-    assert held.changes() == ["restarted", "alive"]
-    assert held.spread == [record(restarted)]
+    driver.merge(record(restarted))
+    assert driver.table.peers[R2].claim == member_claim(ALIVE, generation=4)
+    assert driver.changes() == ["restarted", "alive"]
+    assert driver.disseminated == [record(restarted)]
 
 
-def test_a_claim_about_a_stranger_is_ignored() -> None:
+def test_claim_about_an_unknown_member_is_ignored() -> None:
     """An incarnation is not taken from whom nobody has met."""
-    held = Table().take(claim(2, SUSPECT, incarnation=9, by=7), claim(3, DOWN))
-    assert held.table.peers == {}
-    assert held.spread == []
+    driver = TableDriver().merge(claim(2, SUSPECT, incarnation=9, by=7), claim(3, DOWN))
+    assert driver.table.peers == {}
+    assert driver.disseminated == []
 
 
-def test_a_stranger_that_is_a_suspect_is_met_first_and_suspected_then() -> None:
-    held = Table().take(record(member(2), SUSPECT))
-    assert held.changes() == ["joined", "alive", "suspect"]
+def test_unknown_suspect_joins_before_it_is_suspected() -> None:
+    driver = TableDriver().merge(record(member(2), SUSPECT))
+    assert driver.changes() == ["joined", "alive", "suspect"]
 
 
-def test_a_stranger_that_is_forgotten_stays_unknown() -> None:
-    held = Table().take(record(member(2), FORGOTTEN))
-    assert held.table.peers == {}
-    assert held.changes() == []
+def test_unknown_forgotten_member_is_not_added() -> None:
+    driver = TableDriver().merge(record(member(2), FORGOTTEN))
+    assert driver.table.peers == {}
+    assert driver.changes() == []
 
 
-def test_a_suspect_known_from_the_disk_gets_its_time_anew() -> None:
-    held = Table(MemberRow(member(2), standing(SUSPECT), 0), MemberRow(member(3), standing(DOWN), 0))
-    held.table.check_invariants()
-    assert held.state_of(2) is ALIVE
-    assert held.state_of(3) is DOWN
+def test_suspicion_loaded_from_disk_is_cleared() -> None:
+    driver = TableDriver(
+        MemberRow(member(2), member_claim(SUSPECT), 0), MemberRow(member(3), member_claim(DOWN), 0)
+    )
+    driver.table.check_invariants()
+    assert driver.state_of(2) is ALIVE
+    assert driver.state_of(3) is DOWN
 
 
-def test_a_confirmation_is_passed_on_as_long_as_it_shortens_the_time() -> None:
-    held = Table(*rows(member(i) for i in range(2, 102)))
-    held.take(*(claim(2, SUSPECT, by=by) for by in range(10, 30)))
-    assert len(held.spread) == 1 + Tuning().probe_helpers
+def test_confirmation_is_disseminated_only_while_it_shortens_the_timeout() -> None:
+    driver = TableDriver(*rows(member(i) for i in range(2, 102)))
+    driver.merge(*(claim(2, SUSPECT, by=by) for by in range(10, 30)))
+    assert len(driver.disseminated) == 1 + Tuning().probe_helpers
 
 
-def test_down_on_anothers_word_hastens_the_own_suspicion() -> None:
-    held = Table(*rows(member(i) for i in range(2, 102)))
-    held.table.accuse(R2, 0)
-    before_ms = held.table.suspects[R2].deadline_ms
-    held.take(claim(2, DOWN))
-    assert held.state_of() is SUSPECT
-    assert held.table.suspects[R2].deadline_ms < before_ms
+def test_down_claim_shortens_the_local_suspicion_timeout() -> None:
+    driver = TableDriver(*rows(member(i) for i in range(2, 102)))
+    driver.table.suspect(R2, 0)
+    before_ms = driver.table.suspects[R2].deadline_ms
+    driver.merge(claim(2, DOWN))
+    assert driver.state_of() is SUSPECT
+    assert driver.table.suspects[R2].deadline_ms < before_ms
 
 
 # -- this node -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("state", [SUSPECT, DOWN, LEFT, FORGOTTEN])
-def test_what_is_said_of_this_node_is_refuted(state: MemberState) -> None:
-    held = Table().take(claim(1, state, incarnation=7))
-    assert held.table.standing == standing(ALIVE, incarnation=8)
-    assert held.spread == [claim(1, ALIVE, incarnation=8)]
-    held.spread.clear()
-    assert held.take(claim(1, state, incarnation=7)).spread == [], "it is already"
+def test_claim_about_the_local_node_is_refuted(state: MemberState) -> None:
+    driver = TableDriver().merge(claim(1, state, incarnation=7))
+    assert driver.table.claim == member_claim(ALIVE, incarnation=8)
+    assert driver.disseminated == [claim(1, ALIVE, incarnation=8)]
+    driver.disseminated.clear()
+    assert driver.merge(claim(1, state, incarnation=7)).disseminated == [], "it is already"
 
 
-def test_what_is_no_worse_than_this_node_says_itself_is_no_reason_to_refute() -> None:
-    held = Table().take(claim(1, SUSPECT, incarnation=7))
-    held.spread.clear()
-    held.take(claim(1, ALIVE), claim(1, DOWN, incarnation=7), claim(1, DOWN, generation=1, incarnation=0))
-    assert held.spread == []
-    assert held.table.refuted_count == 1
+def test_outdated_claim_about_the_local_node_is_not_refuted() -> None:
+    driver = TableDriver().merge(claim(1, SUSPECT, incarnation=7))
+    driver.disseminated.clear()
+    driver.merge(claim(1, ALIVE), claim(1, DOWN, incarnation=7), claim(1, DOWN, generation=1, incarnation=0))
+    assert driver.disseminated == []
+    assert driver.table.refuted_count == 1
 
 
-def test_a_forged_last_incarnation_shows_a_copy_instead_of_being_refuted() -> None:
-    held = Table().take(claim(1, SUSPECT, incarnation=INCARNATION_MAX))
-    assert held.table.found_copy
-    assert held.table.standing == standing(ALIVE)
+def test_forged_maximum_incarnation_is_reported_as_a_clone() -> None:
+    driver = TableDriver().merge(claim(1, SUSPECT, incarnation=INCARNATION_MAX))
+    assert driver.table.clone_detected
+    assert driver.table.claim == member_claim(ALIVE)
 
 
 @pytest.mark.parametrize("version", [1, 2, 900])
-def test_an_own_record_that_somebody_forged_is_replaced_by_a_later_true_one(version: int) -> None:
+def test_forged_local_record_is_superseded_by_a_higher_version(version: int) -> None:
     forged = replace(member(1, version=version), name="zz-forged")
-    held = Table().take(record(forged))
-    assert held.table.me.name == "n1"
-    assert held.table.me.version > version
-    assert held.spread == [record(held.table.me)]
-    other = Table(me=2).take(record(forged), record(held.table.me))
-    assert other.table.find(ReplicaId(1)) == held.table.me
+    driver = TableDriver().merge(record(forged))
+    assert driver.table.local_member.name == "n1"
+    assert driver.table.local_member.version > version
+    assert driver.disseminated == [record(driver.table.local_member)]
+    other = TableDriver(local_id=2).merge(record(forged), record(driver.table.local_member))
+    assert other.table.find(ReplicaId(1)) == driver.table.local_member
 
 
-def test_a_later_start_of_this_replica_shows_a_copy_and_an_earlier_one_nothing() -> None:
-    held = Table().take(record(member(1, generation=1)), claim(1, DOWN, generation=1))
-    assert not held.table.found_copy
-    held = Table().take(claim(1, ALIVE, generation=2))
-    assert held.table.found_copy
+def test_only_a_later_generation_of_the_local_replica_indicates_a_clone() -> None:
+    driver = TableDriver().merge(record(member(1, generation=1)), claim(1, DOWN, generation=1))
+    assert not driver.table.clone_detected
+    driver = TableDriver().merge(claim(1, ALIVE, generation=2))
+    assert driver.table.clone_detected
 
 
-def test_a_node_that_leaves_says_so_and_refutes_as_one_that_leaves() -> None:
-    held = Table()
-    assert held.table.leave() == claim(1, LEFT)
-    assert held.take(claim(1, FORGOTTEN)).table.standing == standing(LEFT, incarnation=1)
-    assert held.spread == [claim(1, LEFT), claim(1, LEFT, incarnation=1)]
+def test_leaving_node_announces_it_and_refutes_with_the_left_state() -> None:
+    driver = TableDriver()
+    assert driver.table.leave() == claim(1, LEFT)
+    assert driver.merge(claim(1, FORGOTTEN)).table.claim == member_claim(LEFT, incarnation=1)
+    assert driver.disseminated == [claim(1, LEFT), claim(1, LEFT, incarnation=1)]
 
 
-def test_a_change_of_the_own_record_is_spread_and_one_of_its_load_is_not() -> None:
-    held = Table()
-    held.table.set_me(replace(held.table.me, troubles=("disk-full",)))
-    assert held.spread == [record(held.table.me)]
-    assert held.table.me.version == 2
-    held.spread.clear()
-    held.table.set_my_load(replace(held.table.me, load=Load(keys=5)))
-    assert held.spread == []
-    assert held.table.me.version == 3
-    held.table.check_invariants()
+def test_local_record_changes_are_disseminated_except_for_load() -> None:
+    driver = TableDriver()
+    driver.table.set_local_member(replace(driver.table.local_member, troubles=("disk-full",)))
+    assert driver.disseminated == [record(driver.table.local_member)]
+    assert driver.table.local_member.version == 2
+    driver.disseminated.clear()
+    driver.table.set_local_load(replace(driver.table.local_member, load=Load(keys=5)))
+    assert driver.disseminated == []
+    assert driver.table.local_member.version == 3
+    driver.table.check_invariants()
 
 
-def test_another_replica_id_begins_anew() -> None:
-    held = Table().take(claim(1, SUSPECT, incarnation=7))
-    held.table.leave()
-    held.table.set_me(member(9, generation=4))
-    assert held.table.standing == standing(ALIVE, generation=4)
-    held.table.check_invariants()
+def test_new_replica_id_resets_the_local_claim() -> None:
+    driver = TableDriver().merge(claim(1, SUSPECT, incarnation=7))
+    driver.table.leave()
+    driver.table.set_local_member(member(9, generation=4))
+    assert driver.table.claim == member_claim(ALIVE, generation=4)
+    driver.table.check_invariants()
 
 
 # -- records of others ---------------------------------------------------------------------------------------
 
 
-def test_what_comes_and_goes_is_taken_and_not_passed_on_but_troubles_are() -> None:
-    held = Table().take(record(member(2)))
-    held.spread.clear()
-    held.changes()
-    held.take(record(replace(member(2, version=2), load=Load(keys=5))))
-    assert (held.spread, held.changes()) == ([], [])
-    found = held.table.find(R2)
+def test_load_changes_are_merged_silently_but_health_problems_are_disseminated() -> None:
+    driver = TableDriver().merge(record(member(2)))
+    driver.disseminated.clear()
+    driver.changes()
+    driver.merge(record(replace(member(2, version=2), load=Load(keys=5))))
+    assert (driver.disseminated, driver.changes()) == ([], [])
+    found = driver.table.find(R2)
     assert found is not None
     assert found.load.keys == 5
-    zombie = replace(member(2, version=3), troubles=("disk-full",))
-    held.take(record(zombie))
-    assert held.spread == [record(zombie)]
-    assert held.changes() == ["changed"]
+    unhealthy = replace(member(2, version=3), troubles=("disk-full",))
+    driver.merge(record(unhealthy))
+    assert driver.disseminated == [record(unhealthy)]
+    assert driver.changes() == ["changed"]
 
 
-def test_a_live_member_that_moved_without_a_restart_is_told_as_alive_at_its_address() -> None:
-    held = Table().take(record(member(2)))
-    held.changes()
-    held.take(record(member(2, version=2, at="elsewhere:1")))
-    assert held.changes() == ["changed", "alive"]
+def test_address_change_of_a_live_member_is_reported_as_alive() -> None:
+    driver = TableDriver().merge(record(member(2)))
+    driver.changes()
+    driver.merge(record(member(2, version=2, at="elsewhere:1")))
+    assert driver.changes() == ["changed", "alive"]
 
 
 # -- agreement -----------------------------------------------------------------------------------------------
 
-told = st.one_of(
+any_update = st.one_of(
     st.builds(
         lambda number, generation, version, state, incarnation: record(
             member(number, generation=generation, version=version), state, incarnation=incarnation
@@ -281,60 +287,61 @@ told = st.one_of(
 )
 
 
-def rows_of(held: Table) -> set[tuple[object, ...]]:
-    peers = [(p.member, p.standing) for p in held.table.known()]
-    own = (held.table.me, held.table.standing)
-    return {(x.replica, x.version, told) for x, told in (*peers, own)}
+def rows_of(driver: TableDriver) -> set[tuple[object, ...]]:
+    peers = [(p.member, p.claim) for p in driver.table.known()]
+    own = (driver.table.local_member, driver.table.claim)
+    return {(x.replica, x.version, row_claim) for x, row_claim in (*peers, own)}
 
 
 @pytest.mark.long
 @LAWS
-@given(st.lists(told, max_size=8), st.lists(told, max_size=8))
+@given(st.lists(any_update, max_size=8), st.lists(any_update, max_size=8))
 def test_fingerprints_are_equal_exactly_where_tables_agree(
-    ones: list[m.Record | m.Claim], twos: list[m.Record | m.Claim]
+    first_updates: list[messages.Record | messages.Claim],
+    second_updates: list[messages.Record | messages.Claim],
 ) -> None:
-    one, two = Table().take(*ones), Table().take(*twos)
-    assert (one.table.fingerprint == two.table.fingerprint) == (rows_of(one) == rows_of(two))
+    left, right = TableDriver().merge(*first_updates), TableDriver().merge(*second_updates)
+    assert (left.table.fingerprint == right.table.fingerprint) == (rows_of(left) == rows_of(right))
 
 
 @pytest.mark.long
 @LAWS
-@given(st.lists(told, max_size=8), st.randoms(use_true_random=False))
-def test_in_whatever_order_and_however_often_it_is_told_a_member_ends_up_the_same(
-    items: list[m.Record | m.Claim], random: object
+@given(st.lists(any_update, max_size=8), st.randoms(use_true_random=False))
+def test_merging_updates_is_commutative_and_idempotent(
+    items: list[messages.Record | messages.Claim], random: object
 ) -> None:
     """But for *down*, which each node finds for itself. Claims about strangers are ignored: all are known."""
-    items = [item for item in items if isinstance(item, m.Record) or item.standing.state is not DOWN]
+    items = [item for item in items if isinstance(item, messages.Record) or item.claim.state is not DOWN]
     first = [record(member(number, generation=2, version=2)) for number in range(2, 5)]
     shuffled = [*items, *items]
     random.shuffle(shuffled)  # type: ignore[attr-defined]
-    one, two = Table().take(*first, *items), Table().take(*first, *shuffled)
+    left, right = TableDriver().merge(*first, *items), TableDriver().merge(*first, *shuffled)
     for number in range(2, 5):
-        assert one.table.find(ReplicaId(number)) == two.table.find(ReplicaId(number))
-        assert one.table.peers[ReplicaId(number)].standing == two.table.peers[ReplicaId(number)].standing
+        assert left.table.find(ReplicaId(number)) == right.table.find(ReplicaId(number))
+        assert left.table.peers[ReplicaId(number)].claim == right.table.peers[ReplicaId(number)].claim
 
 
 def test_a_member_that_is_forgotten_does_not_count_in_the_fingerprint() -> None:
     """Nodes that have dropped it agree with nodes that still remember that it is forgotten."""
-    without, held = Table(), Table().take(record(member(2)))
-    assert held.table.fingerprint != without.table.fingerprint
-    held.table.declare(R2, FORGOTTEN)
-    assert held.table.fingerprint == without.table.fingerprint
-    held.table.drop(R2)
-    held.table.check_invariants()
-    assert held.table.record_of(R2) is None
+    without, driver = TableDriver(), TableDriver().merge(record(member(2)))
+    assert driver.table.fingerprint != without.table.fingerprint
+    driver.table.declare(R2, FORGOTTEN)
+    assert driver.table.fingerprint == without.table.fingerprint
+    driver.table.drop(R2)
+    driver.table.check_invariants()
+    assert driver.table.record_of(R2) is None
 
 
 def test_generation_alone_changes_the_fingerprint() -> None:
-    one, two = (Table().take(record(member(2, generation=Generation(g)))) for g in (1, 2))
-    assert one.table.fingerprint != two.table.fingerprint
+    left, right = (TableDriver().merge(record(member(2, generation=Generation(g)))) for g in (1, 2))
+    assert left.table.fingerprint != right.table.fingerprint
 
 
 def test_a_member_that_left_makes_room_in_a_full_table(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvgossip.protocol.swim.member_table.MEMBERS_MAX", 2)
-    one = Hand(1, member(2), member(3))
-    one.table.take_claim(claim(3, LEFT), 0)
+    node = SwimNode(1, member(2), member(3))
+    node.table.merge_claim(claim(3, LEFT), 0)
     for number in (4, 5):
-        one.table.take_record(record(member(number)), 0)
-    assert one.knows() == {2, 4}
-    one.table.check_invariants()
+        node.table.merge_record(record(member(number)), 0)
+    assert node.known_ids() == {2, 4}
+    node.table.check_invariants()

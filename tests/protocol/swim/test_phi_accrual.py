@@ -7,7 +7,7 @@ from statistics import NormalDist
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.protocol.swim.phi_accrual import JUDGED_MIN, PAUSE_FACTOR, PHI_MAX, PhiHistory
+from kvgossip.protocol.swim.phi_accrual import PAUSE_FACTOR, PHI_MAX, RELIABLE_SAMPLES_MIN, PhiHistory
 
 TUNING = Tuning()
 PROBE_MS = TUNING.probe_interval_ms
@@ -17,7 +17,7 @@ THRESHOLD = TUNING.phi_threshold
 def heard_at(*moments_ms: int) -> PhiHistory:
     history = PhiHistory()
     for moment_ms in moments_ms:
-        history.note(moment_ms, TUNING)
+        history.record_frame(moment_ms, TUNING)
     return history
 
 
@@ -51,8 +51,8 @@ def test_phi_is_the_formula_of_the_paper_over_window_and_prior(silence_ms: int) 
     count, prior = TUNING.phi_window, 2
     mean_ms = (prior * PROBE_MS + count * 1_200) / (prior + count)
     deviation_ms = max((prior * (PROBE_MS / 2) ** 2 / (prior + count)) ** 0.5, PROBE_MS / 10)
-    later = NormalDist(-mean_ms, deviation_ms).cdf(-silence_ms)
-    expected = min(-log10(later), PHI_MAX) if later else PHI_MAX
+    tail_probability = NormalDist(-mean_ms, deviation_ms).cdf(-silence_ms)
+    expected = min(-log10(tail_probability), PHI_MAX) if tail_probability else PHI_MAX
     assert history.phi(last_ms + silence_ms, TUNING) == pytest.approx(expected, rel=1e-3, abs=1e-9)
 
 
@@ -67,7 +67,7 @@ def test_an_irregular_peer_is_given_more_time_than_a_regular_one() -> None:
     rng, now_ms = Random(1), 0
     irregular = PhiHistory()
     for _ in range(100):
-        irregular.note(now_ms, TUNING)
+        irregular.record_frame(now_ms, TUNING)
         last_ms, now_ms = now_ms, now_ms + rng.randrange(300, 2_500)
     steady, steady_ms = regular()
     silence_ms = 3 * PROBE_MS
@@ -81,10 +81,10 @@ def test_a_long_pause_does_not_enter_the_window() -> None:
     history, last_ms = regular()
     before = history.phi(last_ms + 2_500, TUNING)
     back_ms = last_ms + 60_000
-    history.note(back_ms, TUNING)
+    history.record_frame(back_ms, TUNING)
     assert history.phi(back_ms + 2_500, TUNING) == pytest.approx(before)
     longest_ms = PAUSE_FACTOR * PROBE_MS
-    history.note(back_ms + longest_ms, TUNING)
+    history.record_frame(back_ms + longest_ms, TUNING)
     assert history.phi(back_ms + longest_ms + 2_500, TUNING) < before, "just not a pause: it counts"
 
 
@@ -94,39 +94,39 @@ def test_a_burst_is_one_heartbeat() -> None:
     bursty = PhiHistory()
     for beat in range(100):
         for frame in range(20):
-            bursty.note(beat * PROBE_MS + frame * 10, TUNING)
+            bursty.record_frame(beat * PROBE_MS + frame * 10, TUNING)
     assert bursty.phi(last_ms + 190 + 1_500, TUNING) <= steady.phi(last_ms + 1_500, TUNING)
 
 
 def test_the_observers_own_stall_is_discounted() -> None:
     history, last_ms = regular()
     before = history.phi(last_ms + 900, TUNING)
-    history.excuse(60_000)
+    history.discount_stall(60_000)
     assert history.phi(last_ms + 60_900, TUNING) == before
-    history.note(last_ms + 61_000, TUNING)
+    history.record_frame(last_ms + 61_000, TUNING)
     assert history.phi(last_ms + 61_900, TUNING) == pytest.approx(before, rel=0.05), "nor in the window"
 
 
-def test_the_window_forgets() -> None:
+def test_old_intervals_decay() -> None:
     """A peer that was slow yesterday and is steady today is judged by today."""
     now_ms = 0
     history = PhiHistory()
     for interval_ms in [4_000] * 100 + [1_000] * 10 * TUNING.phi_window:
-        history.note(now_ms, TUNING)
+        history.record_frame(now_ms, TUNING)
         last_ms, now_ms = now_ms, now_ms + interval_ms
     steady, steady_ms = regular(1_000)
     now = history.phi(last_ms + 2_500, TUNING)
     assert now == pytest.approx(steady.phi(steady_ms + 2_500, TUNING), rel=0.1)
 
 
-def test_only_a_history_long_and_dense_enough_is_telling() -> None:
+def test_only_a_long_and_dense_history_is_reliable() -> None:
     history = PhiHistory()
-    for beat in range(JUDGED_MIN):
-        history.note(beat * PROBE_MS, TUNING)
-        assert not history.is_telling(TUNING), "this many intervals need one more heartbeat"
-    history.note(JUDGED_MIN * PROBE_MS, TUNING)
-    assert history.is_telling(TUNING)
+    for beat in range(RELIABLE_SAMPLES_MIN):
+        history.record_frame(beat * PROBE_MS, TUNING)
+        assert not history.is_reliable(TUNING), "this many intervals need one more heartbeat"
+    history.record_frame(RELIABLE_SAMPLES_MIN * PROBE_MS, TUNING)
+    assert history.is_reliable(TUNING)
     sparse, _ = regular(interval_ms=2 * PROBE_MS + 1)
-    assert not sparse.is_telling(TUNING)
+    assert not sparse.is_reliable(TUNING)
     dense, _ = regular(interval_ms=2 * PROBE_MS)
-    assert dense.is_telling(TUNING)
+    assert dense.is_reliable(TUNING)

@@ -7,10 +7,21 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Member
-from kvgossip.protocol.swim.replaced_members import REPLACED_PROBES
-from tests.protocol.swim.tables import DOWN, LEFT, Hand, acquainted, claim, member, news, record, run, talk
+from kvgossip.protocol.swim.replaced_members import FORGET_AFTER_PROBES
+from tests.protocol.swim.tables import (
+    DOWN,
+    LEFT,
+    SwimNode,
+    claim,
+    connected_nodes,
+    deliver_all,
+    member,
+    record,
+    run,
+    update_message,
+)
 
-WAIT_MS = REPLACED_PROBES * Tuning().probe_interval_ms
+WAIT_MS = FORGET_AFTER_PROBES * Tuning().probe_interval_ms
 OLD = ReplicaId(3)
 
 
@@ -19,115 +30,123 @@ def successor(name: str = "n3") -> Member:
     return replace(member(4, at="n3:1"), name=name)
 
 
-def replaced(name: str = "n3") -> list[Hand]:
+def cluster_after_replacement(name: str = "n3") -> list[SwimNode]:
     """Two nodes that hold the third down, and whoever lives at its address now."""
-    one, two, _ = acquainted(1, 2, 3)
-    new = Hand(successor(name), *(hand.table.me for hand in (one, two)))
-    for hand in (one, two):
-        hand.membership.handle_acquainted(Address("n3:1"), ReplicaId(4))
-        hand.receive(new, news(record(new.table.me)), 0)
-        new.membership.handle_heard(hand.replica, 0)
-        assert hand.state_of(3) is DOWN
-    return [one, two, new]
+    node1, node2, _ = connected_nodes(1, 2, 3)
+    new = SwimNode(successor(name), *(node.table.local_member for node in (node1, node2)))
+    for node in (node1, node2):
+        node.membership.handle_handshake(Address("n3:1"), ReplicaId(4))
+        node.receive(new, update_message(record(new.table.local_member)), 0)
+        new.membership.handle_peer_activity(node.replica, 0)
+        assert node.state_of(3) is DOWN
+    return [node1, node2, new]
 
 
 @pytest.mark.long
-def test_it_is_down_for_a_while_and_then_forgotten_by_all_without_coming_back() -> None:
-    hands = replaced()
-    run(hands, 0, WAIT_MS - 1_000)
-    assert all(hand.state_of(3) is DOWN for hand in hands)
-    run(hands, WAIT_MS - 1_000, WAIT_MS + 5_000)
-    assert [hand.knows() for hand in hands] == [{2, 4}, {1, 4}, {1, 2}]
-    assert len({hand.table.fingerprint for hand in hands}) == 1
-    for hand in hands:
-        assert [number for kind, number in hand.changes() if kind == "forgotten"] == [3]
-    run(hands, WAIT_MS + 5_000, 3 * WAIT_MS)
-    assert not any(hand.changes() for hand in hands), "nothing flaps"
+def test_replaced_member_is_down_at_first_and_then_permanently_forgotten() -> None:
+    nodes = cluster_after_replacement()
+    run(nodes, 0, WAIT_MS - 1_000)
+    assert all(node.state_of(3) is DOWN for node in nodes)
+    run(nodes, WAIT_MS - 1_000, WAIT_MS + 5_000)
+    assert [node.known_ids() for node in nodes] == [{2, 4}, {1, 4}, {1, 2}]
+    assert len({node.table.fingerprint for node in nodes}) == 1
+    for node in nodes:
+        assert [number for kind, number in node.changes() if kind == "forgotten"] == [3]
+    run(nodes, WAIT_MS + 5_000, 3 * WAIT_MS)
+    assert not any(node.changes() for node in nodes), "nothing flaps"
 
 
-def test_a_node_that_was_away_and_still_holds_it_does_not_bring_it_back() -> None:
-    hands = replaced()
-    run(hands, 0, WAIT_MS + 5_000)
-    away = Hand(5, *(hand.table.me for hand in hands), member(3), now_ms=WAIT_MS + 5_000)
-    away.table.take_claim(claim(3, LEFT), 0)
-    for hand in hands:
-        hand.table.take_record(record(away.table.me), 0)
-    run([*hands, away], WAIT_MS + 5_000, WAIT_MS + 20_000)
-    assert all(3 not in hand.knows() for hand in (*hands, away))
+def test_node_with_a_stale_table_does_not_resurrect_a_replaced_member() -> None:
+    nodes = cluster_after_replacement()
+    run(nodes, 0, WAIT_MS + 5_000)
+    away = SwimNode(5, *(node.table.local_member for node in nodes), member(3), now_ms=WAIT_MS + 5_000)
+    away.table.merge_claim(claim(3, LEFT), 0)
+    for node in nodes:
+        node.table.merge_record(record(away.table.local_member), 0)
+    run([*nodes, away], WAIT_MS + 5_000, WAIT_MS + 20_000)
+    assert all(3 not in node.known_ids() for node in (*nodes, away))
 
 
-def test_another_name_at_its_address_is_no_successor() -> None:
-    hands = replaced("another")
-    run(hands, 0, 2 * WAIT_MS)
-    assert all(hand.state_of(3) is DOWN for hand in hands)
+def test_different_name_at_the_same_address_is_not_a_successor() -> None:
+    nodes = cluster_after_replacement("another")
+    run(nodes, 0, 2 * WAIT_MS)
+    assert all(node.state_of(3) is DOWN for node in nodes)
 
 
-def namesakes(address: str) -> Hand:
+def node_with_duplicate_name(address: str) -> SwimNode:
     """A node that has heard ``n3`` at 10 ms, and learns at 20 ms of another ``n3`` at ``address``."""
-    one = acquainted(1, 3)[0]
-    one.membership.handle_heard(OLD, 10)
-    one.table.take_record(record(replace(member(4, at=address), name="n3")), 20)
-    return one
+    node1 = connected_nodes(1, 3)[0]
+    node1.membership.handle_peer_activity(OLD, 10)
+    node1.table.merge_record(record(replace(member(4, at=address), name="n3")), 20)
+    return node1
 
 
-def is_forgotten(one: Hand) -> bool:
-    one.table.declare(OLD, DOWN)
-    return not one.membership._replaced.find(100) and one.membership._replaced.find(100 + WAIT_MS) == [OLD]
+def is_forgotten(node1: SwimNode) -> bool:
+    node1.table.declare(OLD, DOWN)
+    return not node1.membership._replaced.find_forgettable(
+        100
+    ) and node1.membership._replaced.find_forgettable(100 + WAIT_MS) == [OLD]
 
 
-def test_a_namesake_that_joined_after_it_fell_silent_is_its_successor() -> None:
-    assert is_forgotten(namesakes("elsewhere:1"))
+def test_same_name_joining_after_the_last_frame_is_a_successor() -> None:
+    assert is_forgotten(node_with_duplicate_name("elsewhere:1"))
 
 
-def test_a_namesake_on_another_port_is_no_successor() -> None:
-    assert not is_forgotten(namesakes("n3:2"))
+def test_same_name_on_another_port_is_not_a_successor() -> None:
+    assert not is_forgotten(node_with_duplicate_name("n3:2"))
 
 
-def test_a_namesake_that_ran_beside_it_is_no_successor_until_its_address_leads_there() -> None:
-    one = namesakes("elsewhere:1")
-    one.membership.handle_heard(OLD, 30)
-    assert not is_forgotten(one)
-    assert not one.membership.successors()
-    one.membership.handle_advertised(Address("n3:1"), Address("elsewhere:1"))
-    assert is_forgotten(one)
+def test_same_name_that_ran_concurrently_is_a_successor_only_at_the_old_address() -> None:
+    node1 = node_with_duplicate_name("elsewhere:1")
+    node1.membership.handle_peer_activity(OLD, 30)
+    assert not is_forgotten(node1)
+    assert not node1.membership.successors()
+    node1.membership.handle_advertised(Address("n3:1"), Address("elsewhere:1"))
+    assert is_forgotten(node1)
 
 
-def test_a_name_that_several_live_members_have_shows_no_successor() -> None:
-    one = namesakes("elsewhere:1")
-    one.table.take_record(record(replace(member(5), name="n3")), 20)
-    assert not is_forgotten(one)
+def test_name_shared_by_several_live_members_identifies_no_successor() -> None:
+    node1 = node_with_duplicate_name("elsewhere:1")
+    node1.table.merge_record(record(replace(member(5), name="n3")), 20)
+    assert not is_forgotten(node1)
 
 
-def test_the_time_begins_anew_when_the_successor_was_gone() -> None:
-    one = replaced()[0]
+def test_waiting_period_restarts_if_the_successor_goes_down() -> None:
+    node1 = cluster_after_replacement()[0]
     late_ms = WAIT_MS - 1_000
-    assert not one.membership._replaced.find(0)
-    one.table.declare(ReplicaId(4), DOWN)
-    assert not one.membership._replaced.find(late_ms)
-    one.receive(Hand(successor()), news(claim(4, DOWN.ALIVE, incarnation=1)), late_ms)
-    assert not one.membership._replaced.find(late_ms + 1)
-    assert not one.membership._replaced.find(WAIT_MS + 1)
-    assert one.membership._replaced.find(late_ms + 1 + WAIT_MS) == [OLD]
+    assert not node1.membership._replaced.find_forgettable(0)
+    node1.table.declare(ReplicaId(4), DOWN)
+    assert not node1.membership._replaced.find_forgettable(late_ms)
+    node1.receive(SwimNode(successor()), update_message(claim(4, DOWN.ALIVE, incarnation=1)), late_ms)
+    assert not node1.membership._replaced.find_forgettable(late_ms + 1)
+    assert not node1.membership._replaced.find_forgettable(WAIT_MS + 1)
+    assert node1.membership._replaced.find_forgettable(late_ms + 1 + WAIT_MS) == [OLD]
 
 
 @pytest.mark.parametrize("state", [DOWN, LEFT])
 def test_a_successor_that_hears_of_its_predecessor_forgets_it(state: object) -> None:
-    new = Hand(successor())
-    other = Hand(1, successor())
-    new.receive(other, news(record(other.table.me), record(member(3), DOWN if state is DOWN else LEFT)), 0)
-    assert new.knows() == {1, 3}
+    new = SwimNode(successor())
+    other = SwimNode(1, successor())
+    new.receive(
+        other,
+        update_message(record(other.table.local_member), record(member(3), DOWN if state is DOWN else LEFT)),
+        0,
+    )
+    assert new.known_ids() == {1, 3}
     run([new, other], 0, WAIT_MS + 5_000)
-    assert new.knows() == {1}
+    assert new.known_ids() == {1}
 
 
 @pytest.mark.long
-def test_one_that_returns_all_the_same_is_a_member_again() -> None:
-    hands = replaced()
-    run(hands, 0, WAIT_MS + 5_000)
-    back = Hand(member(3, generation=2, at="elsewhere:1"), *(hand.table.me for hand in hands))
-    for hand in hands:
-        hand.membership.handle_acquainted(back.address, back.replica)
-        hand.receive(back, news(record(back.table.me)), WAIT_MS + 5_000)
-    talk([*hands, back], WAIT_MS + 5_000)
-    run([*hands, back], WAIT_MS + 5_000, 3 * WAIT_MS)
-    assert all(hand.live() | {hand.replica} == {1, 2, 3, 4} for hand in hands)
+def test_forgotten_member_can_still_rejoin() -> None:
+    nodes = cluster_after_replacement()
+    run(nodes, 0, WAIT_MS + 5_000)
+    returned = SwimNode(
+        member(3, generation=2, at="elsewhere:1"), *(node.table.local_member for node in nodes)
+    )
+    for node in nodes:
+        node.membership.handle_handshake(returned.address, returned.replica)
+        node.receive(returned, update_message(record(returned.table.local_member)), WAIT_MS + 5_000)
+    deliver_all([*nodes, returned], WAIT_MS + 5_000)
+    run([*nodes, returned], WAIT_MS + 5_000, 3 * WAIT_MS)
+    assert all(node.live() | {node.replica} == {1, 2, 3, 4} for node in nodes)

@@ -1,9 +1,15 @@
 """Classes that may move or be renamed, but whose members are pinned. Keys: headings of ``names.txt``."""
 
-from kvgossip.api.batches.line_parser import _Named, _Single
+from kvgossip.api.batches.line_parser import _KeyOnlyLine, _SingleValueLine
 from kvgossip.api.batches.operation import Add, Delete, Get, Put, Touch
-from kvgossip.api.batches.results import KvAnswer, LineAnswer, MvAnswer, ProblemAnswer, WrittenAnswer
-from kvgossip.api.batches.shorthand_line import ReturnedLine, ReturnedValue
+from kvgossip.api.batches.results import (
+    ErrorLineResult,
+    KvLineResult,
+    LineResult,
+    MvLineResult,
+    WriteLineResult,
+)
+from kvgossip.api.batches.shorthand_line import ShorthandLine, ShorthandSibling
 from kvgossip.api.http.problem import Problem
 from kvgossip.client.async_client import AsyncMv
 from kvgossip.client.async_collections import AsyncNamed
@@ -20,10 +26,10 @@ from kvgossip.runtime.telemetry.log import Level, Log
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.link import LinkCounters
 from kvgossip.runtime.transport.wan_tuning import CongestionControl
-from kvgossip.security.auth.active_accounts import Changes
+from kvgossip.security.auth.active_accounts import AccountChanges
 from kvgossip.service.errors import Reason
 from kvgossip.service.key_browser import Page
-from kvgossip.sim.experiments.result import Curve, Result, Row, Sample
+from kvgossip.sim.experiments.result import Curve, Result, ResultRow, Sample
 from kvgossip.sim.glomers import Score
 from kvgossip.sim.recording import Recording
 from kvgossip.sim.run import Report
@@ -49,24 +55,24 @@ INTERNAL_CLASSES = {
     "internal Compression": Compression,
     # Their fields or members become JSON, URLs, log fields, metrics or the contents of files.
     "internal About": About,
-    "internal _Single": _Single,
-    "internal _Named": _Named,
+    "internal _Single": _SingleValueLine,
+    "internal _Named": _KeyOnlyLine,
     "internal Get": Get,
     "internal Delete": Delete,
     "internal Put": Put,
     "internal Add": Add,
     "internal Touch": Touch,
-    "internal LineAnswer": LineAnswer,
-    "internal WrittenAnswer": WrittenAnswer,
-    "internal KvAnswer": KvAnswer,
-    "internal MvAnswer": MvAnswer,
-    "internal ProblemAnswer": ProblemAnswer,
-    "internal ReturnedValue": ReturnedValue,
-    "internal ReturnedLine": ReturnedLine,
+    "internal LineAnswer": LineResult,
+    "internal WrittenAnswer": WriteLineResult,
+    "internal KvAnswer": KvLineResult,
+    "internal MvAnswer": MvLineResult,
+    "internal ProblemAnswer": ErrorLineResult,
+    "internal ReturnedValue": ShorthandSibling,
+    "internal ReturnedLine": ShorthandLine,
     "internal Estimate": Estimate,
     "internal Page": Page,
     "internal LinkCounters": LinkCounters,
-    "internal Changes": Changes,
+    "internal Changes": AccountChanges,
     "internal MemorySizes": MemorySizes,
     "internal Kind": Kind,
     "internal Source": Source,
@@ -77,7 +83,7 @@ INTERNAL_CLASSES = {
     "internal Series": Series,
     "internal Recording": Recording,
     "internal Result": Result,
-    "internal Row": Row,
+    "internal Row": ResultRow,
     "internal Curve": Curve,
     "internal Sample": Sample,
 }

@@ -25,7 +25,9 @@ def is_offered(owner: Any, line: str) -> bool:
         return line.removeprefix("is ") in (base.__name__ for base in owner.__mro__)
     name, is_call, parameters = line.removeprefix("async ").removesuffix(")").partition("(")
     if not hasattr(owner, name):
-        return not is_call and any(name in instance_attributes(one) for one in getattr(owner, "__mro__", ()))
+        return not is_call and any(
+            name in instance_attributes(base) for base in getattr(owner, "__mro__", ())
+        )
     if not is_call:
         return True
     function = getattr(owner, name)
@@ -48,8 +50,8 @@ def instance_attributes(cls: type) -> set[str]:
 def _accepts(signature: inspect.Signature, pinned: list[str]) -> bool:
     """Whether every call that was valid for the pinned parameters still binds in the same way."""
     current = signature.parameters
-    positional = [one for one in current.values() if one.kind in POSITIONAL]
-    kinds = {one.kind for one in current.values()}
+    positional = [parameter for parameter in current.values() if parameter.kind in POSITIONAL]
+    kinds = {parameter.kind for parameter in current.values()}
     required, is_keyword_only = set(), False
     for index, text in enumerate(pinned):
         name = text.removesuffix("=")
@@ -64,5 +66,7 @@ def _accepts(signature: inspect.Signature, pinned: list[str]) -> bool:
             return False
         if name == text:
             required.add(found.name)
-    named = (one for one in current.values() if one.kind in (*POSITIONAL, Parameter.KEYWORD_ONLY))
-    return all(one.default is not one.empty or one.name in required for one in named)
+    named = (
+        parameter for parameter in current.values() if parameter.kind in (*POSITIONAL, Parameter.KEYWORD_ONLY)
+    )
+    return all(parameter.default is not parameter.empty or parameter.name in required for parameter in named)

@@ -22,10 +22,14 @@ PICKLES = [
 def test_a_pickle_of_a_release_loads_with_all_its_attributes(name, saved):
     loaded = pickle.loads(b64decode(saved["pickle"]))
     assert type(loaded).__name__ == name
-    assert {one: repr(getattr(loaded, one)) for one in saved["attributes"]} == saved["attributes"]
+    assert {attribute: repr(getattr(loaded, attribute)) for attribute in saved["attributes"]} == saved[
+        "attributes"
+    ]
     if is_dataclass(loaded):  # a field that was added since must have a value, too
         assert [field.name for field in fields(loaded) if not hasattr(loaded, field.name)] == []
     if name in ("Session", "SessionStore"):
         assert dict(loaded.items()) == {"user": "ada"}
     if name == "SessionStore":  # saving it needs these
-        assert [one for one in instance_attributes(type(loaded)) if not hasattr(loaded, one)] == []
+        assert [
+            attribute for attribute in instance_attributes(type(loaded)) if not hasattr(loaded, attribute)
+        ] == []

@@ -5,116 +5,124 @@ import asyncio
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses import address_discovery as whereabouts
-from kvgossip.runtime.addresses.address_discovery import CONFIRMED_MAX, AddressDiscovery
+from kvgossip.runtime.addresses import address_discovery
+from kvgossip.runtime.addresses.address_discovery import CONFIRMATIONS_MAX, AddressDiscovery
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.interfaces import IpAddress
 from kvgossip.runtime.event_loop import run
-from tests.runtime.peers import Peer
+from tests.runtime.peers import LoopbackPeer
 
 PEER = Endpoint("10.0.0.1", 7701)
-HERE = "10.0.0.2"
+LOCAL_IP = "10.0.0.2"
 
 
 @pytest.fixture(autouse=True)
-def machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def fake_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
     from ipaddress import ip_address
 
-    own: list[tuple[str, IpAddress]] = [("lo", ip_address("127.0.0.1")), ("eth0", ip_address(HERE))]
-    monkeypatch.setattr(whereabouts, "own_addresses", lambda: own)
+    addresses: list[tuple[str, IpAddress]] = [("lo", ip_address("127.0.0.1")), ("eth0", ip_address(LOCAL_IP))]
+    monkeypatch.setattr(address_discovery, "interface_addresses", lambda: addresses)
 
 
-def advertised(
-    *answers: list[str] | None, here: str = HERE, host: str = "vm2", is_same: bool = False
+def run_discovery(
+    *responses: list[str] | None, local_ip: str = LOCAL_IP, host: str = "vm2", same_peer: bool = False
 ) -> tuple[str, int]:
     """The host after meetings with peers that answer so, and how many were asked."""
-    left, moves = list(answers), []
+    remaining, changes = list(responses), []
 
-    async def ask(peer: Endpoint, name: str) -> list[str] | None:
-        return left.pop(0)
+    async def remote_lookup(peer: Endpoint, name: str) -> list[str] | None:
+        return remaining.pop(0)
 
-    found = AddressDiscovery(host, ask, lambda to, reason: moves.append(to))
+    discovery = AddressDiscovery(host, remote_lookup, lambda to, reason: changes.append(to))
 
-    async def meet_all() -> None:
-        for number in range(len(answers)):
-            await found.meet(PEER if is_same else Endpoint(f"10.0.1.{number}", 7701), here)
+    async def verify_all() -> None:
+        for index in range(len(responses)):
+            await discovery.verify_with_peer(
+                PEER if same_peer else Endpoint(f"10.0.1.{index}", 7701), local_ip
+            )
 
-    asyncio.run(meet_all())
-    assert moves == ([] if found.host == host else [found.host])
-    return found.host, len(answers) - len(left)
-
-
-def test_a_name_that_leads_here_stays_and_few_are_asked() -> None:
-    assert advertised(*[[HERE]] * 9) == ("vm2", CONFIRMED_MAX)
+    asyncio.run(verify_all())
+    assert changes == ([] if discovery.host == host else [discovery.host])
+    return discovery.host, len(responses) - len(remaining)
 
 
-def test_a_name_that_only_one_peer_or_this_machine_knows_is_asked_for_again() -> None:
-    assert advertised(*[[HERE]] * 5, [], is_same=True) == (HERE, 6)
-    assert advertised(*[["127.0.1.1"]] * 5, here="127.0.0.1") == ("vm2", 5)
+def test_correctly_resolved_name_is_kept_after_a_few_lookups() -> None:
+    assert run_discovery(*[[LOCAL_IP]] * 9) == ("vm2", CONFIRMATIONS_MAX)
 
 
-@pytest.mark.parametrize("found", [[], ["127.0.1.1"], ["10.0.0.77"]])
-def test_a_name_that_leads_nowhere_or_elsewhere_gives_way_to_the_address(found: list[str]) -> None:
-    assert advertised([HERE], found, [HERE]) == (HERE, 2)
+def test_repeated_or_local_confirmations_do_not_stop_verification() -> None:
+    assert run_discovery(*[[LOCAL_IP]] * 5, [], same_peer=True) == (LOCAL_IP, 6)
+    assert run_discovery(*[["127.0.1.1"]] * 5, local_ip="127.0.0.1") == ("vm2", 5)
 
 
-def test_a_peer_that_cannot_say_changes_nothing() -> None:
-    assert advertised(None, None, None, None) == ("vm2", 4)
+@pytest.mark.parametrize("resolved", [[], ["127.0.1.1"], ["10.0.0.77"]])
+def test_unresolvable_or_wrong_name_is_replaced_by_the_ip_address(resolved: list[str]) -> None:
+    assert run_discovery([LOCAL_IP], resolved, [LOCAL_IP]) == (LOCAL_IP, 2)
 
 
-def test_an_address_of_loopback_gives_way_when_a_peer_is_on_another_machine() -> None:
-    assert advertised([], here="127.0.0.1") == ("127.0.0.1", 1)
-    assert advertised([], host="127.0.0.1") == (HERE, 0)
+def test_failed_remote_lookup_changes_nothing() -> None:
+    assert run_discovery(None, None, None, None) == ("vm2", 4)
 
 
-def test_an_address_that_the_machine_has_lost_gives_way_to_the_one_it_has() -> None:
-    assert advertised([], host="10.0.0.99") == (HERE, 0)
-    assert advertised([], host=HERE) == (HERE, 0)
+def test_loopback_address_is_replaced_when_a_peer_is_remote() -> None:
+    assert run_discovery([], local_ip="127.0.0.1") == ("127.0.0.1", 1)
+    assert run_discovery([], host="127.0.0.1") == (LOCAL_IP, 0)
 
 
-def test_where_a_member_has_found_the_node_it_stays_whatever_others_look_up() -> None:
-    moves = []
-    found = AddressDiscovery("box", lambda peer, name: ask(), lambda to, reason: moves.append(to))
+def test_stale_ip_address_is_replaced_by_the_current_one() -> None:
+    assert run_discovery([], host="10.0.0.99") == (LOCAL_IP, 0)
+    assert run_discovery([], host=LOCAL_IP) == (LOCAL_IP, 0)
 
-    async def ask() -> list[str]:
-        assert found.settle()
+
+def test_finished_discovery_ignores_further_lookups() -> None:
+    changes = []
+    discovery = AddressDiscovery(
+        "box", lambda peer, name: remote_lookup(), lambda to, reason: changes.append(to)
+    )
+
+    async def remote_lookup() -> list[str]:
+        assert discovery.finish()
         return []
 
-    async def meet_twice() -> None:
-        await found.meet(PEER, HERE)
-        await found.meet(PEER, HERE)
+    async def verify_twice() -> None:
+        await discovery.verify_with_peer(PEER, LOCAL_IP)
+        await discovery.verify_with_peer(PEER, LOCAL_IP)
 
-    asyncio.run(meet_twice())
-    assert not found.settle()
-    assert not moves
-
-
-def test_an_address_that_means_nothing_elsewhere_is_never_advertised() -> None:
-    assert advertised([], here="fe80::1%eth0") == ("vm2", 0)
+    asyncio.run(verify_twice())
+    assert not discovery.finish()
+    assert not changes
 
 
-def test_peers_answer_whoever_proves_the_secret() -> None:
+def test_link_local_address_is_never_advertised() -> None:
+    assert run_discovery([], local_ip="fe80::1%eth0") == ("vm2", 0)
+
+
+def test_remote_lookup_requires_the_cluster_secret() -> None:
     async def main() -> None:
-        async with Peer() as one, Peer() as two, Peer(secret=b"another secret..") as other:
-            at = Endpoint.parse(two.address)
-            assert await one.transport.name_question.ask(at, "localhost") == ["127.0.0.1"]
-            assert await other.transport.name_question.ask(at, "localhost") is None
+        async with (
+            LoopbackPeer() as first,
+            LoopbackPeer() as second,
+            LoopbackPeer(secret=b"another secret..") as other,
+        ):
+            endpoint = Endpoint.parse(second.address)
+            assert await first.transport.remote_lookup.query(endpoint, "localhost") == ["127.0.0.1"]
+            assert await other.transport.remote_lookup.query(endpoint, "localhost") is None
 
     run(main())
 
 
-def test_links_are_opened_anew_under_another_address() -> None:
+def test_links_are_reopened_after_an_address_change() -> None:
     async def main() -> None:
         from tests.runtime.peers import until
 
-        async with Peer() as one, Peer() as two:
-            one.send(two)
-            await until(lambda: len(two.received) == 1)
-            moved = Address(f"localhost:{one.port}")
-            one.transport.move(moved)
-            await until(lambda: not two.transport.linked())
-            one.send(two)
-            await until(lambda: len(two.received) == 2)
-            assert two.received[-1][0] == moved
+        async with LoopbackPeer() as first, LoopbackPeer() as second:
+            first.send(second)
+            await until(lambda: len(second.received) == 1)
+            moved = Address(f"localhost:{first.port}")
+            first.transport.change_address(moved)
+            await until(lambda: not second.transport.connected_peers())
+            first.send(second)
+            await until(lambda: len(second.received) == 2)
+            assert second.received[-1][0] == moved
 
     run(main())

@@ -5,12 +5,12 @@ from ipaddress import ip_address
 
 import pytest
 
-from kvgossip.runtime.addresses import address_from_seeds as module
-from kvgossip.runtime.addresses.address_from_seeds import place_by_seeds
-from kvgossip.runtime.addresses.resolver import LookupFailedError, Names
+from kvgossip.runtime.addresses import address_from_seeds
+from kvgossip.runtime.addresses.address_from_seeds import infer_host_from_seeds
+from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 
-OWN = ("127.0.0.1", "::1", "10.0.0.2", "fd78::2", "fe80::2")
-FOUND = {
+LOCAL_IPS = ("127.0.0.1", "::1", "10.0.0.2", "fd78::2", "fe80::2")
+DNS_RECORDS = {
     "n1": ["10.0.0.1"],
     "n2": ["10.0.0.2", "fd78::2"],
     "debian": ["127.0.1.1"],
@@ -18,26 +18,28 @@ FOUND = {
 }
 
 
-class FixedNames(Names):
-    async def look_up(self, host: str, timeout_s: float = 0.0) -> tuple[str, ...]:
-        if host not in FOUND:
+class FakeResolver(DnsResolver):
+    async def resolve(self, host: str, timeout_s: float = 0.0) -> tuple[str, ...]:
+        if host not in DNS_RECORDS:
             raise LookupFailedError(host)
-        return tuple(FOUND[host])
+        return tuple(DNS_RECORDS[host])
 
 
 @pytest.fixture(autouse=True)
-def machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    def address_towards(host: str, port: int) -> str:
+def fake_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
+    def source_address_for(host: str, port: int) -> str:
         if host.startswith("203."):
             raise OSError("there is no way to that network")
         return "fd78::2" if ":" in host else "10.0.0.2"
 
-    monkeypatch.setattr(module, "own_addresses", lambda: [("any", ip_address(text)) for text in OWN])
-    monkeypatch.setattr(module, "address_towards", address_towards)
+    monkeypatch.setattr(
+        address_from_seeds, "interface_addresses", lambda: [("any", ip_address(text)) for text in LOCAL_IPS]
+    )
+    monkeypatch.setattr(address_from_seeds, "source_address_for", source_address_for)
 
 
 @pytest.mark.parametrize(
-    ("seeds", "host", "because"),
+    ("seeds", "host", "reason"),
     [
         (("n1:7701", "n2:7701"), "n2", "the seed n2:7701 is this node"),
         (("10.0.0.1:7701", "10.0.0.2:7701"), "10.0.0.2", "the seed 10.0.0.2:7701 is this node"),
@@ -54,16 +56,16 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
         ((), None, ""),
     ],
 )
-def test_the_best_address_that_the_seeds_tell(seeds: tuple[str, ...], host: str | None, because: str) -> None:
-    place = asyncio.run(place_by_seeds(seeds, 7701, FixedNames(), knows_host_name=False))
-    assert (place and place.host) == host
-    assert place is None or because in place.because
+def test_best_host_is_inferred_from_the_seeds(seeds: tuple[str, ...], host: str | None, reason: str) -> None:
+    candidate = asyncio.run(infer_host_from_seeds(seeds, 7701, FakeResolver(), peers_know_host_name=False))
+    assert (candidate and candidate.host) == host
+    assert candidate is None or reason in candidate.reason
 
 
-def test_a_host_name_that_others_know_is_better_than_an_address_towards_them() -> None:
+def test_known_host_name_is_preferred_to_the_source_address() -> None:
     def host(*seeds: str) -> str | None:
-        place = asyncio.run(place_by_seeds(seeds, 7701, FixedNames(), knows_host_name=True))
-        return place and place.host
+        candidate = asyncio.run(infer_host_from_seeds(seeds, 7701, FakeResolver(), peers_know_host_name=True))
+        return candidate and candidate.host
 
     assert host("n1:7701") is None
     assert host("n1:7701", "n2:7701") == "n2"

@@ -5,15 +5,21 @@ from socket import gethostname
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.startup import _place
+from kvgossip.runtime.startup import _directory_location
 
 
-def test_an_address_that_the_node_chooses_itself_makes_no_copy_of_its_directory(tmp_path: Path) -> None:
+def test_inferred_address_does_not_change_the_directory_location(tmp_path: Path) -> None:
     """It may be another one at each start. The text is that of 0.2.0, so an upgrade makes none either."""
     inode = tmp_path.stat().st_ino
     alone, joined = Settings(data_dir=tmp_path), Settings(data_dir=tmp_path, seeds=("n2",))
-    everywhere = Settings(data_dir=tmp_path, seeds=("n2",), peer_listen="0.0.0.0:7709")
-    kept = f"127.0.0.1:7701 {gethostname()} {inode}"
-    assert _place(alone, Address("127.0.0.1:7701")) == kept
-    assert _place(joined, Address("n1:7701")) == _place(joined, Address("10.0.0.1:7701")) == kept
-    assert _place(everywhere, Address("n1:7709")) == f"{gethostname()}:7709 {gethostname()} {inode}"
+    wildcard = Settings(data_dir=tmp_path, seeds=("n2",), peer_listen="0.0.0.0:7709")
+    expected = f"127.0.0.1:7701 {gethostname()} {inode}"
+    assert _directory_location(alone, Address("127.0.0.1:7701")) == expected
+    assert (
+        _directory_location(joined, Address("n1:7701"))
+        == _directory_location(joined, Address("10.0.0.1:7701"))
+        == expected
+    )
+    assert (
+        _directory_location(wildcard, Address("n1:7709")) == f"{gethostname()}:7709 {gethostname()} {inode}"
+    )

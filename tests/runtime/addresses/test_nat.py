@@ -6,41 +6,45 @@ import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.ids import Address
-from kvgossip.runtime import node as node_module
-from kvgossip.runtime.advertiser import Advertised
+from kvgossip.runtime import node
+from kvgossip.runtime.advertiser import AdvertisedAddresses
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.transport import Transport
-from tests.runtime.nodes import Loopback, alive, started
+from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.runtime.peers import until
 
-INSIDE = Address("192.0.2.10:7701")
+PRIVATE_ADDRESS = Address("192.0.2.10:7701")
 
 
-class Translated(Loopback):
+class NodeBehindNat(LoopbackNode):
     """A node that reaches itself at ``INSIDE``, as the others do."""
 
     def _make_transport(self, address: Address, engine: Engine) -> Transport:
         transport = super()._make_transport(address, engine)
-        dialler = transport._openings._dialler
-        connect, own = dialler.connect, Address(self.settings.peer_place)
-        dialler.connect = lambda to: connect(own if to == INSIDE else to)  # type: ignore[method-assign]
+        dialer = transport._opener._dialer
+        connect, local = dialer.connect, Address(self.settings.peer_place)
+        dialer.connect = lambda to: connect(local if to == PRIVATE_ADDRESS else to)  # type: ignore[method-assign]
         return transport
 
 
 @pytest.mark.long
-def test_nodes_with_one_address_find_each_other_by_their_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def advertised_at_start(*settings: object) -> Advertised:
-        return Advertised(INSIDE, Address("127.0.0.1:7700"), "as it finds itself behind its router")
+def test_nodes_with_the_same_private_address_connect_through_their_seeds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def choose_addresses(*settings: object) -> AdvertisedAddresses:
+        return AdvertisedAddresses(
+            PRIVATE_ADDRESS, Address("127.0.0.1:7700"), "as it finds itself behind its router"
+        )
 
-    monkeypatch.setattr(node_module, "advertised_at_start", advertised_at_start)
+    monkeypatch.setattr(node, "choose_advertised_addresses", choose_addresses)
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            outside = free_addresses(3)
-            nodes = [Translated(place, seeds=tuple(outside), peer_listen=place) for place in outside]
-            await started(stack, *nodes)
-            await until(lambda: all(alive(node) == 3 for node in nodes), timeout_s=30)
+            public = free_addresses(3)
+            nodes = [NodeBehindNat(address, seeds=tuple(public), peer_listen=address) for address in public]
+            await start_nodes(stack, *nodes)
+            await until(lambda: all(alive_count(node) == 3 for node in nodes), timeout_s=30)
             await nodes[0].write("a", "1")
             await until(lambda: len({node.root for node in nodes}) == 1)
 

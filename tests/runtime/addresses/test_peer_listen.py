@@ -5,34 +5,32 @@ from pathlib import Path
 import pytest
 
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
-from kvgossip.runtime.addresses.peer_listen import EVERYWHERE, ONLY_HERE
+from kvgossip.runtime.addresses.peer_listen import ALL_INTERFACES, LOOPBACK_ONLY
 from kvgossip.runtime.settings import Settings
 
 
 @pytest.mark.parametrize(
-    ("settings", "place"),
+    ("settings", "address"),
     [
-        ({}, ONLY_HERE),
-        ({"seeds": ("127.0.0.1:7711", "localhost", "::1", "LOCALHOST.:1", "n1.localhost")}, ONLY_HERE),
-        ({"seeds": ("127.0.0.1", "n2")}, EVERYWHERE),
-        ({"seeds": ("10.0.0.2",)}, EVERYWHERE),
-        ({"seeds": ("fd78::2",)}, EVERYWHERE),
-        ({"seeds": ("no-such-name.invalid",)}, EVERYWHERE),
+        ({}, LOOPBACK_ONLY),
+        ({"seeds": ("127.0.0.1:7711", "localhost", "::1", "LOCALHOST.:1", "n1.localhost")}, LOOPBACK_ONLY),
+        ({"seeds": ("127.0.0.1", "n2")}, ALL_INTERFACES),
+        ({"seeds": ("10.0.0.2",)}, ALL_INTERFACES),
+        ({"seeds": ("fd78::2",)}, ALL_INTERFACES),
+        ({"seeds": ("no-such-name.invalid",)}, ALL_INTERFACES),
         ({"seeds": ("n2",), "peer_listen": "127.0.0.1:7701"}, "127.0.0.1:7701"),
         ({"seeds": ("n2",), "peer_listen": ":7709"}, ":7709"),
-        ({"data_dir": Path("data"), "secret_file": Path("data/secret")}, EVERYWHERE),
-        ({"data_dir": Path("data"), "secret_file": Path("secret")}, ONLY_HERE),
-        ({"secret_file": Path("secret")}, ONLY_HERE),
+        ({"data_dir": Path("data"), "secret_file": Path("data/secret")}, ALL_INTERFACES),
+        ({"data_dir": Path("data"), "secret_file": Path("secret")}, LOOPBACK_ONLY),
+        ({"secret_file": Path("secret")}, LOOPBACK_ONLY),
     ],
 )
-def test_a_node_listens_where_its_seeds_can_reach_it_unless_it_is_told(
-    settings: dict[str, object], place: str
-) -> None:
-    assert Settings(**settings).peer_place == place  # type: ignore[arg-type]
+def test_default_peer_listen_is_reachable_from_the_seeds(settings: dict[str, object], address: str) -> None:
+    assert Settings(**settings).peer_place == address  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
-    ("text", "meant"),
+    ("text", "expected"),
     [
         ("n1", "n1:7701"),
         (" n1.example ", "n1.example:7701"),
@@ -44,13 +42,13 @@ def test_a_node_listens_where_its_seeds_can_reach_it_unless_it_is_told(
         ("[fd78::1]:9", "[fd78::1]:9"),
     ],
 )
-def test_a_seed_without_a_port_has_port_7701(text: str, meant: str) -> None:
-    assert str(Endpoint.parse_seed(text)) == meant
-    assert Settings(seeds=(text,)).seeds == (meant,)
+def test_a_seed_without_a_port_has_port_7701(text: str, expected: str) -> None:
+    assert str(Endpoint.parse_seed(text)) == expected
+    assert Settings(seeds=(text,)).seeds == (expected,)
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("", "not a reachable address|write host:port"),
         ("n1:", "write host:port"),
@@ -62,6 +60,6 @@ def test_a_seed_without_a_port_has_port_7701(text: str, meant: str) -> None:
         ("fd78::1:7701", r"ambiguous: write \[fd78::1\]:7701 or \[fd78::1:7701\]"),
     ],
 )
-def test_what_is_no_seed_is_refused_with_a_remedy(text: str, said: str) -> None:
-    with pytest.raises(EndpointError, match=said):
+def test_invalid_seed_is_rejected_with_advice(text: str, message: str) -> None:
+    with pytest.raises(EndpointError, match=message):
         Endpoint.parse_seed(text)

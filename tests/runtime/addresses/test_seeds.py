@@ -9,144 +9,148 @@ from threading import Event as Flag
 import pytest
 
 from kvgossip.node.interface.effects import Event
-from kvgossip.runtime.addresses.resolver import Names
-from kvgossip.runtime.addresses.seeds import Seeds
+from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.addresses.seeds import SeedResolver
 from kvgossip.runtime.event_loop import run
-from tests.runtime.nodes import Loopback, alive, started
-from tests.runtime.peers import Peer, until
+from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
+from tests.runtime.peers import LoopbackPeer, until
 from tests.suites import long
 
-Answer = list[tuple[int, int, int, str, tuple[str, int]]]
-Resolve = Callable[[Mapping[str, list[str] | None]], None]
-SILENT: list[str] = []
+AddrInfo = list[tuple[int, int, int, str, tuple[str, int]]]
+SetDnsRecords = Callable[[Mapping[str, list[str] | None]], None]
+HANGS: list[str] = []
 """The addresses of a host whose name server never answers."""
 
 
 @pytest.fixture
-def resolve(monkeypatch: pytest.MonkeyPatch) -> Iterator[Resolve]:
+def set_dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[SetDnsRecords]:
     """Let hosts have these addresses: None for a host without any, ``SILENT`` for one without an answer."""
-    known: dict[str, list[str] | None] = {}
-    over = Flag()
-    system = socket.getaddrinfo
+    records: dict[str, list[str] | None] = {}
+    finished = Flag()
+    real_getaddrinfo = socket.getaddrinfo
 
     def getaddrinfo(host: str, port: int | None, *args: object, **options: object) -> object:
-        if host not in known:
-            return system(host, port, *args, **options)  # type: ignore[arg-type]
-        hosts = known[host]
-        if hosts is SILENT:
-            over.wait(60)
+        if host not in records:
+            return real_getaddrinfo(host, port, *args, **options)  # type: ignore[arg-type]
+        hosts = records[host]
+        if hosts is HANGS:
+            finished.wait(60)
         if not hosts:
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (found, port or 0)) for found in hosts]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (resolved, port or 0)) for resolved in hosts]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    yield known.update
-    over.set()
+    yield records.update
+    finished.set()
 
 
-def with_seeds(seeds: tuple[str, ...], events: list[Event], talk: Callable[[Seeds], Awaitable[None]]) -> None:
+def with_seeds(
+    seeds: tuple[str, ...], events: list[Event], scenario: Callable[[SeedResolver], Awaitable[None]]
+) -> None:
     async def main() -> None:
-        looked_up = Seeds(seeds, Names(), events.append)
-        resolving = asyncio.create_task(looked_up.keep_resolved(0.01, lambda: None))
-        await talk(looked_up)
+        resolver = SeedResolver(seeds, DnsResolver(), events.append)
+        resolving = asyncio.create_task(resolver.keep_resolved(0.01, lambda: None))
+        await scenario(resolver)
         resolving.cancel()
 
     run(main())
 
 
-def test_a_name_with_several_addresses_is_several_seeds_and_a_lost_name_server_takes_none_away(
-    resolve: Resolve,
+def test_all_addresses_of_a_name_are_seeds_and_survive_a_dns_outage(
+    set_dns: SetDnsRecords,
 ) -> None:
     events: list[Event] = []
-    resolve({"nodes.example": None})
+    set_dns({"nodes.example": None})
 
-    async def talk(seeds: Seeds) -> None:
+    async def scenario(seeds: SeedResolver) -> None:
         assert seeds.addresses() == ("10.0.0.9:7701",)
         await until(lambda: [event.name for event in events] == ["seed-unresolved"])
-        resolve({"nodes.example": ["10.0.0.2", "10.0.0.1", "10.0.0.9", "::1"]})
-        found = ("10.0.0.9:7701", "10.0.0.1:7701", "10.0.0.2:7701", "[::1]:7701")
-        await until(lambda: seeds.addresses() == found)
-        resolve({"nodes.example": None})
+        set_dns({"nodes.example": ["10.0.0.2", "10.0.0.1", "10.0.0.9", "::1"]})
+        resolved = ("10.0.0.9:7701", "10.0.0.1:7701", "10.0.0.2:7701", "[::1]:7701")
+        await until(lambda: seeds.addresses() == resolved)
+        set_dns({"nodes.example": None})
         await until(lambda: len(events) == 3)
-        assert seeds.addresses() == found
-        resolve({"nodes.example": ["10.0.0.5"]})
+        assert seeds.addresses() == resolved
+        set_dns({"nodes.example": ["10.0.0.5"]})
         await until(lambda: seeds.addresses() == ("10.0.0.9:7701", "10.0.0.5:7701"))
 
-    with_seeds(("10.0.0.9:7701", "nodes.example:7701"), events, talk)
+    with_seeds(("10.0.0.9:7701", "nodes.example:7701"), events, scenario)
     assert [event.name for event in events] == [
         *("seed-unresolved", "seed-resolved", "seed-unresolved", "seed-resolved")
     ]
 
 
 def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:
-    assert Seeds(("nodes.example:7701",), Names(), lambda event: None).addresses() == ("nodes.example:7701",)
+    assert SeedResolver(("nodes.example:7701",), DnsResolver(), lambda event: None).addresses() == (
+        "nodes.example:7701",
+    )
 
 
 @pytest.mark.long
-def test_names_without_an_answer_hold_up_no_other_seed(
-    resolve: Resolve,
+def test_hanging_lookups_do_not_delay_other_seeds(
+    set_dns: SetDnsRecords,
 ) -> None:
     """Also not the last of many: each is looked up by itself."""
-    silent = {f"silent{number}.example": SILENT for number in range(20)}
-    resolve({**silent, "healthy.example": ["127.0.0.1"]})
+    hanging = {f"silent{index}.example": HANGS for index in range(20)}
+    set_dns({**hanging, "healthy.example": ["127.0.0.1"]})
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1")
-            await started(stack, one)
-            port = one.peer.rpartition(":")[2]
-            seeds = *(f"{name}:{port}" for name in silent), f"healthy.example:{port}"
-            two = Loopback("n2", seeds=seeds)
-            await started(stack, two)
-            await until(lambda: alive(two) == 2)
+            first = LoopbackNode("n1")
+            await start_nodes(stack, first)
+            port = first.peer.rpartition(":")[2]
+            seeds = *(f"{name}:{port}" for name in hanging), f"healthy.example:{port}"
+            second = LoopbackNode("n2", seeds=seeds)
+            await start_nodes(stack, second)
+            await until(lambda: alive_count(second) == 2)
 
     run(main())
 
 
-def test_a_peer_is_dialled_by_its_name_while_others_do_not_resolve(
-    resolve: Resolve,
+def test_peer_is_dialed_by_name_while_other_lookups_hang(
+    set_dns: SetDnsRecords,
 ) -> None:
-    silent = {f"silent{number}.example": SILENT for number in range(20)}
-    resolve({**silent, "two.example": ["127.0.0.1"]})
+    hanging = {f"silent{index}.example": HANGS for index in range(20)}
+    set_dns({**hanging, "two.example": ["127.0.0.1"]})
 
     async def main() -> None:
-        async with Peer() as one, Peer(name="two.example") as two:
-            for name in silent:
-                one.send(f"{name}:7701")  # type: ignore[arg-type]
-            one.send(two, b"there")
-            await until(lambda: two.frames == [b"there"], timeout_s=2)
+        async with LoopbackPeer() as first, LoopbackPeer(name="two.example") as second:
+            for name in hanging:
+                first.send(f"{name}:7701")  # type: ignore[arg-type]
+            first.send(second, b"there")
+            await until(lambda: second.frames == [b"there"], timeout_s=2)
 
     run(main())
 
 
-@pytest.mark.parametrize("lost", [None, SILENT])
-def test_a_peer_whose_name_is_lost_is_dialled_at_its_last_address(
-    resolve: Resolve, lost: list[str] | None
+@pytest.mark.parametrize("lost", [None, HANGS])
+def test_peer_is_dialed_at_its_cached_address_when_dns_fails(
+    set_dns: SetDnsRecords, lost: list[str] | None
 ) -> None:
-    resolve({"two.example": ["127.0.0.1"]})
+    set_dns({"two.example": ["127.0.0.1"]})
 
     async def main() -> None:
-        async with Peer() as one:
-            async with Peer(name="two.example") as two:
-                one.send(two, b"there")
-                await until(lambda: two.frames == [b"there"])
-            resolve({"two.example": lost})
-            async with Peer(name="two.example", port=two.port) as back:
-                one.send(back)
-                await until(lambda: one.connected[back.address] == 2)
+        async with LoopbackPeer() as first:
+            async with LoopbackPeer(name="two.example") as second:
+                first.send(second, b"there")
+                await until(lambda: second.frames == [b"there"])
+            set_dns({"two.example": lost})
+            async with LoopbackPeer(name="two.example", port=second.port) as restarted:
+                first.send(restarted)
+                await until(lambda: first.connected[restarted.address] == 2)
 
     run(main())
 
 
-def test_a_name_that_the_start_has_looked_up_is_asked_by_its_address(resolve: Resolve) -> None:
+def test_seed_resolved_at_startup_is_contacted_by_ip_address(set_dns: SetDnsRecords) -> None:
     """By its name, the first seed that answered could be taken for a stranger, and a second was lost."""
-    resolve({"n1": ["10.0.0.1"]})
+    set_dns({"n1": ["10.0.0.1"]})
 
     async def main() -> None:
-        names = Names()
-        seeds = Seeds(["n1:7701"], names, lambda event: None)
+        resolver = DnsResolver()
+        seeds = SeedResolver(["n1:7701"], resolver, lambda event: None)
         assert seeds.addresses() == ("n1:7701",)
-        await names.look_up("n1")
+        await resolver.resolve("n1")
         assert seeds.addresses() == ("10.0.0.1:7701",)
 
     run(main())
@@ -155,48 +159,48 @@ def test_a_name_that_the_start_has_looked_up_is_asked_by_its_address(resolve: Re
 @pytest.mark.long
 @pytest.mark.linux
 @pytest.mark.parametrize("stale", [None, long(["127.0.0.2"])], ids=["unresolved", "only itself"])
-def test_an_empty_node_that_waits_for_its_seeds_is_unready_until_dns_leads_to_the_data(
-    resolve: Resolve, stale: list[str] | None
+def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
+    set_dns: SetDnsRecords, stale: list[str] | None
 ) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1")
-            await started(stack, one)
-            await one.write("a", "real")
-            port = one.peer_bound.port
-            resolve({"nodes.example": stale})
+            first = LoopbackNode("n1")
+            await start_nodes(stack, first)
+            await first.write("a", "real")
+            port = first.peer_bound.port
+            set_dns({"nodes.example": stale})
             seeds = (f"nodes.example:{port}",)
-            two = Loopback("n2", seeds=seeds, peer_listen=f"127.0.0.2:{port}", wait_for_seeds=600)
-            await started(stack, two)
-            await until(lambda: "waiting-for-seeds" in two.lines.getvalue())
-            assert not two.is_ready
-            resolve({"nodes.example": ["127.0.0.1", "127.0.0.2"]})
-            await until(lambda: two.is_ready, timeout_s=30)
-            assert two.read("a") is not None
+            second = LoopbackNode("n2", seeds=seeds, peer_listen=f"127.0.0.2:{port}", wait_for_seeds=600)
+            await start_nodes(stack, second)
+            await until(lambda: "waiting-for-seeds" in second.lines.getvalue())
+            assert not second.is_ready
+            set_dns({"nodes.example": ["127.0.0.1", "127.0.0.2"]})
+            await until(lambda: second.is_ready, timeout_s=30)
+            assert second.read("a") is not None
 
     run(main())
 
 
-def test_a_name_without_an_address_is_a_seed_while_the_node_waits_for_all() -> None:
-    seeds = Seeds(("127.0.0.9:7701", "nodes.example:7701"), Names(), lambda event: None)
+def test_unresolved_name_counts_as_a_seed_while_all_seeds_are_awaited() -> None:
+    seeds = SeedResolver(("127.0.0.9:7701", "nodes.example:7701"), DnsResolver(), lambda event: None)
     seeds.are_awaited = True
     assert seeds.addresses() == ("127.0.0.9:7701", "nodes.example:7701")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("host", ["127.0.0.1", "slow.example"], ids=["handshake", "name lookup"])
-def test_an_empty_node_is_unready_while_it_connects_to_a_seed(resolve: Resolve, host: str) -> None:
-    resolve({"slow.example": SILENT})
+def test_an_empty_node_is_unready_while_it_connects_to_a_seed(set_dns: SetDnsRecords, host: str) -> None:
+    set_dns({"slow.example": HANGS})
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-            node = Loopback("n1", seeds=(f"{host}:{silent.getsockname()[1]}",))
-            await started(stack, node)
+            hanging = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+            node = LoopbackNode("n1", seeds=(f"{host}:{hanging.getsockname()[1]}",))
+            await start_nodes(stack, node)
             await until(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
             assert not node.is_ready
             if host == "127.0.0.1":
-                silent.close()
+                hanging.close()
                 await until(lambda: node.is_ready)
                 assert "seeds-silent" not in node.lines.getvalue(), "a refused connection ends the wait"
 

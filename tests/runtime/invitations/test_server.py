@@ -14,13 +14,24 @@ import pytest
 from kvgossip.model.cluster_secret import mac
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.invitations import client as invited
-from kvgossip.runtime.invitations.client import NotReachedError, Welcome, reach
-from kvgossip.runtime.invitations.server import INVITATIONS_PATH, PROOF
-from kvgossip.runtime.invitations.store import InvitationFolder
-from kvgossip.security.invitation import Invitation, InvitationError, Issued, Use, asked
-from kvgossip.security.tls.certificate import Certificate, CertificateFiles, hash_shown_on, new_client_context
-from tests.runtime.nodes import Loopback, started
+from kvgossip.runtime.invitations import client
+from kvgossip.runtime.invitations.client import InviterUnreachableError, JoinCredentials, connect_to_inviter
+from kvgossip.runtime.invitations.server import INVITATIONS_PATH, PROOF_HEADER
+from kvgossip.runtime.invitations.store import InvitationStore
+from kvgossip.security.invitation import (
+    Invitation,
+    InvitationError,
+    IssuedInvitation,
+    Redemption,
+    request_mac_input,
+)
+from kvgossip.security.tls.certificate import (
+    Certificate,
+    CertificateFiles,
+    new_client_context,
+    peer_certificate_hash,
+)
+from tests.runtime.nodes import LoopbackNode, start_nodes
 from tests.security.certificates import write_certificate
 
 SECRET = b"a secret of the cluster\n"
@@ -28,57 +39,57 @@ APPLICANT, OTHER = "a" * 32, "b" * 32
 
 
 @asynccontextmanager
-async def inviter(folder: Path):
+async def inviting_node(directory: Path):
     """A node that can invite, with its invitations."""
-    (folder / "file").write_bytes(SECRET)
+    (directory / "file").write_bytes(SECRET)
     async with AsyncExitStack() as stack:
-        node = Loopback(
+        node = LoopbackNode(
             "n1",
-            data_dir=folder / "n1",
-            secret_file=folder / "file",
-            peer_tls_cert=write_certificate(folder / "n1.pem"),
+            data_dir=directory / "n1",
+            secret_file=directory / "file",
+            peer_tls_cert=write_certificate(directory / "n1.pem"),
         )
-        await started(stack, node)
-        yield node, InvitationFolder(folder / "n1")
+        await start_nodes(stack, node)
+        yield node, InvitationStore(directory / "n1")
 
 
-def invitation_of(node: Loopback, issued: Issued, *more: str) -> Invitation:
+def invitation_of(node: LoopbackNode, issued: IssuedInvitation, *more: str) -> Invitation:
     return Invitation(issued.id, issued.key, (*more, node.peer))
 
 
-def joined(invitation: Invitation, applicant: str = APPLICANT) -> Welcome:
-    return reach(invitation, new_client_context()).take_in(applicant, "n2")
+def redeem(invitation: Invitation, applicant: str = APPLICANT) -> JoinCredentials:
+    return connect_to_inviter(invitation, new_client_context()).redeem(applicant, "n2")
 
 
-async def refusal(invitation: Invitation, applicant: str = APPLICANT) -> str:
+async def rejection_message(invitation: Invitation, applicant: str = APPLICANT) -> str:
     with pytest.raises(InvitationError) as caught:
-        await asyncio.to_thread(joined, invitation, applicant)
+        await asyncio.to_thread(redeem, invitation, applicant)
     return str(caught.value)
 
 
-def events(node: Loopback) -> list[dict[str, object]]:
+def events(node: LoopbackNode) -> list[dict[str, object]]:
     node.log.close()
     found = [json.loads(line) for line in node.lines.getvalue().splitlines()]
     return [event for event in found if event["event"].startswith("invitation-")]
 
 
-def test_the_secret_goes_to_one_applicant_who_may_ask_again(tmp_path: Path) -> None:
+def test_only_the_first_applicant_gets_the_secret_and_may_retry(tmp_path: Path) -> None:
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            issued = folder.make(time(), 60)
+        async with inviting_node(tmp_path) as (node, store):
+            issued = store.issue(time(), 60)
             invitation = invitation_of(node, issued)
-            await asyncio.to_thread(reach, invitation, new_client_context(), is_new=True)
+            await asyncio.to_thread(connect_to_inviter, invitation, new_client_context(), is_new=True)
             for _ in range(2):
-                welcome = await asyncio.to_thread(joined, invitation)
-                assert welcome == Welcome("test", SECRET, (node.peer,))
-            told = await refusal(invitation, OTHER)
-            assert "was used at" in told
-            assert "by n2 from 127.0.0.1: if that was not you, change the secret" in told
-            assert "run `kvgossip invite` again on n1" in told
-            made, used, _, refused = events(node)
+                credentials = await asyncio.to_thread(redeem, invitation)
+                assert credentials == JoinCredentials("test", SECRET, (node.peer,))
+            message = await rejection_message(invitation, OTHER)
+            assert "was used at" in message
+            assert "by n2 from 127.0.0.1: if that was not you, change the secret" in message
+            assert "run `kvgossip invite` again on n1" in message
+            made, used, _, rejected = events(node)
             assert made["event"] == "invitation-made"
             assert (used["event"], used["newcomer"], used["from"]) == ("invitation-used", "n2", "127.0.0.1")
-            assert refused["event"] == "invitation-refused"
+            assert rejected["event"] == "invitation-refused"
             text = node.lines.getvalue()
             assert issued.key.hex() not in text
             assert SECRET.decode().strip() not in text
@@ -86,92 +97,95 @@ def test_the_secret_goes_to_one_applicant_who_may_ask_again(tmp_path: Path) -> N
     run(main())
 
 
-def test_an_ended_one_and_one_that_was_taken_back_are_told_apart(tmp_path: Path) -> None:
+def test_expired_and_revoked_invitations_have_distinct_errors(tmp_path: Path) -> None:
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            ended, taken = folder.make(time() - 61, 60), folder.make(time(), 60)
-            folder.take_back(taken.id)
-            assert "the invitation expired at " in await refusal(invitation_of(node, ended))
-            assert "the invitation was revoked" in await refusal(invitation_of(node, taken))
+        async with inviting_node(tmp_path) as (node, store):
+            expired, revoked = store.issue(time() - 61, 60), store.issue(time(), 60)
+            store.revoke(revoked.id)
+            assert "the invitation expired at " in await rejection_message(invitation_of(node, expired))
+            assert "the invitation was revoked" in await rejection_message(invitation_of(node, revoked))
 
     run(main())
 
 
 @pytest.mark.long
-def test_of_many_machines_at_once_one_gets_the_secret_and_all_others_the_reason(tmp_path: Path) -> None:
+def test_exactly_one_concurrent_applicant_gets_the_secret(tmp_path: Path) -> None:
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            invitation = invitation_of(node, folder.make(time(), 60))
+        async with inviting_node(tmp_path) as (node, store):
+            invitation = invitation_of(node, store.issue(time(), 60))
             loop = asyncio.get_running_loop()
-            with ThreadPoolExecutor(12) as machines:  # the node needs the threads of the loop
-                asked = [
-                    loop.run_in_executor(machines, joined, invitation, f"{number:032x}")
-                    for number in range(12)
+            with ThreadPoolExecutor(12) as pool:  # the node needs the threads of the loop
+                attempts = [
+                    loop.run_in_executor(pool, redeem, invitation, f"{index:032x}") for index in range(12)
                 ]
-                answers = await asyncio.gather(*asked, return_exceptions=True)
-            refused = [answer for answer in answers if isinstance(answer, InvitationError)]
-            assert len(refused) == 11
-            assert all("was used" in str(answer) for answer in refused)
+                responses = await asyncio.gather(*attempts, return_exceptions=True)
+            rejected = [response for response in responses if isinstance(response, InvitationError)]
+            assert len(rejected) == 11
+            assert all("was used" in str(response) for response in rejected)
 
     run(main())
 
 
 @pytest.mark.long
-def test_without_the_key_there_is_no_invitation(tmp_path: Path) -> None:
+def test_requests_without_the_key_get_404(tmp_path: Path) -> None:
     """Whatever is sent, the answer is the 404 that everybody gets, and nothing is used up."""
 
-    def status(node: Loopback, path: str, body: bytes, proof: str) -> int:
+    def status(node: LoopbackNode, path: str, body: bytes, proof: str) -> int:
         host, port = Endpoint.parse(node.peer)
         connection = HTTPSConnection(host, port, context=new_client_context(), timeout=10)
-        connection.request("POST", path, body, {PROOF: proof})
+        connection.request("POST", path, body, {PROOF_HEADER: proof})
         found = connection.getresponse().status
         connection.close()
         return found
 
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            issued = folder.make(time(), 60)
-            place = INVITATIONS_PATH + issued.id
+        async with inviting_node(tmp_path) as (node, store):
+            issued = store.issue(time(), 60)
+            url_path = INVITATIONS_PATH + issued.id
             for path, body, proof in (
-                (place, b"{}", "00" * 16),
-                (place, b"{}", "no hex"),
-                (place, b"x" * 5_000, "00" * 16),
+                (url_path, b"{}", "00" * 16),
+                (url_path, b"{}", "no hex"),
+                (url_path, b"x" * 5_000, "00" * 16),
                 (INVITATIONS_PATH + "00000000", b"{}", "00" * 16),
                 (INVITATIONS_PATH + "../secret", b"{}", "00" * 16),
                 (INVITATIONS_PATH, b"{}", ""),
             ):
                 assert await asyncio.to_thread(status, node, path, body, proof) == 404
             forged = Invitation(issued.id, bytes(16), (node.peer,))
-            assert "does not know this invitation" in await refusal(forged)
+            assert "does not know this invitation" in await rejection_message(forged)
             twice = Invitation(
                 issued.id, bytes(16), (node.peer, f"localhost:{Endpoint.parse(node.peer).port}")
             )
-            assert (await refusal(twice)).count("does not know") == 1, "two addresses, one reason"
+            assert (await rejection_message(twice)).count("does not know") == 1, "two addresses, one reason"
             assert not events(node)
-            assert folder.find(issued.id) == issued
+            assert store.find(issued.id) == issued
 
     run(main())
 
 
-def test_a_question_that_is_garbled_but_proven_harms_nothing(tmp_path: Path) -> None:
+def test_authenticated_but_malformed_request_leaves_the_invitation_open(tmp_path: Path) -> None:
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            issued = folder.make(time(), 60)
-            there = await asyncio.to_thread(reach, invitation_of(node, issued), new_client_context())
+        async with inviting_node(tmp_path) as (node, store):
+            issued = store.issue(time(), 60)
+            client = await asyncio.to_thread(
+                connect_to_inviter, invitation_of(node, issued), new_client_context()
+            )
             with pytest.raises(InvitationError, match="malformed"):
-                await asyncio.to_thread(there.take_in, "../../secret", "n2")
-            assert folder.find(issued.id) == issued
+                await asyncio.to_thread(client.redeem, "../../secret", "n2")
+            assert store.find(issued.id) == issued
 
     run(main())
 
 
-@pytest.mark.parametrize("shown", ["between.pem", "n1.pem"], ids=["its own", "that of the node"])
-def test_whoever_decrypts_on_the_way_gets_nothing_and_both_sides_say_so(tmp_path: Path, shown: str) -> None:
+@pytest.mark.parametrize("relay_cert", ["between.pem", "n1.pem"], ids=["its own", "that of the node"])
+def test_tls_interception_is_reported_on_both_sides_and_leaks_nothing(
+    tmp_path: Path, relay_cert: str
+) -> None:
     write_certificate(tmp_path / "between.pem")
 
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            between = Certificate.load(CertificateFiles(tmp_path / shown))
+        async with inviting_node(tmp_path) as (node, store):
+            relay = Certificate.load(CertificateFiles(tmp_path / relay_cert))
             seen = bytearray()
 
             async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -180,77 +194,81 @@ def test_whoever_decrypts_on_the_way_gets_nothing_and_both_sides_say_so(tmp_path
                     writer.write(data)
                 writer.close()
 
-            async def meet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-                there, back = await asyncio.open_connection(*Endpoint.parse(node.peer), ssl=between.client)
-                await asyncio.gather(copy(reader, back), copy(there, writer), return_exceptions=True)
+            async def relay_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+                upstream_reader, upstream_writer = await asyncio.open_connection(
+                    *Endpoint.parse(node.peer), ssl=relay.client
+                )
+                await asyncio.gather(
+                    copy(reader, upstream_writer), copy(upstream_reader, writer), return_exceptions=True
+                )
 
-            server = await asyncio.start_server(meet, "127.0.0.1", 0, ssl=between.server)
-            issued = folder.make(time(), 60)
-            address = Endpoint.of(server.sockets[0]).address
-            tapped = Invitation(issued.id, issued.key, (address,))
-            assert "intercepts TLS" in await refusal(tapped)
+            server = await asyncio.start_server(relay_connection, "127.0.0.1", 0, ssl=relay.server)
+            issued = store.issue(time(), 60)
+            address = Endpoint.from_socket(server.sockets[0]).address
+            intercepted = Invitation(issued.id, issued.key, (address,))
+            assert "intercepts TLS" in await rejection_message(intercepted)
             server.close()
-            (refused,) = events(node)
-            assert "intercepts TLS" in str(refused["reason"])
+            (rejected,) = events(node)
+            assert "intercepts TLS" in str(rejected["reason"])
             assert b"certificate" in seen, "it has read along"
             assert APPLICANT.encode() not in seen
             assert issued.key.hex().encode() not in seen
-            assert folder.find(issued.id) == issued
-            assert (await asyncio.to_thread(joined, invitation_of(node, issued))).secret == SECRET
+            assert store.find(issued.id) == issued
+            assert (await asyncio.to_thread(redeem, invitation_of(node, issued))).secret == SECRET
 
     run(main())
 
 
-def test_a_newcomer_without_a_channel_binding_as_in_release_0_3_0_is_answered(tmp_path: Path) -> None:
-    def ask(address: str, issued: Issued) -> int:
+def test_client_of_release_0_3_0_is_accepted_without_channel_binding(tmp_path: Path) -> None:
+    def post(address: str, issued: IssuedInvitation) -> int:
         with closing(HTTPSConnection(*Endpoint.parse(address), context=new_client_context())) as connection:
             connection.connect()
-            body = json.dumps({"certificate": hash_shown_on(connection.sock).hex()}).encode()
-            proof = mac(issued.key, asked(issued.id, body)).hex()
-            connection.request("POST", INVITATIONS_PATH + issued.id, body, {PROOF: proof})
+            body = json.dumps({"certificate": peer_certificate_hash(connection.sock).hex()}).encode()
+            proof = mac(issued.key, request_mac_input(issued.id, body)).hex()
+            connection.request("POST", INVITATIONS_PATH + issued.id, body, {PROOF_HEADER: proof})
             return connection.getresponse().status
 
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            assert await asyncio.to_thread(ask, node.peer, folder.make(time(), 60)) == 200
+        async with inviting_node(tmp_path) as (node, store):
+            assert await asyncio.to_thread(post, node.peer, store.issue(time(), 60)) == 200
 
     run(main())
 
 
-def test_an_answer_that_is_lost_is_given_again_to_the_same_applicant_alone(
+def test_lost_response_is_repeated_only_for_the_same_applicant(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As after a crash of the node that invites, between its decision and its answer."""
 
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            issued = folder.make(time(), 60)
-            folder.use(issued.id, Use(APPLICANT, time(), "n2", "127.0.0.1"))
-            assert "was used" in await refusal(invitation_of(node, issued), OTHER)
-            assert (await asyncio.to_thread(joined, invitation_of(node, issued))).secret == SECRET
+        async with inviting_node(tmp_path) as (node, store):
+            issued = store.issue(time(), 60)
+            store.redeem(issued.id, Redemption(APPLICANT, time(), "n2", "127.0.0.1"))
+            assert "was used" in await rejection_message(invitation_of(node, issued), OTHER)
+            assert (await asyncio.to_thread(redeem, invitation_of(node, issued))).secret == SECRET
 
     run(main())
 
 
-def test_the_addresses_are_tried_in_their_order_and_each_failure_is_told(tmp_path: Path) -> None:
+def test_addresses_are_tried_in_order_and_each_failure_is_reported(tmp_path: Path) -> None:
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            issued = folder.make(time(), 60)
-            nobody, wrong = "127.0.0.1:1", "127.0.0.1:0"
-            welcome = await asyncio.to_thread(joined, invitation_of(node, issued, nobody, wrong))
-            assert welcome.seeds == (node.peer,)
-            lost = Invitation(issued.id, issued.key, (nobody, node.settings.listen))
-            assert "127.0.0.1:1: nothing listens there" in await refusal(lost)
+        async with inviting_node(tmp_path) as (node, store):
+            issued = store.issue(time(), 60)
+            closed_port, wrong = "127.0.0.1:1", "127.0.0.1:0"
+            credentials = await asyncio.to_thread(redeem, invitation_of(node, issued, closed_port, wrong))
+            assert credentials.seeds == (node.peer,)
+            unreachable = Invitation(issued.id, issued.key, (closed_port, node.settings.listen))
+            assert "127.0.0.1:1: nothing listens there" in await rejection_message(unreachable)
 
     run(main())
 
 
-def test_a_node_that_does_not_answer_may_be_asked_again(tmp_path: Path) -> None:
-    with pytest.raises(NotReachedError):
-        reach(Invitation("cf3841cc", bytes(16), ("127.0.0.1:1",)), new_client_context())
+def test_unreachable_inviter_raises_a_retryable_error(tmp_path: Path) -> None:
+    with pytest.raises(InviterUnreachableError):
+        connect_to_inviter(Invitation("cf3841cc", bytes(16), ("127.0.0.1:1",)), new_client_context())
 
 
-def test_a_node_with_an_authority_asks_for_a_certificate(tmp_path: Path) -> None:
+def test_inviter_with_a_ca_requires_a_client_certificate(tmp_path: Path) -> None:
     ca = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     ca.load_cert_chain(write_certificate(tmp_path / "n1.pem"))
     ca.load_verify_locations(cadata=(tmp_path / "n1.pem").read_text())
@@ -258,27 +276,29 @@ def test_a_node_with_an_authority_asks_for_a_certificate(tmp_path: Path) -> None
 
     async def main() -> None:
         server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0, ssl=ca)
-        address = Endpoint.of(server.sockets[0]).address
-        said = await refusal(Invitation("cf3841cc", bytes(16), (address,)))
-        assert "if it uses --tls-ca, give this node --tls-cert and --tls-ca too" in said
+        address = Endpoint.from_socket(server.sockets[0]).address
+        message = await rejection_message(Invitation("cf3841cc", bytes(16), (address,)))
+        assert "if it uses --tls-ca, give this node --tls-cert and --tls-ca too" in message
         server.close()
 
     run(main())
 
 
-def test_a_connection_leads_to_the_node_that_has_proven_itself_or_nowhere(
+def test_client_never_reconnects_after_authenticating_the_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Python's client would open another connection by itself, perhaps to somebody else."""
-    monkeypatch.setattr(invited, "ANSWER_TIMEOUT_S", 5.0)
+    monkeypatch.setattr(client, "RESPONSE_TIMEOUT_S", 5.0)
 
     async def main() -> None:
-        async with inviter(tmp_path) as (node, folder):
-            issued = folder.make(time(), 60)
-            there = await asyncio.to_thread(reach, invitation_of(node, issued), new_client_context())
-            there.close()
-            with pytest.raises(NotReachedError):
-                await asyncio.to_thread(there.take_in, APPLICANT, "n2")
-            assert folder.find(issued.id) == issued
+        async with inviting_node(tmp_path) as (node, store):
+            issued = store.issue(time(), 60)
+            client = await asyncio.to_thread(
+                connect_to_inviter, invitation_of(node, issued), new_client_context()
+            )
+            client.close()
+            with pytest.raises(InviterUnreachableError):
+                await asyncio.to_thread(client.redeem, APPLICANT, "n2")
+            assert store.find(issued.id) == issued
 
     run(main())

@@ -12,7 +12,7 @@ import pytest
 import kvgossip
 from kvgossip.model.member import MemberState
 from kvgossip.node.interface.effects import Event
-from kvgossip.runtime.telemetry.log import _LEVELS, BURST, LINES_WAITING_MAX, Level, Log, LogHandler, level_of
+from kvgossip.runtime.telemetry.log import _LEVELS, BURST, QUEUED_LINES_MAX, Level, Log, LogHandler, level_of
 from tests.docs.markdown import read, rows, section
 
 
@@ -21,15 +21,15 @@ class Terminal(io.StringIO):
         return True
 
 
-class Stuck(io.StringIO):
+class BlockedStream(io.StringIO):
     """A stream whose reader does not read until it is told to."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.go_on = threading.Event()
+        self.unblocked = threading.Event()
 
     def write(self, text: str) -> int:
-        self.go_on.wait(10)
+        self.unblocked.wait(10)
         return super().write(text)
 
 
@@ -37,7 +37,7 @@ def lines_of(stream: io.StringIO) -> list[dict[str, str | int]]:
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
-def test_a_line_for_machines_is_json_with_the_fields_of_the_event() -> None:
+def test_json_line_contains_the_event_fields() -> None:
     stream = io.StringIO()
     log = Log(node="n1", cluster="c", stream=stream)
     log.write(Event("member-down", {"peer": "a:1", "node": "forged"}))
@@ -48,7 +48,7 @@ def test_a_line_for_machines_is_json_with_the_fields_of_the_event() -> None:
     assert line == {"level": "warning", "event": "member-down", "node": "n1", "cluster": "c", "peer": "a:1"}
 
 
-def test_a_line_for_people_moves_no_cursor() -> None:
+def test_terminal_line_escapes_control_characters() -> None:
     stream = Terminal()
     log = Log(node="n1", cluster="c", stream=stream)
     log.write(Event("frame-refused", {"reason": "evil\x1b[2J\nline"}))
@@ -67,7 +67,7 @@ def test_an_empty_account_is_left_out_only_on_a_terminal() -> None:
     assert lines_of(file)[0]["account"] == ""
 
 
-def test_a_flood_of_one_event_is_cut_and_leaves_the_others_their_lines() -> None:
+def test_rate_limit_applies_per_event_name() -> None:
     stream = io.StringIO()
     log = Log(node="n1", cluster="c", stream=stream)
     for _ in range(BURST * 5):
@@ -79,16 +79,16 @@ def test_a_flood_of_one_event_is_cut_and_leaves_the_others_their_lines() -> None
     assert names[-1] == "member-down"
 
 
-def test_a_reader_that_stops_reading_does_not_stop_the_node() -> None:
-    stream = Stuck()
+def test_blocked_stream_does_not_block_logging() -> None:
+    stream = BlockedStream()
     log = Log(node="n1", cluster="c", stream=stream)
-    for number in range(LINES_WAITING_MAX * 2):
-        log.write(Event(f"event-{number}", {}))
-    stream.go_on.set()
+    for index in range(QUEUED_LINES_MAX * 2):
+        log.write(Event(f"event-{index}", {}))
+    stream.unblocked.set()
     log.close()
 
 
-def test_what_libraries_say_becomes_a_line() -> None:
+def test_library_warnings_are_forwarded_to_the_log() -> None:
     stream = io.StringIO()
     log = Log(node="n1", cluster="c", stream=stream)
     logger = logging.getLogger("kvgossip.test_log")
@@ -117,10 +117,10 @@ def test_a_tls_write_to_a_connection_that_was_just_reset_is_no_error(reason: str
     assert len(lines_of(stream)) == line_count
 
 
-def events_of_the_code() -> set[str]:
+def event_names_in_source() -> set[str]:
     """The names of all events that are written to the log: constants that are given to what writes them."""
-    found = {f"member-{kind}" for kind in ("restarted", "changed", "alive", "joined")}
-    found |= {f"member-{state.name.lower()}" for state in MemberState if state is not MemberState.ALIVE}
+    names = {f"member-{kind}" for kind in ("restarted", "changed", "alive", "joined")}
+    names |= {f"member-{state.name.lower()}" for state in MemberState if state is not MemberState.ALIVE}
     writers = ("Event", "log", "_log_event", "_report")
     for path in Path(kvgossip.__file__).parent.rglob("*.py"):
         source = path.read_text()
@@ -133,19 +133,19 @@ def events_of_the_code() -> set[str]:
             first = node.args[0]
             is_text = isinstance(first, ast.Constant) and isinstance(first.value, str)
             if is_text and name in writers and "-" in first.value:
-                found.add(first.value)
-    return found
+                names.add(first.value)
+    return names
 
 
 @pytest.mark.long
-def test_every_event_has_the_level_that_its_reader_needs() -> None:
-    assert events_of_the_code() <= set(_LEVELS), "give each new event a level"
+def test_every_event_has_an_explicit_level() -> None:
+    assert event_names_in_source() <= set(_LEVELS), "give each new event a level"
     assert level_of("peer-is-self") is Level.INFO, "our own manifests name a node among its seeds"
     assert level_of("clock-wrong") is level_of("members-refused") is Level.WARNING
     assert level_of("member-hook-failed") is Level.ERROR
 
 
 @pytest.mark.parametrize(("level", "title"), [(Level.ERROR, "Errors"), (Level.WARNING, "Warnings")])
-def test_the_documentation_lists_what_is_more_than_info(level: Level, title: str) -> None:
+def test_documentation_lists_all_warnings_and_errors(level: Level, title: str) -> None:
     listed = {row[0].strip("`") for row in rows(section(read("docs/OBSERVABILITY.md"), title))}
-    assert listed == {name for name, its in _LEVELS.items() if its is level}
+    assert listed == {name for name, event_level in _LEVELS.items() if event_level is level}

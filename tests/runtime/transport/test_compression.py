@@ -19,8 +19,8 @@ from kvgossip.runtime.transport import compression, tcp
 from kvgossip.runtime.transport.compression import MARKER, Compression, compress, decompress
 from kvgossip.runtime.transport.wan_tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import COMPRESSION_HEADER, PEER_PATH
-from tests.runtime.nodes import Loopback, started
-from tests.runtime.peers import Peer, until
+from tests.runtime.nodes import LoopbackNode, start_nodes
+from tests.runtime.peers import LoopbackPeer, until
 
 TEXT = b'{"user": "ada", "plan": "trial"}' * 1_000
 ALWAYS = LinkPolicy(compression=Compression.ALWAYS)
@@ -71,7 +71,7 @@ def test_a_damaged_frame_is_rejected(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("dialler", "acceptor", "is_far", "is_compressed"),
+    ("dialer", "acceptor", "is_cross_zone", "is_compressed"),
     [
         ("auto", "auto", False, False),
         ("auto", "auto", True, True),
@@ -82,14 +82,16 @@ def test_a_damaged_frame_is_rejected(data: bytes) -> None:
     ],
 )
 def test_the_modes_of_both_ends_decide_for_both_directions(
-    dialler: str, acceptor: str, is_far: bool, is_compressed: bool
+    dialer: str, acceptor: str, is_cross_zone: bool, is_compressed: bool
 ) -> None:
-    def peer(mode: str) -> Peer:
-        return Peer(policy=LinkPolicy(compression=Compression(mode), is_in_other_zone=lambda peer: is_far))
+    def peer(mode: str) -> LoopbackPeer:
+        return LoopbackPeer(
+            policy=LinkPolicy(compression=Compression(mode), is_in_other_zone=lambda peer: is_cross_zone)
+        )
 
     async def main() -> None:
-        async with peer(dialler) as one, peer(acceptor) as two:
-            for sender, receiver in ((one, two), (two, one)):
+        async with peer(dialer) as first, peer(acceptor) as second:
+            for sender, receiver in ((first, second), (second, first)):
                 sender.send(receiver, TEXT)
                 await until(lambda receiver=receiver: receiver.frames == [TEXT])
                 received = receiver.transport.counters()["frame_bytes_received"]
@@ -102,47 +104,47 @@ def test_the_modes_of_both_ends_decide_for_both_directions(
 
 @pytest.mark.parametrize("offered", ["", "zstd"])
 def test_nothing_is_compressed_for_a_peer_that_offers_no_known_mode(offered: str) -> None:
-    assert Compression.ALWAYS.agree_with(offered) is Compression.NEVER
+    assert Compression.ALWAYS.negotiate(offered) is Compression.NEVER
 
 
 def test_a_frame_that_expands_beyond_the_limit_ends_the_link() -> None:
     async def main() -> None:
-        async with Peer(policy=ALWAYS) as one, Peer() as two:
-            one.send(two, bytes(FRAME_BYTES_MAX + 1), is_bulk=True)
-            await until(lambda: two.transport.counters()["frames_malformed"] == 1)
-            await until(lambda: one.connected[two.address] == 2)
-            assert not two.frames
+        async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
+            first.send(second, bytes(FRAME_BYTES_MAX + 1), is_bulk=True)
+            await until(lambda: second.transport.counters()["frames_malformed"] == 1)
+            await until(lambda: first.connected[second.address] == 2)
+            assert not second.frames
 
     run(main())
 
 
 def test_nothing_is_decompressed_before_the_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
     streams: list[object] = []
-    monkeypatch.setattr(zlib, "decompressobj", lambda *given, **named: streams.append(given))
+    monkeypatch.setattr(zlib, "decompressobj", lambda *args, **kwargs: streams.append(args))
 
     async def main() -> None:
-        async with Peer(policy=ALWAYS) as one, ClientSession() as session:
-            url, headers = f"http://{one.dialled}{PEER_PATH}", {COMPRESSION_HEADER: "always"}
-            async with session.ws_connect(url, headers=headers, compress=15) as stranger:
-                assert not stranger.compress
-                await stranger.send_bytes(compress(TEXT))
-                assert b"expected HELLO" in (await stranger.receive()).data
+        async with LoopbackPeer(policy=ALWAYS) as first, ClientSession() as session:
+            url, headers = f"http://{first.bound_address}{PEER_PATH}", {COMPRESSION_HEADER: "always"}
+            async with session.ws_connect(url, headers=headers, compress=15) as outsider:
+                assert not outsider.compress
+                await outsider.send_bytes(compress(TEXT))
+                assert b"expected HELLO" in (await outsider.receive()).data
         assert not streams
 
     run(main())
 
 
-def test_other_tasks_get_a_turn_between_large_frames() -> None:
+def test_compression_yields_to_other_tasks_between_large_frames() -> None:
     async def main() -> None:
-        async with Peer(policy=ALWAYS) as one, Peer() as two:
-            one.send(two)
-            await until(lambda: len(two.frames) == 1)
-            for number in range(5):  # the send queue drops a copy of a frame that is still waiting
-                one.send(two, TEXT + b"%d" % number, is_bulk=True)
+        async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
+            first.send(second)
+            await until(lambda: len(second.frames) == 1)
+            for index in range(5):  # the send queue drops a copy of a frame that is still waiting
+                first.send(second, TEXT + b"%d" % index, is_bulk=True)
             seen = set()
             async with asyncio.timeout(60):
-                while len(two.frames) < 6:
-                    seen.add(one.transport.counters()["frames_sent"])
+                while len(second.frames) < 6:
+                    seen.add(first.transport.counters()["frames_sent"])
                     await asyncio.sleep(0)
             assert seen >= {2, 3, 4, 5}
 
@@ -153,20 +155,20 @@ def test_other_tasks_get_a_turn_between_large_frames() -> None:
 def test_nodes_compress_between_zones_and_not_within_one() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            first = Loopback("a1", zone="a")
-            await started(stack, first)
-            near = Loopback("a2", zone="a", seeds=(first.peer,))
-            far = Loopback("b1", zone="b", seeds=(first.peer,))
-            opted_out = Loopback("b2", zone="b", seeds=(first.peer,), peer_compression="never")
-            await started(stack, near, far, opted_out)
+            first = LoopbackNode("a1", zone="a")
+            await start_nodes(stack, first)
+            same_zone = LoopbackNode("a2", zone="a", seeds=(first.peer,))
+            other_zone = LoopbackNode("b1", zone="b", seeds=(first.peer,))
+            opted_out = LoopbackNode("b2", zone="b", seeds=(first.peer,), peer_compression="never")
+            await start_nodes(stack, same_zone, other_zone, opted_out)
             await until(lambda: len(first.replica.members(first.now())) == 4)
-            await until(lambda: first.links()[far.peer].is_compressed)
-            await until(lambda: far.links()[first.peer].is_compressed)
-            for other in (near, opted_out):
+            await until(lambda: first.links()[other_zone.peer].is_compressed)
+            await until(lambda: other_zone.links()[first.peer].is_compressed)
+            for other in (same_zone, opted_out):
                 assert first.links()[other.peer].is_open
                 assert not first.links()[other.peer].is_compressed
             await first.write("key", TEXT.decode())
-            await until(lambda: far.root == opted_out.root == first.root)
+            await until(lambda: other_zone.root == opted_out.root == first.root)
 
     run(main())
 

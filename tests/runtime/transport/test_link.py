@@ -13,12 +13,10 @@ from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import frame_scheduler as long_frames
+from kvgossip.runtime.transport import frame_scheduler, tcp, transport
 from kvgossip.runtime.transport import link as link_module
-from kvgossip.runtime.transport import tcp
-from kvgossip.runtime.transport import transport as transport_module
-from kvgossip.runtime.transport.websocket import DialledSocket
-from tests.runtime.peers import Peer, run_with_two, until
+from kvgossip.runtime.transport.websocket import DialedSocket
+from tests.runtime.peers import LoopbackPeer, run_with_two, until
 from tests.suites import long
 
 ROOT = Path(__file__).parents[3]
@@ -27,27 +25,27 @@ ROOT = Path(__file__).parents[3]
 @pytest.fixture
 def quick_silence(monkeypatch: pytest.MonkeyPatch) -> None:
     """A silent peer is pinged after 0.2 s and given up after 0.6 s."""
-    monkeypatch.setattr(link_module, "SILENCE_S", 0.6)
+    monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", 0.6)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 0.2)
 
 
 @pytest.mark.usefixtures("quick_silence")
-def test_a_silent_peer_is_given_up_and_reached_again_after_the_heal() -> None:
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
-        one.faults.replace(to=[two.address], from_=[two.address])
-        two.faults.replace(to=[one.address], from_=[one.address])
-        one.send(two, b"lost")
-        await until(lambda: not one.transport.linked())
-        assert one.transport.counters()["links_silent"] == 1
-        one.send(two, b"lost too")
-        assert not one.transport.linked()
-        one.faults.replace(to=[], from_=[])
-        two.faults.replace(to=[], from_=[])
-        await until(lambda: one.connected[two.address] == 2, timeout_s=3)
-        one.send(two, b"found")
-        await until(lambda: two.frames == [b"hello", b"found"])
+def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None:
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
+        first.faults.replace(to=[second.address], from_=[second.address])
+        second.faults.replace(to=[first.address], from_=[first.address])
+        first.send(second, b"lost")
+        await until(lambda: not first.transport.connected_peers())
+        assert first.transport.counters()["links_silent"] == 1
+        first.send(second, b"lost too")
+        assert not first.transport.connected_peers()
+        first.faults.replace(to=[], from_=[])
+        second.faults.replace(to=[], from_=[])
+        await until(lambda: first.connected[second.address] == 2, timeout_s=3)
+        first.send(second, b"found")
+        await until(lambda: second.frames == [b"hello", b"found"])
 
     run_with_two(main)
 
@@ -55,29 +53,29 @@ def test_a_silent_peer_is_given_up_and_reached_again_after_the_heal() -> None:
 @pytest.mark.linux
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("acknowledged_s", [0.0, 30.0])
-def test_an_unanswered_link_is_kept_alive_by_pings_and_needs_none_while_all_is_acknowledged(
+def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
     monkeypatch: pytest.MonkeyPatch, acknowledged_s: float
 ) -> None:
-    monkeypatch.setattr(link_module, "ACKNOWLEDGED_S", acknowledged_s)
-    monkeypatch.setattr(transport_module, "CALM_TICK_S", 0.1)
+    monkeypatch.setattr(link_module, "ACKED_GRACE_S", acknowledged_s)
+    monkeypatch.setattr(transport, "IDLE_TICK_S", 0.1)
     pings = 0
-    ping = DialledSocket.ping
+    ping = DialedSocket.ping
 
-    async def counted(sock: DialledSocket) -> None:
+    async def counting_ping(sock: DialedSocket) -> None:
         nonlocal pings
         pings += 1
         await ping(sock)
 
-    monkeypatch.setattr(DialledSocket, "ping", counted)
+    monkeypatch.setattr(DialedSocket, "ping", counting_ping)
 
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
         loop = asyncio.get_running_loop()
         end_s = loop.time() + 1.2
         await until(lambda: loop.time() > end_s)
-        assert one.transport.counters()["links_silent"] == 0
-        assert one.transport.linked() == [two.address]
+        assert first.transport.counters()["links_silent"] == 0
+        assert first.transport.connected_peers() == [second.address]
         assert (pings > 0) == (acknowledged_s == 0)
 
     run_with_two(main)
@@ -86,131 +84,133 @@ def test_an_unanswered_link_is_kept_alive_by_pings_and_needs_none_while_all_is_a
 @pytest.mark.long
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("frames", [1, long(50)])
-def test_a_frozen_peer_is_given_up_although_its_kernel_answers_and_is_reached_when_it_thaws(
+def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
     monkeypatch: pytest.MonkeyPatch, frames: int
 ) -> None:
     """One frame fits its kernel and is acknowledged; of fifty most are not."""
-    monkeypatch.setattr(link_module, "ACKNOWLEDGED_S", 0.4)
+    monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.4)
 
     async def main() -> None:
-        other = await asyncio.create_subprocess_exec(
+        process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "tests.runtime.echo_peer", cwd=ROOT, stdout=asyncio.subprocess.PIPE
         )
         try:
-            assert other.stdout is not None
-            address = Address((await other.stdout.readline()).decode().strip())
-            async with Peer() as one:
-                one.send(address)
-                await until(lambda: one.frames == [b"hello"])
-                other.send_signal(signal.SIGSTOP)
-                for number in range(frames):
-                    one.send(address, b"%d" % number + b"x" * 100_000, is_bulk=True)
-                await until(lambda: not one.transport.linked(), timeout_s=3)
-                assert one.transport.counters()["links_silent"] == 1
-                other.send_signal(signal.SIGCONT)
-                await until(lambda: one.connected[address] == 2, timeout_s=6)
+            assert process.stdout is not None
+            address = Address((await process.stdout.readline()).decode().strip())
+            async with LoopbackPeer() as first:
+                first.send(address)
+                await until(lambda: first.frames == [b"hello"])
+                process.send_signal(signal.SIGSTOP)
+                for index in range(frames):
+                    first.send(address, b"%d" % index + b"x" * 100_000, is_bulk=True)
+                await until(lambda: not first.transport.connected_peers(), timeout_s=3)
+                assert first.transport.counters()["links_silent"] == 1
+                process.send_signal(signal.SIGCONT)
+                await until(lambda: first.connected[address] == 2, timeout_s=6)
         finally:
-            other.kill()
-            await other.wait()
+            process.kill()
+            await process.wait()
 
     run(main())
 
 
 @pytest.mark.usefixtures("quick_silence")
-def test_a_node_that_was_itself_asleep_blames_nobody() -> None:
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
+def test_local_stall_does_not_abort_links() -> None:
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
         time.sleep(0.9)  # the whole process stands still, as after SIGSTOP
-        one.send(two, b"awake")
-        await until(lambda: two.frames[-1] == b"awake")
-        assert one.transport.counters()["links_silent"] == 0
-        assert one.transport.counters()["dials"] == 1
+        first.send(second, b"awake")
+        await until(lambda: second.frames[-1] == b"awake")
+        assert first.transport.counters()["links_silent"] == 0
+        assert first.transport.counters()["dials"] == 1
 
     run_with_two(main)
 
 
 @pytest.mark.parametrize("direction", ["to", "from"])
-def test_a_fault_drops_silently_in_its_direction_and_counts(direction: str) -> None:
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two, b"before")
-        await until(lambda: two.frames == [b"before"])
+def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str) -> None:
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second, b"before")
+        await until(lambda: second.frames == [b"before"])
         if direction == "to":
-            one.faults.replace(to=[two.address], from_=[])
+            first.faults.replace(to=[second.address], from_=[])
         else:
-            two.faults.replace(to=[], from_=[one.address])
-        one.send(two, b"cut")
-        two.send(one, b"other way")
-        await until(lambda: one.frames == [b"other way"])
-        await until(lambda: one.faults.frames_dropped_to + two.faults.frames_dropped_from >= 1)
-        assert two.frames == [b"before"]
-        assert not one.failed
+            second.faults.replace(to=[], from_=[first.address])
+        first.send(second, b"cut")
+        second.send(first, b"other way")
+        await until(lambda: first.frames == [b"other way"])
+        await until(lambda: first.faults.frames_dropped_to + second.faults.frames_dropped_from >= 1)
+        assert second.frames == [b"before"]
+        assert not first.failed
 
     run_with_two(main)
 
 
-def test_others_get_a_turn_between_frames_that_take_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_frames, "thread_time", lambda: 0.0)  # the node is not busy with clients
+def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(frame_scheduler, "thread_time", lambda: 0.0)  # the node is not busy with clients
 
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
-        turns = 0
-        turns_at: list[int] = []
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
+        iterations = 0
+        handled_at: list[int] = []
 
-        def take_long(sender: Address, data: bytes) -> None:
-            time.sleep(2 * link_module._TURN_S)
-            turns_at.append(turns)
+        def slow_handler(sender: Address, data: bytes) -> None:
+            time.sleep(2 * link_module._YIELD_AFTER_S)
+            handled_at.append(iterations)
 
-        two.take = take_long
-        for number in range(10):
-            one.send(two, b"%d" % number)
-        while len(turns_at) < 10:
+        second.on_frame = slow_handler
+        for index in range(10):
+            first.send(second, b"%d" % index)
+        while len(handled_at) < 10:
             await asyncio.sleep(0)
-            turns += 1
-        assert len(set(turns_at)) == 10, turns_at
+            iterations += 1
+        assert len(set(handled_at)) == 10, handled_at
 
     run_with_two(main)
 
 
 def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_frames, "monotonic", lambda: 0.0)  # so no pause ends early on a busy machine
-    monkeypatch.setattr(long_frames, "thread_time", lambda: 0.0)
-    monkeypatch.setattr(long_frames, "WAIT_S_MAX", 60.0)
+    monkeypatch.setattr(frame_scheduler, "monotonic", lambda: 0.0)  # so no pause ends early on a busy machine
+    monkeypatch.setattr(frame_scheduler, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(frame_scheduler, "WAIT_S_MAX", 60.0)
 
     async def main() -> None:
-        async with Peer() as receiver, Peer() as one, Peer() as two:
-            for sender in (one, two):
+        async with LoopbackPeer() as receiver, LoopbackPeer() as first, LoopbackPeer() as second:
+            for sender in (first, second):
                 sender.send(receiver)
             await until(lambda: len(receiver.frames) == 2)
-            turns = 0
-            turns_at: list[int] = []
+            iterations = 0
+            handled_at: list[int] = []
 
-            def take_long(sender: Address, data: bytes) -> None:
-                time.sleep(2 * long_frames.LONG_S)
-                turns_at.append(turns)
+            def slow_handler(sender: Address, data: bytes) -> None:
+                time.sleep(2 * frame_scheduler.EXPENSIVE_FRAME_S)
+                handled_at.append(iterations)
 
-            receiver.take = take_long
-            for sender in (one, two) * 4:
-                sender.send(receiver, bytes(long_frames.LONG_BYTES))
-            while len(turns_at) < 8:
+            receiver.on_frame = slow_handler
+            for sender in (first, second) * 4:
+                sender.send(receiver, bytes(frame_scheduler.EXPENSIVE_FRAME_BYTES))
+            while len(handled_at) < 8:
                 await asyncio.sleep(0)
-                turns += 1
-            assert min(b - a for a, b in pairwise(turns_at)) >= long_frames.PAUSE_TURNS - 1, turns_at
+                iterations += 1
+            assert min(b - a for a, b in pairwise(handled_at)) >= frame_scheduler.PAUSE_ITERATIONS - 1, (
+                handled_at
+            )
 
     run(main())
 
 
-def test_a_frame_of_the_greatest_size_passes_and_a_larger_one_ends_the_link() -> None:
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two, b"x" * FRAME_BYTES_MAX, is_bulk=True)
-        await until(lambda: len(two.received) == 1)
-        one.send(two, b"x" * (FRAME_BYTES_MAX + 1), is_bulk=True)
-        await until(lambda: two.transport.counters()["frames_malformed"] == 1)
-        await until(lambda: one.connected[two.address] == 2)
-        one.send(two, b"after")
-        await until(lambda: two.frames[-1] == b"after")
-        assert len(two.frames) == 2
+def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second, b"x" * FRAME_BYTES_MAX, is_bulk=True)
+        await until(lambda: len(second.received) == 1)
+        first.send(second, b"x" * (FRAME_BYTES_MAX + 1), is_bulk=True)
+        await until(lambda: second.transport.counters()["frames_malformed"] == 1)
+        await until(lambda: first.connected[second.address] == 2)
+        first.send(second, b"after")
+        await until(lambda: second.frames[-1] == b"after")
+        assert len(second.frames) == 2
 
     run_with_two(main)
 
@@ -219,72 +219,72 @@ def test_a_frame_of_the_greatest_size_passes_and_a_larger_one_ends_the_link() ->
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("is_reply", [True, False])
 def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
-    monkeypatch.setattr(link_module, "ACKNOWLEDGED_S", 0.0)
-    monkeypatch.setattr(link_module, "REPLY_S", 30.0)
-    monkeypatch.setattr(link_module, "SILENCE_S", 30.0)
+    monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.0)
+    monkeypatch.setattr(link_module, "REPLY_WINDOW_S", 30.0)
+    monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", 30.0)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 1.0)
-    monkeypatch.setattr(transport_module, "CALM_TICK_S", 0.1)
-    pings: list[DialledSocket] = []
-    ping = DialledSocket.ping
+    monkeypatch.setattr(transport, "IDLE_TICK_S", 0.1)
+    pings: list[DialedSocket] = []
+    ping = DialedSocket.ping
 
-    async def counted(sock: DialledSocket) -> None:
+    async def counting_ping(sock: DialedSocket) -> None:
         pings.append(sock)
         await ping(sock)
 
-    monkeypatch.setattr(DialledSocket, "ping", counted)
+    monkeypatch.setattr(DialedSocket, "ping", counting_ping)
 
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
-        two.send(one, b"are you there?")
-        await until(lambda: len(one.frames) == 1)
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
+        second.send(first, b"are you there?")
+        await until(lambda: len(first.frames) == 1)
         pings.clear()
-        one.send(two, bytes(link_module.REPLY_BYTES_MAX + (not is_reply)))
-        await until(lambda: len(two.frames) == 2)
-        link = one.transport._link_to(two.address)
+        first.send(second, bytes(link_module.REPLY_BYTES_MAX + (not is_reply)))
+        await until(lambda: len(second.frames) == 2)
+        link = first.transport._link_to(second.address)
         assert link is not None
-        await until(lambda: not link.is_unanswered)
+        await until(lambda: not link.is_awaiting_response)
         assert bool(pings) != is_reply
 
     run_with_two(main)
 
 
-def test_a_link_that_carries_nothing_is_closed_although_it_waits_for_nothing(
+def test_idle_link_is_closed_gracefully(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link_module, "IDLE_S", 1.0)
+    monkeypatch.setattr(link_module, "IDLE_TIMEOUT_S", 1.0)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 0.1)
-    monkeypatch.setattr(transport_module, "CALM_TICK_S", 0.02)
+    monkeypatch.setattr(transport, "IDLE_TICK_S", 0.02)
 
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two)
-        await until(lambda: len(two.frames) == 1)
-        two.send(one, b"a reply")
-        link = two.transport._link_to(one.address)
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until(lambda: len(second.frames) == 1)
+        second.send(first, b"a reply")
+        link = second.transport._link_to(first.address)
         assert link is not None
-        await until(lambda: two.transport._link_to(one.address) is not link)
+        await until(lambda: second.transport._link_to(first.address) is not link)
         assert not link.is_lost
 
     run_with_two(main)
 
 
-def test_bulk_data_waits_while_the_kernel_has_much_to_send_and_writes_do_not(
+def test_kernel_backlog_defers_bulk_data_but_not_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    unsent_s, looks = [1.0], []
+    unsent_s, polls = [1.0], []
 
     def read_unsent_s(sock: tcp.Socket | None) -> float:
-        looks.append(sock)
+        polls.append(sock)
         return unsent_s[0]
 
     monkeypatch.setattr(tcp, "read_unsent_s", read_unsent_s)
 
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two, b"bulk", is_bulk=True)
-        await until(lambda: len(looks) >= 2)
-        one.transport.send(two.address, b"write", Lane.WRITES)
-        await until(lambda: two.frames == [b"write"])
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second, b"bulk", is_bulk=True)
+        await until(lambda: len(polls) >= 2)
+        first.transport.send(second.address, b"write", Lane.WRITES)
+        await until(lambda: second.frames == [b"write"])
         unsent_s[0] = 0.0
-        await until(lambda: two.frames == [b"write", b"bulk"])
+        await until(lambda: second.frames == [b"write", b"bulk"])
 
     run_with_two(main)

@@ -7,133 +7,136 @@ from random import Random
 import pytest
 
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import link_opener as openings_module
-from kvgossip.runtime.transport import peer_state as peer_module
-from kvgossip.runtime.transport.link_opener import Openings
-from kvgossip.runtime.transport.websocket import AcceptedSocket, DialledSocket
-from tests.runtime.peers import Peer, hang_dials, run_with_two, until
+from kvgossip.runtime.transport import link_opener, peer_state
+from kvgossip.runtime.transport.link_opener import LinkOpener
+from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
+from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two, until
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(3))
-def test_of_many_simultaneous_opens_exactly_one_link_is_kept_and_no_frame_is_lost(seed: int) -> None:
+def test_simultaneous_connects_keep_one_link_and_lose_no_frames(seed: int) -> None:
     async def main() -> None:
         rng = Random(seed)
         for _ in range(15):
-            async with Peer() as one, Peer() as two:
-                later_s = rng.choice([0, 0, rng.uniform(0, 0.004)])
-                one.send(two, b"a")
-                if later_s:
-                    await asyncio.sleep(later_s)
-                two.send(one, b"b")
-                await until(lambda: one.frames == [b"b"] and two.frames == [b"a"])
-                for number in range(20):
-                    one.send(two, b"%d" % number)
-                    two.send(one, b"%d" % number)
-                await until(lambda: len(one.frames) == len(two.frames) == 21)
-                assert one.connected == {two.address: 1}
-                assert two.connected == {one.address: 1}
-                assert not one.failed
-                assert not two.failed
+            async with LoopbackPeer() as first, LoopbackPeer() as second:
+                delay_s = rng.choice([0, 0, rng.uniform(0, 0.004)])
+                first.send(second, b"a")
+                if delay_s:
+                    await asyncio.sleep(delay_s)
+                second.send(first, b"b")
+                await until(lambda: first.frames == [b"b"] and second.frames == [b"a"])
+                for index in range(20):
+                    first.send(second, b"%d" % index)
+                    second.send(first, b"%d" % index)
+                await until(lambda: len(first.frames) == len(second.frames) == 21)
+                assert first.connected == {second.address: 1}
+                assert second.connected == {first.address: 1}
+                assert not first.failed
+                assert not second.failed
                 # Open connections as the listeners see them: one of the two carries the link.
-                assert one.transport.linked() == [two.address]
-                assert two.transport.linked() == [one.address]
+                assert first.transport.connected_peers() == [second.address]
+                assert second.transport.connected_peers() == [first.address]
 
     run(main())
 
 
-def test_two_names_dialled_at_once_end_in_one_link() -> None:
+def test_dialing_two_names_of_one_peer_opens_one_link() -> None:
     async def main() -> None:
-        async with Peer() as one, Peer(name="localhost") as two:
-            one.send(two.address, b"a")
-            one.send(two.dialled, b"b")
-            await until(lambda: sorted(two.frames) == [b"a", b"b"])
-            await until(lambda: set(one.connected) == {two.address, two.dialled})
-            assert two.connected == {one.address: 1}
+        async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
+            first.send(second.address, b"a")
+            first.send(second.bound_address, b"b")
+            await until(lambda: sorted(second.frames) == [b"a", b"b"])
+            await until(lambda: set(first.connected) == {second.address, second.bound_address})
+            assert second.connected == {first.address: 1}
 
     run(main())
 
 
-@pytest.mark.parametrize("is_tapped", [False, True])
+@pytest.mark.parametrize("is_intercepted", [False, True])
 def test_a_link_needs_the_same_certificate_on_both_sides(
-    monkeypatch: pytest.MonkeyPatch, is_tapped: bool
+    monkeypatch: pytest.MonkeyPatch, is_intercepted: bool
 ) -> None:
     """Whoever decrypts between two nodes shows the dialler a certificate of its own."""
-    shown, seen = b"1" * 32, (b"2" if is_tapped else b"1") * 32
-    monkeypatch.setattr(AcceptedSocket, "certificate_hash", property(lambda sock: shown))
-    monkeypatch.setattr(DialledSocket, "certificate_hash", property(lambda sock: seen))
-    make_hello = Openings._make_hello
-    monkeypatch.setattr(Openings, "_make_hello", lambda openings, is_encrypted: make_hello(openings, True))
+    presented, seen = b"1" * 32, (b"2" if is_intercepted else b"1") * 32
+    monkeypatch.setattr(AcceptedSocket, "certificate_hash", property(lambda sock: presented))
+    monkeypatch.setattr(DialedSocket, "certificate_hash", property(lambda sock: seen))
+    make_hello = LinkOpener._make_hello
+    monkeypatch.setattr(LinkOpener, "_make_hello", lambda opener, is_encrypted: make_hello(opener, True))
 
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two, b"there")
-        await until(lambda: bool(two.frames or one.failed))
-        assert bool(one.failed) == is_tapped
-        if is_tapped:
-            assert "something between them decrypts" in one.transport.last_answer(two.address).reason
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second, b"there")
+        await until(lambda: bool(second.frames or first.failed))
+        assert bool(first.failed) == is_intercepted
+        if is_intercepted:
+            assert (
+                "something between them decrypts" in first.transport.last_dial_result(second.address).reason
+            )
 
     run_with_two(main)
 
 
-def test_a_restarted_peer_takes_the_place_of_its_old_link() -> None:
+def test_link_from_a_restarted_peer_replaces_the_old_one() -> None:
     async def main() -> None:
-        async with Peer() as one:
-            two = Peer()
-            async with two:
-                one.send(two)
-                await until(lambda: len(two.frames) == 1)
-            async with Peer(port=two.port) as again:
-                again.send(one, b"new start")
-                await until(lambda: one.frames == [b"new start"])
-                one.send(again, b"seen")
-                await until(lambda: again.frames == [b"seen"])
+        async with LoopbackPeer() as first:
+            second = LoopbackPeer()
+            async with second:
+                first.send(second)
+                await until(lambda: len(second.frames) == 1)
+            async with LoopbackPeer(port=second.port) as restarted:
+                restarted.send(first, b"new start")
+                await until(lambda: first.frames == [b"new start"])
+                first.send(restarted, b"seen")
+                await until(lambda: restarted.frames == [b"seen"])
 
     run(main())
 
 
-def test_who_reaches_us_while_our_own_try_hangs_does_not_wait_for_its_end(
+def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The lesser address waits only for a try that has sent its proof. The other one is ended."""
-    assert openings_module.OWN_TRY_WAIT_S < peer_module.FRAMES_WAIT_S
-    monkeypatch.setattr(openings_module, "OWN_TRY_WAIT_S", 60.0)
-    monkeypatch.setattr(openings_module, "OPENING_TIMEOUT_S", 60.0)
+    assert link_opener.OUTBOUND_WAIT_S < peer_state.QUEUE_TIMEOUT_S
+    monkeypatch.setattr(link_opener, "OUTBOUND_WAIT_S", 60.0)
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", 60.0)
 
-    async def main(one: Peer, two: Peer) -> None:
-        lesser, greater = sorted((one, two), key=lambda peer: peer.address)
-        hang_dials(lesser)
-        lesser.send(greater, b"down")
-        assert lesser.transport.counters()["dials"] == 1
-        greater.send(lesser, b"up")
-        await until(lambda: lesser.frames == [b"up"] and greater.frames == [b"down"])
-        await until(lambda: not lesser.transport._peers[greater.address].is_dialling)
-        assert not lesser.failed
-        assert not greater.failed
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        lower, higher = sorted((first, second), key=lambda peer: peer.address)
+        hang_dials(lower)
+        lower.send(higher, b"down")
+        assert lower.transport.counters()["dials"] == 1
+        higher.send(lower, b"up")
+        await until(lambda: lower.frames == [b"up"] and higher.frames == [b"down"])
+        await until(lambda: not lower.transport._peers[higher.address].is_dialing)
+        assert not lower.failed
+        assert not higher.failed
 
     run_with_two(main)
 
 
 @pytest.mark.long
-def test_a_handshake_with_a_cut_peer_hangs_and_goes_on_after_the_heal(
+def test_handshake_hangs_during_a_partition_and_then_completes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.3)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
 
-    async def main(one: Peer, two: Peer) -> None:
-        began_s = time.monotonic()
-        two.faults.replace(to=[one.address], from_=[one.address])
-        one.send(two)
-        await until(lambda: bool(one.failed), timeout_s=4)
-        assert one.event_names() == ["peer-unreachable"]
-        assert not two.connected
-        one.send(two, b"lost")
-        await until(lambda: one.failed[two.address] == 2)
-        await until(lambda: time.monotonic() > began_s + 3)
-        two.faults.replace(to=[], from_=[])
-        await until(lambda: one.connected[two.address] == 1, timeout_s=4)
-        assert one.transport.counters()["dials"] == 1, "a frame waits for two seconds, the handshake for ten"
-        one.send(two, b"there")
-        await until(lambda: two.frames == [b"there"])
-        assert one.event_names() == ["peer-unreachable", "peer-reached"]
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        started_s = time.monotonic()
+        second.faults.replace(to=[first.address], from_=[first.address])
+        first.send(second)
+        await until(lambda: bool(first.failed), timeout_s=4)
+        assert first.event_names() == ["peer-unreachable"]
+        assert not second.connected
+        first.send(second, b"lost")
+        await until(lambda: first.failed[second.address] == 2)
+        await until(lambda: time.monotonic() > started_s + 3)
+        second.faults.replace(to=[], from_=[])
+        await until(lambda: first.connected[second.address] == 1, timeout_s=4)
+        assert first.transport.counters()["dials"] == 1, (
+            "a frame waits for two seconds, the handshake for ten"
+        )
+        first.send(second, b"there")
+        await until(lambda: second.frames == [b"there"])
+        assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
     run_with_two(main)

@@ -10,27 +10,27 @@ import pytest
 
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import websocket
-from kvgossip.runtime.transport.rejection_messages import TLS_IS_BROKEN
+from kvgossip.runtime.transport.rejection_messages import TLS_DOWNGRADED
 from kvgossip.security.tls.certificate import CertificateFiles
-from kvgossip.security.tls.contexts import PortTls, RenewableTls
-from kvgossip.security.tls.self_signed import make_certificate
-from tests.middleboxes import Alerter, Breaker, Decrypter, Denier, Resetter, Stripper, Swallower, Tap
-from tests.runtime.nodes import Loopback, alive, cluster, started
-from tests.runtime.peers import Peer, until
+from kvgossip.security.tls.contexts import PortTls, ReloadableTls
+from kvgossip.security.tls.self_signed import make_self_signed
+from tests.middleboxes import Alerter, Blackhole, Decrypter, Denier, Resetter, Stripper, Tap, TlsBlocker
+from tests.runtime.nodes import LoopbackNode, alive_count, start_cluster, start_nodes
+from tests.runtime.peers import LoopbackPeer, until
 from tests.security.certificates import write_authority, write_certificate
 
 SECRET = b"a secret for these tests"
 
 
-def tls(kind: str, folder: Path) -> PortTls | None:
+def tls(kind: str, directory: Path) -> PortTls | None:
     """``kind``: *own*, made by the node; *none*; or a given certificate: *require*, *ca-allow* and so on."""
     if kind == "none":
         return None
     if kind == "own":
-        return PortTls(make_certificate(), is_required=False)
-    cert = write_certificate(folder / f"{kind}.pem")
-    ca = write_authority(folder) if kind.startswith("ca-") else None
-    return RenewableTls(
+        return PortTls(make_self_signed(), is_required=False)
+    cert = write_certificate(directory / f"{kind}.pem")
+    ca = write_authority(directory) if kind.startswith("ca-") else None
+    return ReloadableTls(
         "nodes",
         CertificateFiles(cert, ca=ca),
         is_required="require" in kind,
@@ -38,34 +38,34 @@ def tls(kind: str, folder: Path) -> PortTls | None:
     )
 
 
-def reasons(peer: Peer) -> str:
+def reasons(peer: LoopbackPeer) -> str:
     return "; ".join(f"{event.name}: {event.fields['reason']}" for event in peer.events)
 
 
 @pytest.mark.parametrize("other", ["own", "allow", "require"])
 @pytest.mark.parametrize("dials_first", [True, False])
-def test_a_certificate_of_its_own_is_enough_for_an_encrypted_link(
+def test_self_signed_certificate_gives_an_encrypted_link(
     tmp_path: Path, other: str, dials_first: bool
 ) -> None:
     async def main() -> None:
         async with (
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as own,
-            Peer(secret=SECRET, tls=tls(other, tmp_path)) as two,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+            LoopbackPeer(secret=SECRET, tls=tls(other, tmp_path)) as second,
         ):
-            dialler, acceptor = (own, two) if dials_first else (two, own)
-            dialler.send(acceptor, b"there")
+            dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
+            dialer.send(acceptor, b"there")
             await until(lambda: acceptor.frames == [b"there"])
-            assert acceptor.transport.links()[dialler.address].is_encrypted
-            assert dialler.transport.links()[acceptor.address].is_encrypted
-            assert not own.events
-            assert not two.events
+            assert acceptor.transport.links()[dialer.address].is_encrypted
+            assert dialer.transport.links()[acceptor.address].is_encrypted
+            assert not self_signed.events
+            assert not second.events
 
     run(main())
 
 
 @pytest.mark.parametrize("dials_first", [True, False])
 @pytest.mark.parametrize(
-    ("other", "to_own", "to_other"),
+    ("other", "advice", "other_advice"),
     [
         ("none", "it has no secret; give it --secret-file", ""),
         (
@@ -75,133 +75,135 @@ def test_a_certificate_of_its_own_is_enough_for_an_encrypted_link(
         ),
     ],
 )
-def test_a_link_without_tls_is_told_with_what_would_encrypt_it(
-    tmp_path: Path, other: str, to_own: str, to_other: str, dials_first: bool
+def test_unencrypted_link_is_logged_with_the_fix(
+    tmp_path: Path, other: str, advice: str, other_advice: str, dials_first: bool
 ) -> None:
     async def main() -> None:
         async with (
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as own,
-            Peer(secret=SECRET, tls=tls(other, tmp_path)) as two,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+            LoopbackPeer(secret=SECRET, tls=tls(other, tmp_path)) as second,
         ):
-            dialler, acceptor = (own, two) if dials_first else (two, own)
-            dialler.send(acceptor, b"there")
+            dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
+            dialer.send(acceptor, b"there")
             await until(lambda: acceptor.frames == [b"there"])
-            assert not dialler.transport.links()[acceptor.address].is_encrypted
-            assert own.event_names() == ["peer-without-tls"]
-            assert reasons(own).endswith(to_own)
-            assert two.event_names() == (["peer-without-tls"] if to_other else [])
-            assert reasons(two).endswith(to_other)
+            assert not dialer.transport.links()[acceptor.address].is_encrypted
+            assert self_signed.event_names() == ["peer-without-tls"]
+            assert reasons(self_signed).endswith(advice)
+            assert second.event_names() == (["peer-without-tls"] if other_advice else [])
+            assert reasons(second).endswith(other_advice)
 
     run(main())
 
 
-def test_a_node_that_requires_certificates_of_an_authority_says_so_on_both_sides(tmp_path: Path) -> None:
+def test_ca_requirement_is_logged_on_both_sides(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as own,
-            Peer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+            LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
         ):
-            own.send(strict)
-            await until(lambda: bool(own.events and strict.events))
-            assert "it accepts only certificates that its --tls-ca has signed: give this node" in reasons(own)
+            self_signed.send(strict)
+            await until(lambda: bool(self_signed.events and strict.events))
+            assert "it accepts only certificates that its --tls-ca has signed: give this node" in reasons(
+                self_signed
+            )
             assert "it has no certificate that this node's --tls-ca has signed: give it one" in reasons(
                 strict
             )
         async with (
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as own,
-            Peer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as self_signed,
+            LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
         ):
-            strict.send(own)
+            strict.send(self_signed)
             await until(lambda: bool(strict.events))
             assert "give it one that this node's --tls-ca has signed" in reasons(strict)
-            assert not own.connected
+            assert not self_signed.connected
 
     run(main())
 
 
-def test_nodes_with_a_secret_make_a_certificate_and_warn_of_no_end(tmp_path: Path) -> None:
+def test_nodes_with_a_secret_use_tls_without_certificate_warnings(tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(SECRET)
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one = Loopback("n1", secret_file=tmp_path / "secret")
-            await started(stack, one)
-            two = Loopback("n2", secret_file=tmp_path / "secret", seeds=(one.peer,))
-            await started(stack, two)
-            await until(lambda: alive(one) == alive(two) == 2)
-            assert one.links()[two.peer].is_encrypted
-            assert two.links()[one.peer].is_encrypted
-            assert one.certificate_terms() == []
+            first = LoopbackNode("n1", secret_file=tmp_path / "secret")
+            await start_nodes(stack, first)
+            second = LoopbackNode("n2", secret_file=tmp_path / "secret", seeds=(first.peer,))
+            await start_nodes(stack, second)
+            await until(lambda: alive_count(first) == alive_count(second) == 2)
+            assert first.links()[second.peer].is_encrypted
+            assert second.links()[first.peer].is_encrypted
+            assert first.certificate_terms() == []
         assert not {
-            event for event in one.logged() + two.logged() if "certificate" in event or "tls" in event
+            event for event in first.logged() + second.logged() if "certificate" in event or "tls" in event
         }
 
     run(main())
 
 
-def test_without_a_secret_nothing_would_prove_a_certificate_so_there_is_none() -> None:
+def test_links_are_unencrypted_without_a_secret() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            one, two = await cluster(stack, 2)
-            assert not one.links()[two.peer].is_encrypted
+            first, second = await start_cluster(stack, 2)
+            assert not first.links()[second.peer].is_encrypted
 
     run(main())
 
 
 @pytest.mark.sampled(4)
-@pytest.mark.parametrize("kind", [Resetter, Breaker, Denier, Alerter, Stripper])
+@pytest.mark.parametrize("kind", [Resetter, TlsBlocker, Denier, Alerter, Stripper])
 @pytest.mark.parametrize("run", [run, asyncio.run])
-def test_whoever_breaks_tls_between_two_nodes_gets_no_link_and_both_say_why(
+def test_tls_downgrade_is_rejected_and_logged_on_both_sides(
     tmp_path: Path, kind: type[Tap], run: Callable[[Coroutine[None, None, None]], None]
 ) -> None:
     async def main() -> None:
         async with (
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as one,
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as two,
-            kind(two.address) as between,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
+            kind(second.address) as relay,
         ):
-            one.send(between.address, b"a value")
-            await until(lambda: bool(one.events and two.events))
-            assert TLS_IS_BROKEN in reasons(one)
-            assert TLS_IS_BROKEN in reasons(two)
-            assert not one.connected
-            assert not two.connected
+            first.send(relay.address, b"a value")
+            await until(lambda: bool(first.events and second.events))
+            assert TLS_DOWNGRADED in reasons(first)
+            assert TLS_DOWNGRADED in reasons(second)
+            assert not first.connected
+            assert not second.connected
 
     run(main())
 
 
-@pytest.mark.usefixtures("quick_vote")
-def test_whoever_decrypts_between_two_nodes_gets_no_link_and_both_say_why(tmp_path: Path) -> None:
+@pytest.mark.usefixtures("undelayed_mismatch_log")
+def test_decrypting_relay_is_rejected_and_logged_on_both_sides(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as one,
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as two,
-            Decrypter(two.address) as between,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
+            Decrypter(second.address) as relay,
         ):
-            one.send(between.address, b"a value")
-            await until(lambda: bool(one.events and two.events))
-            for peer in (one, two):
+            first.send(relay.address, b"a value")
+            await until(lambda: bool(first.events and second.events))
+            for peer in (first, second):
                 assert re.search("something between .* decrypts .* let them connect directly", reasons(peer))
-            assert not one.connected
-            assert not two.connected
+            assert not first.connected
+            assert not second.connected
 
     run(main())
 
 
-def test_whoever_swallows_tls_between_two_nodes_gets_no_link_and_a_firewall_is_suspected(
+def test_dropped_tls_traffic_opens_no_link_and_suggests_a_firewall(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "CONNECT_TIMEOUT_S", 0.5)
 
     async def main() -> None:
         async with (
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as one,
-            Peer(secret=SECRET, tls=tls("own", tmp_path)) as two,
-            Swallower(two.address) as between,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as first,
+            LoopbackPeer(secret=SECRET, tls=tls("own", tmp_path)) as second,
+            Blackhole(second.address) as relay,
         ):
-            one.send(between.address, b"a value")
-            await until(lambda: "does the firewall allow the port" in reasons(one))
-            assert not one.connected
-            assert not two.connected
+            first.send(relay.address, b"a value")
+            await until(lambda: "does the firewall allow the port" in reasons(first))
+            assert not first.connected
+            assert not second.connected
 
     run(main())

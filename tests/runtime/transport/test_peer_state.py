@@ -6,92 +6,92 @@ import time
 import pytest
 
 from kvgossip.node.interface.effects import Lane
-from kvgossip.runtime.telemetry.loop_lag import Lateness
-from kvgossip.runtime.transport import peer_state as peer_module
-from kvgossip.runtime.transport.peer_state import DIALS_PER_S_MAX, HALVED_LATE_S, DialBudget
-from tests.runtime.peers import Peer, hang_dials, run_with_two, until
+from kvgossip.runtime.telemetry.loop_lag import LoopLag
+from kvgossip.runtime.transport import peer_state
+from kvgossip.runtime.transport.peer_state import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
+from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two, until
 
 
-def test_frames_whose_peer_is_not_even_tried_are_reported_once_and_the_next_at_once(
+def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.3)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
 
-    async def main(one: Peer, two: Peer) -> None:
-        take = one.transport._budget.take
-        one.transport._budget.take = lambda now_s: False  # type: ignore[method-assign]
-        one.send(two)
-        one.send(two)
-        await until(lambda: one.failed[two.address] == 1)
-        assert one.transport.counters()["frames_dropped"] == 2
-        one.send(two)
-        assert one.transport.counters()["frames_dropped"] == 3
-        await until(lambda: one.failed[two.address] == 2)
-        assert one.transport.counters()["dials"] == 0
-        one.transport._budget.take = take  # type: ignore[method-assign]
-        await until(lambda: one.connected[two.address] == 1)
-        one.send(two, b"there")
-        await until(lambda: two.frames == [b"there"])
-        assert one.failed[two.address] == 2
-        assert one.event_names() == ["peer-unreachable", "peer-reached"]
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        take = first.transport._budget.take
+        first.transport._budget.take = lambda now_s: False  # type: ignore[method-assign]
+        first.send(second)
+        first.send(second)
+        await until(lambda: first.failed[second.address] == 1)
+        assert first.transport.counters()["frames_dropped"] == 2
+        first.send(second)
+        assert first.transport.counters()["frames_dropped"] == 3
+        await until(lambda: first.failed[second.address] == 2)
+        assert first.transport.counters()["dials"] == 0
+        first.transport._budget.take = take  # type: ignore[method-assign]
+        await until(lambda: first.connected[second.address] == 1)
+        first.send(second, b"there")
+        await until(lambda: second.frames == [b"there"])
+        assert first.failed[second.address] == 2
+        assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
     run_with_two(main)
 
 
 @pytest.mark.long
-def test_frames_of_a_node_that_is_late_itself_wait_longer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.1)
+def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
 
-    async def main(one: Peer, two: Peer) -> None:
-        hang_dials(one)
-        one.send(two)
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        hang_dials(first)
+        first.send(second)
         time.sleep(0.6)  # the loop is held
-        held_until_s = time.monotonic()
-        await until(lambda: one.failed[two.address] == 1)
-        assert time.monotonic() - held_until_s > 0.5
+        stall_end_s = time.monotonic()
+        await until(lambda: first.failed[second.address] == 1)
+        assert time.monotonic() - stall_end_s > 0.5
 
     run_with_two(main)
 
 
 @pytest.mark.long
-def test_a_try_that_began_before_a_link_does_not_judge_the_frames_after_it(
+def test_old_hung_dial_does_not_shorten_the_queue_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.8)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.8)
 
-    async def main(one: Peer, two: Peer) -> None:
-        greater, lesser = sorted((one, two), key=lambda peer: peer.address, reverse=True)
-        hang_dials(greater)
-        greater.send(lesser, b"first")
-        lesser.send(greater)  # it reaches the one whose try hangs
-        await until(lambda: lesser.frames == [b"first"])
-        await until(lambda: time.monotonic() > began_s + 1)
-        hang_dials(lesser)
-        await greater.transport._peers[lesser.address].link.close()  # type: ignore[union-attr]
-        await until(lambda: not greater.transport.linked())
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        higher, lower = sorted((first, second), key=lambda peer: peer.address, reverse=True)
+        hang_dials(higher)
+        higher.send(lower, b"first")
+        lower.send(higher)  # it reaches the one whose try hangs
+        await until(lambda: lower.frames == [b"first"])
+        await until(lambda: time.monotonic() > started_s + 1)
+        hang_dials(lower)
+        await higher.transport._peers[lower.address].link.close()  # type: ignore[union-attr]
+        await until(lambda: not higher.transport.connected_peers())
         sent_s = time.monotonic()
-        greater.send(lesser, b"second")
-        await until(lambda: bool(greater.failed))
+        higher.send(lower, b"second")
+        await until(lambda: bool(higher.failed))
         assert time.monotonic() - sent_s > 0.7
 
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     run_with_two(main)
 
 
-def test_what_a_link_leaves_that_is_closed_in_order_waits_for_another_no_longer_than_the_rest(
+def test_frames_left_by_a_graceful_close_time_out_normally(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.2)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.2)
 
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two)
-        await until(lambda: two.frames == [b"hello"])
-        hang_dials(one)
-        closing = asyncio.create_task(one.transport._peers[two.address].link.close())  # type: ignore[union-attr]
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second)
+        await until(lambda: second.frames == [b"hello"])
+        hang_dials(first)
+        closing = asyncio.create_task(first.transport._peers[second.address].link.close())  # type: ignore[union-attr]
         await asyncio.sleep(0)
-        one.transport._peers[two.address].queue.push(b"left", Lane.CONTROL)
+        first.transport._peers[second.address].queue.push(b"left", Lane.CONTROL)
         await closing
-        await until(lambda: one.failed[two.address] == 1)
+        await until(lambda: first.failed[second.address] == 1)
 
     run_with_two(main)
 
@@ -99,11 +99,13 @@ def test_what_a_link_leaves_that_is_closed_in_order_waits_for_another_no_longer_
 # -- the budget of tries
 
 
-def tries(budget: DialBudget, lateness: Lateness, *, from_s: float, late_s: float, seconds: int = 10) -> int:
+def granted_dials(
+    budget: DialBudget, loop_lag: LoopLag, *, from_s: float, lag_s: float, seconds: int = 10
+) -> int:
     """How many tries are granted to a node that asks for far more, ten times a second."""
     granted = 0
     for tick in range(seconds * 10):
-        lateness.note(late_s)
+        loop_lag.record(lag_s)
         now_s = from_s + (tick + 1) / 10
         while budget.take(now_s):
             granted += 1
@@ -111,19 +113,19 @@ def tries(budget: DialBudget, lateness: Lateness, *, from_s: float, late_s: floa
 
 
 @pytest.mark.parametrize("from_s", [0.0, 100.0])
-def test_a_second_of_tries_at_once_and_then_so_many_a_second(from_s: float) -> None:
+def test_dial_budget_allows_a_one_second_burst_and_then_a_fixed_rate(from_s: float) -> None:
     """However long none was made: a second's worth is kept, no more."""
-    lateness = Lateness()
-    most = DIALS_PER_S_MAX * 11
-    assert most - 7 <= tries(DialBudget(0.0, lateness), lateness, from_s=from_s, late_s=0.0) <= most
+    loop_lag = LoopLag()
+    limit = DIALS_PER_S_MAX * 11
+    assert limit - 7 <= granted_dials(DialBudget(0.0, loop_lag), loop_lag, from_s=from_s, lag_s=0.0) <= limit
 
 
-def test_a_late_node_tries_seldom_and_soon_again_when_it_is_not_late() -> None:
-    lateness = Lateness()
-    budget = DialBudget(0.0, lateness)
+def test_dial_rate_falls_with_loop_lag_and_recovers() -> None:
+    loop_lag = LoopLag()
+    budget = DialBudget(0.0, loop_lag)
     while budget.take(0.0):
         pass
-    assert tries(budget, lateness, from_s=0.0, late_s=HALVED_LATE_S) in range(310, 321), "half"
-    assert tries(budget, lateness, from_s=10.0, late_s=0.5) in range(11, 14), "one or two a second"
-    tries(budget, lateness, from_s=20.0, late_s=0.0, seconds=5)
-    assert tries(budget, lateness, from_s=25.0, late_s=0.0) in range(600, 641)
+    assert granted_dials(budget, loop_lag, from_s=0.0, lag_s=HALF_RATE_LAG_S) in range(310, 321), "half"
+    assert granted_dials(budget, loop_lag, from_s=10.0, lag_s=0.5) in range(11, 14), "one or two a second"
+    granted_dials(budget, loop_lag, from_s=20.0, lag_s=0.0, seconds=5)
+    assert granted_dials(budget, loop_lag, from_s=25.0, lag_s=0.0) in range(600, 641)

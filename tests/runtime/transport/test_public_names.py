@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from kvgossip.runtime.transport.websocket import AcceptedSocket, DialledSocket
+from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
 from tests.test_layers import FILES, imports_of
 
 PUBLIC = {"aiohttp", "aiohttp.abc", "aiohttp.web"}
@@ -16,14 +16,14 @@ def private_names(kind: type) -> set[str]:
     return set(re.findall(r"(?:\bself\.|\bsuper\(\)\.|\bdef )(_[a-z]\w*)", inspect.getsource(kind)))
 
 
-@pytest.mark.parametrize("kind", [AcceptedSocket, DialledSocket])
-def test_a_class_has_no_private_name_in_common_with_the_one_that_it_extends(kind: type) -> None:
+@pytest.mark.parametrize("kind", [AcceptedSocket, DialedSocket])
+def test_subclasses_share_no_private_names_with_aiohttp(kind: type) -> None:
     bases = [base for base in kind.__mro__ if base.__module__.startswith("aiohttp.")]
     assert bases
     assert not private_names(kind) & set().union(*map(private_names, bases))
 
 
-def test_no_module_imports_inner_parts() -> None:
+def test_no_module_imports_aiohttp_internals() -> None:
     imported = {
         name
         for path in FILES

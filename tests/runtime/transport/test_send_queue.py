@@ -6,7 +6,7 @@ from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.transport.send_queue import (
     BULK_BYTES_MAX,
     CONTROL_BYTES_MAX,
-    MERGED_BYTES_MIN,
+    DEDUP_BYTES_MIN,
     OVERTAKING_BYTES_MAX,
     ByteBudget,
     SendQueue,
@@ -22,43 +22,43 @@ def drain(queue: SendQueue) -> list[bytes]:
 
 def test_control_overtakes_writes_which_overtake_bulk_and_each_lane_keeps_its_order() -> None:
     queue = SendQueue(ByteBudget())
-    for number in (1, 2):
+    for index in (1, 2):
         for name, lane in ((b"b", Lane.BULK), (b"w", Lane.WRITES), (b"c", Lane.CONTROL)):
-            assert queue.push(name + b"%d" % number, lane)
+            assert queue.push(name + b"%d" % index, lane)
     assert drain(queue) == [b"c1", b"c2", b"w1", b"w2", b"b1", b"b2"]
     assert not queue
 
 
-def test_a_full_lane_refuses_and_leaves_the_other_free() -> None:
+def test_full_lane_rejects_frames_without_affecting_other_lanes() -> None:
     queue = SendQueue(ByteBudget())
     size = 256 << 10
-    taken = 0
-    while queue.push(bytes([taken]) * size, Lane.BULK):
-        taken += 1
-    assert taken == BULK_BYTES_MAX // size - 1  # the overhead of a frame counts, too
+    queued = 0
+    while queue.push(bytes([queued]) * size, Lane.BULK):
+        queued += 1
+    assert queued == BULK_BYTES_MAX // size - 1  # the overhead of a frame counts, too
     assert queue.push(b"control", Lane.CONTROL)
 
 
 def test_empty_frames_fill_a_lane_too() -> None:
     queue = SendQueue(ByteBudget())
-    taken = 0
+    queued = 0
     while queue.push(b"", Lane.CONTROL):
-        taken += 1
-    assert taken <= CONTROL_BYTES_MAX // 32
+        queued += 1
+    assert queued <= CONTROL_BYTES_MAX // 32
 
 
 def test_all_queues_share_one_budget() -> None:
     budget = ByteBudget(bytes_max=1_000)
-    one, two = SendQueue(budget), SendQueue(budget)
-    assert one.push(b"x" * 800, Lane.BULK)
-    assert not two.push(b"x" * 800, Lane.BULK)
-    assert one.pop() is not None
-    assert two.push(b"x" * 800, Lane.BULK)
-    assert two.clear() == 1
-    assert budget.bytes_held == 0
+    first, second = SendQueue(budget), SendQueue(budget)
+    assert first.push(b"x" * 800, Lane.BULK)
+    assert not second.push(b"x" * 800, Lane.BULK)
+    assert first.pop() is not None
+    assert second.push(b"x" * 800, Lane.BULK)
+    assert second.clear() == 1
+    assert budget.queued_bytes == 0
 
 
-def test_the_budget_always_equals_what_is_held() -> None:
+def test_budget_tracks_the_queued_bytes() -> None:
     rng = Random(7)
     budget = ByteBudget(bytes_max=20_000)
     queues = [SendQueue(budget) for _ in range(3)]
@@ -69,16 +69,16 @@ def test_the_budget_always_equals_what_is_held() -> None:
                 queue.clear()
             case 1:
                 other = rng.choice([other for other in queues if other is not queue])
-                queue.take_over(other)
+                queue.move_from(other)
                 assert not other
             case n if n < 6:
                 queue.push(b"x" * rng.randrange(500), rng.choice(list(Lane)))
             case _:
                 queue.pop()
-        assert 0 <= budget.bytes_held <= budget.bytes_max
+        assert 0 <= budget.queued_bytes <= budget.bytes_max
     for queue in queues:
         drain(queue)
-    assert budget.bytes_held == 0
+    assert budget.queued_bytes == 0
 
 
 def test_writes_do_not_starve_bulk_data() -> None:
@@ -89,8 +89,8 @@ def test_writes_do_not_starve_bulk_data() -> None:
 
 
 def test_a_large_bulk_frame_is_not_queued_while_an_identical_one_waits() -> None:
-    queue, one, other = SendQueue(ByteBudget()), b"1" * MERGED_BYTES_MIN, b"2" * MERGED_BYTES_MIN
-    assert all(queue.push(frame, Lane.BULK) for frame in (one, other, one))
-    assert drain(queue) == [one, other]
-    assert queue.push(one, Lane.BULK)
-    assert drain(queue) == [one]
+    queue, first, other = SendQueue(ByteBudget()), b"1" * DEDUP_BYTES_MIN, b"2" * DEDUP_BYTES_MIN
+    assert all(queue.push(frame, Lane.BULK) for frame in (first, other, first))
+    assert drain(queue) == [first, other]
+    assert queue.push(first, Lane.BULK)
+    assert drain(queue) == [first]

@@ -8,90 +8,89 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError
-from kvgossip.runtime.addresses.resolver import Names
+from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import peer_state as peer_module
-from kvgossip.runtime.transport import transport as transport_module
-from kvgossip.runtime.transport.rejection_messages import place_of
+from kvgossip.runtime.transport import peer_state, transport
+from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
-from kvgossip.runtime.transport.websocket import PeerDialler, PeerSocket
-from tests.runtime.peers import Peer, run_with_two, until
+from kvgossip.runtime.transport.websocket import PeerDialer, PeerSocket
+from tests.runtime.peers import LoopbackPeer, run_with_two, until
 
 
 def test_a_frame_arrives_with_the_advertised_address_of_its_sender() -> None:
-    async def main(one: Peer, two: Peer) -> None:
-        one.send(two, b"there")
-        await until(lambda: two.received == [(one.address, b"there")])
-        two.send(one, b"back")
-        await until(lambda: one.received == [(two.address, b"back")])
-        assert one.connected == {two.address: 1}
-        assert two.connected == {one.address: 1}
-        assert one.transport.counters()["dials"] == 1
-        assert two.transport.counters()["dials"] == 0
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        first.send(second, b"there")
+        await until(lambda: second.received == [(first.address, b"there")])
+        second.send(first, b"back")
+        await until(lambda: first.received == [(second.address, b"back")])
+        assert first.connected == {second.address: 1}
+        assert second.connected == {first.address: 1}
+        assert first.transport.counters()["dials"] == 1
+        assert second.transport.counters()["dials"] == 0
 
     run_with_two(main)
 
 
-def test_the_first_frame_for_a_peer_dials_it_at_once_however_fine_the_clock_is() -> None:
+def test_first_frame_dials_immediately_at_any_clock_resolution() -> None:
     """The time of uvloop stands still for a millisecond, that of asyncio's own loop never does."""
 
     async def main() -> None:
-        async with Peer() as one, Peer() as two:
-            one.send(two)
-            assert one.transport.counters()["dials"] == 1
+        async with LoopbackPeer() as first, LoopbackPeer() as second:
+            first.send(second)
+            assert first.transport.counters()["dials"] == 1
 
     asyncio.run(main())
 
 
-def test_frames_of_a_lane_keep_their_order_and_none_is_doubled() -> None:
-    async def main(one: Peer, two: Peer) -> None:
-        frames = [b"%d" % number * 50 for number in range(3_000)]
+def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        frames = [b"%d" % index * 50 for index in range(3_000)]
         for frame in frames:
-            one.send(two, frame)
-        await until(lambda: len(two.received) >= len(frames))
-        assert two.frames == frames
+            first.send(second, frame)
+        await until(lambda: len(second.received) >= len(frames))
+        assert second.frames == frames
 
     run_with_two(main)
 
 
-def test_a_peer_that_is_dialled_by_another_name_is_reached_by_both() -> None:
+def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses() -> None:
     async def main() -> None:
-        async with Peer() as one, Peer(name="localhost") as two:
-            one.send(two.dialled, b"by its seed name")
-            await until(lambda: len(two.received) == 1)
-            one.send(two.address, b"by its own name")
-            one.send(two.dialled, b"again")
-            await until(lambda: two.frames == [b"by its seed name", b"by its own name", b"again"])
-            assert one.connected == {two.dialled: 1, two.address: 1}
-            two.send(one, b"back")
-            await until(lambda: one.received == [(two.address, b"back")])
-            assert one.transport.counters()["dials"] == 1
+        async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
+            first.send(second.bound_address, b"by its seed name")
+            await until(lambda: len(second.received) == 1)
+            first.send(second.address, b"by its own name")
+            first.send(second.bound_address, b"again")
+            await until(lambda: second.frames == [b"by its seed name", b"by its own name", b"again"])
+            assert first.connected == {second.bound_address: 1, second.address: 1}
+            second.send(first, b"back")
+            await until(lambda: first.received == [(second.address, b"back")])
+            assert first.transport.counters()["dials"] == 1
 
     run(main())
 
 
 def test_a_node_that_reaches_itself_never_tries_that_address_again() -> None:
     async def main() -> None:
-        async with Peer(name="localhost") as one:
-            one.send(one.dialled)
-            await until(lambda: one.transport.is_own(one.dialled))
-            assert one.event_names() == ["peer-is-self"]
-            dials = one.transport.counters()["dials"]
-            one.send(one.dialled)
-            await until(lambda: one.failed[one.dialled] >= 1)
-            assert one.transport.counters()["dials"] == dials
-            assert not one.received
+        async with LoopbackPeer(name="localhost") as first:
+            first.send(first.bound_address)
+            await until(lambda: first.transport.is_self(first.bound_address))
+            assert first.event_names() == ["peer-is-self"]
+            dials = first.transport.counters()["dials"]
+            first.send(first.bound_address)
+            await until(lambda: first.failed[first.bound_address] >= 1)
+            assert first.transport.counters()["dials"] == dials
+            assert not first.received
 
     run(main())
 
 
 @pytest.mark.long
-def test_another_cluster_and_another_secret_are_refused_once_for_the_log_on_both_sides() -> None:
+def test_cluster_and_secret_mismatches_are_logged_once_on_both_sides() -> None:
     async def main() -> None:
         async with (
-            Peer(cluster="blue") as blue,
-            Peer(cluster="green") as green,
-            Peer(cluster="green", secret=b"0123456789abcdef") as other,
+            LoopbackPeer(cluster="blue") as blue,
+            LoopbackPeer(cluster="green") as green,
+            LoopbackPeer(cluster="green", secret=b"0123456789abcdef") as other,
         ):
             blue.send(green)
             other.send(green)
@@ -111,7 +110,7 @@ def test_another_cluster_and_another_secret_are_refused_once_for_the_log_on_both
 
 
 @pytest.mark.parametrize(
-    ("advertised", "remote", "shown"),
+    ("advertised", "remote", "label"),
     [
         ("n2:7701", "10.0.0.2", "n2:7701"),
         ("127.0.0.1:7711", "127.0.0.1", "127.0.0.1:7711"),
@@ -123,186 +122,186 @@ def test_another_cluster_and_another_secret_are_refused_once_for_the_log_on_both
         ("127.0.0.1:7701", "unknown", "unknown"),
     ],
 )
-def test_a_refused_node_of_another_machine_is_not_said_to_be_on_this_one(
-    advertised: str | None, remote: str, shown: str
+def test_rejected_remote_node_is_not_logged_under_loopback(
+    advertised: str | None, remote: str, label: str
 ) -> None:
-    assert place_of(None if advertised is None else Address(advertised), remote) == shown
+    assert peer_label(None if advertised is None else Address(advertised), remote) == label
 
 
-def test_a_try_that_was_refused_leaves_no_connection_behind() -> None:
+def test_rejected_dial_leaks_no_connection() -> None:
     """aiohttp complains of each that the garbage collector finds, and the log would call that an error."""
 
     async def main() -> None:
-        complaints: list[object] = []
+        errors: list[object] = []
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: complaints.append(context["message"]))
-        async with Peer(cluster="green") as green, Peer(cluster="blue") as blue:
+        loop.set_exception_handler(lambda _, context: errors.append(context["message"]))
+        async with LoopbackPeer(cluster="green") as green, LoopbackPeer(cluster="blue") as blue:
             blue.send(green.address)
             await until(lambda: blue.event_names() == ["peer-refused"])
             gc.collect()
-            assert not complaints
+            assert not errors
 
     run(main())
 
 
-def test_a_refused_port_is_noticed_at_once_and_its_return_within_two_seconds() -> None:
+def test_closed_port_fails_fast_and_is_reconnected_within_two_seconds() -> None:
     async def main() -> None:
-        async with Peer() as one:
-            async with Peer() as gone:
+        async with LoopbackPeer() as first:
+            async with LoopbackPeer() as gone:
                 pass
-            one.send(gone.address)
-            await until(lambda: one.failed[gone.address] == 1, timeout_s=1)
-            one.send(gone.address)
-            await until(lambda: one.failed[gone.address] == 2, timeout_s=1)
-            assert one.event_names() == ["peer-unreachable"]
-            async with Peer(port=gone.port) as back:
-                await until(lambda: one.connected[gone.address] == 1, timeout_s=2.5)
-                one.send(back, b"now")
-                await until(lambda: back.frames == [b"now"])
-                assert one.event_names() == ["peer-unreachable", "peer-reached"]
+            first.send(gone.address)
+            await until(lambda: first.failed[gone.address] == 1, timeout_s=1)
+            first.send(gone.address)
+            await until(lambda: first.failed[gone.address] == 2, timeout_s=1)
+            assert first.event_names() == ["peer-unreachable"]
+            async with LoopbackPeer(port=gone.port) as restarted:
+                await until(lambda: first.connected[gone.address] == 1, timeout_s=2.5)
+                first.send(restarted, b"now")
+                await until(lambda: restarted.frames == [b"now"])
+                assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
     run(main())
 
 
-def test_of_a_port_that_was_never_open_loopback_is_suspected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_that_was_never_open_gets_the_loopback_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first node of a cluster may have been started without seeds, so only its own machine reaches it."""
-    monkeypatch.setattr(transport_module, "is_only_here", lambda address: False)
+    monkeypatch.setattr(transport, "is_loopback_address", lambda address: False)
     hint = "If it is running, it may be listening on loopback only; start it with --seeds"
 
     async def main() -> None:
-        async with Peer() as one:
-            async with Peer() as never:
+        async with LoopbackPeer() as first:
+            async with LoopbackPeer() as never_reached:
                 pass
-            one.send(never)
-            await until(lambda: bool(one.events))
-            assert hint in str(one.events[0].fields["reason"])
-            async with Peer() as once:
-                one.send(once)
-                await until(lambda: one.connected[once.address] == 1)
-            one.send(once)
-            await until(lambda: "peer-unreachable" in [event.name for event in one.events[1:]])
-            assert hint not in str(one.events[-1].fields["reason"])
+            first.send(never_reached)
+            await until(lambda: bool(first.events))
+            assert hint in str(first.events[0].fields["reason"])
+            async with LoopbackPeer() as once_reached:
+                first.send(once_reached)
+                await until(lambda: first.connected[once_reached.address] == 1)
+            first.send(once_reached)
+            await until(lambda: "peer-unreachable" in [event.name for event in first.events[1:]])
+            assert hint not in str(first.events[-1].fields["reason"])
 
     run(main())
 
 
-def test_what_overflows_a_queue_is_reported_and_the_rest_arrives() -> None:
-    async def main(one: Peer, two: Peer) -> None:
+def test_queue_overflow_is_reported_and_the_other_frames_arrive() -> None:
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         frame = b"x" * (512 << 10)
         count = BULK_BYTES_MAX // len(frame) + 4
-        for number in range(count):
-            one.send(two, b"%d" % number + frame, is_bulk=True)
-        await until(lambda: one.failed[two.address] == 1)
-        dropped = one.transport.counters()["frames_dropped"]
+        for index in range(count):
+            first.send(second, b"%d" % index + frame, is_bulk=True)
+        await until(lambda: first.failed[second.address] == 1)
+        dropped = first.transport.counters()["frames_dropped"]
         assert dropped >= 4
-        await until(lambda: len(two.received) == count - dropped)
+        await until(lambda: len(second.received) == count - dropped)
 
     run_with_two(main)
 
 
 def test_control_overtakes_bulk() -> None:
-    async def main(one: Peer, two: Peer) -> None:
-        for number in range(6):
-            one.send(two, b"bulk%d" % number + b"x" * 500_000, is_bulk=True)
-        one.send(two, b"control")
-        await until(lambda: len(two.received) == 7)
-        assert two.frames[0] == b"control"
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        for index in range(6):
+            first.send(second, b"bulk%d" % index + b"x" * 500_000, is_bulk=True)
+        first.send(second, b"control")
+        await until(lambda: len(second.received) == 7)
+        assert second.frames[0] == b"control"
 
     run_with_two(main)
 
 
-def test_a_name_that_could_not_be_reached_is_told_to_be_reached_under_the_address_behind_it(
+def test_recovery_of_an_unreachable_alias_is_logged_under_that_alias(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.1)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
 
     async def main() -> None:
-        two = Peer(name="localhost")  # it listens, and answers nothing yet
-        async with Peer() as one:
-            one.send(two.dialled)
-            await until(lambda: one.event_names() == ["peer-unreachable"])
-            async with two:
-                await until(lambda: one.event_names() == ["peer-unreachable", "peer-reached"])
-                assert one.events[-1].fields["peer"] == two.dialled
-                assert one.transport.linked() == [two.address]
+        second = LoopbackPeer(name="localhost")  # it listens, and answers nothing yet
+        async with LoopbackPeer() as first:
+            first.send(second.bound_address)
+            await until(lambda: first.event_names() == ["peer-unreachable"])
+            async with second:
+                await until(lambda: first.event_names() == ["peer-unreachable", "peer-reached"])
+                assert first.events[-1].fields["peer"] == second.bound_address
+                assert first.transport.connected_peers() == [second.address]
 
     run(main())
 
 
-def test_stopping_sends_what_is_queued() -> None:
+def test_stop_flushes_queued_frames() -> None:
     async def main() -> None:
-        async with Peer() as two:
-            async with Peer() as one:
-                one.send(two)
-                await until(lambda: len(two.frames) == 1)
-                for number in range(100):
-                    one.send(two, b"%d" % number)
-            await until(lambda: len(two.frames) == 101)
+        async with LoopbackPeer() as second:
+            async with LoopbackPeer() as first:
+                first.send(second)
+                await until(lambda: len(second.frames) == 1)
+                for index in range(100):
+                    first.send(second, b"%d" % index)
+            await until(lambda: len(second.frames) == 101)
 
     run(main())
 
 
 def test_a_name_that_does_not_resolve_is_an_unreachable_peer(monkeypatch: pytest.MonkeyPatch) -> None:
-    system = socket.getaddrinfo
+    real_getaddrinfo = socket.getaddrinfo
 
     def getaddrinfo(host: str, *args: object, **options: object) -> object:
         if host == "no-such-host.invalid":
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return system(host, *args, **options)  # type: ignore[arg-type]
+        return real_getaddrinfo(host, *args, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)  # no name server is asked
 
     async def main() -> None:
-        async with Peer() as one:
+        async with LoopbackPeer() as first:
             for bad in ("no-such-host.invalid:7701", "not an address", "127.0.0.1:0"):
-                one.send(Address(bad))
-            await until(lambda: len(one.failed) == 3)
-            assert set(one.event_names()) == {"peer-unreachable"}
+                first.send(Address(bad))
+            await until(lambda: len(first.failed) == 3)
+            assert set(first.event_names()) == {"peer-unreachable"}
 
     run(main())
 
 
-def test_a_subnet_is_never_dialled() -> None:
+def test_subnet_is_never_dialed() -> None:
     """In a URL it would be another host, port 80, and a path."""
 
     async def main() -> None:
-        dialler = PeerDialler(Names())
+        dialer = PeerDialer(DnsResolver())
         with pytest.raises(EndpointError, match="is a subnet"):
-            await dialler.connect(Address("127.0.0.0/8:7701"))
-        await dialler.close()
+            await dialer.connect(Address("127.0.0.0/8:7701"))
+        await dialer.close()
 
     run(main())
 
 
 @pytest.mark.parametrize("hangs", [False, True], ids=["its port is closed", "its packets are dropped"])
-def test_when_one_peer_is_back_the_others_are_tried_at_once(
+def test_one_reconnected_peer_triggers_a_redial_of_all_others(
     monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
-    monkeypatch.setattr(transport_module, "RETRY_S", 60.0)
-    monkeypatch.setattr(transport_module, "OVERLAP_S", 60.0)
-    monkeypatch.setattr(transport_module, "STARVED_S", 60.0)
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.3)
-    monkeypatch.setattr(peer_module, "FRAMES_WAIT_LATE", 0)
-    monkeypatch.setattr(transport_module, "CONNECT_ROUND_TRIPS", 0)
+    monkeypatch.setattr(transport, "RETRY_S", 60.0)
+    monkeypatch.setattr(transport, "OVERLAP_INTERVAL_S", 60.0)
+    monkeypatch.setattr(transport, "STARVED_S", 60.0)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_LAG_FACTOR", 0)
+    monkeypatch.setattr(transport, "CONNECT_ROUND_TRIPS", 0)
 
     async def main() -> None:
-        async with Peer() as one, Peer() as two, Peer() as three:
-            dialler = one.transport._openings._dialler
-            connect, is_cut = dialler.connect, True
+        async with LoopbackPeer() as first, LoopbackPeer() as second, LoopbackPeer() as third:
+            dialer = first.transport._opener._dialer
+            connect, is_partitioned = dialer.connect, True
 
-            async def through_cut(address: Address) -> PeerSocket:
-                if is_cut and hangs and address == three.address:
+            async def through_partition(address: Address) -> PeerSocket:
+                if is_partitioned and hangs and address == third.address:
                     await asyncio.Event().wait()
-                if is_cut:
+                if is_partitioned:
                     raise ConnectionRefusedError
                 return await connect(address)
 
-            monkeypatch.setattr(dialler, "connect", through_cut)
-            one.send(two)
-            one.send(three)
-            await until(lambda: bool(one.failed[two.address] and one.failed[three.address]))
-            is_cut = False
-            two.send(one)
-            await until(lambda: set(one.transport.linked()) == {two.address, three.address})
+            monkeypatch.setattr(dialer, "connect", through_partition)
+            first.send(second)
+            first.send(third)
+            await until(lambda: bool(first.failed[second.address] and first.failed[third.address]))
+            is_partitioned = False
+            second.send(first)
+            await until(lambda: set(first.transport.connected_peers()) == {second.address, third.address})
 
     run(main())

@@ -5,15 +5,13 @@ import socket
 
 import pytest
 
-from kvgossip.cli.cluster.member_format import link as link_cell
+from kvgossip.cli.cluster.member_format import link_state as link_cell
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import tcp
-from kvgossip.runtime.transport import wan_detection as slow_path
-from kvgossip.runtime.transport import wan_tuning as adaptation
+from kvgossip.runtime.transport import tcp, wan_detection, wan_tuning
 from kvgossip.runtime.transport.tcp import PathSample
 from kvgossip.runtime.transport.wan_detection import SLOW_HOLD_S, SlowPathDetector
 from kvgossip.runtime.transport.wan_tuning import CongestionControl, LinkPolicy
-from tests.runtime.peers import Peer, until
+from tests.runtime.peers import LoopbackPeer, until
 
 LAN = PathSample(round_trip_s=0.0005, min_round_trip_s=0.0001, bytes_acked=0, has_unsent=False, sending_s=0.0)
 
@@ -40,12 +38,12 @@ def test_a_long_round_trip_makes_a_path_slow(sample: PathSample, is_slow: bool) 
 def test_a_backlog_that_the_network_drains_slowly_makes_a_path_slow(
     bytes_per_s: float, has_unsent: bool, sending_share: float, is_slow: bool
 ) -> None:
-    detector, verdicts = SlowPathDetector(), []
+    detector, results = SlowPathDetector(), []
     for now_s in (0.0, 0.1, 0.2, 0.3):
         acked, sending_s = round(bytes_per_s * now_s), sending_share * now_s
         sample = LAN._replace(bytes_acked=acked, has_unsent=has_unsent, sending_s=sending_s)
-        verdicts.append(detector.observe(sample, now_s))
-    assert verdicts == [False, False, False, is_slow]
+        results.append(detector.observe(sample, now_s))
+    assert results == [False, False, False, is_slow]
 
 
 def test_a_path_stays_slow_for_a_while_after_the_last_evidence() -> None:
@@ -56,42 +54,45 @@ def test_a_path_stays_slow_for_a_while_after_the_last_evidence() -> None:
 
 
 @pytest.mark.parametrize(
-    ("mode", "refusal", "algorithm"),
+    ("mode", "error", "algorithm"),
     [("auto", "", "bbr"), ("auto", "not allowed", "cubic"), ("system", "", "cubic")],
 )
-def test_an_open_link_follows_its_path(
-    monkeypatch: pytest.MonkeyPatch, mode: str, refusal: str, algorithm: str
+def test_open_link_adapts_when_its_path_changes(
+    monkeypatch: pytest.MonkeyPatch, mode: str, error: str, algorithm: str
 ) -> None:
     path, in_use = LAN, "cubic"
 
     def switch(sock: tcp.Socket, name: str) -> str:
         nonlocal in_use
-        in_use = in_use if refusal else name
-        return refusal
+        in_use = in_use if error else name
+        return error
 
     monkeypatch.setattr(tcp, "read_path", lambda sock: path)
     monkeypatch.setattr(tcp, "read_congestion_control", lambda sock: in_use)
     monkeypatch.setattr(tcp, "set_congestion_control", switch)
-    monkeypatch.setattr(adaptation, "SAMPLE_INTERVAL_S", 0.0)
-    monkeypatch.setattr(slow_path, "SLOW_HOLD_S", 1e-6)
+    monkeypatch.setattr(wan_tuning, "SAMPLE_INTERVAL_S", 0.0)
+    monkeypatch.setattr(wan_detection, "SLOW_HOLD_S", 1e-6)
 
     async def main() -> None:
-        async with Peer(policy=LinkPolicy(congestion_control=CongestionControl(mode))) as one, Peer() as two:
+        async with (
+            LoopbackPeer(policy=LinkPolicy(congestion_control=CongestionControl(mode))) as first,
+            LoopbackPeer() as second,
+        ):
 
             async def state_after_a_frame() -> tuple[bool, str | None, str]:
-                two.received.clear()
-                one.send(two, bytes(1_000))
-                await until(lambda: two.frames == [bytes(1_000)])
-                link = one.transport.links()[two.address]
-                return link.is_compressed, link.congestion_control, link.bbr_refused
+                second.received.clear()
+                first.send(second, bytes(1_000))
+                await until(lambda: second.frames == [bytes(1_000)])
+                link = first.transport.links()[second.address]
+                return link.is_compressed, link.congestion_control, link.bbr_error
 
             nonlocal path
             assert await state_after_a_frame() == (False, "cubic", "")
             path = LAN._replace(round_trip_s=0.150)
-            assert await state_after_a_frame() == (True, algorithm, refusal)
+            assert await state_after_a_frame() == (True, algorithm, error)
             path = LAN
             assert await state_after_a_frame() == (False, "cubic", "")
-            assert one.connected[two.address] == 1
+            assert first.connected[second.address] == 1
 
     run(main())
 
@@ -107,7 +108,7 @@ def test_the_kernel_switches_the_algorithm_or_says_why_not() -> None:
 @pytest.mark.linux
 def test_a_forbidden_algorithm_names_the_sysctl() -> None:
     class Forbidding(socket.socket):
-        def setsockopt(self, *given: object) -> None:
+        def setsockopt(self, *args: object) -> None:
             raise PermissionError(errno.EPERM, "Operation not permitted")
 
     with Forbidding() as sock:

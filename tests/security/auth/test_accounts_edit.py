@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.security.auth.accounts_edit import with_account, with_lines, without_account
-from kvgossip.security.auth.accounts_file import Listed, parse_accounts
+from kvgossip.security.auth.accounts_file import AccountDefinition, parse_accounts
 
 TEXT = """\
 # the team
@@ -20,31 +20,35 @@ account ci
 """
 
 
-def account(text: str, name: str) -> Listed:
+def account(text: str, name: str) -> AccountDefinition:
     return parse_accounts(text, Path("accounts"))[name]
 
 
-def test_a_new_line_stands_below_those_of_its_kind_and_like_them() -> None:
+def test_new_line_follows_lines_of_its_kind_with_their_indentation() -> None:
     assert with_lines(TEXT, account(TEXT, "ada"), ["read c/"]) == TEXT.replace(
         "    read a/\n", "    read a/\n    read c/\n"
     )
     assert with_lines(TEXT, account(TEXT, "ci"), ["observe"]) == TEXT + "  observe\n"
 
 
-def test_a_line_takes_the_place_of_another() -> None:
-    changed = with_lines(TEXT, account(TEXT, "ada"), ["read c/"], in_place_of=lambda line: line == "read a/")
+def test_line_is_replaced_in_place() -> None:
+    changed = with_lines(TEXT, account(TEXT, "ada"), ["read c/"], replaces=lambda line: line == "read a/")
     assert changed == TEXT.replace("read a/", "read c/")
 
 
-def test_an_account_goes_without_the_comments_around_it() -> None:
+def test_removing_an_account_keeps_the_surrounding_comments() -> None:
     assert without_account(TEXT, account(TEXT, "ada")) == "# the team\n\n# machines\naccount ci\n  operate\n"
 
 
-@pytest.mark.parametrize("end", ["\n", "\r\n"])
-@pytest.mark.parametrize("is_ended", [True, False])
-def test_line_ends_stay_as_they_are(end: str, is_ended: bool) -> None:
-    before = TEXT.replace("\n", end) if is_ended else TEXT.replace("\n", end).removesuffix(end)
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+@pytest.mark.parametrize("has_final_newline", [True, False])
+def test_line_endings_are_preserved(newline: str, has_final_newline: bool) -> None:
+    before = (
+        TEXT.replace("\n", newline)
+        if has_final_newline
+        else TEXT.replace("\n", newline).removesuffix(newline)
+    )
     after = with_account(before, "eve", ["read"])
     after = with_lines(after, account(after, "eve"), ["observe"])
     after = with_lines(after, account(after, "ci"), ["read"])
-    assert after.replace(end, "\n") == TEXT + "  read\naccount eve\n  read\n  observe\n"
+    assert after.replace(newline, "\n") == TEXT + "  read\naccount eve\n  read\n  observe\n"

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.model.permissions import Act, Permission
+from kvgossip.model.permissions import Action, Permission
 from kvgossip.security.auth import accounts_file
 from kvgossip.security.auth.accounts_file import (
     AccountsError,
-    line_of,
+    format_permission,
     parse_accounts,
-    parse_right,
+    parse_permission,
     read_accounts,
 )
 from tests.security.accounts import password, token
@@ -34,28 +34,31 @@ account nobody
 """
 
 
-def test_a_file_is_read_as_people_write_it() -> None:
-    found = parse_accounts(TEXT, PATH)
-    assert list(found) == ["ada", "Zoë Q.", "nobody"]
-    assert found["ada"].passwords == (HASH,)
-    assert list(found["ada"].rights) == [Permission(Act.READ, "a # b"), Permission(Act.WRITE, "app/")]
-    assert len(found["Zoë Q."].tokens) == 2
-    assert list(found["Zoë Q."].rights) == [Permission(Act.OPERATE), Permission(Act.READ)]
-    assert not found["nobody"].proofs
+def test_comments_indentation_and_quoted_prefixes_are_parsed() -> None:
+    accounts = parse_accounts(TEXT, PATH)
+    assert list(accounts) == ["ada", "Zoë Q.", "nobody"]
+    assert accounts["ada"].passwords == (HASH,)
+    assert list(accounts["ada"].permissions) == [
+        Permission(Action.READ, "a # b"),
+        Permission(Action.WRITE, "app/"),
+    ]
+    assert len(accounts["Zoë Q."].tokens) == 2
+    assert list(accounts["Zoë Q."].permissions) == [Permission(Action.OPERATE), Permission(Action.READ)]
+    assert not accounts["nobody"].credential_hashes
 
 
 @pytest.mark.parametrize(
     "change", [str, lambda text: text.replace("\n", "\r\n"), lambda text: text.replace(" ", "\t")]
 )
-def test_line_ends_tabs_and_a_mark_mean_nothing(tmp_path: Path, change: object) -> None:
+def test_line_endings_tabs_and_bom_are_ignored(tmp_path: Path, change: object) -> None:
     path = tmp_path / "accounts"
     assert callable(change)
     path.write_bytes(b"\xef\xbb\xbf" + change("account ada\n  read app/\n").encode())
-    assert list(read_accounts(path)["ada"].rights) == [Permission(Act.READ, "app/")]
+    assert list(read_accounts(path)["ada"].permissions) == [Permission(Action.READ, "app/")]
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("read app/", "line 1: the line does not belong to any account; write account NAME above it"),
         (
@@ -82,18 +85,18 @@ def test_line_ends_tabs_and_a_mark_mean_nothing(tmp_path: Path, change: object) 
         ),
     ],
 )
-def test_an_error_names_the_line_and_the_remedy_but_no_secret(text: str, said: str) -> None:
+def test_an_error_names_the_line_and_the_remedy_but_no_secret(text: str, expected: str) -> None:
     with pytest.raises(AccountsError) as caught:
         parse_accounts(text, PATH)
     message = str(caught.value)
     assert message.startswith("accounts etc/accounts, line ")
-    assert said in message
+    assert expected in message
     assert "hunter2" not in message
     assert "\n" not in message
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "expected"),
     [
         ("account ada".encode("utf-16"), "is UTF-16: save it as UTF-8"),
         ("account ada".encode("utf-16-le"), "is UTF-16: save it as UTF-8"),
@@ -104,12 +107,12 @@ def test_an_error_names_the_line_and_the_remedy_but_no_secret(text: str, said: s
     ],
 )
 def test_a_file_that_cannot_be_read_says_what_to_do(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes | None, said: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes | None, expected: str
 ) -> None:
     monkeypatch.setattr(accounts_file, "FILE_BYTES_MAX", 100)
     if content is not None:
         (tmp_path / "accounts").write_bytes(content)
-    with pytest.raises(AccountsError, match=said):
+    with pytest.raises(AccountsError, match=expected):
         read_accounts(tmp_path / "accounts")
 
 
@@ -120,8 +123,8 @@ def test_the_number_of_accounts_is_bounded(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.parametrize("prefix", ["", "app/", "a b", " a", "a #b", "#b", '"a"', 'a "b" #c', "ä\n"])
-def test_every_right_can_be_written_and_read_again(prefix: str) -> None:
-    right = Permission(Act.READ, prefix)
-    text = f"account ada\n  {line_of(right)}\n"
-    assert list(parse_accounts(text, PATH)["ada"].rights) == [right]
-    assert parse_right(line_of(right)) == right
+def test_every_permission_round_trips(prefix: str) -> None:
+    permission = Permission(Action.READ, prefix)
+    text = f"account ada\n  {format_permission(permission)}\n"
+    assert list(parse_accounts(text, PATH)["ada"].permissions) == [permission]
+    assert parse_permission(format_permission(permission)) == permission

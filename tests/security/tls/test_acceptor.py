@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvgossip.runtime.event_loop import run
-from kvgossip.security.tls import acceptor as door_module
+from kvgossip.security.tls import acceptor
 from kvgossip.security.tls.acceptor import TlsAcceptor
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from tests.security.certificates import write_certificate
@@ -24,7 +24,7 @@ class Greeter(asyncio.Protocol):
         transport.write(b"hello")  # type: ignore[attr-defined]
 
 
-class Exhausted(socket.socket):
+class ExhaustedSocket(socket.socket):
     """Says once that the process has too many open files."""
 
     is_exhausted = True
@@ -36,16 +36,16 @@ class Exhausted(socket.socket):
         return super().accept()
 
 
-def opened(
-    listening: socket.socket, certificate: Certificate, context: Callable[[], ssl.SSLContext] | None = None
+def start_acceptor(
+    listener: socket.socket, certificate: Certificate, context: Callable[[], ssl.SSLContext] | None = None
 ) -> TlsAcceptor:
     return TlsAcceptor(
-        listening,
+        listener,
         Greeter,
         context=context or (lambda: certificate.server),
-        openings_max=10,
-        opening_timeout_s=5.0,
-        closing_timeout_s=1.0,
+        pending_max=10,
+        handshake_timeout_s=5.0,
+        shutdown_timeout_s=1.0,
     )
 
 
@@ -56,38 +56,36 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> Certificate:
 
 
 @pytest.mark.parametrize("run", [run, asyncio.run])
-def test_it_goes_on_after_a_lack_of_open_files(
+def test_accepting_resumes_after_descriptor_exhaustion(
     certificate: Certificate, monkeypatch: pytest.MonkeyPatch, run: Run
 ) -> None:
-    monkeypatch.setattr(door_module, "PAUSE_S", 0.01)
+    monkeypatch.setattr(acceptor, "ACCEPT_BACKOFF_S", 0.01)
 
     async def main() -> None:
-        listening = Exhausted(fileno=socket.create_server(("127.0.0.1", 0)).detach())
-        port, door = listening.getsockname()[1], opened(listening, certificate)
+        listener = ExhaustedSocket(fileno=socket.create_server(("127.0.0.1", 0)).detach())
+        port, acceptor = listener.getsockname()[1], start_acceptor(listener, certificate)
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=certificate.client)
         assert await reader.readexactly(5) == b"hello"
-        assert not listening.is_exhausted
+        assert not listener.is_exhausted
         writer.close()
-        door.close()
+        acceptor.close()
 
     run(main())
 
 
 @pytest.mark.parametrize("run", [run, asyncio.run])
-def test_a_handshake_that_has_begun_ends_after_the_door_was_closed(
-    certificate: Certificate, run: Run
-) -> None:
+def test_pending_handshake_completes_after_close(certificate: Certificate, run: Run) -> None:
     async def main() -> None:
-        listening = socket.create_server(("127.0.0.1", 0))
-        port, door = listening.getsockname()[1], opened(listening, certificate)
+        listener = socket.create_server(("127.0.0.1", 0))
+        port, acceptor = listener.getsockname()[1], start_acceptor(listener, certificate)
         raw = socket.create_connection(("127.0.0.1", port))
-        while not door._openings:
+        while not acceptor._pending:
             await asyncio.sleep(0)
-        door.close()
-        settling = asyncio.create_task(door.settle(5.0))
+        acceptor.close()
+        draining = asyncio.create_task(acceptor.drain(5.0))
         reader, writer = await asyncio.open_connection(sock=raw, ssl=certificate.client, server_hostname="")
         assert await reader.readexactly(5) == b"hello"
-        await settling
+        await draining
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port))
         writer.close()
@@ -96,48 +94,48 @@ def test_a_handshake_that_has_begun_ends_after_the_door_was_closed(
 
 
 @pytest.mark.parametrize("run", [run, asyncio.run])
-def test_what_is_no_tls_behind_its_first_byte_is_given_up(certificate: Certificate, run: Run) -> None:
+def test_garbage_after_the_tls_first_byte_is_dropped(certificate: Certificate, run: Run) -> None:
     async def main() -> None:
-        listening = socket.create_server(("127.0.0.1", 0))
-        port, door = listening.getsockname()[1], opened(listening, certificate)
+        listener = socket.create_server(("127.0.0.1", 0))
+        port, acceptor = listener.getsockname()[1], start_acceptor(listener, certificate)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"\x16 is all that is right here")
-        with_alert = await reader.read()
-        assert with_alert[:1] in (b"", b"\x15")
-        await door.settle(5.0)
-        assert door.failed_count == 1
+        response = await reader.read()
+        assert response[:1] in (b"", b"\x15")
+        await acceptor.drain(5.0)
+        assert acceptor.failed_count == 1
         writer.close()
-        door.close()
+        acceptor.close()
 
     run(main())
 
 
-def test_handshakes_that_come_at_once_leave_the_event_loop_time_for_others(certificate: Certificate) -> None:
+def test_only_one_handshake_starts_per_loop_iteration(certificate: Certificate) -> None:
     """Each takes milliseconds. Hundreds in one turn would make a node look dead."""
-    turn, begun = 0, []
+    iteration, started_in = 0, []
 
     def context() -> ssl.SSLContext:
-        begun.append(turn)
+        started_in.append(iteration)
         return certificate.server
 
     async def main() -> None:
-        nonlocal turn
-        listening = socket.create_server(("127.0.0.1", 0))
-        clients = [socket.create_connection(listening.getsockname()) for _ in range(9)]
+        nonlocal iteration
+        listener = socket.create_server(("127.0.0.1", 0))
+        clients = [socket.create_connection(listener.getsockname()) for _ in range(9)]
         for client in clients:
             client.sendall(b"\x16")
-        door = opened(listening, certificate, context)
-        while len(begun) < len(clients):
+        acceptor = start_acceptor(listener, certificate, context)
+        while len(started_in) < len(clients):
             await asyncio.sleep(0)
-            turn += 1
-        assert len(set(begun)) == len(clients)
+            iteration += 1
+        assert len(set(started_in)) == len(clients)
         for client in clients:
             client.close()
-        await door.settle(0)
-        door.close()
+        await acceptor.drain(0)
+        acceptor.close()
 
     asyncio.run(main())
 
 
-def test_tls_before_1_2_is_refused(certificate: Certificate) -> None:
+def test_tls_before_1_2_is_disabled(certificate: Certificate) -> None:
     assert certificate.server.minimum_version >= ssl.TLSVersion.TLSv1_2

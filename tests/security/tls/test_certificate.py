@@ -18,14 +18,14 @@ from kvgossip.security.tls.certificate import Certificate, CertificateError, Cer
 from tests.security.certificates import NAMES, write_authority, write_certificate, write_pair
 
 
-def test_a_certificate_knows_its_hash_its_names_and_its_end(tmp_path: Path) -> None:
-    ends = datetime(2099, 5, 6, tzinfo=UTC)
-    path = write_certificate(tmp_path / "both.pem", ends=ends)
+def test_certificate_exposes_its_hash_names_and_expiry(tmp_path: Path) -> None:
+    not_after = datetime(2099, 5, 6, tzinfo=UTC)
+    path = write_certificate(tmp_path / "both.pem", not_after=not_after)
     loaded = Certificate.load(CertificateFiles(path))
-    assert loaded.ends_s == ends.timestamp()
+    assert loaded.not_after_s == not_after.timestamp()
     assert loaded.names == NAMES
-    shown = load_pem_x509_certificate(path.read_bytes()).public_bytes(Encoding.DER)
-    assert loaded.server.certificate_hash == sha256(shown).digest()
+    der = load_pem_x509_certificate(path.read_bytes()).public_bytes(Encoding.DER)
+    assert loaded.server.certificate_hash == sha256(der).digest()
 
 
 def test_lines_may_end_as_on_windows(tmp_path: Path) -> None:
@@ -44,10 +44,10 @@ def test_lines_may_end_with_cr(tmp_path: Path) -> None:
     assert Certificate.load(CertificateFiles(both)).names == NAMES
 
 
-def lock(cert: Path, key: Path) -> None:
-    opened = load_pem_private_key(key.read_bytes(), None)
-    how = BestAvailableEncryption(b"a word")
-    key.write_bytes(opened.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, how))
+def encrypt_key(cert: Path, key: Path) -> None:
+    private_key = load_pem_private_key(key.read_bytes(), None)
+    encryption = BestAvailableEncryption(b"a word")
+    key.write_bytes(private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))
 
 
 def to_der(cert: Path, key: Path) -> None:
@@ -55,7 +55,7 @@ def to_der(cert: Path, key: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("spoil", "said"),
+    ("corrupt", "fragments"),
     [
         (lambda cert, key: cert.unlink(), ("tls-cert", "cannot be read", "No such file")),
         (lambda cert, key: cert.write_text("hello"), ("tls-cert", "no certificate in PEM form")),
@@ -64,39 +64,39 @@ def to_der(cert: Path, key: Path) -> None:
         (lambda cert, key: cert.write_text(cert.read_text(), "utf-16"), ("tls-cert", "UTF-16", "UTF-8")),
         (lambda cert, key: key.write_text(key.read_text(), "utf-8-sig"), ("tls-key", "byte-order mark")),
         (lambda cert, key: write_certificate(key), ("tls-key", "is not the private key of tls-cert")),
-        (lock, ("tls-key", "password", "openssl pkey -in")),
+        (encrypt_key, ("tls-key", "password", "openssl pkey -in")),
         (to_der, ("tls-cert", "openssl x509 -inform der")),
     ],
 )
-def test_a_file_that_cannot_be_used_is_named_with_cause_and_remedy(
-    tmp_path: Path, spoil: Callable[[Path, Path], None], said: tuple[str, ...]
+def test_error_names_the_file_the_cause_and_the_fix(
+    tmp_path: Path, corrupt: Callable[[Path, Path], None], fragments: tuple[str, ...]
 ) -> None:
     cert, key = write_pair(tmp_path)
-    spoil(cert, key)
-    with pytest.raises(CertificateError) as refused:
+    corrupt(cert, key)
+    with pytest.raises(CertificateError) as caught:
         Certificate.load(CertificateFiles(cert, key))
-    text = str(refused.value)
-    assert all(part in text for part in said), text
+    text = str(caught.value)
+    assert all(part in text for part in fragments), text
     assert str(cert) in text or str(key) in text
     assert "\n" not in text
 
 
-def test_a_certificate_that_has_ended_is_refused(tmp_path: Path) -> None:
-    path = write_certificate(tmp_path / "old.pem", ends=datetime(2021, 2, 3, tzinfo=UTC))
+def test_expired_certificate_is_rejected(tmp_path: Path) -> None:
+    path = write_certificate(tmp_path / "old.pem", not_after=datetime(2021, 2, 3, tzinfo=UTC))
     with pytest.raises(
         CertificateError, match=r"old\.pem expired on 2021-02-03: replace it with a renewed certificate"
     ):
         Certificate.load(CertificateFiles(path))
 
 
-def test_a_certificate_without_a_key_says_which_setting_names_it(tmp_path: Path) -> None:
+def test_missing_key_error_names_the_key_setting(tmp_path: Path) -> None:
     cert, _ = write_pair(tmp_path)
     with pytest.raises(CertificateError, match="has no private key: give the key file with --peer-tls-key"):
         Certificate.load(CertificateFiles(cert, cert_setting="peer-tls-cert", key_setting="peer-tls-key"))
 
 
-def test_a_certificate_of_another_authority_is_refused_before_other_nodes_do(tmp_path: Path) -> None:
-    path = write_certificate(tmp_path / "both.pem", by="two")
+def test_certificate_of_another_ca_is_rejected_at_load(tmp_path: Path) -> None:
+    path = write_certificate(tmp_path / "both.pem", issuer="two")
     Certificate.load(CertificateFiles(path, ca=write_authority(tmp_path, "two")))
     with pytest.raises(CertificateError, match=r"is not accepted by other nodes with tls-ca .*one-ca\.pem"):
         Certificate.load(CertificateFiles(path, ca=write_authority(tmp_path, "one")))

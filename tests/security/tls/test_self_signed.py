@@ -9,33 +9,33 @@ import pytest
 
 from kvgossip.security.tls.certificate import (
     CertificateError,
-    hash_seen_by_dialler,
-    hash_shown_on,
+    dialed_certificate_hash,
     new_client_context,
+    peer_certificate_hash,
 )
-from kvgossip.security.tls.self_signed import make_certificate
+from kvgossip.security.tls.self_signed import make_self_signed
 
 
-def shown_to_a_blocking_client(there: tuple[str, int]) -> bytes:
-    dialled = HTTPSConnection(*there, context=new_client_context())
-    dialled.connect()
+def hash_from_blocking_client(address: tuple[str, int]) -> bytes:
+    connection = HTTPSConnection(*address, context=new_client_context())
+    connection.connect()
     try:
-        return hash_shown_on(dialled.sock)
+        return peer_certificate_hash(connection.sock)
     finally:
-        dialled.close()
+        connection.close()
 
 
-def test_each_certificate_is_another_one_and_its_hash_is_that_of_what_is_shown() -> None:
-    one, two = make_certificate(), make_certificate()
-    assert one.server.certificate_hash != two.server.certificate_hash
+def test_each_certificate_is_unique_and_clients_see_its_hash() -> None:
+    first, second = make_self_signed(), make_self_signed()
+    assert first.server.certificate_hash != second.server.certificate_hash
 
     async def main() -> None:
-        server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0, ssl=one.server)
-        there = server.sockets[0].getsockname()
-        _, writer = await asyncio.open_connection(*there, ssl=two.client)
-        assert hash_seen_by_dialler(writer.get_extra_info) == one.server.certificate_hash
+        server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0, ssl=first.server)
+        address = server.sockets[0].getsockname()
+        _, writer = await asyncio.open_connection(*address, ssl=second.client)
+        assert dialed_certificate_hash(writer.get_extra_info) == first.server.certificate_hash
         writer.close()
-        assert await asyncio.to_thread(shown_to_a_blocking_client, there) == one.server.certificate_hash
+        assert await asyncio.to_thread(hash_from_blocking_client, address) == first.server.certificate_hash
         server.close()
 
     asyncio.run(main())
@@ -51,9 +51,9 @@ def test_neither_the_certificate_nor_its_key_is_ever_written_to_a_file() -> None
     subprocess.run([sys.executable, "-B", "-c", program], check=True)
 
 
-def test_where_the_certificate_cannot_be_read_back_the_node_says_what_to_do(
+def test_missing_dev_fd_raises_an_error_with_the_fix(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("kvgossip.security.tls.pipes.PIPES", "/nowhere")
+    monkeypatch.setattr("kvgossip.security.tls.pipes.FD_DIRECTORY", "/nowhere")
     with pytest.raises(CertificateError, match=r"/dev/fd cannot be read.*No such file.*--peer-tls-cert"):
-        make_certificate()
+        make_self_signed()

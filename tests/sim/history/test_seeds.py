@@ -13,7 +13,7 @@ NAMES = [checker.__name__ for checker in HISTORY_CHECKERS]
 
 @pytest.mark.long
 @pytest.mark.parametrize("seeds", [(0, 1, 2), (3, 4, 5)], ids=str)
-def test_every_promise_holds_with_history(seeds):
+def test_all_invariants_hold_with_history(seeds):
     reports = [run_case(Case(seed, has_history=True)) for seed in seeds]
     for report in reports:
         assert report.violation is None, f"{report.violation}\nagain: {command(report.case)}"
@@ -22,6 +22,6 @@ def test_every_promise_holds_with_history(seeds):
 
 
 def test_every_checker_has_a_mutant_and_is_listed():
-    assert set(NAMES) <= {mutant.promise for mutant in MUTANTS}
+    assert set(NAMES) <= {mutant.invariant for mutant in MUTANTS}
     listed = rows(section(read("docs/EVIDENCE.md"), "Simulation with history"))
     assert [row[0].strip("`") for row in listed] == NAMES

@@ -9,11 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from kvgossip.store.interface import Batch
-from kvgossip.store.rocks import compaction as rocks_compaction
-from kvgossip.store.rocks import disk_space as rocks_space
+from kvgossip.store.rocks import compaction, disk_space
 from kvgossip.store.rocks import store as rocks_store
-from kvgossip.store.rocks.compaction import OWN_BYTES_MAX, is_tight_for
-from kvgossip.store.rocks.files import own_files
+from kvgossip.store.rocks.compaction import AUTO_COMPACTION_BYTES_MAX, is_low_on_space
+from kvgossip.store.rocks.files import database_files
 from kvgossip.store.rocks.limits import RESERVE_BYTES
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
@@ -31,9 +30,9 @@ class Disk:
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     disk = Disk()
-    for module in (rocks_space, rocks_compaction):
+    for module in (disk_space, compaction):
         monkeypatch.setattr(module, "free_bytes", lambda path: disk.free_bytes)
-    monkeypatch.setattr(rocks_space, "ASK_PAUSE_S", -1.0)
+    monkeypatch.setattr(disk_space, "RECHECK_S", -1.0)
     return disk
 
 
@@ -55,7 +54,7 @@ def delete_all(store: RocksStore) -> None:
 
 
 def table_bytes(path: Path) -> int:
-    return sum(file.stat().st_size for file in own_files(path) if file.suffix == ".sst")
+    return sum(file.stat().st_size for file in database_files(path) if file.suffix == ".sst")
 
 
 def level_0_count(store: RocksStore) -> int:
@@ -63,16 +62,16 @@ def level_0_count(store: RocksStore) -> int:
     return rows.property_int_value("rocksdb.num-files-at-level0") or 0
 
 
-def test_rocksdb_compacts_by_itself_only_where_any_compaction_has_room() -> None:
-    assert not is_tight_for(0, RESERVE_BYTES)
-    assert is_tight_for(100 * MB, RESERVE_BYTES + 99 * MB)
-    assert not is_tight_for(100 * MB, RESERVE_BYTES + 100 * MB)
-    assert is_tight_for(1 << 40, RESERVE_BYTES + OWN_BYTES_MAX - 1)
-    assert not is_tight_for(1 << 40, RESERVE_BYTES + OWN_BYTES_MAX)
+def test_automatic_compaction_is_enabled_only_if_any_compaction_fits() -> None:
+    assert not is_low_on_space(0, RESERVE_BYTES)
+    assert is_low_on_space(100 * MB, RESERVE_BYTES + 99 * MB)
+    assert not is_low_on_space(100 * MB, RESERVE_BYTES + 100 * MB)
+    assert is_low_on_space(1 << 40, RESERVE_BYTES + AUTO_COMPACTION_BYTES_MAX - 1)
+    assert not is_low_on_space(1 << 40, RESERVE_BYTES + AUTO_COMPACTION_BYTES_MAX)
 
 
 @pytest.mark.long
-def test_a_compaction_without_room_is_left_out_and_due_as_soon_as_there_is_some(
+def test_compaction_is_skipped_without_space_and_retried_once_there_is_some(
     store: RocksStore, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The store's clock stands still, because on a full disk it rests as long as it last compacted."""
@@ -95,7 +94,7 @@ def test_a_compaction_without_room_is_left_out_and_due_as_soon_as_there_is_some(
 
 
 @pytest.mark.long
-def test_on_a_tight_disk_writers_keep_the_new_tables_few(store: RocksStore, disk: Disk) -> None:
+def test_writes_keep_level_0_small_when_space_is_low(store: RocksStore, disk: Disk) -> None:
     """They can only be compacted together. Without that there would be some twenty."""
     fill(store)
     disk.free_bytes = RESERVE_BYTES + ROWS * VALUE_BYTES

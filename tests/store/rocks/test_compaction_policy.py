@@ -11,18 +11,18 @@ from threading import Thread
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
-from kvgossip.model.gc.deadline import TOMBSTONE
+from kvgossip.model.gc.deadline import TOMBSTONE_BIT
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.rocks.compaction_policy import (
+    DELETED_SAMPLE_ROWS,
     OVERWRITTEN_SAMPLE_ROWS,
-    SAMPLE_ROWS,
     URGENT_PAUSE_S,
-    Garbage,
+    CompactionPolicy,
     measure_replaced,
 )
 from kvgossip.store.rocks.database import Database, open_database
-from kvgossip.store.rocks.files import own_files
+from kvgossip.store.rocks.files import database_files
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rocks.test_repair import fill as fill_small
@@ -38,94 +38,96 @@ ROWS = 400  # 20 MB
 # -- when one is due
 
 
-def new_garbage() -> Garbage:
-    return Garbage(None, data_bytes=0)
+def new_policy() -> CompactionPolicy:
+    return CompactionPolicy(None, data_bytes=0)
 
 
-def replace(garbage: Garbage, size: int) -> None:
-    garbage.handle_written(size, garbage.next_record(size))
+def replace(policy: CompactionPolicy, size: int) -> None:
+    policy.handle_written(size, policy.next_record(size))
 
 
-def due(garbage: Garbage, now_s: float, *, data: int = 1_000 * MB, is_short: bool = False) -> bool:
-    return garbage.is_due(now_s, quiet_s=QUIET_S, data_bytes=data, is_short=is_short)
+def is_due(
+    policy: CompactionPolicy, now_s: float, *, data: int = 1_000 * MB, is_low_space: bool = False
+) -> bool:
+    return policy.is_due(now_s, quiet_s=QUIET_S, data_bytes=data, is_low_space=is_low_space)
 
 
-def quiet(garbage: Garbage, now_s: float, *, data: int = 1_000 * MB) -> bool:
+def is_due_after_quiet(policy: CompactionPolicy, now_s: float, *, data: int = 1_000 * MB) -> bool:
     """Whether a compaction is due after some quiet."""
-    due(garbage, now_s, data=data)
-    return due(garbage, now_s + QUIET_S, data=data)
+    is_due(policy, now_s, data=data)
+    return is_due(policy, now_s + QUIET_S, data=data)
 
 
 def test_a_node_that_never_replaced_anything_never_compacts() -> None:
-    garbage = new_garbage()
-    assert not any(due(garbage, hour * 3_600.0) for hour in range(1_000))
-    assert not due(garbage, 1e7, is_short=True)
+    policy = new_policy()
+    assert not any(is_due(policy, hour * 3_600.0) for hour in range(1_000))
+    assert not is_due(policy, 1e7, is_low_space=True)
 
 
-def test_150_mb_are_compacted_after_some_quiet_in_a_database_of_any_size_each_time() -> None:
-    garbage, now_s = new_garbage(), 0.0
+def test_large_garbage_is_compacted_after_a_quiet_period_in_any_database() -> None:
+    policy, now_s = new_policy(), 0.0
     for _ in range(3):
         for _ in range(150):
-            replace(garbage, MB)
+            replace(policy, MB)
             now_s += 1
-            assert not due(garbage, now_s, data=100_000 * MB)
-        assert not due(garbage, now_s + QUIET_S / 2, data=100_000 * MB)
+            assert not is_due(policy, now_s, data=100_000 * MB)
+        assert not is_due(policy, now_s + QUIET_S / 2, data=100_000 * MB)
         now_s += QUIET_S
-        assert due(garbage, now_s, data=100_000 * MB)
-        garbage.handle_compacted(garbage.replaced_bytes, began_s=now_s, now_s=now_s + 100)
+        assert is_due(policy, now_s, data=100_000 * MB)
+        policy.handle_compacted(policy.replaced_bytes, started_s=now_s, now_s=now_s + 100)
         now_s += 100
 
 
 def test_after_a_compaction_nothing_is_due_until_more_is_replaced() -> None:
-    garbage = new_garbage()
-    replace(garbage, 150 * MB)
-    covered = garbage.replaced_bytes
-    replace(garbage, MB)  # while it runs
-    garbage.handle_compacted(covered, began_s=0.0, now_s=1.0)
-    assert garbage.sum_bytes == MB
-    assert not quiet(garbage, 1e6)
-    replace(garbage, 150 * MB)
-    assert quiet(garbage, 2e6)
+    policy = new_policy()
+    replace(policy, 150 * MB)
+    covered = policy.replaced_bytes
+    replace(policy, MB)  # while it runs
+    policy.handle_compacted(covered, started_s=0.0, now_s=1.0)
+    assert policy.garbage_bytes == MB
+    assert not is_due_after_quiet(policy, 1e6)
+    replace(policy, 150 * MB)
+    assert is_due_after_quiet(policy, 2e6)
 
 
-def test_a_trickle_of_overwrites_does_not_have_a_large_database_written_again_and_again() -> None:
+def test_trickle_of_overwrites_rarely_rewrites_a_large_database() -> None:
     """1 MB a minute: a compaction every few hours."""
-    garbage, data, count = new_garbage(), 10_000 * MB, 0
+    policy, data, count = new_policy(), 10_000 * MB, 0
     for minute in range(24 * 60):
-        replace(garbage, MB)
-        if due(garbage, minute * 60.0, data=data):
+        replace(policy, MB)
+        if is_due(policy, minute * 60.0, data=data):
             count += 1
-            garbage.handle_compacted(garbage.replaced_bytes, began_s=minute * 60.0, now_s=minute * 60.0 + 30)
+            policy.handle_compacted(policy.replaced_bytes, started_s=minute * 60.0, now_s=minute * 60.0 + 30)
     assert 0 < count <= 8
 
 
-def test_a_full_disk_does_not_wait_for_quiet_but_rests_longer_than_it_works() -> None:
-    garbage = new_garbage()
-    replace(garbage, 2 * MB)
-    assert not due(garbage, 0.0)
-    assert due(garbage, 0.0, is_short=True)
-    for began_s, took_s, pause_s in ((0.0, 0.1, URGENT_PAUSE_S), (1_000.0, 100.0, 1_000.0)):
-        garbage.handle_compacted(garbage.replaced_bytes, began_s=began_s, now_s=began_s + took_s)
-        replace(garbage, 2 * MB)
-        assert not due(garbage, began_s + took_s + pause_s - 1, is_short=True)
-        assert due(garbage, began_s + took_s + pause_s, is_short=True)
+def test_full_disk_skips_the_quiet_period_but_pauses_between_compactions() -> None:
+    policy = new_policy()
+    replace(policy, 2 * MB)
+    assert not is_due(policy, 0.0)
+    assert is_due(policy, 0.0, is_low_space=True)
+    for started_s, duration_s, pause_s in ((0.0, 0.1, URGENT_PAUSE_S), (1_000.0, 100.0, 1_000.0)):
+        policy.handle_compacted(policy.replaced_bytes, started_s=started_s, now_s=started_s + duration_s)
+        replace(policy, 2 * MB)
+        assert not is_due(policy, started_s + duration_s + pause_s - 1, is_low_space=True)
+        assert is_due(policy, started_s + duration_s + pause_s, is_low_space=True)
 
 
-def test_a_database_of_the_last_release_is_compacted_once() -> None:
-    garbage = Garbage(None, data_bytes=1_000 * MB)
-    assert quiet(garbage, 0.0)
-    garbage.handle_compacted(garbage.replaced_bytes, began_s=200.0, now_s=210.0)
-    record = garbage.next_record(0)
+def test_database_without_a_garbage_estimate_is_compacted_once() -> None:
+    policy = CompactionPolicy(None, data_bytes=1_000 * MB)
+    assert is_due_after_quiet(policy, 0.0)
+    policy.handle_compacted(policy.replaced_bytes, started_s=200.0, now_s=210.0)
+    record = policy.next_record(0)
     assert record is not None
-    assert not quiet(Garbage(record, data_bytes=1_000 * MB), 1e6)
+    assert not is_due_after_quiet(CompactionPolicy(record, data_bytes=1_000 * MB), 1e6)
 
 
-def test_a_batch_that_was_refused_counts_for_nothing() -> None:
-    garbage = new_garbage()
-    replace(garbage, 0)
-    assert garbage.next_record(5 * MB) is not None
-    assert garbage.sum_bytes == 0
-    assert garbage.next_record(5 * MB) is not None, "the record was not written"
+def test_rejected_batch_adds_no_garbage() -> None:
+    policy = new_policy()
+    replace(policy, 0)
+    assert policy.next_record(5 * MB) is not None
+    assert policy.garbage_bytes == 0
+    assert policy.next_record(5 * MB) is not None, "the record was not written"
 
 
 # -- what is replaced
@@ -136,7 +138,7 @@ DIGESTS = Random(1)
 
 def replaced(number: int) -> RowChange:
     """The delete of a row whose key ends with ``number``; its digest is random, as that of a real one."""
-    return RowChange(Key(b"\1%06d" % number), number, 2, b"", DIGESTS.getrandbits(128), TOMBSTONE + 1)
+    return RowChange(Key(b"\1%06d" % number), number, 2, b"", DIGESTS.getrandbits(128), TOMBSTONE_BIT + 1)
 
 
 def sizes(keys: Sequence[Key]) -> list[bytes | None]:
@@ -144,8 +146,8 @@ def sizes(keys: Sequence[Key]) -> list[bytes | None]:
     return [bytes(8_000 if int(key[1:]) % 8 == 0 else 10) for key in keys]
 
 
-def test_few_values_are_measured_exactly_and_many_by_a_sample_that_follows_no_pattern_of_keys() -> None:
-    few = [replaced(number) for number in range(SAMPLE_ROWS)]
+def test_small_batches_are_measured_exactly_and_large_ones_sampled_without_bias() -> None:
+    few = [replaced(number) for number in range(DELETED_SAMPLE_ROWS)]
     assert measure_replaced(few, sizes) == 4 * 8_000 + 28 * 10
     read: list[int] = []
 
@@ -154,12 +156,12 @@ def test_few_values_are_measured_exactly_and_many_by_a_sample_that_follows_no_pa
         return sizes(keys)
 
     batches = 400
-    found = sum(measure_replaced([replaced(n) for n in range(256)], read_many) for _ in range(batches))
-    assert max(read) <= SAMPLE_ROWS
-    assert found == pytest.approx(batches * (32 * 8_000 + 224 * 10), rel=0.2)
+    estimated = sum(measure_replaced([replaced(n) for n in range(256)], read_many) for _ in range(batches))
+    assert max(read) <= DELETED_SAMPLE_ROWS
+    assert estimated == pytest.approx(batches * (32 * 8_000 + 224 * 10), rel=0.2)
 
 
-def test_of_overwritten_rows_few_are_read_and_none_whose_size_is_known() -> None:
+def test_overwrites_are_sampled_only_if_their_size_is_unknown() -> None:
     read: list[int] = []
 
     def read_many(keys: Sequence[Key]) -> list[bytes | None]:
@@ -170,10 +172,10 @@ def test_of_overwritten_rows_few_are_read_and_none_whose_size_is_known() -> None
         measure_replaced([dataclasses.replace(replaced(n), old_size=7) for n in range(100)], read_many) == 700
     )
     assert read == []
-    batches = [[dataclasses.replace(replaced(n), due=0) for n in range(32)] for _ in range(500)]
-    found = sum(measure_replaced(batch, read_many) for batch in batches)
+    batches = [[dataclasses.replace(replaced(n), gc_deadline=0) for n in range(32)] for _ in range(500)]
+    estimated = sum(measure_replaced(batch, read_many) for batch in batches)
     assert set(read) == {OVERWRITTEN_SAMPLE_ROWS}
-    assert found == pytest.approx(500 * (4 * 8_000 + 28 * 10), rel=0.2)
+    assert estimated == pytest.approx(500 * (4 * 8_000 + 28 * 10), rel=0.2)
 
 
 def test_new_rows_replace_nothing_and_are_not_read() -> None:
@@ -183,7 +185,7 @@ def test_new_rows_replace_nothing_and_are_not_read() -> None:
     assert measure_replaced([dataclasses.replace(replaced(1), old_digest=None)], read_many) == 0
 
 
-def test_an_old_value_that_cannot_be_read_does_not_keep_a_new_one_from_being_written(
+def test_unreadable_old_value_does_not_block_an_overwrite(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = RocksStore(tmp_path, SEED)
@@ -213,7 +215,7 @@ def delete(store: RocksStore, count: int) -> None:
 
 
 def tables(path: Path) -> set[str]:
-    return {file.name for file in own_files(path) if file.suffix == ".sst"}
+    return {file.name for file in database_files(path) if file.suffix == ".sst"}
 
 
 @pytest.mark.long
@@ -229,8 +231,8 @@ def test_a_compaction_frees_what_was_replaced_and_a_second_one_writes_nothing(
     else:
         fill(store, ROWS)
     compacted = store.compact()
-    left = 0 if kind == "deleted" else ROWS * VALUE_BYTES
-    assert compacted.disk_bytes - left < 0.1 * ROWS * VALUE_BYTES
+    live_bytes = 0 if kind == "deleted" else ROWS * VALUE_BYTES
+    assert compacted.disk_bytes - live_bytes < 0.1 * ROWS * VALUE_BYTES
     assert compacted.freed_bytes > 0.5 * ROWS * VALUE_BYTES
     assert store.garbage_bytes == 0
     before = tables(tmp_path)
@@ -240,7 +242,7 @@ def test_a_compaction_frees_what_was_replaced_and_a_second_one_writes_nothing(
     store.close()
 
 
-def test_garbage_is_remembered_over_a_restart(tmp_path: Path) -> None:
+def test_garbage_estimate_survives_a_restart(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     fill(store, 64)
     assert store.garbage_bytes == 0
@@ -283,7 +285,7 @@ def test_after_a_failed_sync_nothing_is_compacted(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.long
-def test_a_compaction_that_meets_a_damaged_block_fails_each_time_and_names_the_repair(tmp_path: Path) -> None:
+def test_compaction_of_a_corrupt_block_always_fails_and_suggests_repair(tmp_path: Path) -> None:
     """RocksDB stops then, and a further compaction would do nothing without an error."""
     fill_small(tmp_path)
     flip_bit(tmp_path, Family.ENTRIES, 0.3)
@@ -329,13 +331,13 @@ def test_a_store_can_be_closed_in_the_middle_of_a_compaction(tmp_path: Path) -> 
     compaction.start()
     store.close()
     compaction.join()
-    again = RocksStore(tmp_path, SEED)
-    assert again.tree.root.row_count == ROWS
-    again.check_invariants()
-    again.close()
+    reopened = RocksStore(tmp_path, SEED)
+    assert reopened.tree.root.row_count == ROWS
+    reopened.check_invariants()
+    reopened.close()
 
 
-def test_a_compaction_that_begins_as_the_database_closes_says_so(tmp_path: Path) -> None:
+def test_compaction_of_a_closed_database_raises(tmp_path: Path) -> None:
     database = open_database(tmp_path)
     database.close()
     with pytest.raises(StoreError, match="is closed"):

@@ -11,12 +11,12 @@ from rocksdict import Options, Rdict
 from kvgossip.errors import CommitRefusedError, StoreError
 from kvgossip.store.interface import HASH_MAX, Batch
 from kvgossip.store.rocks.repair import repair_directory
-from kvgossip.store.rocks.schema import FORMAT_NAME, Family
+from kvgossip.store.rocks.schema import FORMAT_KEY, Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, change, commit, key, put
 
 
-def refusal(path: Path) -> str:
+def open_error_message(path: Path) -> str:
     with pytest.raises(StoreError) as caught:
         RocksStore(path, SEED)
     message = str(caught.value)
@@ -32,10 +32,10 @@ def test_a_directory_is_made_with_its_parents(tmp_path: Path) -> None:
     assert RocksStore(tmp_path / "a" / "b", SEED).get(key("a")) == b"1"
 
 
-def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
+def test_directory_in_use_is_rejected(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     put(store, a=b"1")
-    assert "in use" in refusal(tmp_path)
+    assert "in use" in open_error_message(tmp_path)
     script = (
         "import sys; from pathlib import Path; from kvgossip.store.rocks.store import RocksStore\n"
         "try: RocksStore(Path(sys.argv[1]), 7)\n"
@@ -58,13 +58,13 @@ def test_close_frees_the_directory_whatever_was_read(tmp_path: Path) -> None:
     store.write(batch)
     kept = [store.scan_meta(""), store.scan(key("a"), None, rows_max=1, bytes_max=1), store.tree]
     store.close()
-    again = RocksStore(tmp_path, SEED)
-    assert again.get(key("b")) == b"2"
-    again.close()
+    reopened = RocksStore(tmp_path, SEED)
+    assert reopened.get(key("b")) == b"2"
+    reopened.close()
     assert kept
 
 
-def test_a_closed_store_refuses(tmp_path: Path) -> None:
+def test_closed_store_rejects_reads_and_writes(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     store.close()
     store.close()
@@ -76,33 +76,33 @@ def test_a_closed_store_refuses(tmp_path: Path) -> None:
         store.write(Batch())
 
 
-def test_a_directory_with_foreign_files_is_refused(tmp_path: Path) -> None:
+def test_directory_with_foreign_files_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").write_text("precious")
-    assert "thesis.tex" in refusal(tmp_path)
+    assert "thesis.tex" in open_error_message(tmp_path)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["thesis.tex"]
 
 
-def test_a_file_is_no_directory(tmp_path: Path) -> None:
+def test_file_is_rejected_as_a_data_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    refusal(tmp_path / "file")
-    refusal(tmp_path / "file" / "below")
+    open_error_message(tmp_path / "file")
+    open_error_message(tmp_path / "file" / "below")
 
 
-def test_a_directory_of_another_format_is_refused_with_a_way_out(tmp_path: Path) -> None:
+def test_unsupported_format_is_rejected_with_a_remedy(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     put(store, a=b"1")
-    store._database._families[Family.META][FORMAT_NAME] = b"1"
+    store._database._families[Family.META][FORMAT_KEY] = b"1"
     store.close()
-    told = refusal(tmp_path)
-    assert "disk format 1, but this version reads only 2 to 6: run the version that wrote it" in told
+    message = open_error_message(tmp_path)
+    assert "disk format 1, but this version reads only 2 to 6: run the version that wrote it" in message
 
 
-def test_garbage_instead_of_a_database_is_refused(tmp_path: Path) -> None:
+def test_garbage_instead_of_a_database_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "CURRENT").write_text("hello")
-    assert "damaged" in refusal(tmp_path)
+    assert "damaged" in open_error_message(tmp_path)
 
 
-def test_a_start_that_was_cut_short_begins_again(tmp_path: Path) -> None:
+def test_interrupted_first_start_is_retried(tmp_path: Path) -> None:
     RocksStore(tmp_path / "new", SEED).close()
     (tmp_path / "new" / "CURRENT").unlink()
     store = RocksStore(tmp_path / "new", SEED)
@@ -138,7 +138,7 @@ def test_an_empty_batch_is_a_commit(tmp_path: Path) -> None:
 STRAY = ("core.4711", "NOTE.txt", "kern.log", "data.sst", ".snapshot/a", "lost+found/b", "backup/000001.log")
 
 
-def leave(directory: Path, names: tuple[str, ...]) -> dict[str, bytes]:
+def create_stray_files(directory: Path, names: tuple[str, ...]) -> dict[str, bytes]:
     """Make files that are not the database's. ``kern.log`` looks like a damaged log of RocksDB."""
     for name in names:
         (directory / name).parent.mkdir(exist_ok=True)
@@ -146,22 +146,22 @@ def leave(directory: Path, names: tuple[str, ...]) -> dict[str, bytes]:
     return {name: bytes(100_000) for name in names}
 
 
-def test_what_others_leave_in_a_data_directory_changes_nothing_and_stays(tmp_path: Path) -> None:
+def test_stray_files_are_ignored_and_preserved(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     put(store, a=b"1")
     store.close()
-    left = leave(tmp_path, STRAY)
+    stray = create_stray_files(tmp_path, STRAY)
     store = RocksStore(tmp_path, SEED)
-    assert (store.get(key("a")), store.lost_log) == (b"1", None)
+    assert (store.get(key("a")), store.data_loss_reason) == (b"1", None)
     store.close()
     for _ in range(2):  # the second repair deletes what the first has set aside
         assert repair_directory(tmp_path).kept_count == 1
-    assert {name: (tmp_path / name).read_bytes() for name in STRAY} == left
+    assert {name: (tmp_path / name).read_bytes() for name in STRAY} == stray
 
 
 @pytest.mark.parametrize("name", ["lost+found/a", ".snapshot/a", "core.4711", "NOTE.txt"])
-def test_a_fresh_volume_is_empty_whatever_its_file_system_keeps_there(tmp_path: Path, name: str) -> None:
-    leave(tmp_path, (name,))
+def test_volume_with_only_stray_files_counts_as_empty(tmp_path: Path, name: str) -> None:
+    create_stray_files(tmp_path, (name,))
     store = RocksStore(tmp_path, SEED)
     put(store, a=b"1")
     store.close()
@@ -182,7 +182,7 @@ def test_the_database_of_another_program_is_left_as_it_was(
             rdict[b"a"] = b"b"
         rdict.close()
     before = {path.name: (path.stat().st_mtime_ns, path.read_bytes()) for path in tmp_path.iterdir()}
-    assert "another program" in refusal(tmp_path)
+    assert "another program" in open_error_message(tmp_path)
     with pytest.raises(StoreError, match="another program"):
         repair_directory(tmp_path)
     after = {path.name: (path.stat().st_mtime_ns, path.read_bytes()) for path in tmp_path.iterdir()}
@@ -190,7 +190,7 @@ def test_the_database_of_another_program_is_left_as_it_was(
 
 
 @pytest.mark.parametrize("families", [(), ("hashes",), ("hashes", "entries")], ids=str)
-def test_a_start_that_was_cut_short_among_the_families_begins_again(
+def test_first_start_interrupted_while_creating_families_is_retried(
     tmp_path: Path, families: tuple[str, ...]
 ) -> None:
     """RocksDB records its options when all families are made."""

@@ -7,9 +7,9 @@ import pytest
 
 from kvgossip.errors import StoreFullError
 from kvgossip.store.interface import Batch
-from kvgossip.store.rocks import disk_space as rocks_space
+from kvgossip.store.rocks import disk_space
 from kvgossip.store.rocks.database import Database
-from kvgossip.store.rocks.disk_space import REFUSED_S, VALUES_BYTES_MIN
+from kvgossip.store.rocks.disk_space import REJECT_VALUES_S, VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import RESERVE_BYTES
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, change, commit, key, put
@@ -26,8 +26,8 @@ class Clock:
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     disk = Disk()
-    monkeypatch.setattr(rocks_space, "free_bytes", lambda path: disk.free_bytes)
-    monkeypatch.setattr(rocks_space, "ASK_PAUSE_S", -1.0)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: disk.free_bytes)
+    monkeypatch.setattr(disk_space, "RECHECK_S", -1.0)
     return disk
 
 
@@ -43,20 +43,18 @@ def delete(store: RocksStore, name: str) -> None:
     commit(store, Batch([change(store, name, b"")]))
 
 
-def test_a_store_says_that_there_is_no_room_for_values_before_it_refuses_anything(
-    store: RocksStore, disk: Disk
-) -> None:
-    assert store.why_full is None
+def test_store_reports_a_full_disk_before_it_rejects_batches(store: RocksStore, disk: Disk) -> None:
+    assert store.full_reason is None
     disk.free_bytes = VALUES_BYTES_MIN - 1
     put(store, c=b"under way")
-    assert "free some space" in str(store.why_full)
+    assert "free some space" in str(store.full_reason)
     delete(store, "c")
-    assert store.why_full is not None
+    assert store.full_reason is not None
     disk.free_bytes += 1
-    assert store.why_full is None
+    assert store.full_reason is None
 
 
-def test_below_the_reserve_nothing_is_taken(store: RocksStore, disk: Disk) -> None:
+def test_nothing_is_written_below_the_reserve(store: RocksStore, disk: Disk) -> None:
     disk.free_bytes = RESERVE_BYTES - 1
     with pytest.raises(StoreFullError):
         delete(store, "a")
@@ -66,35 +64,35 @@ def test_below_the_reserve_nothing_is_taken(store: RocksStore, disk: Disk) -> No
     assert store.get(key("a")) == b"a value"
 
 
-def test_after_a_large_batch_was_refused_there_is_a_time_for_deletes_alone(
+def test_only_deletes_are_accepted_for_a_while_after_a_batch_did_not_fit(
     store: RocksStore, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else each further large batch would be refused, with the deletes in it."""
     clock = Clock()
-    monkeypatch.setattr(rocks_space.time, "monotonic", lambda: clock.now_s)
+    monkeypatch.setattr(disk_space.time, "monotonic", lambda: clock.now_s)
     disk.free_bytes = VALUES_BYTES_MIN + (1 << 20)
     with pytest.raises(StoreFullError):
         put(store, c=bytes(40 << 20))
     delete(store, "a")
-    assert store.why_full is not None
-    clock.now_s += REFUSED_S
-    assert store.why_full is None
+    assert store.full_reason is not None
+    clock.now_s += REJECT_VALUES_S
+    assert store.full_reason is None
 
 
-def test_a_batch_waits_a_moment_for_the_space_that_a_compaction_gives_back(
+def test_batch_waits_briefly_for_a_compaction_to_free_space(
     store: RocksStore, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked: list[int] = []
+    polls: list[int] = []
 
-    def give_back(database: Database) -> bool:
-        asked.append(disk.free_bytes)
+    def free_some_space(database: Database) -> bool:
+        polls.append(disk.free_bytes)
         disk.free_bytes += 1 << 20
         return True
 
-    monkeypatch.setattr(Database, "is_compacting", give_back)
+    monkeypatch.setattr(Database, "is_compacting", free_some_space)
     disk.free_bytes = RESERVE_BYTES - (2 << 20)
     delete(store, "a")
-    assert len(asked) > 1
+    assert len(polls) > 1
     assert store.get(key("a")) == b""
 
 
@@ -102,7 +100,7 @@ def test_a_batch_does_not_wait_for_a_long_compaction(
     store: RocksStore, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Database, "is_compacting", lambda database: True)
-    monkeypatch.setattr(rocks_space, "COMPACTION_S_MAX", 0.02)
+    monkeypatch.setattr(disk_space, "COMPACTION_WAIT_S_MAX", 0.02)
     disk.free_bytes = RESERVE_BYTES - 1
     with pytest.raises(StoreFullError):
         delete(store, "a")

@@ -20,8 +20,7 @@ from kvgossip.errors import (
 )
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import Batch
-from kvgossip.store.rocks import disk_space as rocks_space
-from kvgossip.store.rocks import limits as rocks_limits
+from kvgossip.store.rocks import disk_space, limits
 from kvgossip.store.rocks import store as rocks
 from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.store import RocksStore
@@ -48,11 +47,11 @@ def prepared(store: RocksStore, **rows: bytes) -> Batch:
 def fail(monkeypatch: pytest.MonkeyPatch, method: str, message: str, *, times: int = MANY) -> list[int]:
     """Let ``Database.method`` fail; the list counts how often it did."""
     failed: list[int] = []
-    works = getattr(Database, method)
+    original = getattr(Database, method)
 
     def failing(database: Database, *arguments: object) -> object:
         if len(failed) >= times:
-            return works(database, *arguments)
+            return original(database, *arguments)
         failed.append(1)
         raise Exception(message)
 
@@ -80,7 +79,7 @@ def test_a_write_that_fails_stored_nothing(store: RocksStore, monkeypatch: pytes
         ("Corruption: block checksum mismatch", CorruptRowError),
     ],
 )
-def test_a_read_that_the_disk_refuses_for_now_is_no_damage(
+def test_transient_read_error_is_not_reported_as_corruption(
     store: RocksStore, monkeypatch: pytest.MonkeyPatch, reason: str, error: type[StoreError]
 ) -> None:
     fail(monkeypatch, "get", reason, times=1)
@@ -90,7 +89,7 @@ def test_a_read_that_the_disk_refuses_for_now_is_no_damage(
     assert store.get(key("a")) == b"1"
 
 
-def test_after_a_failed_sync_nothing_is_shown_or_written(
+def test_failed_sync_hides_the_batch_and_stops_writes(
     store: RocksStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fail(monkeypatch, "sync", "IO error: input/output error", times=1)
@@ -102,11 +101,11 @@ def test_after_a_failed_sync_nothing_is_shown_or_written(
     assert len(store.scan(Key(b""), None, rows_max=9, bytes_max=MANY)) == 1
     store.check_invariants()
     store.close()
-    again = RocksStore(tmp_path, SEED)
-    assert (again.get(key("a")), again.get(key("b"))) in ((b"1", None), (b"2", b"2"))
-    assert again.get(key("c")) is None
-    again.check_invariants()
-    put(again, c=b"4")
+    reopened = RocksStore(tmp_path, SEED)
+    assert (reopened.get(key("a")), reopened.get(key("b"))) in ((b"1", None), (b"2", b"2"))
+    assert reopened.get(key("c")) is None
+    reopened.check_invariants()
+    put(reopened, c=b"4")
 
 
 def test_a_write_stall_is_waited_for(store: RocksStore, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +115,7 @@ def test_a_write_stall_is_waited_for(store: RocksStore, monkeypatch: pytest.Monk
     assert store.get(key("b")) == b"2"
 
 
-def test_a_write_stall_without_end_is_a_refusal(store: RocksStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endless_write_stall_rejects_the_batch(store: RocksStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rocks, "STALL_MS_MAX", 20)
     failed = fail(monkeypatch, "write", "Result incomplete: Write stall")
     with pytest.raises(CommitRefusedError, match="stall"):
@@ -126,11 +125,11 @@ def test_a_write_stall_without_end_is_a_refusal(store: RocksStore, monkeypatch: 
     put(store, b=b"3")
 
 
-def test_below_the_reserve_a_batch_is_refused_before_the_database_sees_it(
+def test_below_the_reserve_a_batch_is_rejected_before_the_database_sees_it(
     store: RocksStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    free = rocks_limits.RESERVE_BYTES + 1_000
-    monkeypatch.setattr(rocks_space, "free_bytes", lambda path: free)
+    free = limits.RESERVE_BYTES + 1_000
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: free)
     failed = fail(monkeypatch, "write", "was asked")
     with pytest.raises(StoreFullError, match=r"67,109,864 bytes free"):
         store.write(prepared(store, b=b"2"))
@@ -142,16 +141,14 @@ def test_below_the_reserve_a_batch_is_refused_before_the_database_sees_it(
 
 
 def test_a_large_batch_needs_a_larger_reserve(store: RocksStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    free = rocks_limits.RESERVE_BYTES + (1 << 20)
-    monkeypatch.setattr(rocks_space, "free_bytes", lambda path: free)
+    free = limits.RESERVE_BYTES + (1 << 20)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: free)
     put(store, b=b"2")
     with pytest.raises(StoreFullError):
         store.write(prepared(store, c=bytes(1 << 20)))
 
 
-def test_after_no_space_the_database_is_opened_again(
-    store: RocksStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_after_no_space_the_database_is_reopened(store: RocksStore, monkeypatch: pytest.MonkeyPatch) -> None:
     database = store._database
     fail(monkeypatch, "write", "IO error: No space left on device: While appending", times=1)
     with pytest.raises(StoreFullError):
@@ -170,7 +167,7 @@ def test_after_no_space_the_database_is_opened_again(
         "IO error: While fdatasync: /data/000009.sst: No space left on device",
     ],
 )
-def test_after_an_eio_or_a_failed_sync_of_the_database_it_is_not_opened_again(
+def test_after_an_eio_or_a_failed_sync_of_the_database_it_is_not_reopened(
     store: RocksStore, monkeypatch: pytest.MonkeyPatch, message: str
 ) -> None:
     fail(monkeypatch, "write", message, times=1)
@@ -181,7 +178,7 @@ def test_after_an_eio_or_a_failed_sync_of_the_database_it_is_not_opened_again(
     assert (store.get(key("a")), store.get(key("b"))) == (b"1", None)
 
 
-def test_readers_go_on_while_the_database_cannot_be_opened_again(
+def test_reads_continue_while_the_database_cannot_be_reopened(
     store: RocksStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fail(monkeypatch, "write", "IO error: Stale file handle", times=1)
@@ -248,7 +245,7 @@ def fill(disk: Path, *, leave_bytes: int = 0) -> Path:
     """Make a file that leaves ``leave_bytes`` free."""
     filler = disk / "filler"
     with filler.open("wb") as file:
-        os.posix_fallocate(file.fileno(), 0, rocks_limits.free_bytes(disk) - leave_bytes - 8_192)
+        os.posix_fallocate(file.fileno(), 0, limits.free_bytes(disk) - leave_bytes - 8_192)
         if leave_bytes == 0:
             file.seek(0, os.SEEK_END)
             try:
@@ -261,7 +258,7 @@ def fill(disk: Path, *, leave_bytes: int = 0) -> Path:
 
 @pytest.mark.long
 @pytest.mark.linux
-def test_a_full_disk_refuses_writes_and_recovers(small_disk: Path) -> None:
+def test_full_disk_rejects_writes_and_recovers(small_disk: Path) -> None:
     store = RocksStore(small_disk / "data", SEED)
     put(store, a=b"1")
     filler = fill(small_disk, leave_bytes=32 << 20)
@@ -279,31 +276,31 @@ def test_a_full_disk_refuses_writes_and_recovers(small_disk: Path) -> None:
 def test_a_disk_that_fills_up_under_the_database_loses_no_batch(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rocks_space, "RESERVE_BYTES", -MANY)
+    monkeypatch.setattr(disk_space, "RESERVE_BYTES", -MANY)
     store = RocksStore(small_disk / "data", SEED)
     filler = fill(small_disk, leave_bytes=24 << 20)
-    kept: dict[str, bytes] = {}
-    refused = 0
-    while refused < 3:
-        name, data = f"{len(kept)}", os.urandom(100_000)
+    written: dict[str, bytes] = {}
+    rejected_count = 0
+    while rejected_count < 3:
+        name, data = f"{len(written)}", os.urandom(100_000)
         try:
             put(store, **{name: data})
-            kept[name] = data
+            written[name] = data
         except StoreFullError:
-            refused += 1
-    assert len(kept) > 50
-    assert all(store.get(key(name)) == data for name, data in kept.items())
+            rejected_count += 1
+    assert len(written) > 50
+    assert all(store.get(key(name)) == data for name, data in written.items())
     filler.unlink()
     put(store, last=b"one")
-    kept["last"] = b"one"
+    written["last"] = b"one"
     store.check_invariants()
     store.close()
-    again = RocksStore(small_disk / "data", SEED)
-    assert again.lost_log is None
-    rows = again.scan(Key(b""), None, rows_max=MANY, bytes_max=MANY)
-    assert {row.key[1:].decode(): row.data for row in rows} == kept
-    again.check_invariants()
-    again.close()
+    reopened = RocksStore(small_disk / "data", SEED)
+    assert reopened.data_loss_reason is None
+    rows = reopened.scan(Key(b""), None, rows_max=MANY, bytes_max=MANY)
+    assert {row.key[1:].decode(): row.data for row in rows} == written
+    reopened.check_invariants()
+    reopened.close()
 
 
 @pytest.mark.long
@@ -329,7 +326,7 @@ def test_a_start_on_a_full_disk_reads_and_writes_once_there_is_space(small_disk:
 
 @pytest.mark.long
 @pytest.mark.linux
-def test_a_start_on_a_full_disk_shows_no_row_that_it_cannot_sync(
+def test_start_on_a_full_disk_fails_if_the_wal_cannot_be_synced(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A crash may have left rows that only the page cache holds."""
@@ -351,7 +348,7 @@ def test_a_start_on_a_full_disk_shows_no_row_that_it_cannot_sync(
 
 @pytest.mark.long
 @pytest.mark.linux
-def test_a_new_directory_on_a_full_disk_is_refused(small_disk: Path) -> None:
+def test_new_directory_on_a_full_disk_is_rejected(small_disk: Path) -> None:
     (small_disk / "data").mkdir()
     fill(small_disk)
     with pytest.raises(StoreFullError, match="no space"):

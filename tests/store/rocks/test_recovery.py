@@ -14,11 +14,11 @@ from kvgossip.model.ids import Key
 from kvgossip.store.interface import HASH_MAX, Batch
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.logs import (
-    check_holds_exactly,
-    check_loss_is_answered_for,
+    check_has_batches,
+    check_loss_is_reported,
     damaged,
     log_of,
-    note_synced,
+    set_synced_size,
 )
 from tests.store.rows import SEED, change, commit, key, value
 
@@ -35,38 +35,40 @@ def scratch(tmp_path: Path) -> Iterator[Path]:
         yield Path(directory)
 
 
-def test_a_log_cut_at_any_byte_keeps_every_earlier_batch(
-    logged: tuple[Path, list[int]], scratch: Path
+def test_wal_truncated_at_any_byte_keeps_every_earlier_batch(
+    crash_image: tuple[Path, list[int]], scratch: Path
 ) -> None:
     """Of the last three records."""
-    image, ends = logged
+    image, ends = crash_image
     assert all(100 < ends[n] - ends[n - 1] < 500 for n in (2, 3, 4))
-    for cut in range(ends[1], ends[4] + 1):
-        directory = scratch / f"{cut}"
+    for length in range(ends[1], ends[4] + 1):
+        directory = scratch / f"{length}"
         copytree(image, directory)
         with log_of(directory).open("r+b") as log:
-            log.truncate(cut)
-        note_synced(directory, max(end for end in ends if end <= cut))
+            log.truncate(length)
+        set_synced_size(directory, max(end for end in ends if end <= length))
         store = RocksStore(directory, SEED)
-        check_holds_exactly(store, sum(end <= cut for end in ends))
-        assert store.lost_log is None
+        check_has_batches(store, sum(end <= length for end in ends))
+        assert store.data_loss_reason is None
         store.close()
         rmtree(directory)
 
 
-def test_a_flipped_bit_in_the_middle_of_the_log_is_told_as_a_loss(logged: tuple[Path, list[int]]) -> None:
-    image, ends = logged
+def test_bit_flip_in_the_middle_of_the_wal_is_reported_as_data_loss(
+    crash_image: tuple[Path, list[int]],
+) -> None:
+    image, ends = crash_image
 
     def flip(log: bytearray) -> None:
         log[(ends[1] + ends[2]) // 2] ^= 1
 
-    check_loss_is_answered_for(damaged(image, flip), 2)
+    check_loss_is_reported(damaged(image, flip), 2)
 
 
-def test_a_flipped_bit_in_the_head_of_a_record_loses_nothing_or_is_told(
-    logged: tuple[Path, list[int]], scratch: Path
+def test_bit_flip_in_a_record_header_is_repaired_or_reported(
+    crash_image: tuple[Path, list[int]], scratch: Path
 ) -> None:
-    image, ends = logged
+    image, ends = crash_image
     kept = 0
     for before in (2, 4):  # in the middle, and at the end, where it may look like a log that was cut
         for bit in range(32, 56):  # of the length and the type
@@ -76,8 +78,8 @@ def test_a_flipped_bit_in_the_head_of_a_record_loses_nothing_or_is_told(
             content[ends[before - 1] + bit // 8] ^= 1 << bit % 8
             log_of(directory).write_bytes(content)
             store = RocksStore(directory, SEED)
-            check_holds_exactly(store, 5 if store.lost_log is None else before)
-            kept += store.lost_log is None
+            check_has_batches(store, 5 if store.data_loss_reason is None else before)
+            kept += store.data_loss_reason is None
             store.close()
             rmtree(directory)
     assert kept > 24
@@ -106,7 +108,7 @@ def flip_bit(path: Path, offset: int) -> None:
     path.write_bytes(content)
 
 
-def test_bit_rot_in_a_row_is_detected_and_named(tables: Path) -> None:
+def test_bit_rot_in_a_row_is_detected_and_reported(tables: Path) -> None:
     flip_bit(max(tables.glob("*.sst"), key=lambda path: path.stat().st_size), 40)
     store = RocksStore(tables, SEED)
     with pytest.raises(CorruptRowError, match=r"0000.*checksum"):
@@ -126,7 +128,7 @@ def test_bit_rot_in_a_hash_row_is_detected(tables: Path) -> None:
     with pytest.raises(CorruptRowError, match="checksum"):
         store.scan_hashes(0, HASH_MAX, rows_max=MANY)
     with pytest.raises(CorruptRowError, match="checksum"):
-        store.scan_places(0, HASH_MAX, rows_max=MANY, after=None)
+        store.scan_positions(0, HASH_MAX, rows_max=MANY, after=None)
     with pytest.raises(CorruptRowError, match="checksum"):
         store.children(0, 0, 12)
 
@@ -137,17 +139,15 @@ def test_bit_rot_in_meta_is_detected_at_the_start(tables: Path) -> None:
         RocksStore(tables, SEED)
 
 
-def test_a_missing_table_is_named(tables: Path) -> None:
+def test_missing_table_is_reported(tables: Path) -> None:
     path = max(tables.glob("*.sst"))
     path.unlink()
     with pytest.raises(StoreError, match=path.name):
         RocksStore(tables, SEED)
 
 
-def test_a_recomputation_that_was_cut_short_begins_again(
-    tables: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    hand_over = RocksStore._hand_over
+def test_interrupted_index_rebuild_is_repeated(tables: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    original_write = RocksStore._write_with_retry
     writes = 0
 
     def stop_at_the_fourth(store: RocksStore, encode: Callable[[], WriteBatch]) -> None:
@@ -155,9 +155,9 @@ def test_a_recomputation_that_was_cut_short_begins_again(
         writes += 1
         if writes > 3:
             raise KeyboardInterrupt
-        hand_over(store, encode)
+        original_write(store, encode)
 
-    monkeypatch.setattr(RocksStore, "_hand_over", stop_at_the_fourth)
+    monkeypatch.setattr(RocksStore, "_write_with_retry", stop_at_the_fourth)
     with pytest.raises(KeyboardInterrupt):
         RocksStore(tables, SEED + 1)
     monkeypatch.undo()

@@ -9,7 +9,7 @@ from kvgossip.errors import CorruptRowError, DamagedError, StoreError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import HASH_MAX, Batch, RowChange
-from kvgossip.store.rocks.record_headers import mend_heads
+from kvgossip.store.rocks.record_headers import repair_headers
 from kvgossip.store.rocks.repair import repair_directory
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
@@ -63,10 +63,10 @@ def unreadable(store: RocksStore) -> list[Key]:
             data = store.get(key)
         except CorruptRowError as error:
             found.append(key)
-            named = str(error)
+            message = str(error)
         else:
             assert data == data_of(key)
-    assert not found or repr(found[-1]) in named
+    assert not found or repr(found[-1]) in message
     return found
 
 
@@ -89,7 +89,7 @@ def test_rows_of_a_damaged_block_are_named_and_dropped_and_all_others_kept(tmp_p
     store.close()
 
 
-def test_damage_in_what_is_computed_from_the_rows_costs_none(tmp_path: Path) -> None:
+def test_corruption_in_derived_data_loses_no_rows(tmp_path: Path) -> None:
     fill(tmp_path)
     flip_bit(tmp_path, Family.HASHES, 0.4)
     repaired = repair_directory(tmp_path)
@@ -100,22 +100,24 @@ def test_damage_in_what_is_computed_from_the_rows_costs_none(tmp_path: Path) -> 
     store.close()
 
 
-def test_a_mark_that_cannot_be_read_is_named_and_nothing_is_asked_of_no_ranges(tmp_path: Path) -> None:
+def test_unreadable_summary_is_reported_and_an_empty_scan_still_succeeds(tmp_path: Path) -> None:
     fill(tmp_path)
     flip_bit(tmp_path, Family.HASHES, 0.4)
     store = RocksStore(tmp_path, SEED)
-    place = key_hash(SEED, KEYS[0]), KEYS[0]
-    batch = Batch([RowChange(KEYS[0], place[0], 1, b"later", entry_digest(SEED, KEYS[0], data_of(KEYS[0])))])
+    position = key_hash(SEED, KEYS[0]), KEYS[0]
+    batch = Batch(
+        [RowChange(KEYS[0], position[0], 1, b"later", entry_digest(SEED, KEYS[0], data_of(KEYS[0])))]
+    )
     store.prepare(batch)
     store.write(batch)  # from here on the reads share one iterator
     unread = []
     for key in KEYS:
         with suppress(CorruptRowError):
-            store.get_marks([(key_hash(SEED, key), key)])
+            store.get_summaries([(key_hash(SEED, key), key)])
             continue
         unread.append(key)
         with pytest.raises(CorruptRowError, match=key.decode("latin-1")[1:]):
-            store.get_marks([(key_hash(SEED, key), key)])
+            store.get_summaries([(key_hash(SEED, key), key)])
     assert 0 < len(unread) < len(KEYS)
     with pytest.raises(CorruptRowError, match="checksum"):
         store.scan_ranges([(0, HASH_MAX)], rows_max=len(KEYS))
@@ -124,18 +126,18 @@ def test_a_mark_that_cannot_be_read_is_named_and_nothing_is_asked_of_no_ranges(t
     store.close()
 
 
-def test_with_damage_in_the_records_of_the_node_all_files_are_set_aside(tmp_path: Path) -> None:
+def test_corrupt_node_metadata_sets_all_files_aside(tmp_path: Path) -> None:
     fill(tmp_path)
     flip_bit(tmp_path, Family.META, 0.0)
     before = sorted(file.name for file in tmp_path.glob("*.sst"))
     repaired = repair_directory(tmp_path)
-    assert "node's own metadata" in str(repaired.set_aside)
+    assert "node's own metadata" in str(repaired.discard_reason)
     assert set(before) <= {file.name for file in (tmp_path / "DAMAGED").glob("*.sst")}
     check_is_empty(tmp_path)
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST-*"])
-def test_without_a_way_in_all_files_are_set_aside(tmp_path: Path, name: str) -> None:
+def test_corrupt_current_or_manifest_sets_all_files_aside(tmp_path: Path, name: str) -> None:
     fill(tmp_path)
     (file,) = tmp_path.glob(name)
     data = bytearray(file.read_bytes())
@@ -143,35 +145,35 @@ def test_without_a_way_in_all_files_are_set_aside(tmp_path: Path, name: str) -> 
     file.write_bytes(data)
     with pytest.raises(DamagedError, match="kvgossip repair --data-dir"):
         RocksStore(tmp_path, SEED)
-    assert repair_directory(tmp_path).set_aside is not None
+    assert repair_directory(tmp_path).discard_reason is not None
     assert (tmp_path / "DAMAGED" / file.name).read_bytes() == data
     check_is_empty(tmp_path)
 
 
-def test_a_damaged_head_in_the_manifest_is_refused_and_put_right(tmp_path: Path) -> None:
+def test_corrupt_manifest_header_is_rejected_and_then_repaired(tmp_path: Path) -> None:
     """With this type RocksDB would never return from its look at the file."""
     fill(tmp_path)
     (file,) = tmp_path.glob("MANIFEST-*")
-    whole = file.read_bytes()
-    file.write_bytes(whole[:6] + b"\5" + whole[7:])
+    intact = file.read_bytes()
+    file.write_bytes(intact[:6] + b"\5" + intact[7:])
     with pytest.raises(DamagedError, match="kvgossip repair --data-dir"):
         RocksStore(tmp_path, SEED)
     repaired = repair_directory(tmp_path)
-    assert (repaired.set_aside, repaired.kept_count) == (None, len(KEYS))
+    assert (repaired.discard_reason, repaired.kept_count) == (None, len(KEYS))
     store = RocksStore(tmp_path, SEED)
     assert unreadable(store) == []
     store.close()
 
 
-def test_zeros_behind_the_manifest_keep_no_node_from_starting(tmp_path: Path) -> None:
+def test_trailing_zeros_in_the_manifest_are_harmless(tmp_path: Path) -> None:
     """A power loss may leave them."""
     fill(tmp_path)
     (file,) = tmp_path.glob("MANIFEST-*")
     with file.open("ab") as manifest:
         manifest.write(bytes(4096))
-    whole = file.read_bytes()
-    mend_heads(file)  # as a repair does
-    assert file.read_bytes() == whole
+    intact = file.read_bytes()
+    repair_headers(file)  # as a repair does
+    assert file.read_bytes() == intact
     store = RocksStore(tmp_path, SEED)
     assert unreadable(store) == []
     store.close()
@@ -185,19 +187,19 @@ def check_is_empty(path: Path) -> None:
 
 
 @pytest.mark.parametrize("family", [Family.ENTRIES, Family.HASHES])
-def test_a_file_that_cannot_be_opened_is_opened_past(tmp_path: Path, family: Family) -> None:
+def test_file_that_cannot_be_opened_is_skipped(tmp_path: Path, family: Family) -> None:
     """A bit at the end of a file is one of its index or footer."""
     fill(tmp_path)
     flip_bit(tmp_path, family, 0.995)
     with pytest.raises(DamagedError, match="kvgossip repair --data-dir"):
         RocksStore(tmp_path, SEED)
     repaired = repair_directory(tmp_path)
-    assert repaired.set_aside is None
+    assert repaired.discard_reason is None
     assert repaired.kept_count + repaired.lost_count == len(KEYS)
     if family is Family.HASHES:
         assert repaired.lost_count == 0
     store = RocksStore(tmp_path, SEED)
-    assert store.lost_log, "records of the log may have been skipped: a new replica id"
+    assert store.data_loss_reason, "records of the log may have been skipped: a new replica id"
     assert store.get_meta("clock") == b"the clock"
     assert sorted(
         set(KEYS) - {row.key for row in store.scan(Key(b""), None, rows_max=9_999, bytes_max=1 << 30)}
@@ -207,7 +209,7 @@ def test_a_file_that_cannot_be_opened_is_opened_past(tmp_path: Path, family: Fam
 
 
 @pytest.mark.parametrize("step", range(1, 30))
-def test_a_swap_that_was_cut_short_is_finished_by_the_next_opening(
+def test_interrupted_swap_is_finished_at_the_next_start(
     tmp_path: Path, step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(tmp_path)
@@ -231,12 +233,12 @@ def test_a_swap_that_was_cut_short_is_finished_by_the_next_opening(
     assert not (tmp_path / "REPAIRED").exists()
 
 
-def test_a_directory_without_a_database_is_refused(tmp_path: Path) -> None:
+def test_directory_without_a_database_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match="no database"):
         repair_directory(tmp_path)
 
 
-def test_damage_among_the_dues_costs_nothing(tmp_path: Path) -> None:
+def test_corruption_in_the_gc_index_loses_nothing(tmp_path: Path) -> None:
     """They lie beside the records of the node, and are computed from the rows."""
     store = RocksStore(tmp_path, SEED)
     batch = Batch(meta={"clock": b"the clock"})
@@ -250,4 +252,4 @@ def test_damage_among_the_dues_costs_nothing(tmp_path: Path) -> None:
     store.close()
     flip_bit(tmp_path, Family.META, 0.2)
     repaired = repair_directory(tmp_path)
-    assert (repaired.kept_count, repaired.lost_count, repaired.set_aside) == (5_000, 0, None)
+    assert (repaired.kept_count, repaired.lost_count, repaired.discard_reason) == (5_000, 0, None)

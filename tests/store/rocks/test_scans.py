@@ -7,7 +7,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import Batch
-from kvgossip.store.rocks import database as rocks_open
+from kvgossip.store.rocks import database
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, commit, key, put, removal
 
@@ -28,7 +28,7 @@ def store(tmp_path, monkeypatch):
     store = RocksStore(tmp_path, SEED)
     put(store, **dict.fromkeys(NAMES, b"v"))
     commit(store, Batch([removal(store, name) for name in NAMES[1:-1]]))
-    monkeypatch.setattr(rocks_open, "ReadOptions", options)
+    monkeypatch.setattr(database, "ReadOptions", options)
     yield store
     store.close()
 

@@ -11,32 +11,34 @@ import pytest
 from kvgossip.store.rocks.record_headers import BLOCK_BYTES
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image
-from tests.store.logs import check_holds_exactly, check_loss_is_answered_for, damaged, log_of, note_synced
+from tests.store.logs import check_has_batches, check_loss_is_reported, damaged, log_of, set_synced_size
 from tests.store.rows import SEED, key, put
 
-Ends = tuple[Path, list[int]]
+CrashImage = tuple[Path, list[int]]
 
 
 def check_silent(image: Path, batch_count: int) -> None:
     """Nothing is told, and the next batch is kept."""
     store = RocksStore(image, SEED)
-    assert store.lost_log is None
-    check_holds_exactly(store, batch_count)
+    assert store.data_loss_reason is None
+    check_has_batches(store, batch_count)
     put(store, new=b"1")
     store.close()
     store = RocksStore(image, SEED)
-    assert store.lost_log is None
+    assert store.data_loss_reason is None
     assert store.get(key("new")) == b"1"
     store.close()
 
 
 @pytest.mark.sampled(3)
-@pytest.mark.parametrize("knows", [True, False], ids=["with the note", "without it"])
+@pytest.mark.parametrize("has_marker", [True, False], ids=["with the note", "without it"])
 @pytest.mark.parametrize("length", [1, 6, 7, 8, 100, 307, 308, 4_096, BLOCK_BYTES, 100_000])
-def test_zeros_behind_the_last_synced_record_are_no_loss(logged: Ends, length: int, knows: bool) -> None:
-    image, ends = logged
-    if not knows:
-        note_synced(image, None)
+def test_zeros_after_the_last_synced_record_are_not_data_loss(
+    crash_image: CrashImage, length: int, has_marker: bool
+) -> None:
+    image, ends = crash_image
+    if not has_marker:
+        set_synced_size(image, None)
     check_silent(damaged(image, lambda log: log.extend(bytes(length))), len(ends))
 
 
@@ -44,15 +46,15 @@ def zero_all(record: bytearray) -> None:
     record[:] = bytes(len(record))
 
 
-def zero_behind_its_head(record: bytearray) -> None:
+def zero_payload(record: bytearray) -> None:
     record[7:] = bytes(len(record) - 7)
 
 
-def zero_its_end(record: bytearray) -> None:
+def zero_second_half(record: bytearray) -> None:
     record[len(record) // 2 :] = bytes(len(record) - len(record) // 2)
 
 
-def zero_its_begin(record: bytearray) -> None:
+def zero_first_half(record: bytearray) -> None:
     record[: len(record) // 2] = bytes(len(record) // 2)
 
 
@@ -60,15 +62,15 @@ def leave_garbage(record: bytearray) -> None:
     record[:] = Random(1).randbytes(len(record))
 
 
-TEARS = [zero_all, zero_behind_its_head, zero_its_end, zero_its_begin, leave_garbage]
+TEARS = [zero_all, zero_payload, zero_second_half, zero_first_half, leave_garbage]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("tear", TEARS)
 def test_a_torn_record_is_no_loss_unless_it_was_synced(
-    logged: Ends, tmp_path: Path, tear: Callable[[bytearray], None]
+    crash_image: CrashImage, tmp_path: Path, tear: Callable[[bytearray], None]
 ) -> None:
-    image, ends = logged
+    image, ends = crash_image
 
     def tear_last(log: bytearray) -> None:
         record = log[ends[3] :]
@@ -78,18 +80,18 @@ def test_a_torn_record_is_no_loss_unless_it_was_synced(
     damaged(image, tear_last)
     for synced in (ends[3], ends[1], None):
         copy = copytree(image, tmp_path / f"{synced}")
-        note_synced(copy, synced)
+        set_synced_size(copy, synced)
         check_silent(copy, 4)
-    check_loss_is_answered_for(image, 4)
+    check_loss_is_reported(image, 4)
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("tear", TEARS)
-def test_a_torn_record_with_another_one_behind_it_had_been_synced(
-    logged: Ends, tear: Callable[[bytearray], None]
+def test_torn_record_followed_by_another_is_data_loss(
+    crash_image: CrashImage, tear: Callable[[bytearray], None]
 ) -> None:
     """Whatever the note says."""
-    image, ends = logged
+    image, ends = crash_image
 
     def tear_second(log: bytearray) -> None:
         record = log[ends[0] : ends[1]]
@@ -97,14 +99,14 @@ def test_a_torn_record_with_another_one_behind_it_had_been_synced(
         log[ends[0] : ends[1]] = record
 
     damaged(image, tear_second)
-    note_synced(image, None)
-    check_loss_is_answered_for(image, 1)
+    set_synced_size(image, None)
+    check_loss_is_reported(image, 1)
 
 
-def test_a_log_that_lacks_what_was_synced_is_told_as_a_loss(logged: Ends) -> None:
-    image, ends = logged
+def test_wal_shorter_than_its_synced_length_is_data_loss(crash_image: CrashImage) -> None:
+    image, ends = crash_image
     os.truncate(log_of(image), ends[2])
-    check_loss_is_answered_for(image, 3)
+    check_loss_is_reported(image, 3)
 
 
 @pytest.mark.long
@@ -122,14 +124,18 @@ def test_a_record_of_many_blocks_may_lack_any_of_its_pages(tmp_path: Path) -> No
             continue
         copy = copytree(image, tmp_path / f"{page}")
         damaged(copy, lambda log, page=page: log.__setitem__(slice(page, page + 4_096), bytes(4_096)))
-        note_synced(copy, end)
-        again = RocksStore(copy, SEED)
-        assert (again.lost_log, again.get(key("a")), again.get(key("b"))) == (None, b"1", None)
-        again.close()
+        set_synced_size(copy, end)
+        reopened = RocksStore(copy, SEED)
+        assert (reopened.data_loss_reason, reopened.get(key("a")), reopened.get(key("b"))) == (
+            None,
+            b"1",
+            None,
+        )
+        reopened.close()
 
 
 @pytest.mark.long
-def test_the_note_follows_the_log_that_is_in_use(tmp_path: Path) -> None:
+def test_sync_marker_follows_wal_rotation(tmp_path: Path) -> None:
     """RocksDB begins a new one from time to time. A damaged last record is told in each."""
     store = RocksStore(tmp_path / "live", SEED)
     names = set()
@@ -139,10 +145,10 @@ def test_the_note_follows_the_log_that_is_in_use(tmp_path: Path) -> None:
         image = take_image(tmp_path / "live", tmp_path / f"{number}")
         names.add(log_of(image).name)
         damaged(image, lambda log: log.__setitem__(-1, log[-1] ^ 1))
-        again = RocksStore(image, SEED)
-        assert again.lost_log is not None
-        assert again.get(key(f"{number}")) == b"1"
-        again.close()
+        reopened = RocksStore(image, SEED)
+        assert reopened.data_loss_reason is not None
+        assert reopened.get(key(f"{number}")) == b"1"
+        reopened.close()
         store.compact()
     store.close()
     assert len(names) == 4

@@ -7,12 +7,12 @@ from typing import IO
 from kvgossip.cli.data.formats.env_file import NOT_KUBERNETES, is_env_file, read_env_file
 from kvgossip.cli.data.formats.json_file import is_record, read_json
 from kvgossip.cli.data.formats.kubernetes import ConflictOptions, read_resources
-from kvgossip.cli.data.formats.parsed import Found, UnreadableError
-from kvgossip.cli.files.text_lines import read_starts, read_text
+from kvgossip.cli.data.formats.parsed import ImportFormatError, ParsedFile
+from kvgossip.cli.files.text_lines import read_first_two_lines, read_text
 
-_OWN_FIELDS = {"op", "key", "session", "problem"}
+_NATIVE_FIELDS = {"op", "key", "session", "problem"}
 """A line of our own has one of them."""
-_OWN_STARTS = tuple(f'{{"{name}"'.encode() for name in _OWN_FIELDS)
+_NATIVE_PREFIXES = tuple(f'{{"{name}"'.encode() for name in _NATIVE_FIELDS)
 """How such a line begins that is not whole."""
 _SESSION = re.compile(r"new|[\w=.-]{16,}")
 """The token that is all of an empty listing within a session."""
@@ -24,53 +24,57 @@ _KIND = re.compile(r"""(?:^|[\r{,])[ \t]*+["']?kind["']?[ \t]*+:[ \t\r\n"']""", 
 _KUBERNETES = re.compile(
     r"""\b(?:apiVersion["']?[ \t]*+:|kind["']?[ \t]*+:[\s"']*+(?:ConfigMap|Secret|List))"""
 )
-_FIELDS_OF_ETCD = '"ClusterID" :'
+_ETCD_FIELDS_PREFIX = '"ClusterID" :'
 
-_KNOWN = (
+_SUPPORTED_FORMATS = (
     "import reads exports of kvgossip, Consul (consul kv export) and etcd (etcdctl get --prefix '' -w json),"
     " ConfigMaps, .env files and flat JSON"
 )
 
 
-def recognise(file: IO[bytes], name: str, options: ConflictOptions | None) -> Found | None:
+def parse_foreign_format(file: IO[bytes], name: str, options: ConflictOptions | None) -> ParsedFile | None:
     """What another program wrote; None if these are lines of our own, or nothing at all.
 
     Without ``options`` only the format is of interest, and YAML is not parsed.
     Raises ``UnreadableError``, or ``CommandError`` if the file is no text.
     """
-    start, second = read_starts(file, name)
-    if not start or _is_own(start, second):
+    start, second = read_first_two_lines(file, name)
+    if not start or _is_native(start, second):
         return None
     if _SECTION.fullmatch(start):
-        raise UnreadableError("has sections, like INI or TOML: kvgossip put KEY FILE stores it as one value")
+        raise ImportFormatError(
+            "has sections, like INI or TOML: kvgossip put KEY FILE stores it as one value"
+        )
     text = read_text(file, name)
     if start.startswith((b"{", b"[")) and not _FLOW_YAML.match(text):
         return read_json(text, options or ConflictOptions(last_wins=True))
-    found = _FIRST_LINE.search(text)
-    first = found[1] if found else ""
-    if first.startswith(_FIELDS_OF_ETCD):
-        raise UnreadableError("was written by etcdctl -w fields: use -w json instead")
+    match = _FIRST_LINE.search(text)
+    first = match[1] if match else ""
+    if first.startswith(_ETCD_FIELDS_PREFIX):
+        raise ImportFormatError("was written by etcdctl -w fields: use -w json instead")
     if _YAML.match(first) and _KIND.search(text) and _KUBERNETES.search(text):
         if options is None:
-            return Found("a Kubernetes manifest", [])
+            return ParsedFile("a Kubernetes manifest", [])
         from kvgossip.cli.data.formats.yaml_file import read_yaml  # PyYAML takes 25 ms to import
 
         return read_resources(read_yaml(text), options)
     if not first or is_env_file(text, first):
         return read_env_file(text)
-    raise UnreadableError(NOT_KUBERNETES if _YAML.match(first) else f"has an unknown format: {_KNOWN}")
+    raise ImportFormatError(
+        NOT_KUBERNETES if _YAML.match(first) else f"has an unknown format: {_SUPPORTED_FORMATS}"
+    )
 
 
-def _is_own(line: bytes, second: bytes) -> bool:
+def _is_native(line: bytes, second: bytes) -> bool:
     """Judge by the first two lines. A single object may be flat JSON with a field such as ``key``."""
     if not line.startswith(b"{"):
         return False
     try:
         fields = json.loads(line)
     except (ValueError, RecursionError):
-        return line.startswith(_OWN_STARTS) and second[:1] in (b"", b"{")
+        return line.startswith(_NATIVE_PREFIXES) and second[:1] in (b"", b"{")
     if second:
-        return not _OWN_FIELDS.isdisjoint(fields)
+        return not _NATIVE_FIELDS.isdisjoint(fields)
     is_problem = "problem" in fields and "detail" in fields
     is_session = fields.keys() == {"session"} and _SESSION.fullmatch(str(fields["session"])) is not None
     return is_record(fields) or is_problem or is_session

@@ -15,8 +15,15 @@ import os
 import re
 from collections.abc import Iterator
 
-from kvgossip.cli.data.formats.parsed import REPEATED, Found, FoundKey, UnreadableError, found_value, notice
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.data.formats.parsed import (
+    REPEATED,
+    ImportFormatError,
+    ParsedFile,
+    ParsedKey,
+    key_from_value,
+    notice,
+)
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
 
 NOT_KUBERNETES = "is YAML, but import reads YAML only for ConfigMaps and Secrets; convert it to flat JSON"
@@ -44,7 +51,7 @@ _ASSIGNMENT = re.compile(rf"(?:^|(?<=\r)){_BLANK}*+{_NAME}(?P<separator>[=:])", 
 _BARE_NAME = re.compile(rf"{_BLANK}*+{_NAME}")
 _INTERPOLATED = re.compile(r"\$[$({A-Za-z_]")
 _ESCAPE = re.compile(r"\\(0[0-3][0-7]{2}|.)", re.DOTALL)
-_MEANINGS = dict(zip('abfnrtv\\"$', '\a\b\f\n\r\t\v\\"$', strict=True))
+_ESCAPED_CHARS = dict(zip('abfnrtv\\"$', '\a\b\f\n\r\t\v\\"$', strict=True))
 
 
 def is_env_file(text: str, first_line: str) -> bool:
@@ -54,21 +61,21 @@ def is_env_file(text: str, first_line: str) -> bool:
     bare = _BARE_NAME.fullmatch(first_line)
     if bare is None:
         return False
-    return bare["name"].isupper() or any(one["separator"] == "=" for one in _ASSIGNMENT.finditer(text))
+    return bare["name"].isupper() or any(match["separator"] == "=" for match in _ASSIGNMENT.finditer(text))
 
 
-def read_env_file(text: str) -> Found:
+def read_env_file(text: str) -> ParsedFile:
     """Of several values of a name, the last one counts. Raises ``UnreadableError``."""
-    found: dict[str, FoundKey] = {}
+    keys: dict[str, ParsedKey] = {}
     repeated: list[str] = []
     inherited: list[str] = []
     unset: list[str] = []
     commented: list[str] = []
     interpolated: list[str] = []
-    for place, statement in _statements(text):
+    for location, statement in _statements(text):
         name, double, single, plain = statement.group("name", "double", "single", "plain")
         if problem := _problem(statement):
-            found[place] = FoundKey(place, {}, problem)
+            keys[location] = ParsedKey(location, {}, problem)
             continue
         if single is not None:
             value = _ESCAPE.sub(lambda escape: "'" if escape[1] == "'" else escape[0], single)
@@ -85,42 +92,44 @@ def read_env_file(text: str) -> Found:
         else:
             unset.append(name)
             continue
-        key = found_value(name, value, place)
-        repeated += [name] if found.get(name, key).fields != key.fields else []
-        found[name] = key
-    replaced = (
-        f"{counted(len(interpolated), 'value')} with something that a shell would expand, such as $HOME"
+        key = key_from_value(name, value, location)
+        repeated += [name] if keys.get(name, key).fields != key.fields else []
+        keys[name] = key
+    interpolation_note = (
+        f"{pluralize(len(interpolated), 'value')} with something that a shell would expand, such as $HOME"
     )
     notices = [
-        *notice(f"{replaced}, stored literally", interpolated),
+        *notice(f"{interpolation_note}, stored literally", interpolated),
         *notice("taken from the environment, because the file gives no value", inherited),
-        *notice("skipped, because the file gives no value", (name for name in unset if name not in found)),
+        *notice("skipped, because the file gives no value", (name for name in unset if name not in keys)),
         *notice("as in Compose, # starts a comment only after a value and a space, so it is kept", commented),
         *notice(REPEATED, repeated),
     ]
-    return Found("a file of environment variables", found.values(), notices)
+    return ParsedFile("a file of environment variables", keys.values(), notices)
 
 
 def _statements(text: str) -> Iterator[tuple[str, re.Match[str]]]:
     """Each statement with its place. Raises ``UnreadableError`` if one is nested below a ``NAME:``."""
-    number = 1
-    before: re.Match[str] | None = None
+    line_number = 1
+    previous: re.Match[str] | None = None
     for statement in _STATEMENT.finditer(text.replace("\r\n", "\n")):
-        place = f"line {number}"
-        number += statement[0].count("\n") + statement[0].count("\r")
+        location = f"line {line_number}"
+        line_number += statement[0].count("\n") + statement[0].count("\r")
         if statement["name"] or statement["other"]:
-            if before is not None and _is_nested(statement, before):
-                raise UnreadableError(f"{NOT_KUBERNETES}; as an .env file it must not be nested ({place})")
-            before = statement
-            yield place, statement
+            if previous is not None and _is_nested(statement, previous):
+                raise ImportFormatError(
+                    f"{NOT_KUBERNETES}; as an .env file it must not be nested ({location})"
+                )
+            previous = statement
+            yield location, statement
 
 
-def _is_nested(statement: re.Match[str], before: re.Match[str]) -> bool:
+def _is_nested(statement: re.Match[str], previous: re.Match[str]) -> bool:
     """Whether YAML would take a statement for a part of the value of the one before it."""
-    if before["separator"] != ":" or before["plain"] is None:
+    if previous["separator"] != ":" or previous["plain"] is None:
         return False
-    opens_block = before["plain"][:1] in ("", *"#|>&![{")
-    if len(statement["indent"]) > len(before["indent"]):
+    opens_block = previous["plain"][:1] in ("", *"#|>&![{")
+    if len(statement["indent"]) > len(previous["indent"]):
         return opens_block or statement["separator"] is None
     return opens_block and (statement["other"] or "").startswith("- ")
 
@@ -134,4 +143,4 @@ def _problem(statement: re.Match[str]) -> str:
 
 
 def _unescape(escape: re.Match[str]) -> str:
-    return chr(int(escape[1], 8)) if len(escape[1]) > 1 else _MEANINGS.get(escape[1], escape[0])
+    return chr(int(escape[1], 8)) if len(escape[1]) > 1 else _ESCAPED_CHARS.get(escape[1], escape[0])

@@ -14,40 +14,40 @@ from collections import Counter
 from collections.abc import Sequence, Set
 from typing import Any
 
-from kvgossip.api.batches.shorthand_line import ReturnedLine
+from kvgossip.api.batches.shorthand_line import ShorthandLine
 from kvgossip.cli.data.formats.kubernetes import ConflictOptions, is_resource, read_resources
 from kvgossip.cli.data.formats.parsed import (
     REPEATED,
     Fields,
-    Found,
-    FoundKey,
-    UnreadableError,
-    found_base64,
-    found_value,
+    ImportFormatError,
+    ParsedFile,
+    ParsedKey,
+    key_from_base64,
+    key_from_value,
+    key_location,
     notice,
-    place_of,
 )
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 
 _OPERATIONS = ("put", "get", "delete", "add", "touch")
-_RECORD_FIELDS = frozenset(ReturnedLine.__struct_encode_fields__)
+_RECORD_FIELDS = frozenset(ShorthandLine.__struct_encode_fields__)
 _DECODER = json.JSONDecoder(object_pairs_hook=Fields)
 _BLANK = re.compile(r"[ \t\n\r]*")
 
 
-def read_json(text: str, options: ConflictOptions) -> Found:
+def read_json(text: str, options: ConflictOptions) -> ParsedFile:
     """Raises ``UnreadableError``."""
     try:
-        document, *more = _documents(text)
+        document, *extra_documents = _documents(text)
     except json.JSONDecodeError as error:
         if error.pos >= len(text.rstrip()) or error.msg.startswith("Unterminated string"):
-            raise UnreadableError("is truncated") from None
-        place = f"line {error.lineno}, column {error.colno}"
-        raise UnreadableError(f"looks like JSON, but is invalid at {place}: {error.msg}") from None
+            raise ImportFormatError("is truncated") from None
+        location = f"line {error.lineno}, column {error.colno}"
+        raise ImportFormatError(f"looks like JSON, but is invalid at {location}: {error.msg}") from None
     except RecursionError:
-        raise UnreadableError("is JSON that is nested too deeply") from None
-    if more or is_resource(document):
-        return read_resources([document, *more], options)
+        raise ImportFormatError("is JSON that is nested too deeply") from None
+    if extra_documents or is_resource(document):
+        return read_resources([document, *extra_documents], options)
     if isinstance(document, list):
         return _read_list(document)
     if "cursor" in document and _are_objects(document.get("items"), {"key"}):
@@ -55,10 +55,12 @@ def read_json(text: str, options: ConflictOptions) -> Found:
     header, pairs = document.get("header"), document.get("kvs") or []
     if isinstance(header, dict) and "revision" in header and _are_objects(pairs, set()):
         if document.get("more"):
-            raise UnreadableError("is only the first page of an etcd response: get the keys without --limit")
+            raise ImportFormatError(
+                "is only the first page of an etcd response: get the keys without --limit"
+            )
         return _read_etcd(pairs)
     if is_record(document):
-        return Found("the output of kvgossip get", [_read_own(document)])
+        return ParsedFile("the output of kvgossip get", [_read_native(document)])
     flat = json.loads(text, object_pairs_hook=Fields, parse_int=str, parse_float=str, parse_constant=str)
     return _read_flat(flat)
 
@@ -81,15 +83,15 @@ def _documents(text: str) -> Sequence[Any]:
 
     Raises ``JSONDecodeError``.
     """
-    found: list[Any] = []
-    at = _BLANK.match(text).end()  # type: ignore[union-attr]
-    while at < len(text) or not found:
-        document, end = _DECODER.raw_decode(text, at)
-        if found and not (is_resource(found[0]) and is_resource(document)):
-            raise json.JSONDecodeError("Extra data", text, at)
-        found.append(document)
-        at = _BLANK.match(text, end).end()  # type: ignore[union-attr]
-    return found
+    documents: list[Any] = []
+    position = _BLANK.match(text).end()  # type: ignore[union-attr]
+    while position < len(text) or not documents:
+        document, end = _DECODER.raw_decode(text, position)
+        if documents and not (is_resource(documents[0]) and is_resource(document)):
+            raise json.JSONDecodeError("Extra data", text, position)
+        documents.append(document)
+        position = _BLANK.match(text, end).end()  # type: ignore[union-attr]
+    return documents
 
 
 def _are_objects(items: object, fields: Set[str]) -> bool:
@@ -97,21 +99,21 @@ def _are_objects(items: object, fields: Set[str]) -> bool:
     return isinstance(items, list) and all(isinstance(item, dict) and fields <= item.keys() for item in items)
 
 
-def _read_list(items: Sequence[Any]) -> Found:
+def _read_list(items: Sequence[Any]) -> ParsedFile:
     if not items:
-        return Found("an empty list", [])
-    for what, fields, read in (
+        return ParsedFile("an empty list", [])
+    for format_name, fields, read in (
         ("a Consul export", {"key", "flags", "value"}, _read_consul),
-        ("a Consul response", {"Key", "Flags", "Value"}, _read_consul_answer),
-        ("a list of keys with their values", {"key"}, _read_own),
+        ("a Consul response", {"Key", "Flags", "Value"}, _read_consul_response),
+        ("a list of keys with their values", {"key"}, _read_native),
     ):
         if _are_objects(items, fields):
             flagged = [_name(item) for item in items if item.get("flags") or item.get("Flags")]
-            names = Counter(_name(item) for item in items if read is not _read_own)
+            names = Counter(_name(item) for item in items if read is not _read_native)
             repeated = [name for name, count in names.items() if count > 1]
             notices = notice("Consul's flags are not stored", flagged) + notice(REPEATED, repeated)
-            return Found(what, map(read, items), notices)
-    raise UnreadableError(
+            return ParsedFile(format_name, map(read, items), notices)
+    raise ImportFormatError(
         "is a JSON list, but not a list of keys and values in the format of Consul or kvgossip"
     )
 
@@ -120,67 +122,71 @@ def _name(item: Fields) -> str:
     return str(item.get("key", item.get("Key")))
 
 
-def _read_consul(item: Fields) -> FoundKey:
-    return found_base64(str(item["key"]), item["value"])
+def _read_consul(item: Fields) -> ParsedKey:
+    return key_from_base64(str(item["key"]), item["value"])
 
 
-def _read_consul_answer(item: Fields) -> FoundKey:
-    return found_base64(str(item["Key"]), item["Value"])
+def _read_consul_response(item: Fields) -> ParsedKey:
+    return key_from_base64(str(item["Key"]), item["Value"])
 
 
-def _read_page(page: Fields) -> Found:
+def _read_page(page: Fields) -> ParsedFile:
     if page["cursor"] is not None:
-        raise UnreadableError("is only the first page of a listing: use kvgossip export to get all keys")
-    return Found("a kvgossip listing", map(_read_own, page["items"]))
+        raise ImportFormatError("is only the first page of a listing: use kvgossip export to get all keys")
+    return ParsedFile("a kvgossip listing", map(_read_native, page["items"]))
 
 
-def _read_own(item: dict[str, Any]) -> FoundKey:
+def _read_native(item: dict[str, Any]) -> ParsedKey:
     """A key as ``kvgossip get -o json`` or a listing shows it."""
-    place = place_of(str(item["key"]))
+    location = key_location(str(item["key"]))
     if not isinstance(item["key"], str):
-        return FoundKey(place, {}, "its name is not a string")
+        return ParsedKey(location, {}, "its name is not a string")
     if isinstance(item.get("siblings"), list) and "values" not in item:  # of get --mv, with texts
         item = {name: field for name, field in item.items() if name != "siblings"} | {
             "values": item["siblings"]
         }
     if not item.keys() & {"value", "value_base64", "values", "status"}:
-        return FoundKey(place, {}, "it has no value; use get --prefix -o json, or ?values, to include values")
-    return FoundKey(place, item)
+        return ParsedKey(
+            location, {}, "it has no value; use get --prefix -o json, or ?values, to include values"
+        )
+    return ParsedKey(location, item)
 
 
-def _read_etcd(items: Sequence[Fields]) -> Found:
+def _read_etcd(items: Sequence[Fields]) -> ParsedFile:
     if items and not any("value" in item for item in items):
-        raise UnreadableError("is an etcd response without values: get the keys without --keys-only")
+        raise ImportFormatError("is an etcd response without values: get the keys without --keys-only")
     lease_count = sum(str(item.get("lease", 0)) != "0" for item in items)
-    notices = [f"{counted(lease_count, 'key')} had a lease, and will not expire here"] if lease_count else []
-    return Found("an etcd response", map(_read_etcd_key, items), notices)
+    notices = (
+        [f"{pluralize(lease_count, 'key')} had a lease, and will not expire here"] if lease_count else []
+    )
+    return ParsedFile("an etcd response", map(_read_etcd_key, items), notices)
 
 
-def _read_etcd_key(item: Fields) -> FoundKey:
+def _read_etcd_key(item: Fields) -> ParsedKey:
     try:
         name = b64decode(item["key"], validate=True).decode()
     except (LookupError, TypeError, ValueError):
-        return FoundKey(f"key {str(item.get('key'))[:100]!r}", {}, "its name is not base64-encoded UTF-8")
-    return found_base64(name, item.get("value"))
+        return ParsedKey(f"key {str(item.get('key'))[:100]!r}", {}, "its name is not base64-encoded UTF-8")
+    return key_from_base64(name, item.get("value"))
 
 
-def _read_flat(document: Fields) -> Found:
+def _read_flat(document: Fields) -> ParsedFile:
     keys = [_read_scalar(key, value) for key, value in document.items()]
-    return Found("flat JSON", keys, notice(REPEATED, document.repeated))
+    return ParsedFile("flat JSON", keys, notice(REPEATED, document.repeated))
 
 
-def _read_scalar(key: str, value: object) -> FoundKey:
+def _read_scalar(key: str, value: object) -> ParsedKey:
     """Numbers stay as they are written."""
     match value:
         case str():
-            return found_value(key, value)
+            return key_from_value(key, value)
         case bool():
-            return found_value(key, "true" if value else "false")
+            return key_from_value(key, "true" if value else "false")
         case None:
-            return FoundKey(place_of(key), {}, "null cannot be stored as a value")
-    what = "a list" if isinstance(value, list) else "an object"
-    return FoundKey(
-        place_of(key),
+            return ParsedKey(key_location(key), {}, "null cannot be stored as a value")
+    format_name = "a list" if isinstance(value, list) else "an object"
+    return ParsedKey(
+        key_location(key),
         {},
-        f"its value is {what}, not a string; kvgossip put KEY FILE stores the whole file as one value",
+        f"its value is {format_name}, not a string; kvgossip put KEY FILE stores the whole file as one value",
     )

@@ -13,14 +13,14 @@ from typing import NamedTuple
 from kvgossip.cli.data.formats.parsed import (
     REPEATED,
     Fields,
-    Found,
-    FoundKey,
-    UnreadableError,
+    ImportFormatError,
+    ParsedFile,
+    ParsedKey,
     Unsupported,
-    found_base64,
-    found_value,
+    key_from_base64,
+    key_from_value,
+    key_location,
     notice,
-    place_of,
 )
 from kvgossip.config import KEY_BYTES_MAX
 
@@ -46,8 +46,8 @@ class _Resource(NamedTuple):
     def metadata(self, name: str) -> str:
         """Empty if it is missing, or too long to be part of a key."""
         metadata = self.fields.get("metadata")
-        found = metadata.get(name) if isinstance(metadata, dict) else None
-        text = str(found) if isinstance(found, str | int | float) else ""
+        value = metadata.get(name) if isinstance(metadata, dict) else None
+        text = str(value) if isinstance(value, str | int | float) else ""
         return text if len(text) <= KEY_BYTES_MAX else ""
 
     @property
@@ -63,48 +63,52 @@ def is_resource(document: object) -> bool:
     return isinstance(document, dict) and isinstance(document.get("kind"), str) and "apiVersion" in document
 
 
-def read_resources(documents: Sequence[object], options: ConflictOptions) -> Found:
+def read_resources(documents: Sequence[object], options: ConflictOptions) -> ParsedFile:
     """The keys of all ConfigMaps and Secrets in the documents of one file. Raises ``UnreadableError``."""
-    flat = [one for document in documents for one in _flatten(document, "")]
+    flat = [item for document in documents for item in _flatten(document, "")]
     resources = [_Resource(kind, fields, number) for number, (kind, fields) in enumerate(flat, start=1)]
-    wanted = [resource for resource in resources if resource.kind in _DATA_FIELDS]
+    importable = [resource for resource in resources if resource.kind in _DATA_FIELDS]
     skipped = [resource for resource in resources if resource.kind not in _DATA_FIELDS]
-    if skipped and not wanted:
-        raise UnreadableError(
+    if skipped and not importable:
+        raise ImportFormatError(
             f"holds a Kubernetes {skipped[0].kind[:100]}: import reads ConfigMaps and Secrets, and the file"
             " has none"
         )
-    is_single = len(wanted) == 1 and any(document is wanted[0].fields for document in documents)
-    prefixes = [_prefix(resource, options, is_single=is_single) for resource in wanted]
-    keys, overridden = _merge(wanted, prefixes, options)
+    is_single = len(importable) == 1 and any(document is importable[0].fields for document in documents)
+    prefixes = [_prefix(resource, options, is_single=is_single) for resource in importable]
+    keys, overridden = _merge(importable, prefixes, options)
     if options.qualify:
-        what = "a Kubernetes manifest; its keys are prefixed with namespace, kind and name"
+        format_name = "a Kubernetes manifest; its keys are prefixed with namespace, kind and name"
     elif is_single:
-        what = f"a Kubernetes {wanted[0].kind}"
+        format_name = f"a Kubernetes {importable[0].kind}"
     else:
-        what = (
+        format_name = (
             "a list of Kubernetes resources; its keys are prefixed with the name of their ConfigMap or Secret"
         )
     kinds = Counter(resource.kind[:100] for resource in skipped)
-    counted = (kind if count == 1 else f"{kind} ({count:,})" for kind, count in kinds.items())
+    kind_counts = (kind if count == 1 else f"{kind} ({count:,})" for kind, count in kinds.items())
     notices = [
-        *notice("skipped, because only ConfigMaps and Secrets are imported", counted),
-        *notice("skipped, because they have no data", (str(one) for one in wanted if not any(_data(one)))),
-        *notice("skipped fields that Kubernetes does not define for the kind", _unknown_fields(wanted)),
-        *notice(REPEATED, [*overridden, *_repeated(wanted, prefixes)]),
-        *_notices_of_shadowed(wanted, prefixes),
+        *notice("skipped, because only ConfigMaps and Secrets are imported", kind_counts),
+        *notice(
+            "skipped, because they have no data", (str(item) for item in importable if not any(_data(item)))
+        ),
+        *notice("skipped fields that Kubernetes does not define for the kind", _unknown_fields(importable)),
+        *notice(REPEATED, [*overridden, *_repeated(importable, prefixes)]),
+        *_shadowed_key_notices(importable, prefixes),
     ]
-    return Found(what, keys, notices)
+    return ParsedFile(format_name, keys, notices)
 
 
 def _flatten(document: object, default_kind: str) -> Iterator[tuple[str, Fields]]:
     """The resource, or those in a list, each with its kind. Items of a ``SecretList`` may omit it."""
     kind = document.get("kind", default_kind) if isinstance(document, Fields) else None
     if not (isinstance(document, Fields) and isinstance(kind, str) and kind):
-        raise UnreadableError("has a document or an item without a kind, which is not a Kubernetes resource")
+        raise ImportFormatError(
+            "has a document or an item without a kind, which is not a Kubernetes resource"
+        )
     is_list = kind == "List" or (kind.endswith("List") and "items" in document)
     if document.repeated and (is_list or kind in _DATA_FIELDS or "kind" in document.repeated):
-        raise UnreadableError(
+        raise ImportFormatError(
             f"has a resource with the field {document.repeated[0][:100]} twice: merge the two, or separate"
             " the resources with a line ---"
         )
@@ -113,7 +117,7 @@ def _flatten(document: object, default_kind: str) -> Iterator[tuple[str, Fields]
         return
     items = document.get("items") or []
     if not isinstance(items, list):
-        raise UnreadableError(f"has a Kubernetes {kind[:100]} whose items are not a list")
+        raise ImportFormatError(f"has a Kubernetes {kind[:100]} whose items are not a list")
     for item in items:
         yield from _flatten(item, kind.removesuffix("List"))
 
@@ -122,7 +126,7 @@ def _prefix(resource: _Resource, options: ConflictOptions, *, is_single: bool) -
     if is_single and not options.qualify:
         return ""
     if not resource.metadata("name"):
-        raise UnreadableError(
+        raise ImportFormatError(
             f"lists a {resource.kind} without a name (resource {resource.number}): set its metadata.name"
         )
     return f"{resource.qualified_name if options.qualify else resource.metadata('name')}/"
@@ -130,61 +134,61 @@ def _prefix(resource: _Resource, options: ConflictOptions, *, is_single: bool) -
 
 def _merge(
     resources: Sequence[_Resource], prefixes: Sequence[str], options: ConflictOptions
-) -> tuple[list[FoundKey], list[str]]:
+) -> tuple[list[ParsedKey], list[str]]:
     """Each key once, and the names of those whose value a later resource has replaced."""
-    found: dict[str, tuple[FoundKey, _Resource]] = {}
+    merged: dict[str, tuple[ParsedKey, _Resource]] = {}
     overridden: list[str] = []
     for resource, prefix in zip(resources, prefixes, strict=True):
         for name, key in _read_keys(resource, prefix):
-            earlier, owner = found.get(name, (key, resource))
+            earlier, owner = merged.get(name, (key, resource))
             if earlier.problem:
                 key = earlier
             elif not key.problem and earlier.fields != key.fields:
                 if not options.last_wins:
                     raise _conflict(key, owner, resource)
                 overridden.append(name)
-            found[name] = key, resource
-    return [key for key, _ in found.values()], overridden
+            merged[name] = key, resource
+    return [key for key, _ in merged.values()], overridden
 
 
-def _conflict(key: FoundKey, first: _Resource, second: _Resource) -> UnreadableError:
+def _conflict(key: ParsedKey, first: _Resource, second: _Resource) -> ImportFormatError:
     remedy = "--last-wins takes the later value"
     if first.qualified_name != second.qualified_name:
         remedy = f"--qualify imports both, as NAMESPACE/KIND/NAME/KEY, and {remedy}"
-    return UnreadableError(
-        f"gives the {key.place} different values in {first} (resource {first.number}) and {second} (resource"
+    return ImportFormatError(
+        f"gives the {key.location} different values in {first} (resource {first.number}) and {second} (resource"
         f" {second.number}), so nothing was written: {remedy}"
     )
 
 
-def _read_keys(resource: _Resource, prefix: str) -> Iterator[tuple[str, FoundKey]]:
+def _read_keys(resource: _Resource, prefix: str) -> Iterator[tuple[str, ParsedKey]]:
     encoded, texts = _data(resource)
     for name, value in {**encoded, **texts}.items():  # Kubernetes lets stringData win, too
         yield prefix + name, _read_key(prefix + name, value, is_base64=name not in texts)
 
 
-def _read_key(key: str, value: object, *, is_base64: bool) -> FoundKey:
+def _read_key(key: str, value: object, *, is_base64: bool) -> ParsedKey:
     match value:
         case Unsupported(problem):
-            return FoundKey(place_of(key), {}, problem)
+            return ParsedKey(key_location(key), {}, problem)
         case str() if is_base64:
-            return found_base64(key, "".join(value.split()))  # base64(1) wraps its output
+            return key_from_base64(key, "".join(value.split()))  # base64(1) wraps its output
         case bytes() | None if is_base64:
-            return found_base64(key, value)
+            return key_from_base64(key, value)
         case str() | bytes():
-            return found_value(key, value)
-    return FoundKey(place_of(key), {}, "its value is not a string; put it in quotes")
+            return key_from_value(key, value)
+    return ParsedKey(key_location(key), {}, "its value is not a string; put it in quotes")
 
 
 def _data(resource: _Resource) -> list[Fields]:
     """The entries in base64, and those with text."""
-    found = []
+    sections = []
     for name in _DATA_FIELDS[resource.kind]:
         entries = resource.fields.get(name) or Fields([])
         if not isinstance(entries, Fields):
-            raise UnreadableError(f"has a {resource} whose {name} is not a mapping of names to values")
-        found.append(entries)
-    return found
+            raise ImportFormatError(f"has a {resource} whose {name} is not a mapping of names to values")
+        sections.append(entries)
+    return sections
 
 
 def _unknown_fields(resources: Sequence[_Resource]) -> Iterator[str]:
@@ -199,7 +203,7 @@ def _repeated(resources: Sequence[_Resource], prefixes: Sequence[str]) -> Iterat
         yield from (prefix + name for name in (*encoded.repeated, *texts.repeated))
 
 
-def _notices_of_shadowed(resources: Sequence[_Resource], prefixes: Sequence[str]) -> Iterator[str]:
+def _shadowed_key_notices(resources: Sequence[_Resource], prefixes: Sequence[str]) -> Iterator[str]:
     """Name the keys that are in both data fields. The field with text wins, whichever comes first."""
     for kind, (encoded_field, text_field) in _DATA_FIELDS.items():
         names: list[str] = []

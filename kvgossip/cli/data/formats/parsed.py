@@ -8,27 +8,27 @@ from kvgossip.cli.files.content_type import type_of_file
 from kvgossip.cli.terminal.names import escape_fully
 from kvgossip.cli.terminal.output import value_json
 
-HALF_A_PAIR = "half a surrogate pair is not valid text"
+LONE_SURROGATE = "half a surrogate pair is not valid text"
 REPEATED = "defined more than once, and the last value is used"
-NAMES_SHOWN = 10
+NOTICE_NAMES_MAX = 10
 
 
-class FoundKey(NamedTuple):
+class ParsedKey(NamedTuple):
     """One key, or what is wrong with it."""
 
-    place: str
+    location: str
     """Where a person finds it in the file."""
     fields: Mapping[str, Any]
     """Those of a line of an export. Empty if there is a problem."""
     problem: str = ""
 
 
-class Found(NamedTuple):
+class ParsedFile(NamedTuple):
     """What a file was taken for, and its keys."""
 
-    what: str
+    format_name: str
     """Such as "an export of Consul"."""
-    keys: Iterable[FoundKey]
+    keys: Iterable[ParsedKey]
     notices: Sequence[str] = ()
     """What the file has that is not stored, or not as its author may expect. One line each."""
 
@@ -52,38 +52,38 @@ class Unsupported(NamedTuple):
     problem: str
 
 
-class UnreadableError(Exception):
+class ImportFormatError(Exception):
     """The file cannot be imported as it is. The message goes on after the name of the file."""
 
 
-def found_value(key: str, value: bytes | str, place: str = "") -> FoundKey:
+def key_from_value(key: str, value: bytes | str, location: str = "") -> ParsedKey:
     """A key whose file tells no type. The end of its name does, or the value itself."""
-    place = place or place_of(key)
+    location = location or key_location(key)
     try:
         key.encode()
         body = value.encode() if isinstance(value, str) else value
     except UnicodeEncodeError:
-        return FoundKey(place, {}, HALF_A_PAIR)
+        return ParsedKey(location, {}, LONE_SURROGATE)
     fields = value_json(body)
     default = "text/plain; charset=utf-8" if "value" in fields else ""
-    return FoundKey(place, {"key": key, **fields, "type": type_of_file(key, body) or default})
+    return ParsedKey(location, {"key": key, **fields, "type": type_of_file(key, body) or default})
 
 
-def found_base64(key: str, value: object) -> FoundKey:
+def key_from_base64(key: str, value: object) -> ParsedKey:
     """The same for a value in base64. None is an empty one."""
     try:
-        return found_value(key, b64decode(value or "", validate=True))  # type: ignore[arg-type]
+        return key_from_value(key, b64decode(value or "", validate=True))  # type: ignore[arg-type]
     except (TypeError, ValueError):
-        return FoundKey(place_of(key), {}, "its value is not base64")
+        return ParsedKey(key_location(key), {}, "its value is not base64")
 
 
-def notice(what: str, names: Iterable[str]) -> list[str]:
+def notice(message: str, names: Iterable[str]) -> list[str]:
     """A line that says ``what`` of the first few of ``names``; no line if there are none."""
     distinct = list(dict.fromkeys(names))
-    shown = ", ".join(escape_fully(name[:200]) for name in distinct[:NAMES_SHOWN])
-    more = f" and {len(distinct) - NAMES_SHOWN:,} more" if len(distinct) > NAMES_SHOWN else ""
-    return [f"{what}: {shown}{more}"] if distinct else []
+    listed = ", ".join(escape_fully(name[:200]) for name in distinct[:NOTICE_NAMES_MAX])
+    more = f" and {len(distinct) - NOTICE_NAMES_MAX:,} more" if len(distinct) > NOTICE_NAMES_MAX else ""
+    return [f"{message}: {listed}{more}"] if distinct else []
 
 
-def place_of(key: str) -> str:
+def key_location(key: str) -> str:
     return f"key {escape_fully(key)}"

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import yaml
 
-from kvgossip.cli.data.formats.parsed import Fields, UnreadableError, Unsupported
+from kvgossip.cli.data.formats.parsed import Fields, ImportFormatError, Unsupported
 
 DEPTH_MAX = 200
 ALIASED_NODES_MAX = 200_000
@@ -38,11 +38,11 @@ def read_yaml(text: str) -> list[object]:
         return _read(text, _LenientLoader)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
-        place = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        location = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
         advice = "; render a Helm chart with helm template first" if "{{" in text else ""
-        raise UnreadableError(f"is not valid YAML{place}: {error.problem}{advice}") from None
+        raise ImportFormatError(f"is not valid YAML{location}: {error.problem}{advice}") from None
     except (yaml.YAMLError, ValueError, OverflowError):
-        raise UnreadableError("is not valid YAML: it has a zero byte or an invalid escape") from None
+        raise ImportFormatError("is not valid YAML: it has a zero byte or an invalid escape") from None
 
 
 class _LenientLoader(yaml.BaseLoader):
@@ -113,7 +113,7 @@ class _Builder:
             if isinstance(event, yaml.ScalarEvent) and event.value == "<<" and _is_plain(event):
                 for source in value if isinstance(value, list) else [value]:
                     if not isinstance(source, Fields):
-                        raise UnreadableError(f"is not valid YAML at {_line(event)}: << needs a mapping")
+                        raise ImportFormatError(f"is not valid YAML at {_line(event)}: << needs a mapping")
                     merged.append(source)
             elif isinstance(key, str):
                 pairs.append((key, value))
@@ -130,7 +130,7 @@ class _Builder:
     def _resolve(self, event: yaml.AliasEvent, depth: int) -> object:
         anchored = self._anchors.get(str(event.anchor))
         if anchored is None:
-            raise UnreadableError(
+            raise ImportFormatError(
                 f"has the alias *{event.anchor} at {_line(event)}, but no complete value with that anchor"
                 " before it: if it is a string, put it in quotes"
             )
@@ -140,7 +140,7 @@ class _Builder:
         self._aliased_node_count += anchored.node_count
         self._aliased_char_count += anchored.char_count
         if self._aliased_node_count > ALIASED_NODES_MAX or self._aliased_char_count > ALIASED_CHARS_MAX:
-            raise UnreadableError(
+            raise ImportFormatError(
                 f"has YAML aliases that expand to more than {ALIASED_NODES_MAX:,} values or"
                 f" {ALIASED_CHARS_MAX:,} characters by {_line(event)}: import it in parts"
             )
@@ -166,7 +166,7 @@ def _is_plain(event: yaml.ScalarEvent) -> bool:
 
 def _checked_depth(depth: int, event: yaml.Event) -> int:
     if depth > DEPTH_MAX:
-        raise UnreadableError(
+        raise ImportFormatError(
             f"is YAML that is nested more than {DEPTH_MAX} levels deep at {_line(event)}: remove that part"
         )
     return depth

@@ -30,7 +30,7 @@ class Rejected(Enum):
     """An optional command is unknown to the server, or forbidden to the user."""
 
 
-class Survey(NamedTuple):
+class DatabaseSizes(NamedTuple):
     key_count: int
     other_databases: dict[int, int] | None
     """The number of keys in each other database that has any; None if the server does not allow INFO."""
@@ -56,7 +56,7 @@ class RedisConnection:
             options |= {"ssl_check_hostname": True, **url.tls_files}
         self._connection: Any = (redis.SSLConnection if url.uses_tls else redis.Connection)(**options)
 
-    def survey(self) -> Survey:
+    def count_keys(self) -> DatabaseSizes:
         """Check that the server is a standalone Redis, and count its keys."""
         hello, info = self._exchange([("HELLO", 2), ("INFO",)])
         greeting = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else {}
@@ -73,7 +73,7 @@ class RedisConnection:
             raise self._not_redis()
         counts = {int(number): int(count) for number, count in _DATABASE_LINE.findall(text)}
         counts.pop(self._url.database or 0, None)
-        return Survey(key_count, counts if text else None)
+        return DatabaseSizes(key_count, counts if text else None)
 
     def run(self, commands: Sequence[Command], *, optional: str = "") -> list[Any]:
         """Send the commands as one pipeline, and return a reply or a ``Rejected`` for each.
@@ -138,9 +138,9 @@ class RedisConnection:
         except redis.RedisError as error:
             cause = error.__context__
             reason = self._reason(cause.strerror or cause if isinstance(cause, OSError) else error)
-            what = "lost the connection to" if self._is_open else "cannot connect to"
+            failure = "lost the connection to" if self._is_open else "cannot connect to"
             raise CommandError(
-                f"{what} {url}: {reason}{self._advice(reason)}", ExitCode.UNREACHABLE
+                f"{failure} {url}: {reason}{self._advice(reason)}", ExitCode.UNREACHABLE
             ) from None
 
     def _advice(self, reason: str = "") -> str:
@@ -165,7 +165,7 @@ class RedisConnection:
         return text[:_REASON_CHARACTERS_MAX].rstrip(". ")
 
 
-def survey(url: RedisUrl, timeout_s: float) -> Survey:
+def count_keys(url: RedisUrl, timeout_s: float) -> DatabaseSizes:
     """``RedisConnection.survey`` on a connection of its own, which can have a shorter timeout."""
     with closing(RedisConnection(url, timeout_s)) as connection:
-        return connection.survey()
+        return connection.count_keys()

@@ -5,19 +5,19 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic
 
-from kvgossip.cli.data.redis_import.report import Report
-from kvgossip.cli.terminal.humanize import counted
-from kvgossip.cli.terminal.output import note
+from kvgossip.cli.data.redis_import.report import ImportReport
+from kvgossip.cli.terminal.humanize import pluralize
+from kvgossip.cli.terminal.output import print_note
 
 BAR_INTERVAL_S = 0.1
 LINE_INTERVAL_S = 10.0
 
 
 @contextmanager
-def showing_progress(report: Report, key_total: int) -> Iterator[Callable[[], None]]:
+def showing_progress(report: ImportReport, key_total: int) -> Iterator[Callable[[], None]]:
     """Yields a function that updates the display, and is cheap enough to call for every key."""
     if not sys.stderr.isatty() or (report.is_dry_run and sys.stdout.isatty()):  # a bar would garble the list
-        yield _throttled(lambda: note(_describe(report, key_total)), LINE_INTERVAL_S)
+        yield _throttled(lambda: print_note(_describe(report, key_total)), LINE_INTERVAL_S)
         return
     from rich.console import Console
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
@@ -31,9 +31,9 @@ def showing_progress(report: Report, key_total: int) -> Iterator[Callable[[], No
         )
 
 
-def _describe(report: Report, key_total: int) -> str:
-    keys = f"{report.key_count:,} of {counted(max(key_total, report.key_count), 'key')}"
-    elements = counted(report.element_count, "field or member", "fields and members")
+def _describe(report: ImportReport, key_total: int) -> str:
+    keys = f"{report.key_count:,} of {pluralize(max(key_total, report.key_count), 'key')}"
+    elements = pluralize(report.element_count, "field or member", "fields and members")
     return f"{keys}, {elements}" if report.element_count else keys
 
 

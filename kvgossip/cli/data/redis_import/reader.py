@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
-from kvgossip.cli.data.key_writer import BYTES_AT_ONCE
+from kvgossip.cli.data.key_writer import BATCH_BYTES_MAX
 from kvgossip.cli.data.redis_import.connection import Command, RedisConnection, Rejected
 from kvgossip.cli.data.redis_import.report import Skipped
 from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import KeyNameError, LimitError
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, kind_of, make_collection_key, make_element, make_key
+from kvgossip.model.ids import Key, Kind, kind_of, make_collection_key, make_element_key, make_key
 from kvgossip.service.keyspace.binary_names import escape_name
 
 SCAN_COUNT = 1_000
@@ -38,7 +38,7 @@ _TOO_LARGE = f"the value is larger than {VALUE_BYTES_MAX >> 20} MiB"
 _FORBIDDEN = "the Redis user has no permission to read it"
 
 
-class Page(NamedTuple):
+class KeyPage(NamedTuple):
     """A string, or some elements of a hash or set. The pages of one key follow each other."""
 
     key: Key
@@ -47,13 +47,13 @@ class Page(NamedTuple):
     is_first: bool = True
 
 
-class Gone(NamedTuple):
+class VanishedKey(NamedTuple):
     """A key that expired or was deleted before it was read."""
 
     name: bytes
 
 
-Finding = Page | Skipped | Gone
+ReadResult = KeyPage | Skipped | VanishedKey
 
 
 @dataclass(slots=True)
@@ -68,12 +68,12 @@ class _Source:
     """The length of a string, or the estimated size of an element."""
 
     @property
-    def page_count(self) -> int:
-        return max(1, min(SCAN_COUNT, BYTES_AT_ONCE // (self.element_bytes + ELEMENT_OVERHEAD_BYTES)))
+    def page_length(self) -> int:
+        return max(1, min(SCAN_COUNT, BATCH_BYTES_MAX // (self.element_bytes + ELEMENT_OVERHEAD_BYTES)))
 
     @property
     def page_bytes(self) -> int:
-        return min(self.length, self.page_count) * (self.element_bytes + ELEMENT_OVERHEAD_BYTES)
+        return min(self.length, self.page_length) * (self.element_bytes + ELEMENT_OVERHEAD_BYTES)
 
     def size_commands(self) -> list[Command]:
         if kind_of(self.key) is Kind.KV:
@@ -91,7 +91,7 @@ class _Source:
             self.name,
             cursor,
             "COUNT",
-            self.page_count,
+            self.page_length,
         )
 
 
@@ -114,7 +114,7 @@ class Reader:
         self._now_ms = now_ms
         self._has_field_ttls = True
 
-    def __iter__(self) -> Iterator[Finding]:
+    def __iter__(self) -> Iterator[ReadResult]:
         """Raises ``CommandError``."""
         cursor = b"0"
         while True:
@@ -126,15 +126,15 @@ class Reader:
             if cursor == b"0":
                 return
 
-    def _read_keys(self, names: Sequence[bytes]) -> Generator[Finding, None, list[bytes]]:
+    def _read_keys(self, names: Sequence[bytes]) -> Generator[ReadResult, None, list[bytes]]:
         """Returns the names that have to be examined again."""
         sources, changed = [], []
         for name, type_name in zip(names, self._connection.run([("TYPE", n) for n in names]), strict=True):
-            found = self._identify(name, type_name)
-            if isinstance(found, _Source):
-                sources.append(found)
+            identified = self._identify(name, type_name)
+            if isinstance(identified, _Source):
+                sources.append(identified)
             else:
-                yield found
+                yield identified
         readable = []
         for source in self._measure(sources):
             if kind_of(source.key) is Kind.KV and source.element_bytes > VALUE_BYTES_MAX:
@@ -144,7 +144,7 @@ class Reader:
         for group in _in_groups(readable):
             for source, reply in zip(group, self._read_pages(group, b"0"), strict=True):
                 if not reply.exists:
-                    yield Gone(source.name)
+                    yield VanishedKey(source.name)
                 elif _has_changed(source, reply):
                     changed.append(source.name)
                 elif kind_of(source.key) is not Kind.KV:
@@ -152,17 +152,17 @@ class Reader:
                 elif len(reply.content) > VALUE_BYTES_MAX:
                     yield Skipped(_TOO_LARGE, source.name)
                 else:
-                    yield Page(source.key, [(source.key, Value(reply.content, "", reply.expires_ms))])
+                    yield KeyPage(source.key, [(source.key, Value(reply.content, "", reply.expires_ms))])
         return changed
 
-    def _identify(self, name: bytes, type_name: bytes | Rejected) -> _Source | Skipped | Gone:
+    def _identify(self, name: bytes, type_name: bytes | Rejected) -> _Source | Skipped | VanishedKey:
         if isinstance(type_name, Rejected):
             return Skipped(_FORBIDDEN, name)
         if type_name == b"none":
-            return Gone(name)
+            return VanishedKey(name)
         if type_name not in _KINDS:
-            what = _UNSUPPORTED.get(type_name, f"module types ({repr(type_name[:20])[2:-1]})")
-            return Skipped(f"{what} are not supported", name)
+            type_label = _UNSUPPORTED.get(type_name, f"module types ({repr(type_name[:20])[2:-1]})")
+            return Skipped(f"{type_label} are not supported", name)
         kind, full_name = _KINDS[type_name], self._prefix + name
         try:
             return _Source(name, (make_key if kind is Kind.KV else make_collection_key)(kind, full_name))
@@ -190,7 +190,9 @@ class Reader:
         return sources
 
     def _read_pages(self, sources: Sequence[_Source], cursor: bytes) -> list[_Reply]:
-        commands = [command for one in sources for command in (one.read_command(cursor), ("PTTL", one.name))]
+        commands = [
+            command for source in sources for command in (source.read_command(cursor), ("PTTL", source.name))
+        ]
         now_ms = self._now_ms()
         raw = self._connection.run(commands)
         replies = [
@@ -218,12 +220,12 @@ class Reader:
             elif isinstance(ttls, list):
                 reply.field_expires_ms = [_expiry(now_ms, ttl_ms) for ttl_ms in ttls]
 
-    def _read_collection(self, source: _Source, reply: _Reply) -> Iterator[Finding]:
+    def _read_collection(self, source: _Source, reply: _Reply) -> Iterator[ReadResult]:
         is_first = True
         while True:
             cursor, items = reply.content
             rows = yield from _rows_of(source, items, reply.field_expires_ms)
-            yield Page(source.key, rows, reply.expires_ms, is_first)
+            yield KeyPage(source.key, rows, reply.expires_ms, is_first)
             if cursor == b"0":
                 return
             element_count = len(items) // 2 if kind_of(source.key) is Kind.MAP else len(items)
@@ -250,7 +252,7 @@ def _rows_of(
             yield Skipped(_TOO_LARGE, source.name, name, noun)
             continue
         try:
-            key = make_element(source.key, escape_name(name))
+            key = make_element_key(source.key, escape_name(name))
         except LimitError:
             reason = f"the names of the key and the {noun} total more than {KEY_BYTES_MAX - 1:,} bytes"
             yield Skipped(reason, source.name, name, noun)
@@ -280,7 +282,7 @@ def _in_groups(sources: Iterable[_Source]) -> Iterator[list[_Source]]:
     group: list[_Source] = []
     size = 0
     for source in sources:
-        if group and size + source.page_bytes > BYTES_AT_ONCE:
+        if group and size + source.page_bytes > BATCH_BYTES_MAX:
             yield group
             group, size = [], 0
         group.append(source)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
-from kvgossip.cli.terminal.humanize import counted
+from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.cli.terminal.names import escape_fully
 from kvgossip.model.ids import Kind
 
@@ -18,7 +18,7 @@ REASONS_MAX = 50
 _NOUNS = {Kind.KV: ("string", "strings"), Kind.MAP: ("hash", "hashes"), Kind.SET: ("set", "sets")}
 
 
-class Outcome(Enum):
+class KeyOutcome(Enum):
     """What became of a key. Later members outrank earlier ones if its pages differ."""
 
     UNCHANGED = auto()
@@ -42,12 +42,12 @@ class _Group:
 
 
 @dataclass(slots=True)
-class Report:
+class ImportReport:
     is_dry_run: bool
-    outcomes: Counter[tuple[Outcome, Kind]] = field(default_factory=Counter)
+    outcomes: Counter[tuple[KeyOutcome, Kind]] = field(default_factory=Counter)
     element_count: int = 0
     """The fields and members that have been compared with the node."""
-    gone_count: int = 0
+    vanished_count: int = 0
     """The keys that expired or were deleted between SCAN and their read."""
     _skipped: dict[tuple[str, str], _Group] = field(default_factory=dict)
 
@@ -68,29 +68,27 @@ class Report:
     @property
     def key_count(self) -> int:
         """The number of keys that have been dealt with."""
-        return self.outcomes.total() + self.gone_count + self._skipped_counts()["key"]
+        return self.outcomes.total() + self.vanished_count + self._skipped_counts()["key"]
 
-    def count(self, outcome: Outcome) -> int:
+    def count(self, outcome: KeyOutcome) -> int:
         return sum(self.outcomes[outcome, kind] for kind in _NOUNS)
 
     def summary(self) -> str:
         """For example ``copied 3 keys (2 strings, 1 hash); 5 unchanged; skipped 1 key``."""
         kinds = [
-            counted(count, *nouns)
+            pluralize(count, *nouns)
             for kind, nouns in _NOUNS.items()
-            if (count := self.outcomes[Outcome.COPIED, kind])
+            if (count := self.outcomes[KeyOutcome.COPIED, kind])
         ]
-        copied = (
-            f"{'would copy' if self.is_dry_run else 'copied'} {counted(self.count(Outcome.COPIED), 'key')}"
-        )
+        copied = f"{'would copy' if self.is_dry_run else 'copied'} {pluralize(self.count(KeyOutcome.COPIED), 'key')}"
         parts = [f"{copied} ({', '.join(kinds)})" if kinds else copied]
         others = {
-            "unchanged": self.count(Outcome.UNCHANGED),
-            "expired or deleted during the import": self.gone_count,
-            "failed": self.count(Outcome.FAILED),
+            "unchanged": self.count(KeyOutcome.UNCHANGED),
+            "expired or deleted during the import": self.vanished_count,
+            "failed": self.count(KeyOutcome.FAILED),
         }
-        parts += [f"{count:,} {what}" for what, count in others.items() if count]
-        if skipped := [counted(count, noun) for noun, count in self._skipped_counts().items()]:
+        parts += [f"{count:,} {label}" for label, count in others.items() if count]
+        if skipped := [pluralize(count, noun) for noun, count in self._skipped_counts().items()]:
             parts.append(f"skipped {', '.join(skipped)}")
         return "; ".join(parts)
 
@@ -98,7 +96,7 @@ class Report:
         """Each reason with its count, and below it a few names."""
         for (noun, reason), group in sorted(self._skipped.items(), key=lambda item: -item[1].count):
             more = group.count - len(group.examples)
-            yield f"kvgossip: skipped {counted(group.count, noun)}: {reason}"
+            yield f"kvgossip: skipped {pluralize(group.count, noun)}: {reason}"
             yield f"  {', '.join(group.examples)}" + (f" and {more:,} more" if more else "")
 
     def _skipped_counts(self) -> Counter[str]:

@@ -7,18 +7,18 @@ the same batch as the page, so a collection that expires during the import leave
 import sys
 from collections.abc import Iterator, Sequence
 
-from kvgossip.cli.client.batches import Operation, described, named, shown_name
+from kvgossip.cli.client.batches import BatchOperation, display_name, key_fields, value_fields
 from kvgossip.cli.client.client import Client
-from kvgossip.cli.client.current_values import Present, read_present
-from kvgossip.cli.data.key_writer import BYTES_AT_ONCE, KeyChange, write_changes
-from kvgossip.cli.data.redis_import.reader import Page
-from kvgossip.cli.data.redis_import.report import Outcome, Report
+from kvgossip.cli.client.current_values import CurrentValues, read_current_values
+from kvgossip.cli.data.key_writer import BATCH_BYTES_MAX, KeyChange, write_changes
+from kvgossip.cli.data.redis_import.reader import KeyPage
+from kvgossip.cli.data.redis_import.report import ImportReport, KeyOutcome
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.output import Listing
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, is_whole, kind_of
+from kvgossip.model.ids import Key, is_collection_key, kind_of
 
-ROWS_AT_ONCE = 1_000
+BATCH_ROWS_MAX = 1_000
 EXPIRY_TOLERANCE_MS = 2_000
 """Expiry times this close count as equal: each run reads the node's clock only to within a second."""
 
@@ -26,63 +26,63 @@ EXPIRY_TOLERANCE_MS = 2_000
 class Writer:
     """With ``preview``, it only lists the keys that would change. All methods raise ``CommandError``."""
 
-    def __init__(self, nodes: Nodes, report: Report, preview: Listing | None) -> None:
+    def __init__(self, nodes: Nodes, report: ImportReport, preview: Listing | None) -> None:
         self._nodes = nodes
         self._report = report
         self._preview = preview
-        self._pages: list[Page] = []
+        self._pages: list[KeyPage] = []
         self._row_count = self._bytes = 0
-        self._outcome: Outcome | None = None
+        self._outcome: KeyOutcome | None = None
         """How the key of the latest page has been counted so far."""
 
-    def add(self, page: Page) -> None:
+    def add(self, page: KeyPage) -> None:
         self._pages.append(page)
         self._row_count += max(len(page.rows), 1)
         self._bytes += sum(len(value.body) for _, value in page.rows)
-        if self._row_count >= ROWS_AT_ONCE or self._bytes >= BYTES_AT_ONCE:
+        if self._row_count >= BATCH_ROWS_MAX or self._bytes >= BATCH_BYTES_MAX:
             self.flush()
 
     def flush(self) -> None:
         pages, self._pages, self._row_count, self._bytes = self._pages, [], 0, 0
-        present = read_present(self._nodes, [key for page in pages for key, _ in page.rows])
-        differing = [page._replace(rows=_differing_rows(page, present)) for page in pages]
-        next(present, None)  # reading to the end closes the connection
+        current = read_current_values(self._nodes, [key for page in pages for key, _ in page.rows])
+        differing = [page._replace(rows=_differing_rows(page, current)) for page in pages]
+        next(current, None)  # reading to the end closes the connection
         failed = self._write([page for page in differing if page.rows]) if self._preview is None else {}
         for key, reason in failed.items():
-            print(f"kvgossip: {shown_name(key)} {reason}", file=sys.stderr)
+            print(f"kvgossip: {display_name(key)} {reason}", file=sys.stderr)
         for page, written in zip(pages, differing, strict=True):
-            changed = Outcome.FAILED if page.key in failed else Outcome.COPIED
-            self._count(page, changed if written.rows else Outcome.UNCHANGED)
+            changed = KeyOutcome.FAILED if page.key in failed else KeyOutcome.COPIED
+            self._count(page, changed if written.rows else KeyOutcome.UNCHANGED)
 
-    def _write(self, pages: Sequence[Page]) -> dict[Key, str]:
+    def _write(self, pages: Sequence[KeyPage]) -> dict[Key, str]:
         """Returns what became of the keys that the node rejected."""
         client = Client(self._nodes)
         failed = write_changes(client, [KeyChange(page.key, list(_operations(page))) for page in pages])
         return write_changes(client, self._find_stale_ttls(pages)) | failed
 
-    def _find_stale_ttls(self, pages: Sequence[Page]) -> list[KeyChange]:
+    def _find_stale_ttls(self, pages: Sequence[KeyPage]) -> list[KeyChange]:
         """Touches for the collections that have a TTL on the node, but none in Redis.
 
         An element that was just written shows that TTL. Clearing it blindly would store an extra row for
         every collection.
         """
-        latest = {page.key: page for page in pages if is_whole(page.key)}
+        latest = {page.key: page for page in pages if is_collection_key(page.key)}
         probes = {
             key: max(page.rows, key=lambda row: row[1].expires_ms or sys.maxsize)
             for key, page in latest.items()
             if not page.collection_expires_ms
         }
-        found = read_present(self._nodes, [element for element, _ in probes.values()])
+        current_values = read_current_values(self._nodes, [element for element, _ in probes.values()])
         return [
-            KeyChange(key, [{"op": "touch", **named(key), "ttl": "never"}])
-            for (key, (_, value)), present in zip(probes.items(), found, strict=True)
-            if any(there.expires_ms != value.expires_ms for there in present.values)
+            KeyChange(key, [{"op": "touch", **key_fields(key), "ttl": "never"}])
+            for (key, (_, value)), current in zip(probes.items(), current_values, strict=True)
+            if any(stored.expires_ms != value.expires_ms for stored in current.values)
         ]
 
-    def _count(self, page: Page, outcome: Outcome) -> None:
+    def _count(self, page: KeyPage, outcome: KeyOutcome) -> None:
         """Count each key once, by the most notable outcome of its pages."""
         report, kind = self._report, kind_of(page.key)
-        report.element_count += len(page.rows) if is_whole(page.key) else 0
+        report.element_count += len(page.rows) if is_collection_key(page.key) else 0
         if page.is_first:
             self._outcome = None
         if not page.rows or (self._outcome is not None and self._outcome.value >= outcome.value):
@@ -91,27 +91,27 @@ class Writer:
             report.outcomes[self._outcome, kind] -= 1
         report.outcomes[outcome, kind] += 1
         self._outcome = outcome
-        if self._preview is not None and outcome is Outcome.COPIED:
-            fields = named(page.key)
-            self._preview.add(f"put\t{fields['kind']}\t{shown_name(page.key)}", {"op": "put", **fields})
+        if self._preview is not None and outcome is KeyOutcome.COPIED:
+            fields = key_fields(page.key)
+            self._preview.add(f"put\t{fields['kind']}\t{display_name(page.key)}", {"op": "put", **fields})
 
 
-def _differing_rows(page: Page, present: Iterator[Present]) -> list[tuple[Key, Value]]:
-    return [row for row in page.rows if not _is_present(row[1], page.collection_expires_ms, next(present))]
+def _differing_rows(page: KeyPage, current: Iterator[CurrentValues]) -> list[tuple[Key, Value]]:
+    return [row for row in page.rows if not _is_stored(row[1], page.collection_expires_ms, next(current))]
 
 
-def _is_present(value: Value, collection_expires_ms: int, present: Present) -> bool:
+def _is_stored(value: Value, collection_expires_ms: int, current: CurrentValues) -> bool:
     """A read of an element shows its own expiry time or that of its collection, whichever is earlier."""
     expires_ms = min(filter(None, (value.expires_ms, collection_expires_ms)), default=0)
     return any(
-        (there.body, there.content_type) == (value.body, value.content_type)
-        and abs(there.expires_ms - expires_ms) <= EXPIRY_TOLERANCE_MS
-        for there in present.values
+        (stored.body, stored.content_type) == (value.body, value.content_type)
+        and abs(stored.expires_ms - expires_ms) <= EXPIRY_TOLERANCE_MS
+        for stored in current.values
     )
 
 
-def _operations(page: Page) -> Iterator[Operation]:
+def _operations(page: KeyPage) -> Iterator[BatchOperation]:
     for key, value in page.rows:
-        yield {"op": "put", **named(key), **described(value)}
+        yield {"op": "put", **key_fields(key), **value_fields(value)}
     if page.collection_expires_ms:
-        yield {"op": "touch", **named(page.key), "expires_ms": page.collection_expires_ms}
+        yield {"op": "touch", **key_fields(page.key), "expires_ms": page.collection_expires_ms}
