@@ -1,4 +1,4 @@
-"""``python -m bench NAME [options]``: run one benchmark, print its figures, keep them as JSON."""
+"""``python -m bench NAME [options]``: run one benchmark, print its results and save them as JSON."""
 
 import sys
 from importlib import import_module

@@ -74,10 +74,10 @@ _EXPORTS = {
         "client.errors",
     ),
 }
-"""Where the names are that a program imports. They are loaded when they are used: a command needs few."""
+"""Maps each public name to its module. Modules are imported lazily, so that commands start quickly."""
 
 __all__ = ["__version__", *(name for name in _HOMES if name not in ("Node", "Counter", "Set"))]
-"""``import *`` needs no node, which may not be installed, and does not shadow names of ``collections``."""
+"""``import *`` omits ``Node``, which may not be installed, and names that would shadow ``collections``."""
 
 
 def _import_export(name: str) -> object:
@@ -96,7 +96,7 @@ def _import_export(name: str) -> object:
         raise ImportError(f"kvgossip.{name} needs the full package: {ONLY_CLIENT}") from None
 
 
-if not TYPE_CHECKING:  # else a type checker would take every name for one of these
+if not TYPE_CHECKING:  # otherwise type checkers would accept any attribute name
     __getattr__ = _import_export
 
 

@@ -4,7 +4,7 @@ import sys
 
 
 def run() -> int | str:
-    """Run one command, and return what ``sys.exit`` takes. Ctrl-C ends it quietly while it is loaded, too."""
+    """Run one command and return the argument for ``sys.exit``. Ctrl-C exits quietly, even during imports."""
     try:
         try:
             from kvgossip.cli.main import main
@@ -26,7 +26,7 @@ def run() -> int | str:
 
 
 def _lacks_posix(error: ImportError | AttributeError) -> bool:
-    """True if this is no POSIX system, and ``error`` is about a part of Python that only those have."""
+    """Return True if ``error`` was caused by a POSIX-only part of the standard library being absent."""
     from importlib.util import find_spec
 
     module = error.name if isinstance(error, ImportError) else getattr(error.obj, "__name__", None)

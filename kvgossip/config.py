@@ -36,24 +36,28 @@ it omits writes that the node has; it never claims a write that the node lacks."
 # -- the wire --------------------------------------------------------------------------------------------
 
 WIRE_VERSION = 1
-"""The version of the protocol between nodes. Nodes with different ones refuse each other."""
+"""The version of the protocol between nodes. Nodes with different versions reject each other."""
 FEATURES = 7
-"""What this release understands, as a number that grows. Each node tells it as ``wire_version`` of its member
-record. Release 0.3.0, the oldest that can connect, tells 5. It is sent nothing that it would refuse."""
+"""The protocol feature level of this release.
+
+Each node publishes it as ``wire_version`` in its member record. Release 0.3.0, the oldest that can connect,
+has level 5, and is never sent a message that it would reject.
+"""
 TYPES_SINCE = 5
-"""Who tells this or more understands numbers that clients add to, renewals, sets and maps."""
+"""A node with at least this feature level supports counters, touches, sets and maps."""
 HANDOVER_SINCE = 6
-"""Who tells this or more answers a node that leaves, and asks which writes it holds."""
+"""A node with at least this feature level tells a leaving node which writes it has."""
 RANGES_SINCE = 6
 """A node with at least this feature level can be asked whether it has a range of writes."""
 BACKLOG_SINCE = 6
 """A node with at least this feature level postpones anti-entropy while a peer announces more of a backlog,
 and can fetch several large entries over a slow link without letting them time out."""
 GATEWAYS_SINCE = 6
-"""Nodes that advertise at least this number replicate between zones through gateways."""
+"""A node with at least this feature level replicates between zones through gateways."""
 PACING_SINCE = 6
-"""A node that announces this or more limits its anti-entropy responses to the requested size, and observes
-the bandwidth limit of its peers."""
+"""A node with at least this feature level limits its anti-entropy responses to the requested size, and
+observes the bandwidth limit of its peers.
+"""
 HISTORY_SINCE = 6
 """A node with at least this feature level stores history records, policies and purge markers."""
 RELAYS_SINCE = 7
@@ -61,7 +65,7 @@ RELAYS_SINCE = 7
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12
-"""The highest one."""
+"""The highest bandwidth limit for repair."""
 FRAME_BYTES_MAX = 1 << 20
 """The largest frame between nodes. A batch, including its last entry, may fill half of a frame, which leaves
 room for the framing."""
@@ -557,11 +561,11 @@ class Tuning:
 
     @staticmethod
     def of(profile: Profile) -> "Tuning":
-        """The defaults of a profile. Those of the class are for a local network.
+        """Return the defaults of a profile. The defaults of the class are for a local network.
 
-        Between sites a round trip takes up to half a second, and packets may be lost for seconds. So members
-        are probed less often and have more time to answer: the same number of probes must fail. Where
-        memberlist (HashiCorp) has the same setting, the number is that of its WAN configuration.
+        Between sites, a round trip takes up to half a second, and packets may be lost for seconds. Members
+        are therefore probed less often and have more time to respond, while the same number of probes must
+        fail. Settings that HashiCorp's memberlist also has use the values of its WAN configuration.
         """
         if profile is Profile.LAN:
             return Tuning()

@@ -1,9 +1,10 @@
-"""The exception tree: whose fault it was, and what it left behind.
+"""The exception hierarchy, organized by who is at fault and what state remains.
 
-Three faults, three fates: our own caller (raise, nothing changed), a peer (count, log, go on; nothing
-changed), the disk (say so loudly, stop acknowledging).
+* ``LocalError``: the caller. It is raised to the caller, and nothing has changed.
+* ``RemoteError``: a peer. It is counted and logged, and nothing has changed.
+* ``StoreError``: the disk. It is reported prominently, and writes are no longer acknowledged.
 
-At the end are the causes of errors of the network, in words that tell an operator where to look.
+The functions at the end turn network errors into actionable messages for operators.
 """
 
 import errno
@@ -27,7 +28,7 @@ def _restore(kind: type[KvGossipError], args: tuple[object, ...]) -> KvGossipErr
 
 
 class LocalError(KvGossipError):
-    """Our own caller broke the contract. State is unchanged."""
+    """The caller made an invalid request. State is unchanged."""
 
 
 class LimitError(LocalError):
@@ -48,7 +49,7 @@ class ContextError(LocalError):
 
 
 class TokenError(LocalError):
-    """A token of a watch that this cluster did not give out."""
+    """A watch or session token is malformed, or was not issued by this cluster."""
 
 
 class RemoteError(KvGossipError):
@@ -60,7 +61,7 @@ class EncodingError(RemoteError):
 
 
 class StoreError(KvGossipError):
-    """The disk failed or lied. Stop acknowledging; do not guess."""
+    """The disk failed or returned bad data. The node must stop acknowledging writes."""
 
 
 class CommitRefusedError(StoreError):
@@ -72,19 +73,19 @@ class StoreFullError(CommitRefusedError):
 
 
 class OutcomeUnknownError(StoreError):
-    """A batch may or may not survive (its sync failed). Take no more writes until a restart."""
+    """A batch may or may not be durable, because its sync failed. Writes are rejected until a restart."""
 
 
 class CorruptRowError(StoreError):
-    """A row at rest cannot be read. The row is named; nothing was guessed."""
+    """A stored row is unreadable. The message identifies the row."""
 
 
 class ReadFailedError(CorruptRowError):
-    """The disk does not let a row be read now: too many open files, a stale mount. The row may be whole."""
+    """A read failed transiently, for example with too many open files. The row may be intact."""
 
 
 class DamagedError(StoreError):
-    """The database is damaged, and was left as it is. ``reason`` is what the library said."""
+    """The database is corrupt, and was left unchanged. ``reason`` is RocksDB's message."""
 
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(
@@ -95,20 +96,20 @@ class DamagedError(StoreError):
 
 
 class BackupError(KvGossipError):
-    """A file is not a whole backup, or not one that this version can read. The message says why."""
+    """A file is not a complete backup that this version can read. The message gives the reason."""
 
 
 PEER_PORT_BANNER = "Only kvgossip nodes connect here."
-"""How a node's port for other nodes answers everybody else. Commands know the port by these words."""
+"""The peer port's response to other clients. The CLI recognizes that port by this text."""
 READ_ONLY_PREFIX = "this node refuses writes: "
-"""How ``/readyz`` tells everybody that a node is read-only. The reason follows."""
+"""The prefix with which ``/readyz`` reports a read-only node. The reason follows."""
 INCOMPLETE_DATA_PREFIX = "this node may lack data: it "
-"""How ``/readyz`` tells everybody that a node serves, and is not whole. The reason follows."""
+"""The prefix with which ``/readyz`` reports a node that serves incomplete data. The reason follows."""
 REJECTED_BY_PREFIX = "refused by "
-"""How the reason begins if there is no link because two nodes refuse each other."""
+"""The prefix of a link's failure reason when one node has rejected the other."""
 
 SELF_ADDRESS_PREFIX = "its address leads to this node itself"
-"""How the reason begins if a member advertises what each machine takes for its own."""
+"""The prefix of a link's failure reason when a member advertises an address such as localhost."""
 
 _CONNECT_HINTS = {
     errno.ECONNREFUSED: "nothing listens there; start that node, or correct the address",
@@ -124,7 +125,7 @@ _DNS_HINTS = {
     -3: "the DNS server does not respond",
     -5: "that host name has no address; correct it, or add one to DNS",
 }
-"""By the numbers that getaddrinfo(3) returns on Linux: EAI_NONAME, EAI_AGAIN, EAI_NODATA."""
+"""Keyed by the error codes of getaddrinfo(3) on Linux: EAI_NONAME, EAI_AGAIN, EAI_NODATA."""
 _BIND_HINTS = {
     errno.EADDRINUSE: "stop the process that listens there, or choose another port",
     errno.EADDRNOTAVAIL: "use an address of this host, or 0.0.0.0 for all interfaces",
@@ -133,7 +134,7 @@ _BIND_HINTS = {
 
 
 def group_by_reason(reasons: Iterable[tuple[str, str]], *, separator: str) -> str:
-    """One text for pairs of a name and a reason. Those with one reason stand together before it."""
+    """Format (name, reason) pairs as one message, grouping the names that share a reason."""
     names: dict[str, list[str]] = {}
     for name, reason in reasons:
         names.setdefault(reason, []).append(name)
@@ -141,9 +142,10 @@ def group_by_reason(reasons: Iterable[tuple[str, str]], *, separator: str) -> st
 
 
 def connect_failure_reason(error: Exception, *, hint_if_running: str = "") -> str:
-    """Why a connection to a node did not open, or broke before the answer.
+    """Explain why a connection to a node failed to open, or closed before the response.
 
-    ``if_it_runs``: what may be wrong if a node on another machine runs, and its port is closed from here.
+    The optional hint is added if the connection was refused, for the case that the remote node is in fact
+    running.
     """
     code = error.errno if isinstance(error, OSError) else None
     if code == errno.ECONNREFUSED and hint_if_running:
@@ -158,7 +160,7 @@ def connect_failure_reason(error: Exception, *, hint_if_running: str = "") -> st
 
 
 def dns_failure_reason(error: Exception) -> str:
-    """Why no address was found behind a name."""
+    """Explain why a host name could not be resolved."""
     code = error.errno if isinstance(error, OSError) else None
     if code in _DNS_HINTS:
         return _DNS_HINTS[code]
@@ -170,9 +172,9 @@ def dns_failure_reason(error: Exception) -> str:
 
 
 def bind_failure_reason(error: OSError) -> str:
-    """Why a process cannot listen at an address: the system's words, and what to do."""
+    """Explain why an address could not be bound, with the system's message and a remedy."""
     if error.errno in _DNS_HINTS:
         return dns_failure_reason(error)
-    message = (error.strerror or str(error)).partition(" (while ")[0]  # what Python adds repeats the address
+    message = (error.strerror or str(error)).partition(" (while ")[0]  # Python's suffix repeats the address
     remedy = _BIND_HINTS.get(error.errno or 0)
     return f"{message}; {remedy}" if remedy else message

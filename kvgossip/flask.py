@@ -36,7 +36,7 @@ RENEW_FRACTION = 0.1
 
 
 class Session(SecureCookieSession):
-    """What a view sees as ``flask.session``: a dictionary that is loaded on first use."""
+    """The type of ``flask.session``: a dictionary that is loaded on first use."""
 
     def __init__(self, initial: Mapping[str, Any] | None = None) -> None:
         super().__init__(initial)
@@ -155,13 +155,13 @@ class Sessions(SessionInterface):
         entry = web_session.load()
         if session._loader is None:
             return  # a thread with a copy of the request context was faster
-        if entry is not None:  # otherwise the ID is dropped: nobody can choose an ID for somebody else
+        if entry is not None:  # an unknown ID is dropped, which prevents session fixation
             dict.update(session, self._decode(entry))
             session._id, session._visitor, session._entry = id_, web_session, entry
         session._loader = None
 
     def _store(self, app: Flask, session: Session) -> WebSession | None:
-        """Write or renew a session that has items. Return its visitor if the cookie is to be set."""
+        """Write or renew a non-empty session. Return its ``WebSession`` if the cookie should be set."""
         web_session, ttl = session._visitor, self._ttl_s(app)
         if self.should_set_cookie(app, session):
             if web_session is None:

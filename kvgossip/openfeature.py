@@ -114,7 +114,7 @@ class Flags(AbstractProvider):
         return self._resolve(flag_key, list, dict)
 
     def _resolve(self, key: str, *types: type) -> FlagResolutionDetails[Any]:
-        """Raises the errors for which OpenFeature takes the default."""
+        """Evaluate a flag. If this raises an OpenFeature error, the SDK returns the default value."""
         flags = self._flags
         if flags is None or flags.age == inf:
             raise ProviderNotReadyError("the provider has not received the flags yet")
@@ -152,7 +152,7 @@ class Flags(AbstractProvider):
 
 
 def _decode_flag(entry: Entry, types: tuple[type, ...]) -> Any:
-    """Decode a flag anew for each caller, who may change the result. Raises ``TypeMismatchError``."""
+    """Decode a flag on every call, since the caller may mutate the result. Raises ``TypeMismatchError``."""
     try:
         value = json.loads(entry.body)
     except (ValueError, RecursionError):

@@ -13,9 +13,10 @@ _StartListener = Callable[[Node, socket.socket], Awaitable[ClientListener]]
 
 
 class ClientPorts:
-    """``http`` is the address for HTTP clients, or None for no port. Raises ``OSError``.
+    """The HTTP and Redis listeners of a node. ``http`` is the HTTP address, or None. Raises ``OSError``.
 
-    A front end is imported when its port is bound. Once the node runs, an import would stall its event loop.
+    Each front end is imported when its port is bound, because a later import would stall the node's event
+    loop.
     """
 
     def __init__(self, http: str | None) -> None:

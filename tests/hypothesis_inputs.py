@@ -1,4 +1,4 @@
-"""Inputs drawn by hypothesis: how many of them, and for the fuzzers such that a seed replays them."""
+"""Hypothesis settings: the number of examples per suite, and seeded inputs for the fuzzers."""
 
 import os
 from collections.abc import Callable
@@ -10,7 +10,7 @@ Test = TypeVar("Test", bound=Callable[..., Any])
 
 
 def examples(count: int) -> int:
-    """On how many examples a test tries its claim: on ``count`` in ``make test-long``, else on a twelfth.
+    """Return the number of examples to run: ``count`` in ``make test-long``, and otherwise a twelfth.
 
     That suite sets ``ALL_EXAMPLES=1``, and also runs the tests with the marker ``hypothesis``. Every
     ``@given`` test has that marker, and any other test that calls this function needs it.

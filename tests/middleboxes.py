@@ -1,4 +1,4 @@
-"""What may stand between two nodes: something that reads along, that decrypts, or that breaks TLS."""
+"""TCP proxies that sit between two test nodes and record, intercept or block their TLS traffic."""
 
 import asyncio
 import socket
@@ -19,7 +19,7 @@ CHUNK_BYTES = 65_536
 
 
 class Tap:
-    """Listens on a port of its own, passes on what comes for ``target``, and keeps it."""
+    """Forwards connections from its own port to ``target``, and records the traffic in ``seen``."""
 
     address: Address
 
@@ -62,7 +62,7 @@ class Tap:
 
 
 class Decrypter(Tap):
-    """Ends TLS with ``certificate`` or one of its own, and speaks TLS with the node behind it."""
+    """Terminates TLS with ``certificate`` or a new one, and uses TLS again toward the target."""
 
     def __init__(self, target: str, certificate: Certificate | None = None) -> None:
         super().__init__(target)
@@ -71,7 +71,7 @@ class Decrypter(Tap):
 
 
 class Stripper(Decrypter):
-    """Ends TLS with a certificate of its own, and speaks without TLS with the node behind it."""
+    """Terminates TLS with its own certificate, and uses plaintext toward the target."""
 
     def __init__(self, target: str) -> None:
         super().__init__(target)
@@ -79,7 +79,7 @@ class Stripper(Decrypter):
 
 
 class TlsBlocker(Tap):
-    """Ends each connection that begins with TLS, and passes on the others: a node may try without."""
+    """Closes TLS connections and forwards plaintext ones, to see whether a node downgrades."""
 
     response = b""
 
@@ -103,27 +103,27 @@ class Resetter(TlsBlocker):
 
 
 class Blackhole(TlsBlocker):
-    """Gives no answer to TLS, as a packet filter does that looks into packets."""
+    """Never responds to a TLS handshake, like a firewall with deep packet inspection."""
 
     def _abort(self, writer: asyncio.StreamWriter) -> None:
         self._open_writer = writer
 
 
 class Denier(TlsBlocker):
-    """Answers as a node does that has no TLS."""
+    """Responds like a node without TLS."""
 
     response = b"HTTP/1.1 400 Bad Request\r\n\r\n"
 
 
 class Alerter(TlsBlocker):
-    """Answers with an alert of TLS: *handshake failure*."""
+    """Responds with the TLS alert *handshake failure*."""
 
     response = b"\x15\x03\x03\x00\x02\x02\x28"
 
 
 @contextmanager
 def running(taps: Sequence[Tap]) -> Iterator[None]:
-    """For tests without an event loop."""
+    """Run the proxies in a background thread, for tests that have no event loop."""
     loop = asyncio.new_event_loop()
     thread = Thread(target=loop.run_forever)
     thread.start()

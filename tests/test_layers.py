@@ -1,6 +1,6 @@
-"""The table of layers: one folder is one layer, imports point downward, and the core does no I/O.
+"""Enforces the architecture: each package is a layer, imports point downward, and the core does no I/O.
 
-Inside a layer, no module and no folder imports itself by way of others, wherever the imports stand.
+There are no import cycles between modules or subpackages, even through function-level imports.
 """
 
 import ast
@@ -91,7 +91,7 @@ BANNED = {
     "uuid",
     "uvloop",
 }
-"""Nothing in the core may reach the world. ``random`` may be imported for its type, ``Random``, only."""
+"""Modules that the core must not import. From ``random``, only the type ``Random`` is allowed."""
 
 
 def layer_of(path: Path) -> str:
@@ -100,7 +100,7 @@ def layer_of(path: Path) -> str:
 
 @cache
 def imports_of(path: Path) -> list[tuple[str, list[str]]]:
-    """(module, names) of every import in a file, wherever it stands."""
+    """Return (module, names) for every import in a file, at any nesting level."""
     found: list[tuple[str, list[str]]] = []
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
@@ -180,7 +180,7 @@ def module_of(path: Path) -> str:
 
 
 def imports_by_module() -> dict[str, set[str]]:
-    """What each module of the package imports of the others."""
+    """Return the import graph of the package."""
     modules = {module_of(path): path for path in FILES if path.stem != "__init__"}
     return {
         module: {
@@ -194,7 +194,7 @@ def imports_by_module() -> dict[str, set[str]]:
 
 
 def find_cycles(imports: dict[str, set[str]]) -> set[str]:
-    """What is left when everything is taken away that imports nothing of the rest: empty without a circle."""
+    """Return the names that are part of an import cycle or depend on one."""
     remaining = dict(imports)
     while ready := [name for name, targets in remaining.items() if not targets & remaining.keys()]:
         for name in ready:
@@ -203,7 +203,7 @@ def find_cycles(imports: dict[str, set[str]]) -> set[str]:
 
 
 def subpackage_of(module: str) -> str:
-    """The folder below its layer in which a module is; or the module itself, if it is in none."""
+    """Return the subpackage of its layer that contains ``module``, or the module itself if there is none."""
     return ".".join(module.split(".")[:3])
 
 
@@ -223,7 +223,7 @@ def test_subpackages_have_no_import_cycles() -> None:
 
 
 def test_no_directory_has_too_many_files() -> None:
-    """One finds the way in a folder with some twenty files."""
+    """A directory is easy to navigate with up to about twenty files."""
     directories = {path.parent for path in (*PACKAGE.rglob("*.py"), *(ROOT / "tests").rglob("*.py"))}
     crowded = {
         str(directory): count

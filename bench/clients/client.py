@@ -34,9 +34,9 @@ from kvgossip.cli.local_cluster import LocalCluster
 
 TARGETS = {"get_to_redis": 1.0, "set_to_redis": 1.0}
 PACKAGES = ("redis", "hiredis")
-"""They name the two variants of redis-py: as ``pip install redis`` gives it, and with its parser in C."""
+"""The two variants of redis-py: pure Python, and with the hiredis C parser."""
 TURNS = 15
-"""In each run. Short turns expose all clients to the same changes in the speed of the host."""
+"""Turns per run. Short turns expose all clients to the same fluctuations in host speed."""
 CALLS = 1_000
 READS = 200_000
 CHANGES = 50
@@ -135,7 +135,7 @@ def _time_per_call_us(call: Callable[[], object], count: int) -> float:
 
 
 def _propagation_s(kv: Client, read: Callable[[str], object], number: int) -> float:
-    """From the beginning of a write at one node until a follower of the other one has it."""
+    """Return the time from the start of a write on one node until a follower of the other sees it."""
     value = time.time_ns() + number
     started_s = time.perf_counter()
     kv.set("bench/a", value)

@@ -1,6 +1,7 @@
-"""Measures the CPU time of one client's calls. ``bench/clients/client.py`` runs each client in a process of its own.
+"""Measures the CPU time of one client's calls.
 
-That is how redis-py can be measured both with and without hiredis, which it uses whenever it can import it.
+``client.py`` runs each client in a separate process, so that redis-py can be measured both with and without
+hiredis, which it uses whenever it can import it.
 """
 
 import sys

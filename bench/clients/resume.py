@@ -1,7 +1,7 @@
-"""What it costs to go on with a watch: a token that is 1,000 changes old, in a store of a million entries.
+"""Measures resuming a watch from a token that is 1,000 changes old, in a store of a million entries.
 
-A node knows which keys have changed lately, so a watch goes on where it was. After a restart the node does
-not know that, and looks through all entries. *Whole* is the time of a watch without a token.
+A node tracks recently changed keys, so it normally resumes without a scan. After a restart it has to scan all
+entries. ``whole_s`` is the time that a watch without a token takes.
 """
 
 import argparse
@@ -19,7 +19,7 @@ CHANGES = 1_000
 
 
 class CatchUpResult(NamedTuple):
-    """A watch until it has shown everything."""
+    """The result of running a watch until it has caught up."""
 
     seconds: float
     event_count: int
@@ -64,7 +64,7 @@ async def change_and_catch_up(node: NodeProcess, token: str) -> CatchUpResult:
 
 
 async def catch_up(node: NodeProcess, token: str) -> CatchUpResult:
-    """Follow all keys until the node says that this is the present."""
+    """Watch all keys until the ``present`` event signals that the watch has caught up."""
     host, port = node.api.rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
     started_s = time.perf_counter()

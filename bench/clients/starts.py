@@ -19,7 +19,7 @@ def main(arguments: list[str]) -> None:
         node = cluster.nodes[0]
         cluster.start()
         cluster.wait_ready()
-        measure(node.url)  # fills the caches of files
+        measure(node.url)  # warms the file system cache
         runs = [measure(node.url) for _ in range(options.runs)]
     write_result("starts", {}, runs, TARGETS)
 

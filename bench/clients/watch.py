@@ -1,9 +1,10 @@
-"""What a client that follows keys waits for a change, and what a session costs and is good for.
+"""Measures watch latency, and the cost and benefit of session guarantees, on five nodes.
 
-Five nodes. A watch at the last one is shown what is written at the first one, at a fixed rate: each value is
-the time at which its PUT was sent. Then one client writes and reads in turns, each time at the next node,
-with a session and without. Then the same GETs are asked of one node in turns, with a session and without. At
-last the processor time of a PUT is compared, with a watch that is shown it and without.
+* Latency: the first node receives PUTs at a fixed rate, each with its send time as the value, and a
+  client watches the last node.
+* Stale reads: one client writes to a node and immediately reads from the next, with and without a session.
+* Session cost: GETs with and without a session alternate on one node.
+* Watch cost: the CPU time of a PUT, with and without a matching watch.
 """
 
 import argparse
@@ -86,7 +87,7 @@ async def measure(nodes: list[str], rate_hz: float, seconds: float) -> Figures:
 
 
 async def open_watch(address: str, prefix: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A watch that was shown everything."""
+    """Open a watch and wait until it has caught up."""
     host, port = address.rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
     writer.write(f"GET /v1/kv?watch&prefix={prefix} HTTP/1.1\r\nHost: n\r\n\r\n".encode())
@@ -97,7 +98,7 @@ async def open_watch(address: str, prefix: str) -> tuple[asyncio.StreamReader, a
 
 
 async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[float]:
-    """How many ms after each PUT was sent its event came."""
+    """Return the milliseconds from sending each PUT to receiving its event."""
     reader, writer = await open_watch(nodes[-1], "timed/")
     latencies: list[float] = []
 
@@ -122,7 +123,7 @@ async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[
 
 
 async def count_stale_reads(nodes: list[str], session: str) -> int:
-    """Write at one node and read at the next one at once. How many reads do not find the write."""
+    """Write to one node and immediately read from the next. Return how many reads miss the write."""
     lost, is_new = 0, session == "new"
     async with connections(nodes) as opened:
         for turn in range(TURNS):
@@ -137,7 +138,7 @@ async def count_stale_reads(nodes: list[str], session: str) -> int:
 
 
 async def compare_gets(address: str) -> float:
-    """The median time of a GET with a session, in times of one without. They are asked in turns."""
+    """Return the ratio of the median GET latencies with and without a session, measured alternately."""
     elapsed: dict[str, list[float]] = {"": [], "new": []}
     async with connections([address]) as [opened]:
         written = await send_request(opened, b"PUT", "compared", "new", b"v" * 100)
@@ -151,7 +152,7 @@ async def compare_gets(address: str) -> float:
 
 
 async def compare_puts(node: NodeProcess) -> float:
-    """The processor time of a PUT that a watch is shown, in times of one that concerns no watch."""
+    """Return the ratio of the CPU times of a PUT with and without a matching watch."""
     elapsed: dict[str, float] = {"watched": 0.0, "alone": 0.0}
     _, writer = await open_watch(node.api, "watched/")
     for _ in range(2):

@@ -1,7 +1,7 @@
-"""etcd as the yardstick of a watch: three members, a PUT at the first one, and its event at the last one.
+"""The etcd baseline for watch latency: a PUT to the first of three members, watched on the last.
 
-Its JSON gateway takes both, because kvgossip is asked over HTTP, too. etcd answers a PUT when most members
-have it on their disks.
+Both use etcd's JSON gateway, because kvgossip is measured over HTTP too. etcd acknowledges a PUT once a
+majority of the members has it on disk.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ READY_S = 30.0
 
 @contextmanager
 def etcd_members() -> Iterator[list[str]]:
-    """The addresses for clients of a fresh cluster. Raises ``SystemExit`` if etcd is not here."""
+    """Start a cluster and yield its client addresses. Raises ``SystemExit`` if etcd is not installed."""
     if shutil.which("etcd") is None:
         raise SystemExit("etcd is not here: apt-get install etcd-server")
     clients, peers = free_addresses(MEMBERS), free_addresses(MEMBERS)
@@ -45,7 +45,7 @@ def etcd_members() -> Iterator[list[str]]:
 
 
 async def time_events(members: list[str], rate_hz: float, seconds: float) -> list[float]:
-    """How many ms after each PUT was sent its event came."""
+    """Return the milliseconds from sending each PUT to receiving its event."""
     latencies: list[float] = []
     host, port = members[-1].rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)

@@ -28,7 +28,7 @@ Connect = Callable[[str], Client]
 
 @dataclass(frozen=True, slots=True)
 class LoadResult:
-    """What a generator has completed. Every one of the ``count`` requests has succeeded."""
+    """The result of a load run. All ``count`` requests have succeeded."""
 
     count: int
     seconds: float

@@ -54,7 +54,7 @@ def warm_caches(deployment: Deployment, keys: int) -> None:
 
 
 def measurements(deployments: Sequence[Deployment], load: Load, *, h2load: bool) -> dict[str, Measurement]:
-    """By the server's name. With ``h2load``, etcd is also measured by that tool if it is installed."""
+    """Return a measurement per server name. ``h2load`` adds one of etcd by that tool, if installed."""
     by_server: dict[str, Measurement] = {}
     for deployment in deployments:
         by_server[deployment.name] = partial(measure, deployment, load)

@@ -62,7 +62,7 @@ TARGETS_MIN = {
 
 @dataclass(slots=True)
 class Comparison:
-    """What is compared, and the figures of each turn so far."""
+    """The servers to compare, and the results of each turn so far."""
 
     checkouts: Mapping[str, Path | None]
     """The versions of kvgossip, by name."""

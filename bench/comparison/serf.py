@@ -1,9 +1,9 @@
-"""serf as the yardstick of spreading: how soon an event is at the last agent.
+"""The Serf baseline for dissemination latency: how long an event takes to reach the last agent.
 
-Agents on loopback, as they come (profile ``lan``), and user events of 100 bytes at a fixed open-loop rate to
-all in turn. An event is heard through the stream of each agent's RPC (msgpack over TCP), so *spread* is what
-``python -m bench spread`` calls so, from the request to the last agent. Unlike a write of kvgossip an event
-is not stored: nothing waits for a disk.
+The agents run on loopback with default settings (profile ``lan``). User events of 100 bytes are sent to them
+round-robin at a fixed open-loop rate, and are observed on each agent's RPC stream (msgpack over TCP). As in
+``python -m bench spread``, *spread* is the time from the request to the last agent. Unlike a kvgossip write,
+an event is not stored, so nothing waits for a disk.
 """
 
 import argparse
@@ -30,7 +30,7 @@ SEEDS_MAX = 5
 READY_TIMEOUT_S = 30.0
 JOIN_TIMEOUT_S = 60.0
 SETTLE_S = 10.0
-"""Between the last event and the count of those that never arrived."""
+"""The wait after the last event, before lost events are counted."""
 
 Document = dict[str, Any]
 
@@ -50,19 +50,19 @@ def main(arguments: list[str]) -> None:
 
 
 class Agent:
-    """The RPC of one agent: requests one at a time, and the events that it hears."""
+    """An RPC connection to one agent, for sending requests and receiving events."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
         self._unpacker = msgpack.Unpacker(raw=False)
         self._sequence = 0
         self.received_ns: dict[str, int] = {}
-        """When each event was heard first, by its name."""
+        """The first arrival time of each event, by name."""
 
     async def send_request(self, command: str, body: Document | None = None) -> int:
-        """Send a request. Returns its sequence number, which its answer will carry.
+        """Send a request, and return the sequence number that its response will carry.
 
-        A command takes a body or takes none, and serf reads one too many as another request.
+        Pass a body only if the command takes one, or Serf parses it as another request.
         """
         self._sequence += 1
         head = msgpack.packb({"Command": command, "Seq": self._sequence})
@@ -71,7 +71,7 @@ class Agent:
         return self._sequence
 
     async def expect(self, sequence: int) -> None:
-        """Wait for the answer to a request. Raises ``RuntimeError`` if it is an error or another's."""
+        """Wait for a response. Raises ``RuntimeError`` if it is an error or has another sequence number."""
         response = await self._next()
         if response["Seq"] != sequence or response["Error"]:
             raise RuntimeError(f"serf answered {response}")
@@ -81,7 +81,7 @@ class Agent:
         return sum(member["Status"] == "alive" for member in (await self._next())["Members"])
 
     async def listen(self) -> None:
-        """Note what is heard, for ever. Events alone have a body; answers to ``event`` have none."""
+        """Record events until canceled. Responses to ``event`` requests have no body and are skipped."""
         await self.expect(await self.send_request("stream", {"Type": "user"}))
         while True:
             document = await self._next()
@@ -104,7 +104,7 @@ class Agent:
 
 @asynccontextmanager
 async def running(count: int) -> AsyncIterator[list[Agent]]:
-    """``count`` agents that know each other. Killed when the block ends."""
+    """Run a cluster of ``count`` agents until the block ends."""
     addresses = free_addresses(2 * count)
     binds, rpcs = addresses[:count], addresses[count:]
     with ExitStack() as cleanup:
@@ -158,7 +158,7 @@ async def measure(nodes: int, rate_hz: float, seconds: float) -> Figures:
         await asyncio.sleep(SETTLE_S)
         for task in listening:
             if task.done():
-                task.result()  # an agent that went away
+                task.result()  # raises if an agent has exited
             task.cancel()
         received_ns = [agent.received_ns for agent in agents]
     arrived = [name for name in sent_ns if all(name in received for received in received_ns)]

@@ -101,5 +101,5 @@ _TABLES: dict[str, tuple[str, dict[str, _Cell]]] = {
         },
     ),
 }
-"""By the name that a page uses, which starts with that of the result: the first heading, and the columns."""
+"""The first heading and the columns of each view. A view's name starts with the name of its result."""
 VIEWS = ("peers-summary", *_TABLES)

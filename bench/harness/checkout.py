@@ -1,4 +1,4 @@
-"""Nodes that run the code of another checkout, so that two versions are measured in turns."""
+"""Runs nodes from another checkout, so that two versions can be measured alternately."""
 
 from compileall import compile_dir
 from functools import cache
@@ -9,12 +9,12 @@ from kvgossip.cli.local_cluster import NodeProcess
 
 @cache
 def write_bytecode(checkout: Path) -> None:
-    """Compile the package, as pip does. With ``PYTHONDONTWRITEBYTECODE`` each start would do it anew."""
+    """Precompile the package, as pip does, or ``PYTHONDONTWRITEBYTECODE`` would slow down every start."""
     compile_dir(checkout / "kvgossip", quiet=1)
 
 
 def use_checkout(node: NodeProcess, checkout: Path | None) -> None:
-    """Let a node that was not started run the code in ``checkout``; with None it runs this code."""
+    """Make an unstarted node run the code in ``checkout``. None leaves it on this checkout."""
     if checkout is not None:
         directory = checkout.resolve()
         write_bytecode(directory)

@@ -1,4 +1,4 @@
-"""Where a figure was measured: machine, versions, load; and how a result is written."""
+"""Writes benchmark results, together with the hardware, versions and load of the host."""
 
 import json
 import os
@@ -65,10 +65,10 @@ def write_result(
     *,
     targets_min: Figures | None = None,
 ) -> None:
-    """Print and keep ``bench/results/NAME.json``: every run, the median of each figure, and its target.
+    """Print the medians, and save all runs, medians and targets to ``bench/results/NAME.json``.
 
-    ``targets`` are the most that a figure may be, ``targets_min`` the least. On a Python that was built
-    without optimisation the figures are printed and not kept: it raises ``SystemExit``.
+    ``targets`` are upper bounds, and ``targets_min`` lower bounds. On an unoptimized Python build, this
+    prints the results and raises ``SystemExit`` instead of saving them.
     """
     minimums = targets_min or {}
     medians = _medians(runs)
@@ -91,7 +91,7 @@ def write_result(
 
 
 def write_points(name: str, points: Sequence[tuple[dict[str, object], Sequence[Figures]]]) -> None:
-    """A sweep: for each setting, the median of each figure over its runs, printed and kept like a result."""
+    """Print and save a parameter sweep, with the medians for each setting."""
     summaries = []
     for parameters, runs in points:
         medians = _medians(runs)

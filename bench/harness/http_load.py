@@ -1,6 +1,6 @@
-"""A lean HTTP client for load: one kept connection, requests rendered as bytes, answers cut by their length.
+"""A minimal keep-alive HTTP client for generating load.
 
-Load generators share the machine with what they measure, so what they cost distorts the figures.
+The load generator shares the host with the server, so its own overhead would distort the results.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ class HttpResponse(NamedTuple):
     body: bytes
 
     def header(self, name: str) -> str:
-        """The value of a header, which must be there."""
+        """Return the value of a header. Raises ``KeyError`` if it is missing."""
         for line in self.head.split(b"\r\n")[1:]:
             key, _, value = line.partition(b":")
             if key.lower() == name.lower().encode():
@@ -74,7 +74,7 @@ class Connection:
 
 @asynccontextmanager
 async def connections(addresses: list[str]) -> AsyncIterator[list[Connection]]:
-    """One connection an address (which may repeat), closed at the end."""
+    """Open one connection per list item, and close them all when the block ends."""
     opened = [await Connection.open(address) for address in addresses]
     try:
         yield opened
@@ -86,7 +86,7 @@ async def connections(addresses: list[str]) -> AsyncIterator[list[Connection]]:
 async def load_keys(
     address: str, names: list[str], body_of: Callable[[str], bytes], *, concurrency: int = 64
 ) -> None:
-    """PUT every key, ``width`` at a time. Raises ``RuntimeError`` for an answer that is no 2xx."""
+    """PUT every key, ``concurrency`` at a time. Raises ``RuntimeError`` if a PUT fails."""
     async with connections([address] * concurrency) as opened:
         idle = list(opened)
 
@@ -101,7 +101,7 @@ async def load_keys(
 
 
 async def at_rate(rate_hz: float, seconds: float, action: Callable[[int], Awaitable[None]]) -> None:
-    """Call ``act(i)`` at its intended time, open loop: a slow answer delays nobody. Waits for all."""
+    """Start ``action(i)`` at a fixed rate, regardless of earlier calls (open loop), and await them all."""
     started_s = time.monotonic()
     tasks = set()
     for index in range(int(rate_hz * seconds)):

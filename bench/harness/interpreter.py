@@ -1,9 +1,8 @@
-"""Whether the Python that runs was built with optimisation.
+"""Detects whether the running Python was built with profile-guided optimization (PGO).
 
-A CPython that was compiled without profile-guided optimisation answers about a sixth fewer requests, and
-hardly any user has one: those of distributions, container images and python.org are built with it.
-``pyenv install`` builds without, unless it is told otherwise. So a benchmark names its interpreter, and keeps
-no figures of a slow one.
+A CPython without PGO serves about a sixth fewer requests, and is unrepresentative: the builds of
+distributions, container images and python.org all use it, although ``pyenv install`` by default does not.
+Benchmarks therefore record their interpreter, and do not save results from an unoptimized one.
 """
 
 import platform
@@ -12,17 +11,17 @@ import sysconfig
 from collections.abc import Mapping
 
 _PROFILE_FLAGS = ("-fprofile-use", "-fprofile-instr-use")
-"""With which GCC and Clang apply a profile."""
+"""The flags that make GCC and Clang apply a profile."""
 
 
 def is_optimized(build: Mapping[str, object] | None = None) -> bool:
-    """True if the interpreter was built with profile-guided optimisation, by what ``sysconfig`` records.
+    """Return True if ``sysconfig`` shows that the interpreter was built with PGO.
 
-    Most builds are made by ``./configure --enable-optimizations``, which is recorded. ``make profile-opt``
-    leaves the compiler's flag for it. Debian and Ubuntu run that, too, but erase the flag from the record
-    wherever it stands: ``PGO_PROF_USE_FLAG`` is empty, which it is in no other build.
+    Most builds record ``./configure --enable-optimizations``, and ``make profile-opt`` leaves its compiler
+    flag. Debian and Ubuntu use the latter but erase the flag everywhere, which makes them the only builds
+    with an empty ``PGO_PROF_USE_FLAG``.
 
-    ``build``: the record of another interpreter than this one.
+    ``build`` supplies the configuration variables of another interpreter.
     """
     config_vars = sysconfig.get_config_vars() if build is None else build
     if config_vars.get("Py_DEBUG"):
@@ -36,7 +35,7 @@ def is_optimized(build: Mapping[str, object] | None = None) -> bool:
 
 
 def unoptimized_build_message() -> str:
-    """Why nothing that this interpreter measures is kept, and which one to use instead."""
+    """Explain why results are not saved, and which interpreter to use instead."""
     python = f"{platform.python_implementation()} {platform.python_version()} ({sys.executable})"
     return (
         f"{python} was built without optimisation, so figures are printed and not kept.\n"

@@ -1,6 +1,6 @@
-"""Network namespaces: each node with an address of its own, packets dropped by iptables, bytes counted.
+"""Runs each node in its own network namespace, for iptables partitions and exact traffic counts.
 
-The addresses are in 10.203.0.0/16 on a bridge that exists for the run alone. Needs root, iproute2, iptables.
+The addresses are in 10.203.0.0/16, on a temporary bridge. Needs root, iproute2 and iptables.
 """
 
 import os
@@ -16,7 +16,7 @@ _NEIGHBOR_LIMITS = [Path(f"/proc/sys/net/ipv4/neigh/default/gc_thresh{number}") 
 
 
 class Network:
-    """One namespace a node, all on one bridge that this process reaches too."""
+    """One namespace per node, all on a bridge that this process can reach too."""
 
     def __init__(self, nodes: list[NodeProcess]) -> None:
         run_id = os.getpid() % 10_000
@@ -40,7 +40,7 @@ class Network:
         cleanup.callback(_run, f"ip link del {self._bridge}")
         _run(f"ip addr add {self.host}/24 dev {self._bridge}")
         _run(f"ip link set {self._bridge} up")
-        # Where a Docker engine runs, the host's firewall drops what it does not know on bridges, too.
+        # If Docker is running, the host's firewall also drops unknown bridged traffic.
         forwarded = f"FORWARD -i {self._bridge} -o {self._bridge} -j ACCEPT"
         _run(f"iptables -w -I {forwarded}")
         cleanup.callback(_run, f"iptables -w -D {forwarded}")
@@ -49,7 +49,7 @@ class Network:
             _run(f"ip netns add {name}")
             cleanup.callback(_run, f"ip netns del {name}")
             _run(f"ip link add {name} type veth peer name eth0 netns {name}")
-            # The kernel clears a namespace some time after its end, and the name would be taken until then.
+            # The kernel destroys a namespace asynchronously, and the link name would stay taken until then.
             cleanup.callback(_run, f"ip link del {name}")
             _run(f"ip link set {name} master {self._bridge} up")
             _run(f"ip -n {name} addr add {self._address(number)}/24 dev eth0")
@@ -57,9 +57,9 @@ class Network:
             _run(f"ip -n {name} link set lo up")
 
     def _raise_neighbor_limits(self, cleanup: ExitStack) -> None:
-        """The kernel counts the neighbours of all namespaces together, and above its limit drops packets.
+        """Enlarge the ARP table, which all namespaces share. The kernel drops packets when it is full.
 
-        As it comes the limit is 1,024, which 33 nodes exceed that all know each other.
+        A full mesh of 33 nodes exceeds the default limit of 1,024.
         """
         required = len(self._names) ** 2 + 1_024
         for threshold in _NEIGHBOR_LIMITS:
@@ -88,7 +88,7 @@ class Network:
             (directory / file).write_text(text)
 
     def dropped_packets(self) -> int:
-        """How many the rules that stand now have dropped."""
+        """Return the number of packets that the current rules have dropped."""
         dropped = 0
         for name in sorted(self._with_rules):
             for chain in ("INPUT", "OUTPUT"):
@@ -97,13 +97,13 @@ class Network:
         return dropped
 
     def heal(self) -> None:
-        """Take all rules out, one node after the other."""
+        """Remove all rules, one node at a time."""
         for name in sorted(self._with_rules):
             _run(f"ip netns exec {name} iptables -w -F")
         self._with_rules.clear()
 
     def sent_bytes(self) -> list[int]:
-        """What each node has sent so far: frames of the Ethernet, so all headers and all of TCP's own."""
+        """Return the bytes sent by each node, including Ethernet headers and TCP overhead."""
         counter = "/sys/class/net/eth0/statistics/tx_bytes"
         return [int(_run(f"ip netns exec {name} cat {counter}")) for name in self._names]
 
@@ -125,7 +125,7 @@ def network(nodes: list[NodeProcess]) -> Iterator[Network]:
 
 
 def _kill_all(nodes: list[NodeProcess]) -> None:
-    """Kill all before waiting for one: those that are left would be busy missing the others."""
+    """Kill all nodes before waiting for any, or the survivors would be busy detecting the failures."""
     started = [node for node in nodes if node.started is not None]
     for node in started:
         node.process.kill()

@@ -1,9 +1,9 @@
-"""Load at a fixed rate, on a core of its own: a request is late from the moment that it is due.
+"""An open-loop load generator that measures latency from each request's scheduled time.
 
-``bench/harness/http_load.py`` takes a task a request, which is too dear for ten thousand a second. Here a protocol
-object writes prepared bytes and notes when a whole answer has come. Requests that are due wait for an idle
-connection, and the wait counts (no coordinated omission). It takes a core, and leaves it for moments only: a
-process at real-time priority that never sleeps is stopped by Linux for 50 ms in every second.
+``http_load.py`` uses a task per request, which is too expensive at 10,000 requests per second. Here an
+asyncio protocol writes prepared bytes and records when the response is complete. Time spent waiting for an
+idle connection counts as latency, which avoids coordinated omission. The generator occupies a core but sleeps
+briefly, because Linux throttles a real-time process that never sleeps for 50 ms of every second.
 """
 
 import asyncio
@@ -17,14 +17,14 @@ from typing import cast
 import uvloop
 
 PAUSE_S = 50e-6
-"""Between two looks at the clock. Timers of an event loop are a millisecond apart, which is too coarse."""
+"""The polling interval. Event loop timers have a resolution of 1 ms, which is too coarse."""
 GRACE_S = 5.0
-"""How long answers may take that are still out at the end."""
+"""How long to wait for outstanding responses at the end."""
 
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """Requests of one kind: ``request(i)`` makes the bytes of the i-th."""
+    """A stream of similar requests. ``request(i)`` returns the bytes of request number ``i``."""
 
     name: str
     rate_hz: float
@@ -48,7 +48,7 @@ class _Connection(asyncio.Protocol):
         self.failure: str | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.WriteTransport, transport)  # uvloop's are no subclass of it
+        self._transport = cast(asyncio.WriteTransport, transport)  # uvloop's transports do not subclass it
         self._idle.append(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -81,7 +81,7 @@ class _Connection(asyncio.Protocol):
 
 
 def run_flows(address: str, flows: Sequence[Flow], seconds: float) -> dict[str, list[float]]:
-    """By flow, the ms from the due time of each request. Raises ``RuntimeError`` for a wrong answer."""
+    """Return the latencies in ms by flow name. Raises ``RuntimeError`` on an unexpected response."""
     gc.collect()
     gc.disable()
     try:

@@ -1,8 +1,8 @@
-"""A store that holds many entries, made without a node: what takes a minute by PUT takes seconds.
+"""Fills a store directly, in seconds rather than the minute that PUTs would take.
 
-The rows, the tree and the node clock are those that a node would have which got every write of one other
-replica; a node that starts on the directory finds nothing missing. Keys have 20 bytes, and values are 100
-random bytes by default.
+The rows, Merkle tree and node clock match those of a node that has received every write of one other replica,
+so a node that starts on the directory finds nothing missing. Keys have 20 bytes, and values are 100 random
+bytes by default.
 """
 
 import time
@@ -46,7 +46,7 @@ MakeValue = Callable[[int, Random], bytes]
 
 
 def name_of(number: int) -> str:
-    """What a client calls an entry."""
+    """Return the key of an entry, as a client spells it."""
     return f"k/{number:018d}"
 
 
@@ -55,7 +55,7 @@ def key_of(number: int) -> Key:
 
 
 def entry_of(counter: int, body: bytes) -> bytes:
-    """A write of ``WRITER``, encoded; later ones have later stamps."""
+    """Encode a write by ``WRITER``. Its timestamp increases with ``counter``."""
     return encode_entry(LwwRegister(Dot(WRITER, counter), Stamp(stamp_at(WALL_MS) + counter), Value(body)))
 
 
@@ -76,15 +76,14 @@ def fill(store: RocksStore, digest_seed: int, entries: int, make_value: MakeValu
             batch.changes.append(RowChange(key, key_hash(digest_seed, key), digest, data, None))
         last = min(start + BATCH_ROWS, entries)
         batch.meta[META_CLOCK] = encode_clock(NodeClock({WRITER: ((1, last),)}))
-        batch.meta[META_GC_HORIZON] = (
-            INITIAL_HORIZON.encode()
-        )  # or the first start takes it for one of release 0.1.0
+        # otherwise it looks like a store of release 0.1.0
+        batch.meta[META_GC_HORIZON] = INITIAL_HORIZON.encode()
         _commit(store, batch)
     _wait_until_compacted(store)
 
 
 def _wait_until_compacted(store: RocksStore) -> None:
-    """What the filling left to be done is not the cost of what is measured after it."""
+    """Wait for flushes and compactions, so that they do not distort the following measurement."""
     deadline_s = time.monotonic() + COMPACTION_S_MAX
     while any(
         family.property_int_value(f"rocksdb.{name}")
@@ -97,7 +96,7 @@ def _wait_until_compacted(store: RocksStore) -> None:
 
 
 def fill_directory(node: NodeProcess, entries: int, make_value: MakeValue = _random_value) -> None:
-    """Make the directory of a node that was not started yet."""
+    """Fill the data directory of a node that has not been started yet."""
     with closing(_open_store(node)) as store:
         fill(store, store.digest_seed, entries, make_value)
 

@@ -1,9 +1,8 @@
-"""The cluster in containers: sizes, memory, the time from ``up`` to converged, and from a heal to converged.
+"""Measures a containerized cluster: image size, memory, and convergence after startup and a partition.
 
-Needs root, a Docker engine and Compose; nothing is taken from a registry of images. A cut splits the nodes as
-evenly as their number allows, on the network of the peers, by ``docker/partition.sh``; half of the keys are
-written on each side of it. t = 0 is the moment at which the script is called to heal. Converged: all nodes
-have the same root, and then every key is read through every node.
+Needs root, a Docker engine and Compose, but no image registry. ``docker/partition.sh`` splits the peer
+network as evenly as possible, and half of the keys are written on each side. The time runs from the call that
+heals the partition until all Merkle roots are equal. Every key is then verified on every node.
 """
 
 import argparse
@@ -62,7 +61,7 @@ def measure(image: str, keys: int, partition_s: float) -> Figures:
 
 
 def _start(cluster: Cluster, size: int) -> dict[str, Api]:
-    """Every node by the name that ``partition.sh`` has for it, once all of them are one cluster."""
+    """Start the cluster, wait until it has formed, and return its nodes by their ``partition.sh`` names."""
     apis = cluster.up_count(size)
     wait_until(lambda: is_formed_and_converged(list(apis.values())), f"{size} nodes are one cluster")
     return apis

@@ -1,8 +1,8 @@
-"""What a repair costs: comparison bytes and messages between two nodes that differ in few of many entries.
+"""Measures the cost of anti-entropy between two nodes that differ in a few of many entries.
 
-Two replicas over memory stores, and a wire that counts, delivers at once, and can be cut or made to
-lose frames. Nothing here depends on the machine but the time that it takes: the figures are bytes and counts.
-*Comparison* is everything that an exchange sends but the keys and values of the entries that it carries.
+Two in-memory replicas share an instant link that counts frames and can be partitioned or made lossy. The
+results are bytes and counts, so only the run time depends on the host. *Comparison* bytes are everything that
+an exchange sends apart from the keys and values of the repaired entries.
 """
 
 import argparse
@@ -39,7 +39,7 @@ EXCHANGE = (
 )
 BATCH_ROWS = 512
 PARTITION_MS = 20_000
-"""Long enough for each side to give the other one up."""
+"""Long enough for each side to declare the other down."""
 SETTLE_MS_MAX = 120_000
 STEP_MS = 10
 FRAMES_AT_ONCE_MAX = 1_000_000
@@ -47,7 +47,7 @@ FRAMES_AT_ONCE_MAX = 1_000_000
 
 @dataclass
 class TrafficCount:
-    """The exchange frames that were sent since it was begun."""
+    """Counters for anti-entropy frames."""
 
     messages: int = 0
     bytes_sent: int = 0
@@ -94,7 +94,7 @@ class Pair(InstantCluster):
             self.now_ms += 1
 
     def converge(self) -> TrafficCount:
-        """Mend the wire; the exchange frames until both hold the same, and of a second more."""
+        """Heal the link, and return the anti-entropy traffic until one second after convergence."""
         self.traffic = TrafficCount()
         self.is_partitioned = False
         end = self.now_ms + SETTLE_MS_MAX
@@ -106,7 +106,7 @@ class Pair(InstantCluster):
         return traffic
 
     def partition(self) -> None:
-        """Nothing arrives any more, and both sides have noticed."""
+        """Block the link, and wait until both sides have noticed."""
         self.is_partitioned = True
         self.advance(PARTITION_MS)
 
@@ -130,7 +130,7 @@ def key_of(name: str) -> Key:
 
 
 def measure(*, entries: int = 100_000, differing: int = 100, seed: int = 1) -> Figures:
-    """One run: fill, join, differ, repair; the same again with every third exchange frame lost."""
+    """Fill one node, bootstrap the other, diverge and repair. Repeat with every third frame lost."""
     rng = Random(seed)
     pair = Pair(seed)
     first, second = pair.nodes

@@ -1,8 +1,8 @@
-"""Idle: what nodes without clients use of the processor and send, in all.
+"""Measures the CPU use and network traffic of nodes without clients.
 
-Every node is in a network namespace of its own, so what it sends is counted by the kernel, with all headers
-and acknowledgements. With ``--before DIR`` every other node runs the code of another checkout, so both are
-measured in the same seconds. Needs root, iproute2, iptables.
+Each node has its own network namespace, so the kernel counts its traffic, including headers and TCP
+acknowledgments. With ``--before DIR``, half of the nodes run another checkout, so that both versions are
+measured at the same time. Needs root, iproute2 and iptables.
 """
 
 import argparse
@@ -17,9 +17,9 @@ from kvgossip.cli.local_cluster import ClusterError, LocalCluster, NodeProcess
 
 SMALL_CLUSTER_NODES = 8
 START_BATCH = 2
-"""Nodes that start at a time: what a start costs is not what is measured."""
+"""The number of nodes started at once, which keeps the startup load low."""
 IDLE_CORES = 1.0
-"""Of two: that all nodes together use less shows that the last ones have settled."""
+"""The cluster counts as idle when all nodes together use less than this many of the two cores."""
 SEEDS = 3
 TARGETS_SMALL = {"idle_bytes_per_s": 500.0, "idle_cpu_share": 0.003}
 TARGETS_LARGE = {"idle_bytes_per_s": 20_000.0, "idle_cpu_share": 0.007, "runs_without_rest": 0.0}
@@ -46,7 +46,7 @@ def main(arguments: list[str]) -> None:
 
 
 def measure_runs(count: int, settle_s: float, seconds: float, run_count: int) -> list[Figures]:
-    """The runs that came to rest. Each says how many others did not."""
+    """Return the runs in which the cluster became idle, each with the number of runs that failed to."""
     runs = []
     for number in range(1, run_count + 1):
         try:
@@ -70,7 +70,7 @@ def measure(count: int, settle_s: float, seconds: float) -> Figures:
 
 
 def compare(count: int, settle_s: float, seconds: float, turns: int, before: Path) -> list[Figures]:
-    """Turns of one cluster, half of which runs the code in ``before``."""
+    """Measure one cluster repeatedly, with half of its nodes running the code in ``before``."""
     with LocalCluster(count) as cluster, network(cluster.nodes):
         halves = cluster.nodes[::2], cluster.nodes[1::2]
         for node in halves[1]:
@@ -96,7 +96,7 @@ def compare(count: int, settle_s: float, seconds: float, turns: int, before: Pat
 
 
 def start(nodes: Sequence[NodeProcess]) -> None:
-    """Two when the others are calm, each with three seeds: what many use to start is not what is measured."""
+    """Start the nodes in small batches, each with three seeds, and let every batch become idle."""
     seeds = [node.peer for node in nodes[: SEEDS + 1]]
     for node in nodes:
         others = [seed for seed in seeds if seed != node.peer][:SEEDS]
@@ -111,7 +111,7 @@ def start(nodes: Sequence[NodeProcess]) -> None:
 
 
 def wait_until_idle(nodes: Sequence[NodeProcess]) -> None:
-    """Until all of ``nodes`` together use less than ``CALM_CORES`` for a second. Raises ``ClusterError``."""
+    """Wait until ``nodes`` together use less than ``IDLE_CORES`` for a second. Raises ``ClusterError``."""
     deadline_s = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline_s:
         before, before_s = sum(node.cpu_seconds for node in nodes), time.monotonic()
@@ -122,14 +122,14 @@ def wait_until_idle(nodes: Sequence[NodeProcess]) -> None:
 
 
 def measure_idle(nodes: Sequence[NodeProcess], net: Network, seconds: float) -> Figures:
-    """What each of ``nodes`` sends and uses while nothing happens."""
+    """Measure the traffic, CPU use and memory per node over ``seconds``."""
     before, before_s = net.sent_bytes(), time.monotonic()
     cpu_before, cpu_before_s = [node.cpu_seconds for node in nodes], time.monotonic()
     time.sleep(seconds)
     cpu = [node.cpu_seconds - first for node, first in zip(nodes, cpu_before, strict=True)]
     cpu_elapsed_s = time.monotonic() - cpu_before_s
     sent = [after - first for after, first in zip(net.sent_bytes(), before, strict=True)]
-    elapsed_s = time.monotonic() - before_s  # to ask many namespaces takes its time
+    elapsed_s = time.monotonic() - before_s  # querying many namespaces is slow
     return {
         "idle_bytes_per_s": sum(sent) / len(nodes) / elapsed_s,
         "idle_bytes_per_s_max": max(sent) / elapsed_s,

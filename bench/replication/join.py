@@ -1,6 +1,6 @@
-"""An empty node joins a full one: how long from its start to equal roots, and what clients notice.
+"""Measures how long an empty node takes to bootstrap, and the GET latency of its source meanwhile.
 
-The directory of the source is filled beforehand (``filled.py``).
+The source's data directory is prefilled (``bench/harness/prefilled_store.py``).
 """
 
 import argparse
@@ -81,7 +81,7 @@ async def measure(source: NodeProcess, joiner: NodeProcess, entries: int) -> Fig
 
 
 async def wait_equal(first: NodeProcess, second: NodeProcess) -> None:
-    """Until both have the same root. Raises ``TimeoutError``."""
+    """Wait until both nodes have the same Merkle root. Raises ``TimeoutError``."""
     async with asyncio.timeout(COMPLETE_TIMEOUT_S):
         while True:
             with suppress(ConnectionRefusedError):  # it has just been started
@@ -105,7 +105,7 @@ async def verify_sample(source: NodeProcess, joiner: NodeProcess, entries: int) 
 
 
 async def _gets_during(node: NodeProcess, entries: int, work: object) -> list[float]:
-    """GET latencies in ms, from the intended time of each, at a fixed rate until ``work`` is over."""
+    """Send GETs at a fixed rate until ``work`` is done, and return their open-loop latencies in ms."""
     latencies: list[float] = []
     task = asyncio.ensure_future(work)  # type: ignore[call-overload]
     async with connections([node.api] * 16) as opened:

@@ -1,7 +1,7 @@
-"""Membership on real processes: what idle nodes cost, and how soon a crash, a return and a heal are known.
+"""Measures membership on real processes: idle cost, and the time to detect a crash, restart or heal.
 
-Every node is in a network namespace of its own, so what it sends is counted by the kernel, with all headers;
-a partition is iptables DROP. What the nodes believe is asked by GET /v1/cluster/members of each, in turn.
+Each node has its own network namespace, so the kernel counts its traffic, including headers. Partitions use
+iptables DROP rules. Each node's view is polled with GET /v1/cluster/members.
 """
 
 import argparse
@@ -75,7 +75,7 @@ def _all_alive(states: States, count: int) -> bool:
 
 
 def _down_share(nodes: Sequence[NodeProcess]) -> float:
-    """The share of the other side that each node holds down. 1 is right during the cut."""
+    """Return the average share of the other side that a node considers down. Ideally this is 1."""
     states = [_states(node) for node in nodes]
     down = sum(list(seen.values()).count("down") for seen in states if seen is not None)
     return down / (len(nodes) * (len(nodes) // 2))
@@ -91,7 +91,7 @@ def _require(nodes: Sequence[NodeProcess], condition: Callable[[States], bool], 
 def _wait_until(
     nodes: Sequence[NodeProcess], condition: Callable[[States], bool], timeout_s: float
 ) -> float | None:
-    """Seconds until ``claim`` held on the last of the nodes; None if it did not in time."""
+    """Return the seconds until ``condition`` has been true on every node, or None on a timeout."""
     started_s = time.monotonic()
     waiting = list(nodes)
     while time.monotonic() < started_s + timeout_s:

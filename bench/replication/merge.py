@@ -1,10 +1,9 @@
-"""Merging: entries a second on one core, from the frame of a peer to the disk and the answer.
+"""Measures merge throughput on one core, from a peer's frame to the commit and the acknowledgment.
 
-Two replicas on RocksDB in this process. First one gets all entries from the other by an exchange. Then frames
-of rumors come, 512 entries each: new keys, overwrites of random ones, and the same again, which is no news.
-What is counted is processor time of all threads, RocksDB's too, so a slow disk changes nothing; of the
-exchange it is that of the node that gets the entries. Keys are uniform over what the store holds.
-``python -m bench join --entries 1000000`` is the exchange between two processes.
+Two replicas run on RocksDB in this process. One first receives all entries from the other by anti-entropy. It
+then receives gossip frames of 512 entries: new keys, overwrites of uniformly chosen keys, and duplicates of
+those overwrites. The benchmark counts the receiver's CPU time in all threads, including RocksDB's, so disk
+speed does not matter. ``python -m bench join --entries 1000000`` measures anti-entropy between two processes.
 """
 
 import argparse
@@ -83,7 +82,7 @@ class Pair:
     """The replica that is measured, number 0, and a peer."""
 
     def __init__(self, stores: list[RocksStore], seed: int, *, counter: int) -> None:
-        """``counter``: of the last write that the peer holds."""
+        """``counter`` is the dot counter of the peer's last write."""
         self.counter = counter
         self._ms = 0
         self._sequence = 0
@@ -98,11 +97,11 @@ class Pair:
         return Now(self._ms, WALL_MS + self._ms)
 
     def commit(self) -> None:
-        """Make durable what clients wrote at the first one."""
+        """Commit the pending client writes of the measured replica."""
         self._run_effects(0)
 
     def exchange(self) -> float:
-        """Until both hold the same; processor seconds of the first one."""
+        """Run until both replicas have converged, and return the measured replica's CPU seconds."""
         self._spent_s = 0.0
         while self._stores[0].tree.root != self._stores[1].tree.root:
             self._ms += 1
@@ -111,7 +110,7 @@ class Pair:
         return self._spent_s
 
     def receive(self, numbers: list[int], counter: int) -> float:
-        """Writes behind ``counter`` to the keys of ``numbers`` come as rumors; processor seconds."""
+        """Gossip writes to the keys ``numbers``, with dots after ``counter``. Return the CPU seconds."""
         self._spent_s = 0.0
         for start in range(0, len(numbers), BATCH_ROWS):
             self._sequence += 1
@@ -141,14 +140,14 @@ class Pair:
         )
 
     def _connect(self) -> None:
-        """Until each has the other one's word."""
+        """Run until the replicas know each other."""
         while min(len(replica.members(self.now)) for replica in self._replicas) < 2:
             self._ms += 1
             for number in range(2):
                 self._step(number)
 
     def _step(self, number: int, *, delivers: bool = True) -> None:
-        """What is due at one replica, and what it sends to the other, if that is to get it."""
+        """Run one replica's timers and effects, and pass its frames to the other if ``delivers``."""
         started_s = time.process_time()
         self._replicas[number].handle_timer(self.now)
         sends = self._run_effects(number)
@@ -159,14 +158,14 @@ class Pair:
                 self._deliver(1 - number, send.data)
 
     def _deliver(self, number: int, frame: bytes) -> None:
-        """A frame arrives; what it makes durable is; answers wait for the next step."""
+        """Deliver a frame. The resulting commits and responses happen in the next step."""
         started_s = time.process_time()
         self._replicas[number].receive(Address("b:1" if number == 0 else "a:1"), frame, self.now)
         if number == 0:
             self._spent_s += time.process_time() - started_s
 
     def _run_effects(self, number: int) -> list[Send]:
-        """Commit at once what a replica wants to commit; what it wants to send."""
+        """Execute a replica's commits immediately, and return the frames that it wants to send."""
         replica, sends = self._replicas[number], []
         while effects := replica.take_effects():
             for effect in effects:

@@ -29,7 +29,7 @@ from kvgossip.model.causality.dot import Dot
 
 TARGETS = {"converged_s": 1.5, "client_errors": 0.0}
 LARGE_DIVERGENCE_TARGETS = {"payload_ratio": 2.0, "read_p99_ms": 25.0, "heal_read_p99_ms": 25.0}
-"""For thousands of entries that differ. A few cost little more than membership and the rumors under way."""
+"""These apply only if many entries differ. Otherwise membership and gossip dominate the traffic."""
 LARGE_DIVERGENCE_KEYS = 1_000
 VALUE_BYTES = 100
 MARGIN_S = 2.0
@@ -43,7 +43,7 @@ _CLIENT_FIGURES = (
     "client_errors",
 )
 _COMPARED = ("converged_s", "read_p99_ms", "heal_read_p99_ms")
-"""What ``--before`` keeps of the other checkout."""
+"""The figures that ``--before`` records for the other checkout."""
 
 SWEEPS: dict[str, list[dict[str, Any]]] = {
     "nodes": [{"nodes": nodes} for nodes in (3, 5, 9, 15)],
@@ -51,12 +51,12 @@ SWEEPS: dict[str, list[dict[str, Any]]] = {
     "keys": [{"keys": keys, "divergence": 1_000 / keys} for keys in (1_000, 10_000, 100_000, 1_000_000)],
     "rumors": [{"has_rumors": has_rumors} for has_rumors in (True, False)],
 }
-"""What each sweep changes in the setting. Over the keys, 1,000 of them differ each time."""
+"""The parameters that each sweep overrides. In the ``keys`` sweep, 1,000 keys always differ."""
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What one run does. ``divergence`` is the share of keys that come to differ."""
+    """The parameters of one run. ``divergence`` is the share of keys that diverge in the partition."""
 
     mode: str
     nodes: int
@@ -103,7 +103,7 @@ def main(arguments: list[str]) -> None:
 
 
 def measure_runs(setting: Setting, count: int, before: Path | None) -> tuple[list[Figures], Series]:
-    """Figures of each run, and the curves of the last one. The code in ``before`` runs after each."""
+    """Return each run's figures and the last run's curves, alternating with ``before`` if it is given."""
     runs = []
     series: Series = {}
     for seed in range(1, count + 1):

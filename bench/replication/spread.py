@@ -1,11 +1,12 @@
-"""Spreading: how soon a write can be read at the k-th and at the last node, and what it costs on the way.
+"""Measures replication latency to the k-th and the last node, and the traffic per write.
 
-Durable nodes on loopback, single writes at a fixed open-loop rate to all in turn. Each node's trace has the
-monotonic time at which a GET would first return a write; one key in a hundred is polled by GET at all nodes,
-as a cross-check. *Lag* is from the acknowledgement, *spread* from the moment when the request was sent.
+Durable nodes on loopback receive single writes round-robin at a fixed open-loop rate. Each node traces the
+monotonic time at which a write becomes readable. As a cross-check, one key in a hundred is polled on all
+nodes.
 
-*Copies* of a payload: how often a node was sent a version on average, by rumors that carry it whole; where
-values are too large for that, the bytes of rumors and transfers that a node got, over those of the values.
+*Lag* is measured from the acknowledgment, and *spread* from the sending of the request. *Copies* is the
+average number of times that a node is sent each version. For values too large to be gossiped inline, it is
+the received gossip and transfer bytes divided by the size of the values.
 """
 
 import argparse
@@ -65,7 +66,7 @@ class Setting:
 
     @property
     def name(self) -> str:
-        """Tells what is not as it comes."""
+        """The name of the result, which includes any tuning that differs from the default."""
         tuned = f"-k-{self.rumor_k}" if self.rumor_k != Tuning().rumor_k else ""
         tuned += f"-{self.rumor_targets.value}" if self.rumor_targets is not Tuning().rumor_targets else ""
         return f"spread-{self.nodes}-nodes-{self.rate_hz:g}-hz-{self.value_bytes}-bytes{tuned}"
@@ -87,7 +88,7 @@ def _targets(setting: Setting) -> Figures:
 
 @dataclass(slots=True)
 class Writes:
-    """What the clients saw: when each dot was sent and acknowledged."""
+    """The client-side timings of each write, by dot."""
 
     sent_ns: dict[str, int] = field(default_factory=dict)
     acked_ns: dict[str, int] = field(default_factory=dict)
@@ -135,7 +136,7 @@ async def _write(
     idle: list[list[tuple[float, Connection]]] = [[] for _ in apis]  # with the time of the last use
 
     async def acquire_connection(node: int) -> Connection:
-        """One that was used lately, or a new one: nodes close idle ones."""
+        """Reuse a recent connection or open a new one, because nodes close idle connections."""
         while idle[node]:
             used_s, connection = idle[node].pop()
             if time.monotonic() - used_s < CONNECTION_REUSE_S:
@@ -185,7 +186,7 @@ def _read_traces(traces: list[Path]) -> dict[str, list[int]]:
 
 
 def _lags(writes: Writes, visible_ns: dict[str, list[int]], nodes: int) -> Figures:
-    """By replica: the median one and the last; 0 where it had the write before the client knew."""
+    """Compute the lag of the median and the last replica. It is 0 if the write preceded the ack."""
     arrived = [dot for dot in writes.acked_ns if len(visible_ns.get(dot, ())) == nodes]
 
     def lags_ms(since_ns: dict[str, int], k: int) -> list[float]:
@@ -207,7 +208,7 @@ def _lags(writes: Writes, visible_ns: dict[str, list[int]], nodes: int) -> Figur
 
 
 def _counters(cluster: LocalCluster) -> dict[str, float]:
-    """What all nodes have received, or sent, so far."""
+    """Return the gossip and transfer counters, summed over all nodes."""
     totals = {"rumors": 0.0, "rumor_bytes": 0.0, "transfer_bytes": 0.0}
     for node in cluster.nodes:
         metrics = _metrics(node)

@@ -1,8 +1,8 @@
-"""Where a cluster runs that is cut in two: on loopback, in network namespaces, or in containers.
+"""Clusters that can be partitioned: on loopback, in network namespaces, or in containers.
 
-Each offers the same: nodes with an address for clients, a cut, a heal, and the trace of every node. The cut
-is what the name says: frames dropped inside the nodes (``/v1/faults``), packets dropped by iptables, or
-``docker/partition.sh``. The monotonic clock is one for all, so traces can be compared.
+All three implement ``Testbed``. They partition by dropping frames inside the nodes (``/v1/faults``), with
+iptables, and with ``docker/partition.sh``, respectively. All nodes share the host's monotonic clock, so their
+traces are comparable.
 """
 
 import json
@@ -30,24 +30,24 @@ class Testbed(Protocol):
 
     @property
     def apis(self) -> list[str]:
-        """Where each node answers clients, as ``host:port``."""
+        """The client address of each node, as ``host:port``."""
 
     def partition(self, side: list[int]) -> None:
-        """No frame passes between the nodes of ``side`` and the others any more."""
+        """Block all traffic between the nodes of ``side`` and the others."""
 
     def heal(self) -> None: ...
 
     def trace(self, node: int) -> str:
-        """What it has written down so far of when each dot became readable there."""
+        """Return a node's trace so far, which records when each dot became readable."""
 
 
 @contextmanager
 def start_testbed(
     mode: str, nodes: int, *, module: str = "kvgossip", checkout: Path | None = None
 ) -> Iterator[Testbed]:
-    """Raises ``ClusterError``, or ``CalledProcessError`` where rights or programs are missing.
+    """Start a cluster. Containers support neither ``module`` nor ``checkout``.
 
-    Containers run neither another ``module`` nor the code of another ``checkout``.
+    Raises ``ClusterError``, or ``CalledProcessError`` if privileges or programs are missing.
     """
     if mode == "docker":
         with _containers(nodes) as containers:

@@ -1,6 +1,6 @@
-"""``python -m bench.replication.without_rumors serve …``: a node that sends no rumors: anti-entropy alone.
+"""A node that replicates by anti-entropy alone, because its transport drops all gossip frames.
 
-All that is changed is that frames with rumors are thrown away where they would go to the socket.
+Usage: ``python -m bench.replication.without_rumors serve …``
 """
 
 import sys

@@ -1,6 +1,6 @@
-"""The plots of the results: residue, traffic and time to converge after a cut.
+"""Plots the partition benchmarks: residue, traffic and time to converge.
 
-Needs matplotlib (``pip install 'kvgossip[plots]'``). A result that is not there has no plot.
+Needs matplotlib (``pip install 'kvgossip[plots]'``). Missing results are skipped.
 """
 
 from collections.abc import Collection
@@ -18,7 +18,7 @@ SHADE = "#e8c9a0"
 
 
 def draw_all(results: dict[str, dict[str, Any]], directory: Path, wanted: Collection[str]) -> None:
-    """``wanted``: the file names of those plots that a page shows."""
+    """Draw the plots whose file names are in ``wanted``."""
     directory.mkdir(exist_ok=True)
 
     def draw(name: str, plot: Any) -> None:

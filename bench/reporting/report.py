@@ -1,10 +1,11 @@
-"""``python -m bench report``: the tables and plots of all pages, made anew from bench/results.
+"""``python -m bench report``: regenerate the documentation's tables and plots from bench/results.
 
-A page says where a table belongs: between ``<!-- bench NAME -->`` and ``<!-- end -->``, where NAME is that of
-the result. ``<!-- bench NAME: a, b = some words -->`` shows only the figures a and b, and calls b "some
-words". Nothing is written by hand between the two. Only plots that a page shows are drawn. The tables that
-compare servers have names of their own, such as ``peers-cpu`` (``bench/comparison/tables.py``).
-``--check`` writes nothing and ends with 1 if a page differs from what the results say.
+Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated from the result NAME. ``<!--
+bench NAME: a, b = some words -->`` selects the figures a and b, and labels b "some words". The tables that
+compare servers have their own names, such as ``peers-cpu`` (``bench/comparison/tables.py``). Only plots that
+a page references are drawn.
+
+``--check`` writes nothing, and exits with status 1 if a page is out of date.
 """
 
 import argparse
@@ -37,7 +38,7 @@ _UNITS = {
 }
 
 Result = dict[str, Any]
-"""As ``write_result`` or ``write_points`` wrote it."""
+"""The JSON document that ``write_result`` or ``write_points`` saved."""
 
 
 def main(arguments: list[str]) -> None:
@@ -60,17 +61,17 @@ def main(arguments: list[str]) -> None:
 
 
 def referenced_plots(text: str) -> list[str]:
-    """The pictures of ``PLOTS`` that a page shows, by file name."""
+    """Return the file names of the images in ``PLOTS`` that a page embeds."""
     return re.findall(r"!\[[^]]*\]\([\w./]*plots/([\w.-]+)\)", text)
 
 
 def read_results() -> dict[str, Result]:
-    """By name."""
+    """Return all saved results by name."""
     return {path.stem: json.loads(path.read_text()) for path in sorted(RESULTS.glob("*.json"))}
 
 
 def render_page(text: str, results: dict[str, Result]) -> str:
-    """The page with each of its tables made anew. Raises ``KeyError`` for a result that is not there."""
+    """Return the page with its tables regenerated. Raises ``KeyError`` if a result is missing."""
 
     def render(block: re.Match[str]) -> str:
         head, name, chosen, end = block.groups()
@@ -90,13 +91,13 @@ def render_page(text: str, results: dict[str, Result]) -> str:
 
 
 def _parse_labels(chosen: str) -> dict[str, str]:
-    """What a table calls the figures that were chosen for it, by their keys."""
+    """Parse a marker's list of figures into a map from key to label."""
     items = [item.partition("=") for item in chosen.split(",")]
     return {key.strip(): name.strip() or label(key.strip()) for key, _, name in items}
 
 
 def _figures_table(result: Result, names: dict[str, str] | None) -> str:
-    """A row for each figure: its median, its least and greatest, and its target."""
+    """Render a row for each figure, with its median, range and target."""
     rows = ["| figure | median | range | target |", "|---|---|---|---|"]
     for key, name in (names or {key: label(key) for key in result["median"]}).items():
         values = [run[key] for run in result["runs"] if key in run]
@@ -119,7 +120,7 @@ def _endpoints_table(result: Result) -> str:
 
 
 def _target(result: Result, key: str) -> str:
-    """With a mark if the median misses it."""
+    """Format a figure's target, and flag it if the median misses it."""
     median = result["median"].get(key, 0.0)
     for bound, words, sign in (("target_max", "at most", 1), ("target_min", "at least", -1)):
         target = result.get(bound, {}).get(key)
@@ -129,7 +130,7 @@ def _target(result: Result, key: str) -> str:
 
 
 def _sweep_table(result: Result, names: dict[str, str] | None) -> str:
-    """A row for each setting: what differs between the settings, and the medians."""
+    """Render a row for each setting, with the varied parameters and the medians."""
     points = result["points"]
     varied = [
         name
@@ -149,7 +150,7 @@ def _sweep_table(result: Result, names: dict[str, str] | None) -> str:
 
 
 def _provenance(result: Result) -> str:
-    """Under a table: how, when and where it was measured."""
+    """Render a table's caption: the command, date and host of the measurement."""
     environment = result["environment"]
     runs = len(result["runs"]) if "runs" in result else result["points"][0]["runs"]
     count = f"{runs} {'run' if runs == 1 else 'runs'}{'' if 'runs' in result else ' per row'}"
@@ -164,7 +165,7 @@ def label(key: str) -> str:
 
 
 def format_value(key: str, value: float) -> str:
-    """With three digits, and thousands apart."""
+    """Format a value with its unit, using three significant digits or thousands separators."""
     digits = f"{value:,.0f}" if abs(value) >= 1_000 else f"{value:.3g}"
     return digits + _UNITS.get(_unit(key) or "", "")
 

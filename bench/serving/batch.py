@@ -1,8 +1,7 @@
-"""Batches: gets and durable puts a second on one core through ``POST /v1/batch``, uniformly over many keys.
+"""Measures gets and durable puts per second through ``POST /v1/batch``, with uniformly chosen keys.
 
-One node, pinned to one core with all of its threads, on a directory that was filled beforehand. The client is
-on the other core. It keeps some connections busy, each with one request of many lines after the other, and
-looks at the status of every line that is answered.
+One node with a prefilled store is pinned to one core, and the client runs on another. The client sends large
+batches back to back on a few connections, and checks the status of the response lines.
 """
 
 import argparse
@@ -20,7 +19,7 @@ from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 CONNECTIONS = 4
 LINES = 1_000
 BODIES = 300
-"""Requests drawn beforehand, so that drawing costs nothing while it counts."""
+"""The number of pregenerated requests, which keeps their generation out of the measurement."""
 TARGETS_MIN = {"get_per_s": 80_000.0, "put_per_s": 50_000.0}
 
 
@@ -79,7 +78,7 @@ def build_requests(line: Callable[[], str]) -> list[bytes]:
 async def lines_per_s(
     node: NodeProcess, requests: list[bytes], status: bytes, seconds: float
 ) -> tuple[float, float]:
-    """Lines answered a second, and processor seconds of the node a line."""
+    """Return the lines served per second, and the node's CPU seconds per line."""
     status_field = b'"status":' + status + b","
     lines = 0
     started_s, cpu_before_s = time.monotonic(), node.cpu_seconds

@@ -1,9 +1,9 @@
-"""The longest stall of the event loop that each endpoint causes, with its most expensive legal requests.
+"""Measures the longest event loop stall of each endpoint, using its most expensive valid requests.
 
-Two nodes with data directories hold data with TTLs and many tombstones (``bench/serving/largest_requests.py``). One
-of them gets one request at a time. The stall is the CPU time of the longest turn of its loop until both nodes
-are idle again (``bench/serving/loop_meter.py``), so the figures hold on a busy machine too. A HEAD does the work of
-its GET at most, and is left out. Every other route of the table must have a case.
+Two durable nodes store data with TTLs and many tombstones (``largest_requests.py``), and one of them receives
+one request at a time. The stall is the CPU time of its longest loop iteration until both nodes are idle again
+(``loop_meter.py``), so the results are valid on a busy host too. HEAD is omitted, because it does no more
+work than GET. Every other route must have a case.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from kvgossip.cli.local_cluster import LocalCluster
 
 STALL_MS_MAX = 100.0
 IDLE_MS = 6.0
-"""A node whose turns are shorter than this has finished what a request caused."""
+"""A node is idle once its loop iterations are shorter than this."""
 POLL_S = 0.05
 SETTLE_S_MAX = 10.0
 TIMEOUT_S = 120.0
@@ -85,7 +85,7 @@ def endpoint_of(case: Case) -> str:
 
 
 async def settle(meters: Iterable[Meter]) -> list[float]:
-    """Wait until all nodes are idle. Returns the longest turn of each since the last call."""
+    """Wait until all nodes are idle. Return the longest loop iteration of each since the last call."""
     longest = [meter.take_ms() for meter in meters]
     until_s = time.monotonic() + SETTLE_S_MAX
     while True:

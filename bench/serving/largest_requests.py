@@ -1,4 +1,4 @@
-"""The most expensive legal requests of each endpoint, and the data that they run on (``bench/serving/endpoints.py``).
+"""The most expensive valid requests of each endpoint, and their data, for ``endpoints.py``.
 
 The cases run in order, and later ones delete what earlier ones have read. Values consist of control
 characters, which JSON makes six times as long.
@@ -18,7 +18,7 @@ from kvgossip.model.history.policy import VERSIONS_MAX
 LIVE = 4_000
 """Keys with a TTL under each prefix, and elements in each large collection."""
 TOMBSTONES = 6_000
-"""Deleted keys or elements in one run in front of those."""
+"""Consecutive deleted keys or elements that sort before the live ones."""
 COLLECTIONS = 1_500
 """Small sets, and small maps, with a TTL. Two of three are empty again."""
 LARGE_VALUES = 12
@@ -54,7 +54,7 @@ class Case:
 
 
 def fill(context: str) -> Iterator[Case]:
-    """The requests that store the data. ``context``: that of the ``mv`` key ``siblings``."""
+    """Yield the requests that store the data. ``context`` is the causal context of the key ``siblings``."""
     for kind in ("kv", "mv"):
         yield _batch(
             {"op": "put", "kind": kind, "key": f"many/a{n}", "value": "v"} for n in range(TOMBSTONES)
@@ -83,7 +83,7 @@ def fill(context: str) -> Iterator[Case]:
 
 
 def cases(peer: str, dot: str) -> Iterator[Case]:
-    """``peer``: the address of the other node. ``dot``: that of a write."""
+    """Yield all cases. ``peer`` is the other node's address, and ``dot`` identifies an existing write."""
     yield from _listing_cases()
     for kind in ("kv", "mv"):
         yield from _register_cases(kind)

@@ -1,13 +1,12 @@
-"""Latency under load: GET and PUT at half the rate that a node can do, and GET while every sync takes 20 ms.
+"""Measures GET and PUT latency at half of the maximum rate, and GET latency with 20 ms disk syncs.
 
-One node, pinned to one core with all of its threads; the generator is on the other. Each run asks wrk for
-the greatest rate of the moment, and then sends half of it, open loop: a request is late from the moment that
-it is due. Syncs are slowed by strace, which holds the thread that calls fdatasync and no other; then writes
-are a tenth of the load, on connections of their own.
+The node is pinned to one core, and the generator to another. Each run finds the current maximum rate with
+wrk, and then sends half of it open-loop, measuring from each request's scheduled time. For slow syncs, strace
+delays only the thread that calls fdatasync. Writes are then a tenth of the load, on separate connections.
 
-The generator looks at the clock so often that its core never rests. A host that limits the CPU time of a
-virtual machine then pauses all of it, which shows as steal time. So PUTs are measured a second time with a
-relaxed generator, whose own lateness counts against the node.
+The generator polls so often that its core never idles. A hypervisor that caps CPU time then pauses the whole
+VM, which shows up as steal time. PUTs are therefore measured again with a generator that polls less often,
+whose own delay counts against the node.
 """
 
 import argparse
@@ -116,7 +115,7 @@ def read_steal_ms() -> float:
 
 @contextmanager
 def started(node: NodeProcess, wrapper: list[str]) -> Iterator[None]:
-    """The node, on its core, behind a command that runs it."""
+    """Run the node pinned to its core, under the command ``wrapper``."""
     original_command = list(node.command)
     node.command[:0] = ["taskset", "-c", str(SERVER_CORE), *wrapper]
     try:

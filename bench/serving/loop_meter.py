@@ -1,9 +1,10 @@
-"""``python -m bench.serving.loop_meter FILE serve …``: a node that records the longest turn of its event loop.
+"""A node that records its longest event loop iteration.
 
-A timer runs every millisecond, and so after every turn that is longer. What the loop's thread has spent on
-the CPU between two runs is the length of that turn, whatever else the machine does. It leaves out the time
-for which the loop waits for the disk or for the interpreter lock. The maximum is kept in ``FILE``, which the
-benchmark maps too.
+Usage: ``python -m bench.serving.loop_meter FILE serve …``
+
+A 1 ms timer runs after every iteration that takes longer. The CPU time of the loop's thread between two ticks
+is the length of that iteration, regardless of other load on the host. It excludes waiting for the disk or the
+GIL. The maximum is stored in ``FILE``, which the benchmark also maps into memory.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ _SECONDS = Struct("d")
 
 
 class Meter:
-    """The longest turn of one node, shared between its process and the benchmark."""
+    """A node's longest loop iteration, in memory shared with the benchmark."""
 
     def __init__(self, path: Path) -> None:
         if not path.exists():
@@ -27,7 +28,7 @@ class Meter:
             self._memory = mmap.mmap(file.fileno(), _SECONDS.size)
 
     def take_ms(self) -> float:
-        """The longest turn since the last call."""
+        """Return the longest iteration since the last call."""
         longest_s: float = _SECONDS.unpack_from(self._memory)[0]
         _SECONDS.pack_into(self._memory, 0, 0.0)
         return longest_s * 1_000

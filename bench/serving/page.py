@@ -1,4 +1,4 @@
-"""Page: what an open page of /ui costs the node that serves it. Needs chromium."""
+"""Measures the CPU cost to a node of an open web UI tab. Needs Chromium."""
 
 import argparse
 import time

@@ -1,8 +1,8 @@
-"""A set of a million members, beside a set of Redis in the same run.
+"""Compares operations on a set of a million members with the same operations on Redis.
 
-Two nodes of a cluster on loopback, and one Redis that syncs each write. Over one connection each server is
-asked in turns: for an add, for a page of 1,000 members, for the number of all. What an add costs on the wire
-is what the first node sent to the other one meanwhile. Members have 20 bytes.
+Two nodes run on loopback next to a Redis that syncs every write. Over one connection each, the benchmark
+alternately adds members, reads a page of 1,000, and counts the set. The wire cost of an add is the first
+node's peer traffic during the adds. Members have 20 bytes.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
 
 FILL_BATCH = 1_000
 SMALL_SET_MEMBERS = 1_000
-"""Members of the set beside the large one: an add must cost the same there."""
+"""The size of a second set, to check that the cost of an add does not depend on the size."""
 
 
 def main(arguments: list[str]) -> None:
@@ -52,7 +52,7 @@ def main(arguments: list[str]) -> None:
 
 
 def measure(node: "NodeClient", redis_client: "Redis", first: int, adds: int) -> Figures:
-    """``first``: the first member that is new."""
+    """Measure one run. ``first`` is the number of the first member to add."""
     names = [member_of(number) for number in range(first, first + adds)]
     sent = node.sent_bytes()
     found = {
@@ -116,7 +116,7 @@ class NodeClient:
         return text
 
     def sent_bytes(self) -> float:
-        """What the node has sent to others."""
+        """Return the total bytes that the node has sent to its peers."""
         lines = self.text("GET", "/metrics").decode().splitlines()
         return sum(
             float(line.split()[-1])
@@ -151,7 +151,7 @@ class Redis:
 
 @contextmanager
 def redis(directory: Path) -> Iterator[tuple[Redis, Path]]:
-    """A server that syncs each write, and where it keeps them."""
+    """Run a Redis that syncs every write. Yields a client and the data directory."""
     directory.mkdir()
     port = int(free_addresses(1)[0].rpartition(":")[2])
     flags = ("--appendonly", "yes", "--appendfsync", "always", "--save", "", "--bind", "127.0.0.1")

@@ -1,10 +1,9 @@
-"""What holds the event loop: a node with a million entries through a listing, an exchange and batches.
+"""Measures event loop stalls during a listing, batches and a bootstrap, with a million entries.
 
-The node is pinned to one core with all of its threads, so flushes and compactions take their time from the
-loop as well, as the scheduler shares them out (at one real-time priority each would keep the core for as long
-as it likes). All else is on the other core: the load in a process of its own, and a probe that sends a GET
-200 times a second. The loop's own histogram (``kvgossip_loop_lag_seconds``) says how late a timer ran, four
-times a second; the probe sees every hold that is longer than 5 ms.
+All threads of the node are pinned to one core, so flushes and compactions compete with the loop. They run at
+normal priority, because real-time threads would not preempt each other. The other core runs the load, in a
+separate process, and a probe that sends 200 GETs per second. The node's ``kvgossip_loop_lag_seconds``
+histogram samples the timer lag four times per second, and the probe detects every stall longer than 5 ms.
 """
 
 import argparse
@@ -74,7 +73,7 @@ def measure(node: NodeProcess, joiner: NodeProcess, entries: int, seed: int) -> 
 
 
 def probe(node: NodeProcess, entries: int, phase: str, load: Callable[[], None]) -> Figures:
-    """What the loop and a client notice while ``load`` goes on in another process."""
+    """Measure loop lag and GET latency while ``load`` runs in another process."""
     before = loop_lag_buckets(node.api)
     worker = get_context("fork").Process(target=_at_normal_priority, args=(load,))
     worker.start()
@@ -101,13 +100,13 @@ def probe(node: NodeProcess, entries: int, phase: str, load: Callable[[], None])
 
 
 def loop_lag_buckets(address: str) -> dict[str, float]:
-    """How many beats of the loop came at most so late, by seconds."""
+    """Return the cumulative loop lag histogram, keyed by upper bound in seconds."""
     with urlopen(f"http://{address}/metrics", timeout=10.0) as response:
         return {bound: float(count) for bound, count in _BUCKET.findall(response.read().decode())}
 
 
 def list_all(address: str, entries: int) -> None:
-    """Every key with its version, a thousand a page."""
+    """List all keys in pages of 1,000."""
     cursor, found = "", 0
     while True:
         with urlopen(f"http://{address}/v1/kv?limit=1000{cursor}", timeout=30.0) as response:
@@ -121,7 +120,7 @@ def list_all(address: str, entries: int) -> None:
 
 
 def join(node: NodeProcess, joiner: NodeProcess) -> None:
-    """An empty node takes all, and is thrown away."""
+    """Bootstrap an empty node, and then discard it."""
     joiner.start()
     try:
         joiner.wait_ready()
@@ -147,6 +146,6 @@ def batches(node: NodeProcess, entries: int, seed: int, *, is_put: bool) -> None
 
 
 def _at_normal_priority(load: Callable[[], None]) -> None:
-    """The probe goes before the load, even where all was started at real-time priority."""
+    """Run ``load`` at normal priority, so that a real-time probe takes precedence."""
     os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     load()

@@ -1,11 +1,12 @@
-"""What TLS costs: a GET, a new connection, and a rumor, each with it and without.
+"""Measures the overhead of TLS on a GET, on a new connection and on gossip.
 
-Two clusters of two nodes run at the same time and are measured in turns. One has a secret, so its links are
-encrypted, and certificates. It also serves clients without TLS, so the same writes reach both clusters in the
-same way, and only the links between the nodes differ.
-GETs are asked by wrk, over kept connections and over a new one for each. The time of a rumor is from the
-moment in which its write is readable on the first node to that on the second; its cost is the processor time
-of both nodes, with that of the PUT, less what they use at rest.
+Two clusters of two nodes run side by side and are measured alternately. One has certificates and a secret, so
+its peer links are encrypted. It also accepts plaintext clients, so both clusters receive their writes in the
+same way.
+
+wrk sends the GETs, with keep-alive and with a new connection each. Gossip latency is the time between a write
+becoming readable on the first and on the second node. Its cost is the CPU time of both nodes, including the
+PUT, minus their idle use.
 """
 
 import argparse
@@ -25,9 +26,9 @@ from tests.security.certificates import write_certificate
 VALUE_BYTES = 100
 KEYS = 1_000
 SETTLE_S = 3.0
-"""Until the members have found each other, and for the last lines of the traces."""
+"""The wait for the cluster to form, and for the traces to be flushed."""
 Variant = tuple[str, LocalCluster]
-"""What its figures end in, and the nodes."""
+"""The suffix of a cluster's figure names, and the cluster."""
 
 
 def main(arguments: list[str]) -> None:
@@ -65,7 +66,7 @@ def main(arguments: list[str]) -> None:
 
 
 def measure(variants: list[Variant], seconds: int, rate_hz: float) -> Figures:
-    """One turn of each."""
+    """Measure each cluster once."""
     figures: Figures = {}
     for suffix, cluster in variants:
         address = f"{'https' if suffix else 'http'}://{cluster.nodes[0].api}"
@@ -80,12 +81,12 @@ def measure(variants: list[Variant], seconds: int, rate_hz: float) -> Figures:
 
 
 def get_rate(address: str, seconds: int, *flags: str) -> float:
-    """GETs a second. Raises ``RuntimeError`` if any failed."""
+    """Return the GETs per second. Raises ``RuntimeError`` if any failed."""
     return max_rate(address, keys=KEYS, reads=1, seconds=seconds, flags=flags)
 
 
 def measure_gossip(cluster: LocalCluster, seconds: float, rate_hz: float) -> dict[tuple[str, str], float]:
-    """How long rumors take, and what each costs both nodes, by name and unit."""
+    """Return the gossip latency and the CPU time per write, keyed by name and unit."""
     idle_cpu_s = cpu_seconds(cluster)
     time.sleep(seconds)
     before = cpu_seconds(cluster)
@@ -114,7 +115,7 @@ async def fill(address: str) -> None:
 
 
 async def write(address: str, seconds: float, rate_hz: float) -> list[str]:
-    """The dots of writes that were sent one after the other, none before its time."""
+    """Send sequential writes at no more than ``rate_hz``, and return their dots."""
     connection = await Connection.open(address)
     started_s, dots = time.monotonic(), []
     for number in range(int(rate_hz * seconds)):

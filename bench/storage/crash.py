@@ -1,8 +1,8 @@
-"""``kill -9`` of a node under write load, again and again: what was acknowledged is there after the restart.
+"""Checks that acknowledged writes survive repeated ``kill -9`` under write load.
 
-Three durable nodes; writers are bound to a node each, so the values of a key go up in order. After every
-restart each key of the killed node must be readable there with the value last acknowledged, or with the one
-after it, whose outcome the client does not know. At the end all nodes must agree, without holes in a clock.
+Each writer uses one of three durable nodes and writes increasing values. After each restart, every key of the
+killed node must have its last acknowledged value, or a later one whose outcome the client does not know. At
+the end, all nodes must converge without gaps in their node clocks.
 """
 
 import argparse
@@ -25,7 +25,7 @@ TARGETS = {"lost": 0.0, "clock_holes": 0.0}
 
 
 class Writer:
-    """Counts up the values of its keys on one node; knows the greatest acknowledged of each."""
+    """Writes increasing values to its keys on one node, and tracks the last acknowledged ones."""
 
     def __init__(self, node: NodeProcess, number: int) -> None:
         self.node = node
@@ -36,7 +36,7 @@ class Writer:
         self._value = 0
 
     async def run(self) -> None:
-        """Until cancelled. A connection that breaks leaves the outcome unknown, and is opened anew."""
+        """Write until canceled. A broken connection leaves the outcome unknown, and is reopened."""
         while True:
             try:
                 async with connections([self.node.api]) as (connection,):
@@ -55,7 +55,7 @@ class Writer:
             self.acked_count += 1
 
     async def count_lost(self, connection: Connection) -> int:
-        """Keys whose acknowledged value a node does not show, nor the later one that was on its way."""
+        """Count the keys that have neither their acknowledged value nor a later attempted one."""
         lost = 0
         for key, value in self.acked.items():
             response = await connection.get(key)
@@ -116,7 +116,7 @@ async def measure(kills: int, seed: int) -> Figures:
 
 
 async def _converge(cluster: LocalCluster) -> tuple[float, int]:
-    """(seconds until all have one root and one clock, holes in the clocks then). Raises ``TimeoutError``."""
+    """Return the seconds until roots and clocks agree, and the clock gaps. Raises ``TimeoutError``."""
     started_s = time.monotonic()
     async with asyncio.timeout(CONVERGED_TIMEOUT_S), connections([n.api for n in cluster.nodes]) as opened:
         while True:

@@ -1,14 +1,14 @@
-"""Growth: what an operation costs as the store grows, in one plot.
+"""Measures how the cost of each operation grows with the size of the store.
 
-One replica on RocksDB in this process, holding 10,000, 100,000, 1,000,000 and 10,000,000 entries (made by
-``filled.py``). Each operation is done on random keys; what is counted is processor time of all threads, so
-compaction is in it and the disk is not.
+One replica runs on a prefilled RocksDB in this process, by default with 10,000, 100,000 and 1,000,000
+entries. Each operation uses random keys. The cost is the CPU time of all threads, which includes compaction
+but not disk waits.
 
-    get     read an entry and its version
-    put     a client's write in a commit of 64, as group commit makes them
-    merge   an entry out of a rumor of 512
-    list    a row of a listing of 100
-    compare the fingerprints that an exchange needs to find one row, level by level
+    get      read an entry and its version
+    put      one client write in a group commit of 64
+    merge    one entry of a gossip frame of 512
+    list     one row of a listing of 100
+    compare  descend the Merkle tree to one row, as anti-entropy does
 """
 
 import argparse
@@ -104,7 +104,7 @@ def _measure_one(path: Path, entries: int, operations: int) -> Figures:
 
 
 def _descend(store: RocksStore, hash_: int) -> None:
-    """Down to a range that an exchange would list."""
+    """Descend the Merkle tree until a range is small enough for anti-entropy to list."""
     bits, child_bits = 0, TOP_BITS
     while True:
         children = store.children(hash_ >> 64 - bits, bits, child_bits)
@@ -114,7 +114,7 @@ def _descend(store: RocksStore, hash_: int) -> None:
 
 
 def plot(to: Path) -> None:
-    """Draw the kept medians. Needs matplotlib."""
+    """Plot the saved medians. Needs matplotlib."""
     import matplotlib
 
     matplotlib.use("Agg")

@@ -1,8 +1,8 @@
-"""Memory, start and disk of a node with many entries.
+"""Measures the memory use, startup time and disk use of a node with many entries.
 
-Its directory is filled beforehand (``filled.py``), all but the last 100,000 entries, which clients PUT; then
-it is killed and started again. Keys have 20 bytes, values 100 random ones, which no compression makes less.
-The peaks of an exchange are those of ``python -m bench join``.
+The store is prefilled except for the last 100,000 entries, which clients PUT. The node is then killed and
+restarted. Keys have 20 bytes, and values are 100 incompressible bytes. ``python -m bench join`` measures the
+peak memory during anti-entropy.
 """
 
 import argparse
@@ -49,7 +49,7 @@ async def measure(entries: int) -> Figures:
         await load_keys(node.api, names, lambda name: os.urandom(VALUE_BYTES))
         load_s = time.monotonic() - started_s
         load_peak = node.resident_bytes_peak
-        node.kill()  # a start with the log of a crash is the slower one
+        node.kill()  # recovering from a crash is the slower kind of start
         node.start()
         restart_s = await asyncio.to_thread(node.wait_ready, START_TIMEOUT_S)
         disk_bytes = sum(path.stat().st_size for path in node.data_dir.rglob("*") if path.is_file())

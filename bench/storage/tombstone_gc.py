@@ -1,9 +1,9 @@
-"""Space that comes back: many keys are deleted, or expire, while one of three nodes is away.
+"""Measures tombstone GC after many keys are deleted, or expire, while one of three nodes is down.
 
-The third node is killed once it has everything, and returns after ``--away`` seconds. Until then no tombstone
-can go, because that node has not had it. From its return on there are only GETs at a fixed rate. They show
-what it costs a node when another one catches up, and then what forgetting costs. If it forgets all meanwhile,
-the same GETs show both.
+The third node is killed after the initial writes and returns after ``--away`` seconds. No tombstone can be
+collected until then, because that node has not seen it. From its return on, GETs at a fixed rate measure the
+latency of another node, first during the repair and then during GC. If the two overlap, the same GETs count
+for both.
 """
 
 import argparse
@@ -24,7 +24,7 @@ LINES = 1_000
 CONCURRENCY = 4
 GET_RATE_HZ = 100.0
 GETS_MIN = 1_000
-"""Fewer GETs show nothing at p99."""
+"""The fewest samples for a meaningful p99."""
 TTL_S = 60
 TIMEOUT_S = 900.0
 
@@ -102,7 +102,7 @@ async def measure(keys: int, away_s: float, *, expire: bool) -> Figures:
 
 
 async def send(node: NodeProcess, keys: int, line: Callable[[str], str]) -> None:
-    """One line for each key, in batches. Raises ``RuntimeError`` if one is refused."""
+    """Send one batch line per key. Raises ``RuntimeError`` if a batch is rejected."""
     starts = iter(range(0, keys, LINES))
 
     async def work() -> None:
@@ -117,7 +117,7 @@ async def send(node: NodeProcess, keys: int, line: Callable[[str], str]) -> None
             await reader.readuntil(b"\r\n\r\n")
             responses = (await reader.readuntil(b"\r\n0\r\n\r\n")).replace(b'": ', b'":')
             success_count = responses.count(b'"status":201,') + responses.count(b'"status":204,')
-            if success_count < 0.97 * len(names):  # a few are cut by the borders of chunks
+            if success_count < 0.97 * len(names):  # chunk boundaries split a few status fields
                 raise RuntimeError(f"a batch was answered {responses[:300]!r}")
         writer.close()
 
@@ -125,14 +125,14 @@ async def send(node: NodeProcess, keys: int, line: Callable[[str], str]) -> None
 
 
 async def wait_entries(nodes: Sequence[NodeProcess], count: int) -> None:
-    """Until each node holds so many rows, tombstones among them. Raises ``TimeoutError``."""
+    """Wait until each node has ``count`` rows, including tombstones. Raises ``TimeoutError``."""
     async with asyncio.timeout(TIMEOUT_S), connections([node.api for node in nodes]) as opened:
         while [await read_entries(connection) for connection in opened] != [count] * len(opened):
             await asyncio.sleep(0.2)
 
 
 async def wait_equal(nodes: Sequence[NodeProcess], returned: NodeProcess) -> tuple[float, float]:
-    """Until all nodes hold the same. How long that took, and the MB to and from the one that returned."""
+    """Wait for convergence. Return the seconds taken, and the peer traffic of ``returned`` in MB."""
     started_s = time.monotonic()
     async with asyncio.timeout(TIMEOUT_S), connections([node.api for node in nodes]) as opened:
         while True:
@@ -156,7 +156,7 @@ async def read_status(connection: Connection) -> dict[str, Any]:
 
 
 async def get_forever(node: NodeProcess, latencies: list[float]) -> None:
-    """GETs at a fixed rate. Their latencies in ms count from the intended time of each."""
+    """Send GETs at a fixed rate, and record their open-loop latencies in ms."""
     async with connections([node.api] * 8) as opened:
         idle: asyncio.Queue[Connection] = asyncio.Queue()
         for connection in opened:
@@ -174,7 +174,7 @@ async def get_forever(node: NodeProcess, latencies: list[float]) -> None:
 
 
 def disk_mib(node: NodeProcess) -> float:
-    """What the directory takes on the disk, as ``du`` counts it."""
+    """Return the size of the data directory, as ``du`` counts it."""
     total = 0
     for path in node.data_dir.rglob("*"):
         try:

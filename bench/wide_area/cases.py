@@ -22,7 +22,7 @@ class Scenario(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class WanCase:
-    """One setting.
+    """One benchmark case, which is one row of the results table.
 
     The cluster starts with ``keys`` keys, and has ``nodes`` nodes at each of its ``sites``. Each run makes
     ``writes`` writes, and gives up after waiting ``timeout_s`` for convergence. ``outage_s`` is the mean

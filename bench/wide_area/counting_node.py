@@ -1,7 +1,9 @@
-"""``python -P bench/wide_area/counting_node.py FILE TEXT serve …``: a node that counts the values that peers send it.
+"""A node that counts the values that its peers send it.
+
+Usage: ``python -P bench/wide_area/counting_node.py FILE TEXT serve …``
 
 For each frame that contains ``TEXT``, it appends the sender's address and the number of occurrences to
-``FILE``. It looks at decrypted, decompressed frames, and so counts every copy of a value in any message type.
+``FILE``. It inspects decrypted, decompressed frames, and so counts every copy of a value in any message type.
 It is started by its path and imports nothing from ``bench``, so that it can run another checkout's code.
 """
 

@@ -1,1 +1,1 @@
-"""Nodes in other worlds: each module speaks the protocol of a foreign test harness around a ``Replica``."""
+"""Adapters that run a ``Replica`` under an external test harness, currently Jepsen's Maelstrom."""

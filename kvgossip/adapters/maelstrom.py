@@ -1,8 +1,8 @@
-"""``python -m kvgossip.adapters.maelstrom``: a node that Maelstrom starts, on stdin and stdout.
+"""``python -m kvgossip.adapters.maelstrom``: a node that Maelstrom runs over stdin and stdout.
 
-Messages are lines of JSON. There is one thread: it waits for stdin until the replica's next deadline, gives
-the replica what came, and writes the messages that it wants to send. Neither asyncio nor aiohttp is imported,
-so a node starts in a tenth of a second. Maelstrom keeps stderr in its log.
+Messages are lines of JSON. A single thread waits for input until the replica's next deadline, passes it to
+the replica, and writes the outgoing messages. Neither asyncio nor aiohttp is imported, so a node starts in a
+tenth of a second. Maelstrom saves stderr in its log.
 """
 
 import argparse
@@ -52,7 +52,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 class _MessageReader:
-    """The messages of a pipe."""
+    """Reads newline-delimited JSON messages from a file descriptor."""
 
     def __init__(self, descriptor: int) -> None:
         self.has_ended = False
@@ -60,7 +60,7 @@ class _MessageReader:
         self._partial_line = b""
 
     def wait(self, timeout_ms: int | None) -> list[Message]:
-        """The messages that came in time, perhaps none. Without a time-out, wait for one or for the end."""
+        """Return the messages that arrive in time. Without a timeout, block until a message or EOF."""
         while True:
             timeout_s = None if timeout_ms is None else timeout_ms / 1_000
             ready, _, _ = select.select([self._descriptor], [], [], timeout_s)

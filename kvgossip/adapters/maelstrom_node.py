@@ -1,8 +1,8 @@
-"""A node of Maelstrom: the real ``Replica`` on a memory store, with messages instead of a network. No I/O.
+"""A sans-I/O Maelstrom node, which wraps the production ``Replica`` and an in-memory store.
 
-Frames between nodes travel as base64 in messages of their own type. There are no connections: ``init`` names
-all nodes, so these are the seeds, and each node greets all others. A commit to the memory store is done at
-once. The acknowledged writes of a node are lost with its process, which Maelstrom does not restart.
+Frames between nodes are base64-encoded in messages of type ``FRAME``. There are no connections: the ``init``
+message lists all nodes, which become the seeds and are treated as connected. Commits complete immediately. A
+node's data is lost with its process, which Maelstrom does not restart.
 """
 
 from base64 import b64decode, b64encode
@@ -30,10 +30,10 @@ Message = dict[str, Json]
 
 
 class MaelstromNode:
-    """Takes messages and the time; hands out messages and lines for the log."""
+    """Consumes messages and timer ticks, and produces messages and log events."""
 
     def __init__(self, init: Message, *, workload: str, tuning: Tuning, rng: Random, now: Now) -> None:
-        """``init``: the message of that type. Its answer is the first output."""
+        """Start the node from Maelstrom's ``init`` message. The reply is queued as an output."""
         body = _body_of(init)
         self._id = str(body["node_id"])
         peers = body["node_ids"]
@@ -64,7 +64,7 @@ class MaelstromNode:
     # -- inputs
 
     def handle(self, message: Message, now: Now) -> None:
-        """A message to this node, of a client or another node."""
+        """Handle a message from a client or another node."""
         body = _body_of(message)
         if body["type"] == FRAME:
             self._replica.receive(_address(str(message["src"])), b64decode(str(body["frame"])), now)

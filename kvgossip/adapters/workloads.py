@@ -1,12 +1,12 @@
-"""What a Maelstrom workload asks of a node, as puts and scans of a replicated key-value store.
+"""Implements Maelstrom workloads as puts and scans of the replicated store.
 
-Only workloads that eventual consistency can satisfy are here: this store is neither a linearizable register
-(``lin-kv``) nor a log. How each one works:
+Only workloads that eventual consistency can satisfy are supported. The store is neither a linearizable
+register (``lin-kv``) nor a log.
 
-* ``broadcast``, ``g-set``: an element is a key. Nothing is deleted, so the set is the union of all.
-* ``g-counter``, ``pn-counter``: each node adds to a key of its own, and a read sums over all. A key has one
-  writer, so last-write-wins loses nothing. The total lives as long as the process, like all data here.
-* ``unique-ids``: the id is the dot of a write, which names it for ever.
+* ``broadcast``, ``g-set``: each element is a key. Nothing is deleted, so the set is the union of all writes.
+* ``g-counter``, ``pn-counter``: each node keeps its total in its own key, and a read sums all keys. Each key
+  has one writer, so last-write-wins loses nothing. Like all data here, the total is lost with the process.
+* ``unique-ids``: the ID is the dot of a write, which is never reused.
 """
 
 import json
@@ -26,12 +26,12 @@ Rows = Callable[[], list[tuple[Key, bytes]]]
 
 
 class BadRequestError(Exception):
-    """A client asked for what this workload does not have. Nothing was changed."""
+    """The workload does not support a request. State is unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """A write that a request makes, and the answer once it is durable."""
+    """A write for a request, and a function that builds the response once it is durable."""
 
     key: Key
     value: Value
@@ -39,14 +39,14 @@ class Put:
 
 
 class Workload:
-    """``echo``, and the base of the others: it refuses requests that it does not know."""
+    """The ``echo`` workload, and the base class of the others. It rejects unknown requests."""
 
     def __init__(self, node_id: str, rows: Rows) -> None:
         self._node_id = node_id
         self._rows = rows
 
     def handle(self, body: Body) -> Put | Body:
-        """The answer to a request, or the write that must come before it. Raises ``BadRequestError``."""
+        """Return the response to a request, or the write to make first. Raises ``BadRequestError``."""
         if body["type"] == "echo":
             return {"type": "echo_ok", "echo": body["echo"]}
         raise BadRequestError(f"{body['type']} is not supported here")

@@ -18,7 +18,7 @@ GRACE_S = 1.0
 ACCESS_PROBLEMS = frozenset(
     {Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST, Problem.MISSING_RIGHT}
 )
-"""What a request may be answered with before its body is read."""
+"""Problems that reject a request before its body is read."""
 AUDIT_DETAILS = RequestKey[dict[str, str | int]]("act-details")
 _PERMIT = RequestKey[Permit]("permit")
 
@@ -52,5 +52,5 @@ def _on_revoked(access: AccessControl, request: Request, permit: Permit, error: 
             request.connection.abort()
 
     if not request.content.at_eof():
-        request.content.set_exception(problem_of(error))  # whoever reads the body gets it
+        request.content.set_exception(problem_of(error))  # raised in the handler that reads the body
     asyncio.get_running_loop().call_later(GRACE_S, abort_if_active)

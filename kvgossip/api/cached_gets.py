@@ -1,8 +1,8 @@
-"""Answers a GET of a hot ``kv`` key from the read cache, as soon as it arrives and without parsing it.
+"""Serves GETs of frequently read ``kv`` keys from the read cache, without parsing the request.
 
-Responses are stored by request line. A hit needs bytes that are exactly such a line, followed by headers that
-were parsed before and that leave the response unchanged. The fast path (``api/fast_path.py``) fills the
-cache and answers the misses, so a hit equals its response byte for byte.
+Responses are cached by request line. A hit requires exactly such a line, followed by headers that were parsed
+earlier and do not affect the response. The fast path (``api/fast_path.py``) fills the cache and serves the
+misses, so a hit matches its response byte for byte.
 """
 
 from collections.abc import Callable
@@ -25,7 +25,10 @@ _LABELS = {status: ("/v1/kv/", "GET", status) for status in (200, 404)}
 
 
 class CachedGets:
-    """``find_caller`` returns the caller for some headers and an address, or None if it cannot tell."""
+    """Stores and replays encoded GET responses.
+
+    ``find_caller`` identifies the caller from the headers and client address, or returns None if it cannot.
+    """
 
     def __init__(
         self, node: Node, head_cache: HeadCache, find_caller: Callable[[SimpleHeaders, str], Caller | None]
@@ -36,7 +39,7 @@ class CachedGets:
         self._find_caller = find_caller
         self._requests = node.measures.requests
         self._eligible_headers: dict[bytes, tuple[SimpleHeaders, bool]] = {}
-        """What follows the request line of a hit, and whether its caller needs checks."""
+        """Maps raw header blocks that allow a hit to their parsed form and whether to check the caller."""
         self._second = 0.0
         self._date = b""
 
@@ -61,7 +64,7 @@ class CachedGets:
         return self._date.join((head, cached.tail))
 
     def store(self, target: bytes, view: View, status: int, response: bytes) -> None:
-        """Keep the response to an unconditional GET, as it is for a client without a session."""
+        """Cache the response to an unconditional GET, without its session token and date."""
         if is_cacheable(self._node, view):
             end = response.index(HEAD_TERMINATOR)
             head = response[: response.rindex(b"\r\nDate: ", 0, end) + len(b"\r\nDate: ")]

@@ -1,7 +1,7 @@
-"""All connections of one listener: their number is bounded, and a new one may take the place of an idle one.
+"""Tracks the client connections of the HTTP listener, and enforces the connection limit.
 
-Clients keep connections that they may never use again. So when there are too many, the one that has been idle
-for longest is closed, and a new client is refused only if each was in use a moment ago.
+Clients keep pooled connections that they may never use again. At the limit, the connection that has been idle
+longest is therefore evicted. A new client is rejected only if all connections were used very recently.
 """
 
 import asyncio
@@ -23,9 +23,9 @@ _POLL_S = 0.01
 
 
 class Connections:
-    """The connections of one listener.
+    """The asyncio protocol factory and connection registry of one listener.
 
-    ``count``: those that are served. Connections that linger, or that follow keys, have limits of their own.
+    ``count`` excludes lingering connections and watch streams, which have separate limits.
     """
 
     def __init__(self, node: Node) -> None:
@@ -38,9 +38,9 @@ class Connections:
         self.is_shutting_down = False
         self.watches_max = watches_max()
         self.opened: set[Connection] = set()
-        """All that are not lost."""
+        """All connections whose sockets are still open."""
         self._watching: set[Connection] = set()
-        """Those of ``_served`` whose answer has no end."""
+        """The subset of ``_active`` that is streaming a watch."""
         self._active: set[Connection] = set()
         self._lingering: set[Connection] = set()
 
@@ -52,7 +52,7 @@ class Connections:
         return len(self._active) - len(self._watching)
 
     def on_watch_started(self, conn: Connection) -> bool:
-        """The answer on a connection is a stream without an end. False if there is no room for it."""
+        """Count a connection as a watch stream. Return False if the watch limit is reached."""
         if len(self._watching) >= self.watches_max:
             return False
         self._watching.add(conn)
@@ -62,13 +62,13 @@ class Connections:
         self._watching.discard(conn)
 
     def on_opened(self, conn: Connection) -> bool:
-        """Count a connection. False if there is no room for it."""
+        """Register a connection. Return False if it exceeds the limit and none can be evicted."""
         self.opened.add(conn)
         self._active.add(conn)
         return self.count <= connection.CONNECTIONS_MAX or self._evict_idle()
 
     def on_closing(self, conn: Connection) -> bool:
-        """The node closes a connection. True if it may linger until its client has closed it too."""
+        """Record that the node is closing a connection. Return True if it may wait for the client's close."""
         may_linger = len(self._lingering) < LINGERING_MAX
         if may_linger:
             self._lingering.add(conn)
@@ -83,12 +83,12 @@ class Connections:
         self._watching.discard(conn)
 
     def begin_shutdown(self) -> None:
-        """From now on each answer says that it is the last one of its connection."""
+        """Send ``Connection: close`` with all further responses."""
         self.is_shutting_down = True
         self.fast_path.begin_shutdown()
 
     async def close_when_idle(self) -> None:
-        """Close each connection once it is idle. Returns when no client needs one any more."""
+        """Close each connection once it is idle, and wait until all responses have been sent."""
         while self._active:
             for conn in list(self._active):
                 if not conn.awaits_first_request:
@@ -105,7 +105,7 @@ class Connections:
             conn.abort()
 
     def _evict_idle(self) -> bool:
-        """Close the connection that has been idle for longest. False if each was in use a moment ago."""
+        """Close the connection that has been idle longest. Return False if all were used very recently."""
         cutoff_s = asyncio.get_running_loop().time() - RECLAIM_AFTER_S
         for conn in sorted(self._active, key=attrgetter("free_since_s")):
             if conn.free_since_s > cutoff_s:

@@ -1,20 +1,17 @@
-"""The short path: plain requests for one key, answered without a task and the router.
+"""The fast path, which serves simple single-key requests without a task or the router.
 
-The router and a task take several times as long as the rest of a GET. A plain request needs neither: it is a
-GET, HEAD or PUT of one key that needs no decoding, its body has come, and its headers say only who asks whom,
-what the client has seen, and the type of the value (``api/http_server/header_validation.py``). It is answered here by the same
-functions as on the long path, so the answers are equal byte for byte.
+The router and a task cost several times as much as the rest of a GET. A *simple request* needs neither: it is
+a GET, HEAD or PUT of one key that needs no percent-decoding, its body has arrived, and it has only common
+headers (``api/http_server/header_validation.py``). The fast path builds responses with the same functions as
+the routed handlers, so they are identical byte for byte.
 
-The GETs of one turn of the event loop are answered together at its end, because rows that are read together
-cost half of what they cost one by one. Writes are staged together in the same way (``runtime/engine.py``).
+The GETs of one event loop iteration are served together at its end, because a batched read costs half as much
+per row. Writes are batched in the same way (``runtime/engine.py``). Responses for frequently read keys are
+cached, and later requests for them bypass this module (``api/cached_gets.py``).
 
-With accounts, a request takes the short path if its account was identified before and has the right to what
-it asks for. Whoever must be identified or refused takes the long one.
-
-The responses for hot keys are cached, and later requests for them never get here (``api/cached_gets.py``).
-
-Some reads turn out not to be plain: the key cannot be read, a precondition fails, or an ``mv`` key has
-several large values. They begin anew on the long path.
+With accounts, a request takes the fast path only if its credentials were verified earlier and it is
+authorized. The router handles authentication and all rejections. A read also falls back to the router if the
+key is unreadable, a precondition fails, or an ``mv`` key has several large siblings.
 """
 
 import asyncio
@@ -54,44 +51,44 @@ from kvgossip.service.errors import BUG_DETAIL, OperationError
 from kvgossip.service.service import Service
 
 READ_BATCH_MAX = 32
-"""More gains little. With the largest values, this many take 64 MiB, as rows and as bodies."""
+"""Larger batches gain little. With maximum-size values, the rows and bodies of a batch take 64 MiB."""
 
 _KV = int(Kind.KV)
 _READ_METHODS = ("GET", "HEAD")
 _PATH_LABELS: Mapping[int, str] = {_KV: "/v1/kv/", int(Kind.MV): "/v1/mv/"}
-"""What metrics call the path of a key, by its first byte."""
+"""The ``path`` label for metrics, by the first byte of the key."""
 _PendingRequest = tuple[Request, Key, SimpleHeaders, Caller, FastPathResponder]
-"""A plain request with its key, headers and caller, and where its answer goes."""
+"""A simple request with its key, headers and caller, and the connection to respond on."""
 T = TypeVar("T")
 
 _log = logging.getLogger("kvgossip.api")
 
 
 class FastPath:
-    """The short path of one node, for all its connections."""
+    """The fast path of one node, shared by all its connections."""
 
     def __init__(self, service: Service, head_cache: HeadCache, *, idle_timeout_s: float) -> None:
         self._service = service
         self._node = service.node
         self._connection_headers = keep_alive_lines(idle_timeout_s)
-        """The lines of an answer that say whether the connection stays open."""
+        """The ``Connection`` and ``Keep-Alive`` lines of every response."""
         self._allowed_hosts = AllowedHosts(service.node)
         self._anonymous_caller = Caller(service.node)
         """The caller of all requests without a session, unless the node has accounts or TLS."""
         self._cached = CachedGets(service.node, head_cache, self._find_caller)
         self.respond_from_cache = self._cached.respond
         self._keys_to_cache: Collection[Key] = ()
-        """The keys that are being answered and whose responses are to be cached."""
+        """The keys of the current batch that the read cache has admitted."""
         self._pending_reads: list[_PendingRequest] = []
-        """The GETs and HEADs of this turn of the loop."""
+        """The GETs and HEADs received in this event loop iteration."""
 
     def begin_shutdown(self) -> None:
-        """From now on each answer says that the connection is closed after it."""
+        """Send ``Connection: close`` with all further responses."""
         self._connection_headers = CONNECTION_CLOSE
         self._node.read_cache.clear()
 
     def begin(self, request: Request, responder: FastPathResponder) -> bool:
-        """Begin to answer; ``asker`` is told later. False if the request must take the long path."""
+        """Start serving a request; ``responder`` is called later. Return False if it needs the router."""
         simple, key, method = request.head.simple, request.key, request.method
         if simple is None or key is None or request.body is None:
             return False
@@ -111,7 +108,7 @@ class FastPath:
         return True
 
     def _find_caller(self, simple: SimpleHeaders, client: str) -> Caller | None:
-        """None unless the request calls this node by its name, and its account and token are known."""
+        """Return None unless the host is allowed, the credentials are cached and the token is valid."""
         node = self._node
         if (node.guard is not None or node.settings.tls_cert is not None) and not self._allowed_hosts.allows(
             simple.host
@@ -125,7 +122,7 @@ class FastPath:
         return None if permit is None else Caller(self._node, permit, session)
 
     def _serve_pending_reads(self) -> None:
-        """Answer for one time slice. The rest waits for the next turn of the loop."""
+        """Serve reads for one time slice, and defer the rest to the next event loop iteration."""
         pending, self._pending_reads = self._pending_reads, []
         deadline_s = monotonic() + SLICE_S
         for start in range(0, len(pending), READ_BATCH_MAX):
@@ -150,7 +147,7 @@ class FastPath:
             self._send_response(pending, self._read_response, view)
 
     def _read_response(self, pending: _PendingRequest, view: View | Exception) -> BufferedResponse | None:
-        """The answer to a GET or HEAD. None if only the long path has one."""
+        """Build the response to a GET or HEAD, or return None to fall back to the router."""
         request, key, simple, _, _ = pending
         if not isinstance(view, View):
             return None
@@ -172,7 +169,7 @@ class FastPath:
                     write_condition(condition),
                 )
             elif simple.context:
-                return False  # it belongs to an ``mv`` key
+                return False  # only ``mv`` keys take a causal context
             reply = partial(self._send_response, pending, self._write_response)
             operations.begin_put(caller, key, value, context, condition, reply)
         except Exception:
@@ -180,7 +177,6 @@ class FastPath:
         return True
 
     def _write_response(self, pending: _PendingRequest, outcome: operations.WriteOutcome) -> BufferedResponse:
-        """The answer to a PUT."""
         request, key, _, caller, _ = pending
         if isinstance(outcome, Written):
             return build_write_response(caller, key, outcome, 201 if outcome.created else 204)
@@ -198,7 +194,7 @@ class FastPath:
         build_response: Callable[[_PendingRequest, T], BufferedResponse | None],
         outcome: T,
     ) -> None:
-        """Count a request and send its answer. If there is a bug, that is a 500, as on the long path."""
+        """Count the request and send its response. An unexpected error becomes a 500, as in the router."""
         request, key, simple, caller, responder = pending
         method, path = request.method, _PATH_LABELS[key[0]]
         is_head = method == "HEAD"

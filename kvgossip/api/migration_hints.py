@@ -1,7 +1,7 @@
-"""What people bring along from Consul and etcd, and how the same is done here.
+"""Error hints that translate Consul and etcd requests into their kvgossip equivalents.
 
-A parameter that asks for what happens anyway is accepted. Everything else is refused as any unknown parameter
-or path is, and the answer shows our way.
+A foreign parameter that requests the default behavior is accepted. Any other foreign parameter or path is
+rejected as unknown, with a hint in the error.
 
 Source: the HTTP APIs of Consul (KV store, transactions, sessions) and etcd (v2 keys, gRPC gateway of v3).
 """
@@ -9,7 +9,7 @@ Source: the HTTP APIs of Consul (KV store, transactions, sessions) and etcd (v2 
 import re
 
 IGNORED_PARAMETERS = frozenset({"raw", "stale"})
-"""A value always comes as it is, and always from what this node holds."""
+"""Accepted without effect, because reads always return the raw value from the local node."""
 
 _READ_HINT = (
     "GET /v1/kv/KEY reads one key, GET /v1/kv?prefix=app/&values reads all keys that start with app/, and"
@@ -47,7 +47,7 @@ _LISTING_PARAMETERS = {
     "separator": "keys&separator=/",
     "count": "count",
 }
-"""Parameters that people send with a key, although they mean all keys that begin with it."""
+"""Parameters that imply a prefix query when sent with a key, mapped to the equivalent query."""
 _PATH_HINTS = tuple(
     (re.compile(path), hint)
     for path, hint in (
@@ -72,10 +72,7 @@ _PATH_HINTS = tuple(
 
 
 def hint_for_parameter(method: str, target: str, name: str) -> str | None:
-    """Our way of doing what the parameter ``name`` asks for.
-
-    ``target`` is the path of the request as it was sent: that of a key, or of many keys.
-    """
+    """Return a hint for the unsupported parameter ``name``, given the raw request path ``target``."""
     if target[:6] not in ("/v1/kv", "/v1/mv"):
         return None
     base, key = target[:6], target[7:].replace("&", "%26").replace("+", "%2B")
@@ -87,11 +84,11 @@ def hint_for_parameter(method: str, target: str, name: str) -> str | None:
 
 
 def hint_for_path(path: str) -> str | None:
-    """Our way of doing what another store does at ``path``."""
+    """Return a hint if ``path`` is an endpoint of another store."""
     return next((hint for pattern, hint in _PATH_HINTS if pattern.fullmatch(path)), None)
 
 
 def hint_for_missing_key(method: str, base: str) -> str:
-    """What was probably meant by a request for ``base`` and a slash, without a key behind it."""
+    """Return a hint for a request to ``base/`` without a key."""
     hint = {"PUT": _WRITE_HINT, "DELETE": f"nothing was deleted; {_DELETE_HINT}"}.get(method, _READ_HINT)
     return f"the key is missing after {base}/; {hint.replace('/v1/kv', base)}"

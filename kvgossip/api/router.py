@@ -1,7 +1,7 @@
-"""From a request to its route: who asks, whether that may be, and what is counted and logged of it.
+"""Routes HTTP requests, and applies origin checks, authentication, metrics and audit logging.
 
-The route table (``api/routes/``) lists the endpoints, and the adapter that leads to each handler. Errors
-become problem documents here.
+The route table (``api/routes/``) lists the endpoints and the adapter that calls each handler. Errors become
+problem documents here.
 """
 
 from typing import NoReturn
@@ -25,11 +25,11 @@ from kvgossip.service.service import Service
 
 METRICS_PATH = "/metrics"
 OTHER_METHOD = "other"
-"""The label of methods that no path has. Clients cannot invent labels."""
+"""The metrics label for unsupported methods, which keeps clients from creating new series."""
 
 
 class Router:
-    """Answers the requests of one node."""
+    """Dispatches the requests of one node to their handlers."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -47,17 +47,17 @@ class Router:
             drop_tracebacks(error)
             response = problem.to_response()
             if problem.problem in ACCESS_PROBLEMS and not request.content.is_eof():
-                response.force_close()  # nobody reads the rest of the body
+                response.force_close()  # the rest of the body will not be read
         except ConnectionError:
-            raise  # the client has gone
+            raise  # the client has disconnected
         except Exception:
-            self._node.measures.requests[resource.label, method, 500] += 1  # as ``connection.py`` will answer
+            self._node.measures.requests[resource.label, method, 500] += 1  # the connection sends the 500
             raise
         finalize_request(self._node, resource.label, method, response, request.headers)
         return response
 
     async def _admit(self, request: Request, resource: Resource, path: str, query: str) -> Response:
-        """Find out who asks, and whether that may be; then answer."""
+        """Check the HTTP version, origin, host and credentials, and then dispatch the request."""
         origins, method, target = self._node.allowed_origins, request.method, request.raw_path
         if request.version.major != 1:
             raise ProblemError(
@@ -85,14 +85,14 @@ class Router:
             self._service.access.release(permit)
 
     def _is_public(self, resource: Resource, method: str) -> bool:
-        """True if everybody may ask for it, under whatever name they call the node."""
+        """Return True if the endpoint needs neither authentication nor an allowed host name."""
         if resource.label == METRICS_PATH and self._node.settings.open_metrics:
             return method in resource.routes
         route = resource.routes.get(method)
         return route is not None and route.permissions is PUBLIC
 
     async def _dispatch(self, request: Request, resource: Resource, path: str, query: str) -> Response:
-        """Let the route answer. What an operator has changed is written to the log."""
+        """Call the route's adapter, and log successful administrative changes."""
         method = request.method
         route = resource.routes.get(method)
         if route is None:
@@ -111,7 +111,7 @@ class Router:
 
 
 def _raise_no_route(resource: Resource, path: str, method: str) -> NoReturn:
-    """Raise ``ProblemError``: 404 for an unknown path, 405 for a method that a path does not have."""
+    """Raise ``ProblemError``: 404 for an unknown path, or 405 for an unsupported method."""
     if resource is UNKNOWN_RESOURCE:
         hint = hint_for_path(path) or "see /openapi.json for the list of endpoints"
         raise ProblemError(Problem.UNKNOWN_PATH, hint)

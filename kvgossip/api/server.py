@@ -15,7 +15,7 @@ _TLS_REQUIRED_RESPONSE = raw_problem(
 
 
 async def start_api(node: Node, listening_socket: socket.socket) -> ApiServer:
-    """Serve ``node`` on a socket that listens already. The socket is closed with the server."""
+    """Serve ``node`` on a listening socket, which is closed with the server."""
     return await listen(
         listening_socket, Connections(node), node.client_tls, tls_required_response=_TLS_REQUIRED_RESPONSE
     )

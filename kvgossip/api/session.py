@@ -1,11 +1,12 @@
-"""``Kv-Session``: a client reads its own writes, and nothing older than it has read, on any node.
+"""HTTP transport of session tokens, which give read-your-writes and monotonic reads on any node.
 
     Kv-Session: new        the first request; each response has the token for the next one
     Kv-Session: …, …       several tokens, after concurrent requests
     Cookie: kv-session=…   the same for browsers, and for proxies that keep cookies
 
-A stream knows its token only at its end, so JSON Lines have it as their last line. Their headers have it too
-if the response is short. A watch has tokens of its own. ``service/caller.py`` implements the guarantee.
+The final token of a stream is known only at its end, so JSON Lines responses send it as their last line. A
+short response also has it in its headers. Watches use separate tokens. ``service/caller.py`` implements the
+guarantees.
 """
 
 from typing import NamedTuple
@@ -19,11 +20,11 @@ SESSION_HEADER = "Kv-Session"
 SESSION_COOKIE = "kv-session"
 HEADER_DELAY_S = 0.1
 HEADER_DELAY_BYTES = 64 << 10
-"""A stream with a session begins after this time, or when it has this many bytes or has ended."""
+"""A stream with a session delays its headers until it ends or reaches this time or size."""
 
 
 class SessionReply(NamedTuple):
-    """Returns the token in each way in which one came."""
+    """Returns the updated token as a header, a cookie or both, matching the request."""
 
     caller: Caller
     in_header: bool
@@ -36,11 +37,11 @@ class SessionReply(NamedTuple):
         )
 
     def headers_when_behind(self) -> dict[str, str]:
-        """A web page cannot replace its cookie, so there a new session begins."""
+        """Reset a cookie session that the node cannot satisfy, because a web page cannot do so itself."""
         return _cookie(NEW) if self.in_cookie else {}
 
     def last_line(self) -> bytes:
-        """What JSON Lines end with. Nothing for a cookie, which only headers can set."""
+        """Return the final JSON line with the token, or nothing for a cookie-only session."""
         return b'{"session": "%b"}\n' % self.caller.token().encode() if self.in_header else b""
 
 

@@ -1,16 +1,15 @@
-"""An answer whose length is not known when it begins.
+"""Streaming HTTP responses, whose length is not known in advance.
 
-It comes in chunks. A client of HTTP/1.0 knows none, so there the end of the connection ends the answer. A
-stream of events never ends by itself, so it ends with its client.
+They use chunked encoding, except in HTTP/1.0, where closing the connection ends the body. An event stream is
+unbounded, so it ends when the client closes its side.
 
-Large writes are sent in pieces, and count against the budget of all streams until the client has taken them
-(``runtime/stream_budget.py``). So a connection never has its own copy of more than one piece.
+Large writes are split into chunks, and count against the shared stream budget until the client has read them
+(``runtime/stream_budget.py``). A connection therefore copies at most one chunk at a time. Every stream sets
+``X-Accel-Buffering: no``, so that nginx forwards it immediately.
 
-Each has ``X-Accel-Buffering: no``, so that nginx passes it on as it comes, and not when it ends or a buffer
-is full.
-
-The ``EventSource`` of a browser comes back whenever a stream ends, but never after another status than 200.
-So what passes by itself, such as a restart, is told to it by a stream that ends at once (``coming_back``).
+A browser's ``EventSource`` reconnects when a stream ends, but gives up after any status other than 200.
+Transient errors, such as a restart, are therefore reported as a stream that ends immediately
+(``sse_retry_on_503``).
 
 Sources: RFC 9112, section 7.1 (chunks); the documentation of ngx_http_proxy_module, ``proxy_buffering``;
 WHATWG HTML, "Server-sent events".
@@ -42,20 +41,22 @@ from kvgossip.service.errors import OperationError
 
 EVENT_STREAM_TYPE = "text/event-stream"
 SSE_RETRY = b"retry: 1000\n\n"
-"""How many milliseconds a browser waits before it comes back."""
+"""Sets the browser's reconnection delay, in milliseconds."""
 CHUNK_BYTES = 128 << 10
 UNCOUNTED_BYTES_MAX = 2 << 10
-"""The usual event of a watch. It takes less memory than its connection, so the budget leaves it out."""
+"""Writes up to this size, such as typical watch events, use less memory than their connection and bypass the
+budget.
+"""
 
 
 def accepts_event_stream(request: Request) -> bool:
-    """True if the client names server-sent events, as browsers do for an ``EventSource``."""
+    """Return True if ``Accept`` lists server-sent events, as it does for an ``EventSource``."""
     return EVENT_STREAM_TYPE in ",".join(request.headers.getall("Accept", ())).lower()
 
 
 @contextmanager
 def sse_retry_on_503(request: Request) -> Iterator[None]:
-    """Let a client of server-sent events come back after a problem with status 503."""
+    """Turn a 503 into a response that makes a server-sent events client reconnect."""
     try:
         yield
     except (ProblemError, OperationError) as cause:
@@ -66,7 +67,7 @@ def sse_retry_on_503(request: Request) -> Iterator[None]:
 
 
 class _SseRetryError(ProblemError):
-    """Its answer is a stream whose only event is the end, with the problem."""
+    """A transient error, sent as a 200 stream with a single ``end`` event that holds the problem."""
 
     def __init__(self, error: ProblemError) -> None:
         super().__init__(error.problem, str(error), must_close=True)
@@ -80,7 +81,7 @@ class _SseRetryError(ProblemError):
 
 
 class StreamingResponse(Response):
-    """Status and headers; the body follows by ``write``, and ends with ``write_eof``."""
+    """A response that a handler sends by calling ``prepare``, ``write`` and ``write_eof``."""
 
     __slots__ = ("_has_ended", "_headers", "_is_chunked", "_node", "_request")
 
@@ -95,7 +96,7 @@ class StreamingResponse(Response):
         self._has_ended = False
 
     async def prepare(self, request: Request) -> None:
-        """Send status and headers. Raises ``ConnectionResetError`` if the client has gone."""
+        """Send the status and headers. Raises ``ConnectionResetError`` if the client has disconnected."""
         if self._request is not None:
             return
         self._request = request
@@ -119,9 +120,9 @@ class StreamingResponse(Response):
             await self._drain()
 
     async def write_buffers(self, buffers: Sequence[bytes], chunk_bytes: int) -> None:
-        """Send buffers, which other streams may share, in pieces of at most ``piece_bytes``.
+        """Send buffers, which other streams may share, in chunks of at most ``chunk_bytes``.
 
-        Raises ``ConnectionResetError`` if the client has gone, or was disconnected to make room for others.
+        Raises ``ConnectionResetError`` if the client has disconnected, or was evicted to free memory.
         """
         assert self._request is not None  # ``prepare`` comes first
         if self._has_ended:
@@ -141,7 +142,7 @@ class StreamingResponse(Response):
                 reservation.blocked_since_s = inf
 
     async def write_eof(self) -> None:
-        """Send the end. Without it, the client knows that the body is not whole."""
+        """Send the final chunk, without which the client treats the body as truncated."""
         if not self._has_ended:
             self._has_ended = True
             if self._is_chunked:
@@ -164,7 +165,7 @@ class StreamingResponse(Response):
         await self._request.connection.drain()
 
     def _header_lines(self, request: Request) -> str:
-        """All header lines. Several may have one name."""
+        """Format the header lines, in which a name may be repeated."""
         lines = format_headers({**NO_CACHE_HEADERS, **self._headers, "X-Accel-Buffering": "no"})
         correction_ms = self._node.replica.clock_correction_ms
         if correction_ms:
@@ -181,7 +182,7 @@ class StreamingResponse(Response):
 
 
 def _rechunk(buffers: Sequence[bytes], chunk_bytes: int) -> Iterator[list[memoryview]]:
-    """Cut and group ``buffers`` into pieces of ``piece_bytes``, without copying. The last may be shorter."""
+    """Regroup ``buffers`` into chunks of ``chunk_bytes`` without copying. The last may be shorter."""
     chunk: list[memoryview] = []
     free_bytes = chunk_bytes
     for buffer in buffers:

@@ -1,7 +1,7 @@
-"""``kvgossip completion``: a script that completes commands, flags and files in bash, zsh or fish.
+"""``kvgossip completion``: print a completion script for bash, zsh or fish.
 
-It is made from the parsers of the commands, so it has all their flags. zsh runs the script for bash by means
-of its own ``bashcompinit``.
+The script is generated from the argument parsers, so it covers every command and flag. zsh runs the bash
+script through ``bashcompinit``.
 """
 
 import argparse
@@ -102,7 +102,7 @@ def _script(parser: argparse.ArgumentParser) -> str:
 
 
 def _value_lines(path: tuple[str, ...], command: argparse.ArgumentParser) -> Iterator[str]:
-    """How the value of each flag that takes one is completed."""
+    """Yield a ``case`` branch that completes the value of each flag that takes one."""
     for action in command._actions:
         if action.option_strings and action.nargs != 0:
             patterns = " | ".join(f'"{" ".join(path)} {flag}"' for flag in action.option_strings)

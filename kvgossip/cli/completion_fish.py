@@ -1,7 +1,7 @@
-"""The completion script for fish, which shows what each command and each flag is.
+"""Generates the fish completion script, with a description of each command and flag.
 
-``complete`` takes one rule for each word. The condition of a rule is the command that was typed so far; fish
-runs equal conditions once.
+fish needs one ``complete`` rule per word. Each rule's condition tests the subcommand typed so far, and fish
+evaluates identical conditions only once.
 """
 
 import argparse
@@ -66,7 +66,7 @@ def _argument_rule(path: tuple[str, ...], action: argparse.Action, parser: argpa
 
 
 def _values(action: argparse.Action, words: list[str]) -> str:
-    """How the value of a flag or an argument is completed."""
+    """Return the ``complete`` options for the value of a flag or positional argument."""
     if action.metavar == "FILE":
         return " -F"
     if action.metavar == "DIR":
@@ -79,6 +79,6 @@ def _rule(path: tuple[str, ...]) -> str:
 
 
 def _quoted(text: str) -> str:
-    """In single quotes, fish knows two escapes."""
+    """Single-quote ``text``. Inside single quotes, fish escapes only the backslash and the quote."""
     escaped = text.replace("\\", "\\\\").replace("'", "\\'")
     return f"'{escaped}'"

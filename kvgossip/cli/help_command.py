@@ -1,4 +1,4 @@
-"""``kvgossip help``: what ``--help`` prints, for those who ask this way."""
+"""``kvgossip help``: an alternative spelling of ``--help``."""
 
 import argparse
 

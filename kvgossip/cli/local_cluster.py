@@ -1,6 +1,7 @@
-"""Nodes as processes on loopback, with real data directories, that leave nothing behind.
+"""A temporary cluster of node processes on loopback, with real data directories.
 
-``kvgossip demo``, ``kvgossip bench``, the other benchmarks and the tests on real processes all use it.
+It is used by ``kvgossip demo``, ``kvgossip bench``, the other benchmarks and the multi-process tests, and
+leaves no process or file behind.
 """
 
 import os
@@ -29,7 +30,7 @@ STOP_TIMEOUT_S = 10.0
 LOG_LINES_SHOWN = 10
 PORTS = range(20_000, 32_000)
 PORT_POOL_COUNT = 16
-"""How many processes choose from ports of their own."""
+"""``PORTS`` is split into this many disjoint pools. Each process picks one by its process ID."""
 
 
 class ClusterError(Exception):
@@ -89,7 +90,7 @@ class NodeProcess:
             )
 
     def wait_ready(self, timeout_s: float = 20.0) -> float:
-        """Wait until the node may serve; returns the seconds since now. Raises ``ClusterError``."""
+        """Wait until the node is ready, and return the seconds waited. Raises ``ClusterError``."""
         from http.client import HTTPConnection, HTTPException
 
         started_s = time.monotonic()
@@ -117,7 +118,7 @@ class NodeProcess:
                 stdout=output,
                 stderr=subprocess.STDOUT,
                 env=_environment(self.tuning),
-                start_new_session=True,  # Ctrl-C reaches only us, and we stop the nodes in order
+                start_new_session=True,  # Ctrl-C reaches only the parent, which stops the nodes
             )
 
     def kill(self) -> None:
@@ -145,10 +146,10 @@ class LocalCluster:
         has_secret: bool = True,
         tuning: Mapping[str, int] = MappingProxyType({}),
     ) -> None:
-        """``joined``: each node has all others as seeds. ``has_secret``: their links are encrypted.
-        ``tuning``: settings of the protocol, by their names in ``Tuning``.
+        """Configure ``count`` nodes without starting them.
 
-        ``{name}`` and ``{dir}`` in a flag are filled in.
+        With ``joined``, each node has all others as seeds. With ``has_secret``, their links are encrypted.
+        ``tuning`` overrides fields of ``Tuning``. ``{name}`` and ``{dir}`` are substituted in ``flags``.
         """
         self.directory = Path(tempfile.mkdtemp(prefix="kvgossip-"))
         secret = self.directory / "secret"
@@ -225,12 +226,12 @@ class LocalCluster:
 
 
 def free_addresses(count: int) -> list[str]:
-    """Loopback addresses with ports that were free a moment ago.
+    """Return loopback addresses whose ports were free a moment ago.
 
-    The ports are below those that systems use for outgoing connections, so a node that is stopped for a while
-    finds its port free when it starts again. Processes that were started together, as tests are, choose from
-    different ones: two would else take the same port, each before the other one listens there. For the same
-    reason a process gets no port twice before it has had them all.
+    The ports are below the ephemeral range, so a stopped node finds its port free when it restarts. Processes
+    that were started together, such as test workers, use different pools. Otherwise two could pick the same
+    port before either listens on it. For the same reason, a process reuses a port only after it has cycled
+    through its entire pool.
     """
     free = filter(_is_free, _ports_of(os.getpid()))
     return [f"127.0.0.1:{port}" for port in islice(free, count)]
@@ -238,7 +239,7 @@ def free_addresses(count: int) -> list[str]:
 
 @cache
 def _ports_of(pid: int) -> Iterator[int]:
-    """The ports that a process chooses from, in an order of its own, again and again."""
+    """Cycle endlessly through the port pool of a process, in random order."""
     ports = PORTS[pid % PORT_POOL_COUNT :: PORT_POOL_COUNT]
     return cycle(SystemRandom().sample(ports, len(ports)))
 
@@ -251,10 +252,10 @@ def _is_free(port: int) -> bool:
 
 
 def _environment(tuning: Mapping[str, int] = MappingProxyType({})) -> dict[str, str]:
-    """The environment of this process, with this package first on the path of Python, and with ``tuning``.
+    """Return a node's environment, with ``tuning`` applied and this package first on PYTHONPATH.
 
-    Of the settings in it only those of the tuning are passed on. The others, such as a certificate or a file
-    of accounts, are for the user's own nodes.
+    Of the ``KVGOSSIP_`` variables, only tuning settings are inherited. The others, such as a certificate or
+    an accounts file, are meant for the user's own nodes.
     """
     package_parent = str(Path(kvgossip.__file__).parents[1])
     path = os.pathsep.join([package_parent, *filter(None, [os.environ.get("PYTHONPATH")])])

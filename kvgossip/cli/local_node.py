@@ -1,7 +1,7 @@
-"""The node of this machine, which a command means if nobody names another one.
+"""Locates the node on this host, which commands connect to if no URL is configured.
 
-It has the settings that ``kvgossip serve`` finds in the same environment and file. So commands in a container
-reach their node without further settings, whatever its port and its certificate are.
+The address comes from the settings that ``kvgossip serve`` would read from the same environment and file.
+Commands in a container therefore reach their node without configuration, whatever its port and certificate.
 """
 
 from collections.abc import Mapping
@@ -16,13 +16,13 @@ _LOOPBACK_FOR_WILDCARD = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1
 class LocalNode(NamedTuple):
     url: str
     certificate: Path | None
-    """The one that the node shows."""
+    """The TLS certificate that the node presents."""
 
 
 def find_local_node(settings: Mapping[str, object], *, has_ca_file: bool) -> LocalNode:
-    """``settings``: those that are set. An address on which no node could listen is ignored.
+    """Derive the node's URL from its non-default ``settings``, ignoring an invalid listen address.
 
-    ``has_authority``: the user names one, and so expects that the node has a certificate.
+    ``has_ca_file`` means that the user configured a CA, and therefore expects HTTPS.
     """
     certificate = settings.get("tls_cert")
     assert certificate is None or isinstance(certificate, Path)
@@ -35,7 +35,7 @@ def find_local_node(settings: Mapping[str, object], *, has_ca_file: bool) -> Loc
 
 
 def _address_of(host: str) -> str:
-    """``host``, or the address that it stands for as the name of an interface, or as a subnet."""
+    """Resolve an interface name or subnet to a local address. Return any other host unchanged."""
     from kvgossip.runtime.addresses.interfaces import resolve_interface_or_subnet
 
     try:

@@ -1,7 +1,7 @@
-"""The command line: one file for each command.
+"""The CLI entry point: parses the arguments, resolves the settings and runs a command.
 
-Only the file of the command that is called is imported, and that imports what is heavy when it runs. So a
-one-shot command starts without the other commands, and without aiohttp, RocksDB or rich.
+Only the module of the requested command is imported, and it defers heavy imports until it runs. A one-shot
+command therefore starts without loading the other commands, aiohttp, RocksDB or rich.
 """
 
 import argparse
@@ -100,11 +100,11 @@ GROUPS = {
 """Every command in its group of ``--help`` and docs/CLI.md, with its module below this package."""
 COMMANDS = {name: module for group in GROUPS.values() for name, module in group.items()}
 NEEDS_FULL_PARSER = ("completion", "help")
-"""Commands that tell of all others."""
+"""Commands that describe all other commands, and therefore need their parsers."""
 _PREFIX_COMMANDS = ("diff", "export", "restore", "run", "watch")
 """Commands that warn of a wildcard before they start. The others do so if nothing matches their prefix."""
 LOCAL_NODE_SETTINGS = ("listen", "tls_cert")
-"""What a command must know of the node of this machine to ask it."""
+"""The ``serve`` settings that a command needs in order to connect to the local node."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -120,7 +120,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _run(argv: Sequence[str] | None) -> int:
     for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, TextIOWrapper):  # a test may have put something else there
+        if isinstance(stream, TextIOWrapper):  # tests may replace the streams
             stream.reconfigure(errors="backslashreplace")  # a terminal may be ASCII or Latin-1
     install_problem = version_mismatch_reason()
     if install_problem is not None:
@@ -163,7 +163,7 @@ def _run(argv: Sequence[str] | None) -> int:
 
 
 def build_parser(only: str | None = None) -> argparse.ArgumentParser:
-    """The parser of all commands, or of one: that takes a tenth of the time."""
+    """Build the parser of all commands, or ``only`` one, which takes a tenth of the time."""
     parser = _TopParser(prog="kvgossip")
     parser.add_argument("--version", action="version", version=f"kvgossip {__version__}")
     commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=Parser)
@@ -190,7 +190,7 @@ class _TopParser(Parser):
 def _connection_settings(
     arguments: argparse.Namespace, url: str, settings: Mapping[Setting, ResolvedSetting]
 ) -> Nodes:
-    """Whom the command asks, and how. Raises ``CommandError``."""
+    """Combine the URL, timeout and credentials of a command. Raises ``CommandError``."""
     sources = {setting.key: resolved.source for setting, resolved in settings.items()}
     ca_file, token_file, certificate = arguments.ca_file, arguments.token_file, None
     if sources.get("url") == "default":
@@ -199,7 +199,7 @@ def _connection_settings(
         local_settings = settings_of_node(arguments, os.environ, LOCAL_NODE_SETTINGS)
         url, certificate = find_local_node(local_settings, has_ca_file=ca_file is not None)
         if certificate is not None and not sources["ca_file"].startswith("flag"):
-            ca_file = None  # the certificate itself says more
+            ca_file = None  # pin the node's own certificate instead
     token = clean_environment(os.environ).get(TOKEN_VARIABLE, "")
     if token and not sources["token_file"].startswith("flag"):
         token_file = None
@@ -213,7 +213,7 @@ def _connection_settings(
 
 
 def _without_secrets(settings: Mapping[Setting, ResolvedSetting]) -> dict[Setting, ResolvedSetting]:
-    """The settings as people may see them."""
+    """Return the settings with passwords redacted."""
     return {
         setting: ResolvedSetting(redact_secrets(resolved.value), resolved.source)
         if isinstance(resolved.value, str)

@@ -29,7 +29,7 @@ timed out, 5 unhealthy or not converged, 6 conflict, 7 too few replicas.
 
 
 def overview(parser: argparse.ArgumentParser, groups: Mapping[str, Iterable[str]]) -> str:
-    """``parser`` has all commands, and ``groups`` their names by the title of their group."""
+    """Format the help text. ``groups`` maps each section title to the names of its commands."""
     (commands,) = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
     summaries = {choice.dest: choice.help or "" for choice in commands._choices_actions}
     indent = max(map(len, summaries)) + 4

@@ -1,11 +1,11 @@
 """Validation and conversion of arguments, before any request is built.
 
-In the HTTP API, a parameter that is left out widens a request: a DELETE without ``field`` removes the whole
-map, and a listing without ``prefix`` returns every key. Arguments therefore pass through this module, or
-through ``asking/targets.py``, so that a missing or ill-typed one raises instead of vanishing from the query.
+In the HTTP API, omitting a parameter widens a request: a DELETE without ``field`` removes the whole map, and
+a listing without ``prefix`` returns every key. Arguments therefore pass through this module, or through
+``http/urls.py``, so that a missing or ill-typed one raises instead of vanishing from the query.
 
-The limits here are those of a node. Checking them first matters for calls that need several requests, where a
-refusal of the second request would leave the first one applied.
+The limits here mirror the node's limits. Checking them first matters for calls that need several requests,
+where a rejection of the second request would leave the first one applied.
 """
 
 import re
@@ -52,7 +52,7 @@ def member_text(member: object) -> str:
 
 
 def idempotency_key_text(name: object) -> str:
-    """Return the name of an increment. Raises ``InvalidArgument`` if a node would reject it."""
+    """Return an idempotency key as a string. Raises ``InvalidArgument`` if a node would reject it."""
     text = (name.decode("latin-1") if isinstance(name, bytes) else str(name)).strip(" \t")
     if not re.fullmatch(r"[!-~]{1,64}", text):
         raise InvalidArgument(
@@ -121,7 +121,7 @@ def duration_text(argument: str, duration: object) -> str:
 
 
 def ttl_text(ttl: object) -> str | None:
-    """Return a TTL in seconds, or None for none. Raises ``TypeError`` or ``InvalidArgument``."""
+    """Format an optional TTL in seconds. Raises ``TypeError`` or ``InvalidArgument``."""
     if ttl is None:
         return None
     if type(ttl) is int and 0 < ttl <= TTL_S_MAX:

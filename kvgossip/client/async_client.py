@@ -276,14 +276,14 @@ class AsyncClient:
         """The earlier versions of keys, and reverts: ``await kv.history.versions("config/db/host")``."""
         return AsyncHistory(self._execute, "kv")
 
-    # -- keys that keep concurrent values
+    # -- multi-value registers
 
     @property
     def mv(self) -> "AsyncMv":
         """The multi-value registers (``mv`` keys), which keep concurrent writes as siblings."""
         return AsyncMv(self)
 
-    # --
+    # -- internals
 
     async def _execute(self, call: Call[T]) -> T:
         return call.read(await self._pool.send_in_session(self._session, call.request))

@@ -20,9 +20,9 @@ from kvgossip.client.values import encode
 T = TypeVar("T")
 _ESCAPED = re.compile(rb'[\x00-\x1f"\\]')
 SMALL_BODY_BYTES_MAX = 32 << 10
-"""The sockets on both sides hold so much, so it can be sent before an answer is read."""
+"""A body of up to this size fits in the socket buffers, so it can be sent before reading the response."""
 BatchLine = tuple[bytes, ClientOperation]
-"""An operation, and its part of the body of a request."""
+"""The encoded form of an operation in a request body, and the operation itself."""
 
 
 class BatchBuilder:
@@ -31,7 +31,7 @@ class BatchBuilder:
     def __init__(self) -> None:
         self._lines: list[BatchLine] = []
         self._defaults: dict[int, Any] = {}
-        """Those of the reads, by position."""
+        """The default value of each read, by its position in the batch."""
 
     def get(self, key: str, default: Any = None) -> Self:
         """Add a read to the batch. Its result is the value, or ``default`` if the key has none."""
@@ -122,7 +122,7 @@ def encode_line(operation: ClientOperation) -> BatchLine:
 
 
 def _value_field(body: bytes) -> dict[str, str]:
-    """Base64 is for what is not text, and for a large value that escaping could make too long."""
+    """Encode a value as text, or as base64 if it is binary or JSON escaping could make it too long."""
     with suppress(UnicodeDecodeError):
         if len(body) <= SMALL_BODY_BYTES_MAX or not _ESCAPED.search(body):
             return {"value": body.decode()}
@@ -136,7 +136,7 @@ def batch_call(
     raise_errors: bool = True,
     may_repeat: bool = False,
 ) -> Call[T]:
-    """Send operations in one request. ``convert`` is given the result of each, or its error."""
+    """Build a call that sends operations in one request. ``convert`` receives their results or errors."""
     encoded, operations = [line for line, _ in lines], [operation for _, operation in lines]
     is_small = sum(map(len, encoded)) <= SMALL_BODY_BYTES_MAX
     request = Request(

@@ -1,4 +1,7 @@
-"""What each method asks, and what its answer means: the same for ``Client`` and ``AsyncClient``."""
+"""Builds the request and parses the response for each operation on a single key or a prefix.
+
+The functions return a ``Call`` and do no I/O, so ``Client`` and ``AsyncClient`` share them.
+"""
 
 import json
 from collections.abc import Mapping
@@ -44,7 +47,7 @@ def _get_request(key: str, max_staleness: Duration | None) -> Request:
 
 
 def entry_call(key: str, request: Request) -> Call[Entry | None]:
-    """Read the value of a key or a field, which the result calls ``key``."""
+    """Build a call that reads a key or a map field. ``key`` becomes the key of the resulting ``Entry``."""
 
     def read(response: HttpResponse) -> Entry | None:
         if response.status == 404:
@@ -79,7 +82,7 @@ def put(
     body, inferred_type = encode_value(key, value)
     content_type, duration = content_type or inferred_type, None if ttl is None else ttl_text(ttl)
     if kind == "kv" and if_match == "" and not if_absent and copies is None and context is None:
-        # The usual write, which costs much less without the general steps below.
+        # Fast path for an unconditional write, which is much cheaper without the general steps below.
         operation = ClientOperation("put", kind, key, None, body, content_type, duration)
         target = target_of(kind, key) if duration is None else f"{target_of(kind, key)}?ttl={duration}"
         headers = {"Content-Type": content_type}
@@ -143,7 +146,10 @@ def get_siblings(key: str) -> Call[Siblings]:
 
 
 def delete_prefix(kind: str, prefix: str) -> Call[int]:
-    """How many keys it deletes. Raises ``ValueError`` for an empty prefix, which would be all of them."""
+    """Build a call that deletes the keys under a prefix, and returns their count.
+
+    Raises ``ValueError`` for an empty prefix, which would match every key.
+    """
     prefix = prefix_text(prefix)
     if not prefix:
         raise ValueError("an empty prefix would delete every key; pass a non-empty prefix")
@@ -159,16 +165,16 @@ def delete_prefix(kind: str, prefix: str) -> Call[int]:
 
 
 def warn_if_unrecorded(count: int) -> None:
-    """Log deletes that are missing from the history, for the methods whose result cannot tell."""
+    """Log deletes that are missing from the history, for methods whose return value cannot report that."""
     if count:
-        import logging  # commands start sooner without it
+        import logging  # imported lazily, so that CLI commands start faster
 
         message = "the node could not record the delete of %d key(s) in the history; its disk may be full"
         logging.getLogger("kvgossip.client").warning(message, count)
 
 
 def parse_listing_item(item: Mapping[str, Any]) -> Entry | Siblings | str:
-    """Convert an item of a listing with values. For an ``mv`` key that is too large for one, its name."""
+    """Parse an item of a listing with values. Return only the name of an ``mv`` key that was too large."""
     key = item["key"]
     if "siblings" not in item:
         return Entry.of_json(key, item)
@@ -191,9 +197,9 @@ def read_written(response: HttpResponse) -> Written:
 
 
 def _read_simple_put(response: HttpResponse) -> Written:
-    """Like ``read_written``, for the usual write, whose response has neither copies nor a causal context."""
+    """A faster ``read_written`` for a response that has neither a replica count nor a causal context."""
     status = response.status
-    if status not in (201, 204) or "nrecorded:" in response.headers.text:  # Kv-Unrecorded, in either case
+    if status not in (201, 204) or "nrecorded:" in response.headers.text:  # Kv-Unrecorded, in any case
         return read_written(response)
     return Written(status == 201, response.headers.get("ETag", ""))
 
@@ -208,7 +214,10 @@ def too_few_copies(copies: int, members: int) -> TooFewCopies:
 
 
 def etag_of(if_match: Entry | Written | str | None) -> str | None:
-    """Raises ``TypeError`` or ``ValueError`` for a condition without an ETag, rather than ignore it."""
+    """Return the ETag of an ``if_match`` argument, or None if the argument is None or empty.
+
+    A condition without an ETag raises ``TypeError`` or ``ValueError`` instead of being ignored.
+    """
     if if_match is None or if_match == "":
         return None
     etag = if_match if isinstance(if_match, str) else getattr(if_match, "etag", None)

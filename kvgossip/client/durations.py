@@ -6,7 +6,7 @@ from typing import TypeAlias
 Duration: TypeAlias = float | timedelta
 """A number of seconds, or a ``timedelta``."""
 FOREVER_S = 2_000_000.0
-"""Some 23 days."""
+"""About 23 days, which is close to the longest timeout that ``poll`` accepts."""
 
 
 def seconds(duration: Duration) -> float:

@@ -30,7 +30,7 @@ from kvgossip.client.http.request import Call, HttpResponse, Request, expect_sta
 from kvgossip.client.http.urls import FLAG, Text, key_text, target_of
 
 CHANGES_MAX = 500
-"""How many elements one request changes. A node accepts twice as many, in at most 1 MiB."""
+"""The maximum number of elements changed per request. A node accepts twice as many, in at most 1 MiB."""
 _INTEGER = re.compile(rb"\s*[+-]?[0-9]+\s*")
 _GROUP_BYTES_MAX = VALUE_BYTES_MAX - len('{"remove":[]}')
 
@@ -40,7 +40,7 @@ _GROUP_BYTES_MAX = VALUE_BYTES_MAX - len('{"remove":[]}')
 def add(
     kind: str, key: str, amount: int, *, ttl: Duration | None, name: str | None, **element: str
 ) -> Call[int]:
-    """Add to a key, or to the field that ``element`` names. ``name`` is the idempotency key."""
+    """Increment a key, or the map field given in ``element``. ``name`` is the idempotency key."""
     if not isinstance(amount, int) or isinstance(amount, bool):
         raise TypeError(f"{key}: the amount of an increment must be an integer, not {type(amount).__name__}")
 
@@ -72,7 +72,7 @@ def get_counter(key: str) -> Call[int]:
     return Call(get.request, lambda response: finish(get.read(response)), finish)
 
 
-# -- keys, sets and maps as a whole
+# -- operations on an entire key, set or map
 
 
 def touch(kind: str, key: str, ttl: Duration | None, if_match: Entry | Written | str = "") -> Call[bool]:
@@ -125,7 +125,7 @@ def validate_members(name: str, members: Iterable[object]) -> list[str]:
 
 
 def storable_members(name: str, members: Iterable[object]) -> list[str]:
-    """Like ``checked_members``, but leave out what no set can hold: a lookup finds nothing for it."""
+    """Like ``validate_members``, but skip invalid members, which cannot be present in any set."""
     key_text(name)
     valid: dict[str, None] = {}
     for member in members:
@@ -152,7 +152,7 @@ def remove_members(name: str, members: Iterable[object]) -> list[Call[int]]:
 
 
 def change_members(name: Text, members: list[str], action: str, count_field: str) -> list[Call[int]]:
-    """``add`` or ``remove`` validated members. Each result is the field ``counted`` of a response."""
+    """``add`` or ``remove`` validated members. Each call returns ``count_field`` from its response."""
     target, is_add = target_of("set", name), action == "add"
     lines = [
         (json.dumps(item).encode(), ClientOperation("put" if is_add else "delete", "set", name, item))
@@ -175,7 +175,7 @@ def change_members(name: Text, members: list[str], action: str, count_field: str
 
 
 def is_storable_field(name: str, field: object) -> bool:
-    """Return False for what no map can hold, such as None: a lookup finds nothing for it."""
+    """Return False for an invalid field name, such as None, which cannot be present in any map."""
     key_text(name)
     try:
         _validate_field(name, field)
@@ -225,10 +225,10 @@ def validate_fields(name: str, pairs: Iterable[tuple[object, object]]) -> dict[s
 
 
 def merge(name: str, fields: Mapping[str, object]) -> list[Call[Any]]:
-    """Store fields whose names ``checked_fields`` returned.
+    """Store fields whose names have passed ``validate_fields``.
 
-    A merge patch is one commit on the node, so it carries all that it can. The values that it cannot
-    express (None, objects, and those too large for it) follow as a batch.
+    A JSON merge patch is a single commit on the node, so it carries as many fields as possible. The values
+    that it cannot express (None, objects, and oversized values) follow as a batch.
     """
     target, patched, lines = target_of("map", name), [], []
     for field, value in fields.items():
@@ -251,7 +251,7 @@ def delete_fields(name: str, fields: Iterable[str]) -> list[Call[None]]:
     return [_patch(target_of("map", name), group) for group in _split_into_requests(fragments)]
 
 
-# --
+# -- internals
 
 
 def _validate_field(name: str, field: object) -> str:
@@ -285,7 +285,7 @@ def _patch(target: str, lines: list[BatchLine]) -> Call[None]:
 
 
 def _multi_write_request(method: str, target: str, template: bytes, lines: list[BatchLine]) -> Request:
-    """Change several elements in one commit. ``frame`` is the JSON around their pieces."""
+    """Build a request that changes several elements in one commit. ``template`` is the enclosing JSON."""
     body = template % b",".join([fragment for fragment, _ in lines])
     return Request(
         method,

@@ -12,6 +12,8 @@ from kvgossip.client.following.reconnect_policy import ReconnectPolicy
 
 
 class RawEntry(NamedTuple):
+    """An entry whose value has not been decoded."""
+
     entry: Entry
 
     def __repr__(self) -> str:
@@ -20,7 +22,7 @@ class RawEntry(NamedTuple):
 
 
 class EntryFollower(Follower):
-    """Maps each key to its ``Stored`` entry, and reports the state of its stream to ``on_state``."""
+    """Maps each key to its ``RawEntry``, and reports the state of its watch stream to ``on_state``."""
 
     def __init__(
         self,

@@ -95,7 +95,7 @@ _ERROR_CLASS_BY_STATUS: dict[int, type[Refused]] = {
 
 
 def rejection_error(message: str, *, status: int, problem: str) -> Refused:
-    """The error for a status and the name of a problem."""
+    """Build the matching subclass of ``Refused`` for an HTTP status and a problem type."""
     error_class = (
         OutcomeUnknown if problem == "outcome-unknown" else _ERROR_CLASS_BY_STATUS.get(status, Refused)
     )

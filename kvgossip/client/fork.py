@@ -1,7 +1,8 @@
-"""What the client must know about ``fork``.
+"""Fork safety for the client's connections and threads.
 
-Servers such as uWSGI fork in C, so no hook of ``os.register_at_fork`` runs. Every owner of a connection or a
-thread therefore compares ``os.getpid()`` before it uses them. The hooks here only let a worker begin sooner.
+Servers such as uWSGI fork in C, so ``os.register_at_fork`` hooks do not run. Every owner of a connection or a
+thread therefore checks ``os.getpid()`` before using it. The hooks here only let a worker restart its threads
+earlier.
 """
 
 import os
@@ -34,7 +35,7 @@ def is_uwsgi_loader() -> bool:
 
 
 def call_after_fork(callback: Callable[[], None]) -> None:
-    """Call ``callback`` in new processes, as far as the server announces them. It may be called twice."""
+    """Call ``callback`` in child processes, if the server runs fork hooks. It may be called twice."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=callback)
     if is_uwsgi_loader():

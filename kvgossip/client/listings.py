@@ -3,9 +3,9 @@
 A listing is an iterator of calls, one for each page. It does no I/O, so all callers share its pagination:
 
     for page in listings.keys("kv", "flags/"):
-        for key in do(page): ...
+        for key in execute(page): ...
 
-A cursor is a position that every node understands, so a listing continues where it was after a failover.
+A cursor is valid on every node, so a listing continues where it was after a failover.
 """
 
 from collections.abc import Callable, Iterator

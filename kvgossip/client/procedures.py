@@ -179,7 +179,7 @@ def typed_items(name: str, page: listings.Page) -> Procedure[list[tuple[str, Any
 
 
 def find_field(name: str, field: Any) -> Procedure[Entry | None]:
-    """Read a field. Nothing is found, and nothing is sent, for what cannot be a field."""
+    """Read a field. For an invalid field name, return None without sending a request."""
     if not element_calls.is_storable_field(name, field):
         return None
     entry: Entry | None = yield element_calls.get_field(name, field)

@@ -20,7 +20,7 @@ T = TypeVar("T")
 TTL_S_MIN = 0.001
 """The shortest TTL that a node accepts."""
 OLD_NODE_PROBLEMS = ("old-member", "method-not-allowed")
-"""How a cluster refuses a touch or an increment while a member runs a release before 0.3.0."""
+"""The problem types with which a cluster rejects a touch or an increment while a member predates 0.3.0."""
 
 
 def clamp_ttl(ttl: Duration) -> float:

@@ -1,4 +1,6 @@
-"""Whom a client asks, and how: from its arguments, or from the variables that the command line knows, too."""
+"""Resolves a client's settings from its arguments, or from the environment variables that the CLI also
+uses.
+"""
 
 import os
 from collections.abc import Iterable
@@ -15,7 +17,7 @@ TIMEOUT_S = 10.0
 def resolve_settings(
     url: str | Iterable[str] | None, token: str | None, ca_file: str | os.PathLike[str] | None
 ) -> tuple[NodeOrder, ClientCredentials]:
-    """Raises ``SettingError``."""
+    """Return the nodes to contact and the credentials to use. Raises ``SettingError``."""
     ca_path = ca_file or _getenv("KVGOSSIP_CA_FILE")
     if token is None:
         token_file = _getenv("KVGOSSIP_TOKEN_FILE")

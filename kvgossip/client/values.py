@@ -1,4 +1,4 @@
-"""Values as programs have them: text, bytes, and everything that JSON has."""
+"""Converts between Python values (strings, bytes and JSON types) and stored bytes with a content type."""
 
 import json
 from typing import Any
@@ -12,7 +12,7 @@ _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(","
 
 
 def encode(value: object) -> tuple[bytes, str]:
-    """The bytes of a value, and their type. Raises ``TypeError`` or ``ValueError`` for what JSON lacks."""
+    """Return the body and content type. Raises ``TypeError`` or ``ValueError`` if JSON encoding fails."""
     if isinstance(value, str):
         return value.encode(), TEXT
     if isinstance(value, bytes | bytearray | memoryview):
@@ -21,7 +21,9 @@ def encode(value: object) -> tuple[bytes, str]:
 
 
 def decode(body: bytes, content_type: str) -> Any:
-    """JSON as what it stands for, text as ``str``, everything else as ``bytes``."""
+    """Decode a body by its content type: JSON is parsed, text becomes ``str``, and the rest stays
+    ``bytes``.
+    """
     media_type, _, parameters = content_type.partition(";")
     media_type = media_type.strip().lower()
     try:
@@ -31,7 +33,7 @@ def decode(body: bytes, content_type: str) -> Any:
             return body.decode(_charset(parameters) if parameters else "utf-8")
         if media_type == FORM and 0 not in body:
             return body.decode()
-    except (ValueError, LookupError, RecursionError):  # it is not what its type says
+    except (ValueError, LookupError, RecursionError):  # the body does not match its content type
         pass
     return body
 

@@ -39,10 +39,10 @@ def hash_id(id_: str) -> str:
 
 
 def read_with_token(client: Client, token: str, key: str) -> tuple[Entry | None, Client]:
-    """Read ``key`` for a browser with this token. Return the value and the client to continue with.
+    """Read ``key`` with a browser's session token. Return the value and the client to continue with.
 
-    If no node has all the writes that the token names, it is dropped even by a strict client: the browser
-    would otherwise send it, and fail, for ever.
+    If no node has all the writes that the token covers, even a strict client drops the token. Otherwise the
+    browser would keep sending it, and every request would fail.
     """
     resumed = client.resume(token)
     try:

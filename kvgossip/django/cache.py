@@ -44,7 +44,7 @@ PREFIX = "cache/"
 KEY_BYTES_MAX = 1_024
 VALUE_BYTES_MAX = 1 << 20
 COUNTER_MAX = (1 << 59) - 1
-"""The limits of a node."""
+"""These three constants mirror the limits that a node enforces."""
 
 _PICKLED = "application/x-python-pickle"
 _HOST_AND_PORT = re.compile(r"[\w.-]+:\d{4,5}([,;].*)?")

@@ -1,4 +1,4 @@
-"""Runs the client's operations on the history of keys, on the service of a node in the same process."""
+"""Executes the client's history operations directly on the service layer of an embedded node."""
 
 from collections.abc import Iterable
 from datetime import datetime
@@ -22,7 +22,7 @@ from kvgossip.service.history.parsing import format_time
 
 
 async def run(caller: Caller, operation: ClientOperation) -> Any:
-    """Return the result that ``Operation`` describes. The caller has entered. Raises ``KvGossipError``."""
+    """Execute a history operation for a caller that has been admitted. Raises ``KvGossipError``."""
     if operation.action == "policies":
         return [_convert_policy(policy) for policy in policies.list_policies(caller)]
     kind, name = Kind[operation.kind.upper()], str(operation.key).encode()

@@ -1,7 +1,7 @@
-"""Ports by which the processes of one machine find each other.
+"""Discovery of embedded nodes on the same host, through a small range of well-known ports.
 
-Each takes the first free one of a few, and a seed on this machine stands for all of them. So it does not
-matter which process came first, or whether that one still runs.
+Each process binds the first free port of the range, and a loopback seed without a port expands to the whole
+range. It therefore does not matter which process started first, or whether that process is still running.
 """
 
 import socket
@@ -15,9 +15,9 @@ DISCOVERY_PORTS = range(PEER_PORT, PEER_PORT + 16)
 
 
 def expand_seeds(seeds: Iterable[str]) -> Iterator[str]:
-    """``seeds``, and for one on this machine without a port all that it may mean.
+    """Yield the seeds, expanding each loopback address without a port to all ``DISCOVERY_PORTS``.
 
-    Raises ``EndpointError`` for what is no address.
+    Raises ``EndpointError`` for an invalid address.
     """
     for seed in seeds:
         endpoint = Endpoint.parse_seed(seed)
@@ -28,18 +28,18 @@ def expand_seeds(seeds: Iterable[str]) -> Iterator[str]:
 
 
 def is_discovery_address(address: str) -> bool:
-    """True for a loopback address with one of ``PORTS``."""
+    """Return whether this is a loopback address with one of the ``DISCOVERY_PORTS``."""
     try:
         endpoint = Endpoint.parse(address)
-    except EndpointError:  # a peer has advertised it
+    except EndpointError:  # a peer may advertise an invalid address
         return False
     return endpoint.is_loopback and endpoint.port in DISCOVERY_PORTS
 
 
 def bind_free_port(host: str) -> socket.socket:
-    """Listen on the first free one of ``PORTS``, or on any port if all are taken. Raises ``OSError``.
+    """Listen on the first free discovery port, or on any port if all are taken. Raises ``OSError``.
 
-    The caller must use this very socket: once it is closed, another process can take the port.
+    The caller must use the returned socket: once it is closed, another process can take the port.
     """
     for port in DISCOVERY_PORTS:
         try:

@@ -14,14 +14,14 @@ class EmbeddedLog(Log):
     """Passes JSON lines to ``logging`` from its own thread, so a slow handler does not stall the node."""
 
     def __init__(self, *, node: str, cluster: str | None, scans_ports: bool) -> None:
-        """``scans_ports``: a seed stands for a range of local ports, so an unused one is no warning."""
+        """With ``scans_ports``, seeds cover a range of local ports, so an unused port is logged as INFO."""
         self._scans_ports = scans_ports
         super().__init__(node=node, cluster=cluster, stream=StringIO())  # not a terminal: lines are JSON
 
     def _level(self, name: str, fields: dict[str, str | int]) -> Level:
         if self._scans_ports and name == "peer-unreachable" and is_discovery_address(str(fields["peer"])):
             return Level.INFO
-        if self._scans_ports and name == "node-left" and "seeds" in fields:  # the only worker there was
+        if self._scans_ports and name == "node-left" and "seeds" in fields:  # this was the only worker
             return Level.INFO
         return super()._level(name, fields)
 

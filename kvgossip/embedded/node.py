@@ -93,15 +93,15 @@ class Node(AsyncClient):
         self._serves_http = listen is not None
         self._node: runtime.Node | None = None
         self._cleanup = AsyncExitStack()
-        """How to stop what runs, in order."""
+        """The shutdown steps of the running node."""
         self.unreplicated_writes = 0
         """After ``close``, the number of writes that no remaining node has confirmed. They may exist only in
         ``data_dir``, or be lost if there is none."""
 
-    if not TYPE_CHECKING:  # else a type checker would take every name
+    if not TYPE_CHECKING:  # otherwise a type checker would accept any attribute
 
         def __getattr__(self, name):
-            """What is not there: before the start and after the end, the way to the node."""
+            """Raise a helpful error for the attributes that exist only while the node is running."""
             if name in ("_asker", "_caller"):
                 raise RuntimeError(NOT_RUNNING)
             raise AttributeError(
@@ -206,7 +206,7 @@ class Node(AsyncClient):
         return cast(T, result) if call.finish is None else call.finish(result)
 
     async def _admit(self, operation: ClientOperation) -> Caller:
-        """Wait until the node can serve. Like a client, give up a session whose writes do not arrive."""
+        """Wait until the node can serve. Like a client, abandon a session whose writes do not arrive."""
         caller, staleness = self._caller, operation.duration if operation.action == "get" else None
         await wait_until_ready(caller.node, TIMEOUT_S)
         staleness_s = (
@@ -217,13 +217,13 @@ class Node(AsyncClient):
         except OperationError as error:
             if error.reason is not Reason.BEHIND:
                 raise
-            if self._caller is caller:  # otherwise another call has given it up already
+            if self._caller is caller:  # otherwise another call has already abandoned the session
                 self._session.abandon()
                 self._caller = self._caller_for(caller.node)
         return self._caller
 
     def _caller_for(self, node: runtime.Node) -> Caller:
-        """Continue ``_session`` without the tokens that are not of this cluster."""
+        """Create a caller that continues ``_session``, dropping any tokens from other clusters."""
         valid_tokens = []
         for token in self._session.text.split(", "):
             with suppress(TokenError):

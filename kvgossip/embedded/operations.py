@@ -1,4 +1,4 @@
-"""Runs the client's operations on the service of a node in the same process."""
+"""Executes the client's operations directly on the service layer of an embedded node."""
 
 import asyncio
 from functools import partial
@@ -31,7 +31,10 @@ from kvgossip.service.pipeline import Pipeline
 
 
 async def run(caller: Caller, operation: ClientOperation) -> Any:
-    """Return the result that ``Operation`` describes. The caller has entered. Raises ``KvGossipError``."""
+    """Execute an operation for a caller that has been admitted. Raises ``KvGossipError``.
+
+    ``ClientOperation`` documents the result types.
+    """
     match operation.action:
         case "get":
             return _convert_result(caller, operation, operations.read(caller, _key_of(operation)))

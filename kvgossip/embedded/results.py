@@ -1,4 +1,4 @@
-"""Turns the results and errors of the service into those of the client."""
+"""Converts the service layer's results and errors to the client's public types."""
 
 from kvgossip.client.entry import Entry, Siblings
 from kvgossip.client.errors import Refused, rejection_error

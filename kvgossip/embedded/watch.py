@@ -1,4 +1,4 @@
-"""Gives the client's watches the events of a node in the same process."""
+"""Feeds the client's watches with events from an embedded node, without HTTP."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -25,14 +25,14 @@ _THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
 
 
 async def wait_until_ready(node: Node, timeout_s: float = inf) -> None:
-    """A node that has just found others copies their data, and serves nothing meanwhile."""
+    """Wait up to ``timeout_s`` for the node, which serves no requests while it bootstraps from its peers."""
     deadline_s = monotonic() + timeout_s
     while not node.is_ready and monotonic() < deadline_s:
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
 class InProcessWatchPool(AsyncConnectionPool):
-    """Takes the place of the connections, which only watches still use."""
+    """Replaces the connection pool of an embedded node. Only watch requests go through it."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(NodeOrder([_THIS_NODE]), timeout_s=TIMEOUT_S, credentials=ClientCredentials())

@@ -1,13 +1,13 @@
-"""Aggregates over the cluster: mass that nodes halve and pass on, and the estimates that are read from it.
+"""Push-sum values: the mass that nodes exchange, and the cluster-wide estimates derived from it.
 
-Push-sum (Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate Information", 2003): every node begins
-with the mass of its own values and a count of 1, and one node, the *root* of the epoch, with a weight of 1.
-Halving and adding lose nothing. So as mass spreads evenly, the ratios at every node approach those of the
-whole cluster: sum / count the average, count / weight the number of nodes, sum / weight the sum. The least
-and the greatest value travel along: their merge is a minimum and a maximum.
+Source: Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate Information" (2003). Every node starts an
+epoch with its own metric values and a count of 1. The node that started the epoch also has a weight of 1.
+Nodes repeatedly send half of this mass to a peer, which conserves the totals. As the mass spreads evenly, the
+ratios on every node converge: sum / count to the average, count / weight to the number of nodes, and sum /
+weight to the sum. The minimum and maximum of each metric are gossiped with the mass.
 
-Invariant: a mass is a blend of values, so each sum lies between count times the least and count times the
-greatest value. Mass that breaks this is refused. The same bounds limit the error that lost mass causes.
+Invariant: each sum lies between count * minimum and count * maximum. Mass that violates this is rejected. The
+same bounds limit the error that lost mass causes.
 """
 
 from collections.abc import Iterable
@@ -18,20 +18,23 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.member import METRIC_VALUE_MAX, Load
 
 METRICS = tuple(field.name for field in fields(Load))
-"""What is aggregated: the numbers of a ``Load``, in its order."""
+"""The aggregated metrics, in the order of the fields of ``Load``."""
 COUNT_MAX = float(1 << 20)
-"""The most nodes whose mass one node may hold: no cluster is that large."""
+"""Upper bound on the count and weight of a mass, far above the size of any cluster."""
 MASS_MIN = 2.0**-500
-"""The least mass that is valid. An epoch has too few rounds to halve it further, and ratios stay finite."""
+"""The smallest valid mass, which keeps ratios finite. An epoch has too few rounds to fall below it."""
 ERROR_MAX = 1e9
-"""The greatest error that is reported. The estimate is then worthless, but the error is a finite number."""
+"""Cap on the reported error, so that even a useless estimate has a finite one."""
 _ROUNDING = 1e-9
 """The relative error allowed for rounding: a thousand halvings and additions cause less."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mass:
-    """What a node holds of an epoch; ``sums``, ``least`` and ``greatest`` in the order of ``METRICS``."""
+    """A node's push-sum state.
+
+    ``sums``, ``least`` and ``greatest`` have one item per metric in ``METRICS``.
+    """
 
     weight: float
     count: float
@@ -55,11 +58,11 @@ class Mass:
 
     @property
     def is_bounded(self) -> bool:
-        """True if peers accept this mass: honest mass always, but not what a lying peer piles up."""
+        """True if weight and count are within the limit. Only a faulty peer can push them beyond it."""
         return self.weight <= COUNT_MAX and self.count <= COUNT_MAX
 
     def check(self) -> None:
-        """Raise ``EncodingError`` unless these numbers can be mass. Used for shares from peers."""
+        """Validate mass received from a peer. Raises ``EncodingError``."""
         if not all(map(isfinite, (self.weight, self.count, *self.sums))):
             raise EncodingError("mass that is not finite")
         if not (self.is_bounded and self.count >= MASS_MIN and (not self.weight or self.weight >= MASS_MIN)):
@@ -71,11 +74,11 @@ class Mass:
 
 
 NO_MASS = Mass(0.0, 0.0, (0.0,) * len(METRICS), (METRIC_VALUE_MAX,) * len(METRICS), (0,) * len(METRICS))
-"""The mass that changes nothing when it is added."""
+"""The identity element of ``Mass.plus``."""
 
 
 def initial_mass(load: Load, *, is_starter: bool) -> Mass:
-    """What a node brings into an epoch."""
+    """Return the mass with which a node enters an epoch."""
     values = tuple(min(getattr(load, metric), METRIC_VALUE_MAX) for metric in METRICS)
     return Mass(float(is_starter), 1.0, tuple(map(float, values)), values, values)
 
@@ -101,10 +104,11 @@ class Aggregate:
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """What one node knows at the end of an epoch.
+    """One node's result at the end of an epoch.
 
-    ``mass`` is what it held at the end, ``seen`` what it held or received shortly before. ``member_count``
-    is the number of members in its table, ``changed_count`` how many came or went during the epoch.
+    ``mass`` is its final mass, and ``seen`` lists the masses that it had or received shortly before.
+    ``member_count`` is the size of its membership table, and ``changed_count`` is the number of members that
+    joined or left during the epoch.
     """
 
     epoch: int
@@ -116,7 +120,7 @@ class Estimate:
 
     @property
     def missing(self) -> float:
-        """By how many nodes the epoch's count differs from the number of members."""
+        """The absolute difference between the estimated node count and the number of members."""
         return abs(_ratio(self.mass.count, self.mass.weight) - self.member_count)
 
     @property
@@ -143,7 +147,7 @@ class Estimate:
         )
 
     def _error(self, index: int) -> float:
-        """Twice the spread of the last estimates, plus the greatest value for each node in doubt."""
+        """Estimate the error: twice the spread of recent estimates, plus the maximum per uncertain node."""
         mass, seen = self.mass, [mass for mass in self.seen if mass.weight]
         total, count = mass.sums[index], mass.count
         spread = max(

@@ -1,8 +1,7 @@
-"""The identity of a cluster: made at its birth, and kept by each of its members.
+"""The unique identity of a cluster, generated when it is created and stored by every member.
 
-Two clusters may have the same name and the same secret, by default or by accident. Their identities differ.
-An identity begins with the time of the birth, so of two the lesser is the elder, and the elder one stays when
-two clusters become one.
+It distinguishes clusters that share a name and a secret, by default or by accident. An ID starts with its
+creation time, so the older of two IDs sorts first. When two clusters merge, the older ID wins.
 """
 
 import struct
@@ -14,8 +13,10 @@ from kvgossip.errors import EncodingError
 
 ID_BYTES = 16
 CREATED_MS_MIN = 1_577_836_800_000
-"""2020-01-01. A wall clock that shows less is wrong, so a cluster that is born by it is younger than all
-others. Else a new node without a clock would make a whole cluster take over its identity."""
+"""2020-01-01. An earlier creation time means a wrong clock, and is replaced with the latest possible time.
+
+Otherwise a new node with an unset clock would impose its identity on an existing cluster.
+"""
 _TIME_BYTES = 6
 _TIME_MAX = (1 << 8 * _TIME_BYTES) - 1
 _SEED = struct.Struct(">Q")
@@ -23,16 +24,16 @@ _SEED = struct.Struct(">Q")
 
 @dataclass(frozen=True, slots=True, order=True)
 class ClusterIdentity:
-    """What all members of a cluster agree on, besides its name and secret."""
+    """The cluster ID and the hash seed, on which all members agree."""
 
     id: bytes
-    """The wall clock at the birth in milliseconds (48 bits), and 80 random bits."""
+    """The creation time in milliseconds (48 bits), followed by 80 random bits."""
     digest_seed: int
-    """64 bits, of which all hashes and digests are made. Never changes with the secret."""
+    """The 64-bit seed of all key hashes and digests. Rotating the secret does not change it."""
 
     @staticmethod
     def generate(rng: Random, *, wall_ms: int, digest_seed: int) -> "ClusterIdentity":
-        """A new identity. ``wall_ms`` is 0 for a cluster that is older than identities."""
+        """Generate an identity. ``wall_ms`` is 0 for a cluster that predates cluster identities."""
         is_clock_wrong = wall_ms < 0 or 0 < wall_ms < CREATED_MS_MIN
         time = _TIME_MAX if is_clock_wrong else min(wall_ms, _TIME_MAX)
         random_part = rng.getrandbits(8 * (ID_BYTES - _TIME_BYTES))
@@ -40,26 +41,28 @@ class ClusterIdentity:
         return ClusterIdentity(raw, digest_seed)
 
     def renamed(self, name: str) -> "ClusterIdentity":
-        """The identity of this cluster once it is called ``name``: all its nodes find the same.
+        """Derive the identity for a new cluster name. Every node derives the same one.
 
-        A copy under another name is another cluster, and one under the old name still has the old identity.
+        A renamed copy thus becomes a separate cluster, while nodes with the old name keep the old identity.
         """
         random_part = blake2b(self.id + name.encode(), digest_size=ID_BYTES - _TIME_BYTES).digest()
         return ClusterIdentity(self.id[:_TIME_BYTES] + random_part, self.digest_seed)
 
     @staticmethod
     def restored(id_: bytes, rng: Random) -> "ClusterIdentity":
-        """The identity ``id_`` for a node whose backup lacks the seed, because that is made of a secret.
+        """Build the identity of a restored node.
 
-        Of two seeds under one identity the lesser stays. This one is among the greatest, so the nodes of a
-        running cluster keep theirs, and only the new node computes its digests anew.
+        Backups omit the seed, because it derives from the secret.
+
+        If two nodes have the same ID and different seeds, the lower seed wins. This one is close to the
+        maximum, so a running cluster keeps its seed and only the restored node recomputes its digests.
         """
         return ClusterIdentity(id_, (1 << 64) - 1 - rng.getrandbits(40))
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterRecord:
-    """What a data directory says of its cluster."""
+    """The cluster name and identity as stored in a data directory."""
 
     name: str
     identity: ClusterIdentity

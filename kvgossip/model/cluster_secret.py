@@ -1,16 +1,14 @@
-"""What a cluster shares: its name, and keys derived from its secret.
+"""Key derivation from the cluster name and the shared secret.
 
-Each use has a key of its own (BLAKE2b, keyed by the secret, over a label). So what one use reveals does not
-help to attack another.
+Each purpose has its own key (BLAKE2b of a label, keyed by the secret), so exposing one key does not weaken
+the others.
 
-**Two readings.** An editor may begin a file with a byte-order mark, or save it in UTF-16. Release 0.1.0 takes
-all of its bytes for the secret. So what that release has left on disks and with clients is made of them. The
-other reading is *plain*: what was typed. Nodes prove that to each other, so a file with a mark holds the same
-secret as one without.
+**Raw and normalized secrets.** An editor may add a byte-order mark to the secret file, or save it in UTF-16.
+Release 0.1.0 uses the raw bytes, so the keys behind stored data and client tokens still derive from those.
+The peer handshake uses the normalized text, so files with and without a byte-order mark are equivalent.
 
-**Several secrets.** While a cluster changes its secret, its nodes hold the old one and the new one. A node
-uses the first of its secrets for all that it makes, and accepts what was made with any of them. So two nodes
-understand each other if each holds the first secret of the other.
+**Rotation.** During a rotation, nodes have both the old and the new secret. A node signs with its first
+secret and accepts any of them. Two nodes can therefore communicate if each has the other's first secret.
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
@@ -29,20 +27,19 @@ class ClusterSecret:
     digest_seed: int
     context_key: bytes
     check: bytes
-    """Kept in the data directory, to notice that the secret has changed. Reveals nothing."""
+    """Stored in the data directory to detect a changed secret. It does not reveal the secret."""
     handshake_key: bytes
-    """What nodes prove to each other: made of the plain secret."""
+    """Authenticates nodes to each other. Derived from the normalized secret."""
     context_keys: tuple[bytes, ...]
-    """Those of all nodes with the same plain secret, or with one of ``others``. Contexts of any of them are
-    valid."""
+    """All keys accepted for client tokens: one per encoding variant of this secret and of ``others``."""
     others: "tuple[ClusterSecret, ...]" = ()
-    """Secrets that are accepted beside this one, but not used."""
+    """Secondary secrets, which are accepted but never used for signing."""
 
     @staticmethod
     def derive(cluster: str, secret: bytes | None = None, *others: bytes) -> "ClusterSecret":
-        """Keys of a cluster that uses ``secret`` and accepts ``others``.
+        """Derive the keys of a cluster that signs with ``secret`` and also accepts ``others``.
 
-        Without a secret they come from its name: that guards against accidents only.
+        Without a secret they derive from the cluster name, which only protects against accidents.
         """
         raw = secret or cluster.encode()
         normalized = _normalize(raw)
@@ -67,7 +64,7 @@ class ClusterSecret:
 
     @property
     def handshake_keys(self) -> tuple[bytes, ...]:
-        """The ``plain_key`` of each secret that is accepted, that of this one first."""
+        """The handshake keys of all accepted secrets, primary first."""
         return (self.handshake_key, *(other.handshake_key for other in self.others))
 
 
@@ -82,8 +79,8 @@ def mac_is_valid(key: bytes, data: bytes, code: bytes) -> bool:
 
 
 def _normalize(secret: bytes) -> bytes:
-    """The secret that was typed, in UTF-8: without what an editor has added."""
+    """Return the secret in UTF-8, without a byte-order mark or surrounding whitespace."""
     if secret.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-        text = secret.decode("utf-16", "ignore").strip()  # the last line end may be cut in half
+        text = secret.decode("utf-16", "ignore").strip()  # the final newline may be truncated
         return text.encode() if text and text.isprintable() else secret
     return secret.removeprefix(BOM_UTF8).strip()

@@ -12,29 +12,29 @@ DIGEST_MASK = (1 << 128) - 1
 
 
 def key_hash(seed: int, key: Key) -> int:
-    """64 bits: where a key lies in the Merkle tree."""
+    """Return the 64-bit hash that determines a key's position in the Merkle tree."""
     hashed: int = xxh3_64_intdigest(key, seed)
     return hashed
 
 
 def entry_digest(seed: int, key: Key, data: bytes) -> int:
-    """128 bits over kind, key and stored bytes (which hold version, tombstone flag and value)."""
+    """Return the 128-bit hash of a key, including its kind, and its encoded entry."""
     digest: int = xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)
     return digest
 
 
 def entry_version(seed: int, key: Key, data: bytes) -> str:
-    """``entry_digest`` in 32 hexadecimal digits: the name of a version. Equal entries have equal versions."""
+    """Return ``entry_digest`` as 32 hex digits, which clients see as the entry's version."""
     version: str = xxh3_128_hexdigest(b"%d:%b%b" % (len(key), key, data), seed)
     return version
 
 
 def format_digest(digest: int) -> str:
-    """A digest as people and HTTP see it, 32 hexadecimal digits: of an entry it is ``entry_version``."""
+    """Format a digest as 32 hex digits, as ``entry_version`` does."""
     return digest.to_bytes(16, "big").hex()
 
 
 def bytes_digest(seed: int, data: bytes) -> int:
-    """128 bits over anything else, such as an encoded clock."""
+    """Return the 128-bit hash of arbitrary bytes, such as an encoded node clock."""
     digest: int = xxh3_128_intdigest(data, seed)
     return digest

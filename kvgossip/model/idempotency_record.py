@@ -1,7 +1,7 @@
-"""Receipts: that an ``add`` was done, with its answer, so that a repeat is answered and not done again.
+"""Idempotency records: the stored result of an increment, which is replayed if the client retries.
 
-A repeat counts nothing if the node that gets it holds the receipt. That is the node that was asked first, and
-each one that the receipt has reached. At any other node it counts again.
+A retry is deduplicated only on a node that has the record: the node that served the first request, and every
+node to which the record has replicated. Any other node applies the increment again.
 """
 
 from dataclasses import dataclass
@@ -15,12 +15,11 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.ids import Key, Kind, ReplicaId
 
 IDEMPOTENCY_TTL_MS = 3_600_000
-"""How long a receipt is kept."""
 _HASH_CHARS = 32
 
 
 class IncrementResult(Protocol):
-    """What a client was told of its ``add``."""
+    """The result of an increment, as returned to the client."""
 
     @property
     def dot(self) -> Dot: ...
@@ -38,7 +37,7 @@ class IncrementResult(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class IdempotencyRecord:
-    """An ``add`` of ``amount``, and its answer."""
+    """An increment by ``amount`` and its result. ``number`` is the counter's value afterwards."""
 
     amount: int
     counter_value: int
@@ -76,6 +75,6 @@ class IdempotencyRecord:
 
 
 def idempotency_record_key(idempotency_key: str, key: Key) -> Key:
-    """Where the receipt of an ``add`` to ``key`` lies. ``name``: what its client calls the request."""
+    """Return the row key of the record for a client's ``Idempotency-Key`` on an increment of ``key``."""
     hashed = sha256(key).hexdigest()[:_HASH_CHARS]
     return Key(bytes([Kind.RECEIPT]) + idempotency_key.encode("ascii") + b"\0" + hashed.encode("ascii"))

@@ -1,10 +1,11 @@
-"""Names of things: keys, replicas, starts and addresses.
+"""Identifiers: storage keys, replica IDs, generations and addresses.
 
-A *key* is the identity of an entry: one byte for the kind, then the name that clients use. Because the kind
-is part of the key, two kinds never meet in a merge, and everything below HTTP handles one bytes object.
+A storage key is one byte for the data type (``Kind``), followed by the name that clients use. Because the
+type is part of the key, entries of different types never meet in a merge, and the layers below the API handle
+a single bytes object.
 
-A set or a map has a row for each *element*, a member or a field. Its key is ``kind name 0 element``. What
-concerns the set or map as a whole has the key ``kind name``, and so lies just before the elements.
+A set or map has one row per *element* (a member or field), with the key ``kind name 0x00 element``. The
+collection's expiry row has the key ``kind name``, and so sorts directly before its elements.
 """
 
 from enum import IntEnum
@@ -14,13 +15,13 @@ from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.errors import EncodingError, KeyNameError, LimitError
 
 ReplicaId = NewType("ReplicaId", int)
-"""64 random bits, never zero: names a data directory as a member, or the writer in a dot."""
+"""A random, nonzero 64-bit ID. It identifies a data directory as a member, or the writer in a dot."""
 
 Generation = NewType("Generation", int)
-"""Raised and persisted at every start of a replica."""
+"""A restart counter, incremented and persisted each time a replica starts."""
 
 StartNumber = NewType("StartNumber", int)
-"""64 random bits drawn at every start. They differ where a copied directory repeats a generation."""
+"""A random 64-bit ID of one process start. It distinguishes cloned directories with the same generation."""
 
 Address = NewType("Address", str)
 """``host:port`` of a peer listener, as that peer advertises it."""
@@ -31,25 +32,31 @@ ID_MAX = (1 << 64) - 1
 
 
 class Kind(IntEnum):
-    """How the entries of a key merge. The numbers are part of the disk and wire formats."""
+    """The data type of a key, which determines its merge.
+
+    The numbers are part of the disk and wire formats.
+    """
 
     KV = 1
     MV = 2
     SET = 3
     MAP = 4
     RECEIPT = 5
-    """That an ``add`` was done: for clients that repeat it (``model/idempotency_record.py``)."""
+    """An idempotency record (``model/idempotency_record.py``)."""
     RECORD = 6
     POLICY = 7
     PURGE = 8
-    """The rows of the history (``model/history/``). Each name starts with a key or prefix and its kind."""
+    """RECORD, POLICY and PURGE are history rows (``model/history/``).
+
+    Their names start with a key or prefix, including its kind.
+    """
 
 
 COLLECTIONS = (Kind.SET, Kind.MAP)
 CLIENT_KINDS = (Kind.KV, Kind.MV, *COLLECTIONS)
-"""Kinds that clients name."""
+"""The data types that clients can address."""
 RECORD_SUFFIX_BYTES = 26
-"""What follows the key in the name of a history record."""
+"""The length of the version suffix in the key of a history record."""
 ROW_KEY_BYTES_MAX = 2 + KEY_BYTES_MAX + RECORD_SUFFIX_BYTES
 _FIRST_HISTORY_KIND = int(Kind.RECORD)
 _FIRST_COLLECTION, _LAST_COLLECTION = int(Kind.SET), int(Kind.MAP)
@@ -60,9 +67,9 @@ _KINDS = {int(kind): kind for kind in Kind}
 
 
 def make_key(kind: Kind, name: bytes) -> Key:
-    """The key of ``name``, as a client gave it: 1 to ``KEY_BYTES_MAX`` bytes of UTF-8, compared as bytes.
+    """Build the storage key for a client's ``name``, which must be 1 to ``KEY_BYTES_MAX`` bytes of UTF-8.
 
-    Raises ``KeyNameError`` or ``LimitError`` (the client's fault).
+    Keys are compared bytewise. Raises ``KeyNameError`` or ``LimitError`` (the client's fault).
     """
     if not name:
         raise KeyNameError("the key is empty; it must be 1 to 1,024 bytes long")
@@ -80,14 +87,14 @@ def make_key(kind: Kind, name: bytes) -> Key:
 
 
 def make_collection_key(kind: Kind, name: bytes) -> Key:
-    """The key of a set or map as a whole. Raises as ``make_key`` does, and for a name with a zero byte."""
+    """Build the key of a set or map. Raises like ``make_key``, and also if ``name`` contains a zero byte."""
     if _SEPARATOR in name:
         raise KeyNameError("the name of a set or map must not contain a zero byte")
     return make_key(kind, name)
 
 
 def make_element_key(collection: Key, element: bytes) -> Key:
-    """The key of a member or field of ``whole``. Raises as ``make_key`` does."""
+    """Build the key of a member or field of ``collection``. Raises like ``make_key``."""
     name = collection[1:] + bytes([_SEPARATOR]) + element
     if len(name) > KEY_BYTES_MAX:
         raise LimitError(
@@ -105,7 +112,7 @@ def is_element(key: Key) -> bool:
 
 
 def is_collection_key(key: Key) -> bool:
-    """True for the key of a set or map as a whole."""
+    """True for the key of a set or map itself, as opposed to one of its elements."""
     return _FIRST_COLLECTION <= key[0] <= _LAST_COLLECTION and _SEPARATOR not in key
 
 
@@ -115,24 +122,24 @@ def collection_of(element: Key) -> Key:
 
 
 def element_bounds(collection: Key) -> tuple[Key, Key]:
-    """The bounds of the elements of a set or map: the least possible key, and one above all."""
+    """Return the half-open key range that contains the elements of ``collection``."""
     return Key(collection + bytes([_SEPARATOR])), Key(collection + bytes([_SEPARATOR + 1]))
 
 
 def element_name(element: Key) -> bytes:
-    """The member or field, as clients call it."""
+    """Return the member or field name that clients use."""
     return element[element.index(_SEPARATOR) + 1 :]
 
 
 def check_key(raw: bytes) -> Key:
-    """``raw``, which came from a peer or a disk, as a key. Raises ``EncodingError`` if it is not one."""
+    """Validate a key received from a peer or read from disk. Raises ``EncodingError``."""
     if not raw or raw[0] not in _KINDS:
         raise EncodingError(f"not a key of a known kind: {raw[:16]!r}")
     if raw[0] >= _FIRST_HISTORY_KIND:
         return _check_history_key(raw)
     if len(raw) > 1 and raw[1] == _SEPARATOR and _FIRST_COLLECTION <= raw[0] <= _LAST_COLLECTION:
         raise EncodingError("an element of a set or map without a name")
-    if 1 < len(raw) <= KEY_BYTES_MAX and raw.isascii():  # nearly always
+    if 1 < len(raw) <= KEY_BYTES_MAX and raw.isascii():  # fast path
         return Key(raw)
     try:
         make_key(_KINDS[raw[0]], raw[1:])
@@ -169,5 +176,5 @@ def name_of(key: Key) -> bytes:
 
 
 def format_id(number: int) -> str:
-    """A replica id or start number as logs and JSON show it: 16 hexadecimal digits."""
+    """Format a replica ID or start number as 16 hex digits, for logs and JSON."""
     return f"{number:016x}"

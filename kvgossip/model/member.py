@@ -1,16 +1,17 @@
-"""Members of the cluster, merged like data.
+"""Cluster membership state, which merges like a CRDT.
 
-A member has two parts, and each has its own merge.
+Two values describe each member, and they merge independently.
 
-* Its *record* is what it says of itself. Only the member writes it, under a generation (raised at every
-  start) and a version (raised at every change). The merge is a maximum by (generation, version), as in
-  Scuttlebutt (van Renesse, Dumitriu, Gough, Thomas 2008).
-* Its *standing* is whether the cluster takes it for alive. The merge is a maximum by (generation,
-  incarnation, state). Any node may claim a worse state for the present incarnation. Only the member itself
-  raises the incarnation, and so refutes the claim (SWIM: Das, Gupta, Motivala 2002). We leave the paper where
-  it lets *down* outrank every incarnation: see ADR 0019.
+``Member`` is the metadata record that a node publishes about itself. Only that node writes it, under a
+generation (incremented at every start) and a version (incremented at every change). The merge is a maximum by
+(generation, version), as in Scuttlebutt (van Renesse, Dumitriu, Gough, Thomas 2008).
 
-Both can travel by any path, any number of times, in any order.
+``MemberClaim`` is the cluster's view of whether the node is alive. The merge is a maximum by (generation,
+incarnation, state). Any node may claim a worse state for the current incarnation. Only the member itself
+increments the incarnation, which refutes the claim (SWIM: Das, Gupta, Motivala 2002). Unlike in the paper,
+*down* does not outrank later incarnations: see ADR 0019.
+
+Both values may be delivered by any path, any number of times, and in any order.
 """
 
 from collections.abc import Iterable
@@ -26,28 +27,29 @@ ADDRESS_CHARS_MAX = 262
 """A DNS name has at most 255 characters; then a colon and a port."""
 ZONE_CHARS_MAX = 32
 TAGS_MAX = 16
-"""Tags of a member."""
 TAG_KEY_CHARS_MAX = 32
 TAG_VALUE_CHARS_MAX = 64
 HEALTH_PROBLEMS_MAX = 8
-"""Troubles that a member tells at a time."""
+"""The maximum number of health problems that a member reports at once."""
 HEALTH_PROBLEM_CHARS_MAX = 32
 STARTING = "starting"
-"""The trouble of an empty member that does not know yet whether its cluster holds data."""
+"""Health problem: the node is empty and does not yet know whether its cluster has data."""
 DATA_INCOMPLETE = "data-incomplete"
-"""The trouble of a member that has not finished copying the cluster's data."""
+"""Health problem: the node has not finished bootstrapping."""
 STOPPING = "stopping"
-"""The trouble of a member that has begun to leave."""
+"""Health problem: the node is leaving the cluster."""
 TEXT_BYTES_MAX = 3 << 10
-"""For all texts of a member together. A record must fit into half a message, or it could never be sent."""
+"""The limit on all strings of a record combined. A record must fit in half a message to be sent at all."""
 HEALTH_PROBLEMS_BYTES = HEALTH_PROBLEMS_MAX * HEALTH_PROBLEM_CHARS_MAX
-"""The part of ``TEXT_BYTES_MAX`` that is kept free for troubles. Without it, a node with many tags would send
-a record that all others refuse, just when it is in trouble."""
+"""The share of ``TEXT_BYTES_MAX`` reserved for health problems.
+
+Without it, peers would reject the record of a node with many tags exactly when that node reports a problem.
+"""
 EPHEMERAL_TAG = ("kvgossip.ephemeral", "true")
 """The tag of a member that never returns once it has stopped, such as a container without a volume."""
 VERSION_MAX = (1 << 48) - 1
 INCARNATION_MAX = (1 << 24) - 1
-"""One a second, for half a year without a restart: whoever claims more is lying."""
+"""Allows one refutation per second for half a year without a restart. Higher values are invalid."""
 METRIC_VALUE_MAX = (1 << 63) - 1
 
 
@@ -63,14 +65,14 @@ class MemberState(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberClaim:
-    """A claim about a member: its state, and the start and incarnation that this is about."""
+    """A claim that a member is in ``state`` at the given generation and incarnation."""
 
     generation: Generation
     incarnation: int = 0
     state: MemberState = MemberState.ALIVE
 
     def merge(self, other: "MemberClaim") -> "MemberClaim":
-        """The later claim; ``self`` if ``other`` is no news."""
+        """Return the higher-ranking claim, or ``self`` on a tie."""
         return other if other.outranks(self) else self
 
     def outranks(self, other: "MemberClaim") -> bool:
@@ -78,7 +80,7 @@ class MemberClaim:
 
     @property
     def is_present(self) -> bool:
-        """True if others still send to the member. A suspect is present until it is down."""
+        """True if the member is alive or suspect, in which case peers still send to it."""
         return self.state <= MemberState.SUSPECT
 
     def worsened(self, state: MemberState) -> "MemberClaim":
@@ -105,19 +107,19 @@ class MemberClaim:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What a node reports about its load from time to time. Aggregates are over the same numbers."""
+    """The load metrics that a node publishes periodically. Cluster-wide aggregates use the same metrics."""
 
     keys: int = 0
     writes_per_s: int = 0
     cpu_permille: int = 0
-    """Of one core."""
+    """CPU usage, in thousandths of one core."""
     memory_bytes: int = 0
     disk_free_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """The record of a member: what it says of itself. ``peer`` and ``api`` are ``host:port``."""
+    """The metadata that a member publishes about itself. ``peer`` and ``api`` are ``host:port``."""
 
     replica: ReplicaId
     generation: Generation
@@ -128,26 +130,29 @@ class Member:
     software: str
     zone: str = ""
     features: int = FEATURES
-    """The ``FEATURES`` of its release: what it understands."""
+    """The protocol feature level (``FEATURES``) of its release."""
     tags: tuple[tuple[str, str], ...] = ()
     """Sorted by key."""
     troubles: tuple[str, ...] = ()
-    """Why it should not be chosen to serve, by stable names such as ``disk-full``; sorted."""
+    """Its health problems, as sorted, stable names such as ``disk-full``.
+
+    Clients should avoid a node that has any.
+    """
     load: Load = field(default_factory=Load)
     root: int = 0
-    """The fingerprint of all its entries, some seconds old."""
+    """Its Merkle root, which may be a few seconds old."""
     entries: int = 0
-    """How many it held then, deleted ones included."""
+    """Its row count at the time of ``root``, including tombstones."""
     staleness_ms: int = 0
-    """How old its data may be, in steps from a minute on; 0 below that."""
+    """A coarse upper bound on the staleness of its data, or 0 below one minute."""
 
     @property
     def is_fit(self) -> bool:
-        """True if it can serve. One that is alive and cannot is a zombie."""
+        """True if it reports no health problems. A member can be alive and still unable to serve."""
         return not self.troubles
 
     def merge(self, other: "Member") -> "Member":
-        """The later record; ``self`` if ``other`` is no news."""
+        """Return the newer record, or ``self`` on a tie."""
         return other if other._rank() > self._rank() else self
 
     def is_restart_of(self, old: "Member") -> bool:
@@ -155,7 +160,7 @@ class Member:
         return self.generation > old.generation
 
     def differs_durably(self, old: "Member") -> bool:
-        """True if a field that is kept on disk differs: then the row on disk must be written."""
+        """Return True if a persisted field differs, so that the stored row must be rewritten."""
         return self._persisted_fields() != old._persisted_fields()
 
     def check(self) -> None:
@@ -205,7 +210,7 @@ class Member:
 
 
 def check_tags(tags: tuple[tuple[str, str], ...]) -> None:
-    """Raise ``EncodingError`` unless each is within its bounds."""
+    """Raise ``EncodingError`` if there are too many tags, or if a tag is too long or not printable."""
     if len(tags) > TAGS_MAX:
         raise EncodingError(f"there are {len(tags)} tags, but the limit is {TAGS_MAX}")
     for key, value in tags:
@@ -228,7 +233,7 @@ def _is_valid_text(text: str, chars_max: int) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class MemberRow:
-    """What a node keeps of a member on its disk. ``since_wall_ms``: since when it is gone, or 0."""
+    """A member as persisted on disk. ``since_wall_ms`` is when it went down or left, or 0."""
 
     member: Member
     claim: MemberClaim

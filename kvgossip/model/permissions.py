@@ -1,8 +1,8 @@
-"""What an account may do.
+"""Account permissions: an access control list based on key prefixes.
 
-A right is a line: ``read PREFIX``, ``write PREFIX``, ``observe`` or ``operate``. The prefix is that of a key,
-of either kind; without one it means every key. A right includes what its answers would tell anyway: ``write``
-includes ``read``, and ``operate`` includes ``observe``.
+A permission is written as ``read PREFIX``, ``write PREFIX``, ``observe`` or ``operate``. A prefix applies to
+keys of every data type, and an omitted prefix matches all keys. ``write`` implies ``read``, and ``operate``
+implies ``observe``, because their responses reveal that information anyway.
 """
 
 import json
@@ -14,11 +14,11 @@ from kvgossip.errors import LocalError
 
 
 class InvalidPermissionError(LocalError):
-    """A text is not a right. State is unchanged."""
+    """A string cannot be parsed as a permission. State is unchanged."""
 
 
 class Action(StrEnum):
-    """What a right is about: the values of keys, the state of the cluster, or its running."""
+    """Reading or writing keys, observing the state of the cluster, or administering it."""
 
     READ = "read"
     WRITE = "write"
@@ -31,14 +31,17 @@ _KEY_ACTIONS = (Action.READ, Action.WRITE)
 
 @dataclass(frozen=True, slots=True, order=True)
 class Permission:
-    """One right. ``prefix`` is empty unless ``act`` is about keys."""
+    """One granted or required action. ``prefix`` is empty unless the action applies to keys."""
 
     action: Action
     prefix: str = ""
 
     @staticmethod
     def parse(line: str) -> "Permission":
-        """A prefix with a space at an end or a line break is written as JSON. Raises ``RightError``."""
+        """Parse one line. Raises ``InvalidPermissionError``.
+
+        A prefix with leading or trailing spaces, or with a line break, must be written as a JSON string.
+        """
         word, _, rest = line.strip().partition(" ")
         try:
             action = Action(word)
@@ -73,7 +76,7 @@ class Permission:
 
 
 def _minimal_prefixes(prefixes: Iterable[str]) -> tuple[bytes, ...]:
-    """The prefixes that are not within another one, sorted."""
+    """Sort the prefixes and drop those that a shorter one already covers."""
     kept: list[bytes] = []
     for prefix in sorted(prefix.encode() for prefix in prefixes):
         if not (kept and prefix.startswith(kept[-1])):
@@ -82,7 +85,7 @@ def _minimal_prefixes(prefixes: Iterable[str]) -> tuple[bytes, ...]:
 
 
 class Permissions:
-    """All rights of one account."""
+    """All permissions of one account."""
 
     __slots__ = ("_permissions", "may_observe", "may_operate", "readable", "writable")
 
@@ -104,7 +107,7 @@ class Permissions:
         return iter(self._permissions)
 
     def allows(self, required: Permission) -> bool:
-        """True if every act of ``needed`` is allowed; for a prefix: that on every key that starts with it."""
+        """Return True if ``required`` is granted, for every key under its prefix."""
         match required.action:
             case Action.READ:
                 return required.prefix.encode().startswith(self.readable)
@@ -116,7 +119,7 @@ class Permissions:
                 return self.may_operate
 
     def may_read(self, name: bytes) -> bool:
-        """``name`` is that of a key, without its kind."""
+        """Return True if the key ``name``, given without its kind byte, is readable."""
         return name.startswith(self.readable)
 
     def may_write(self, name: bytes) -> bool:
@@ -124,4 +127,4 @@ class Permissions:
 
 
 ALL_PERMISSIONS = Permissions((Permission(Action.WRITE), Permission(Action.OPERATE)))
-"""What everybody may do on a node without accounts."""
+"""The permissions of every client on a node without accounts."""

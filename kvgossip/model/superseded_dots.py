@@ -1,8 +1,8 @@
-"""Which writes a version of a key has overtaken: it took their place before they had reached everybody.
+"""Tracks writes that were overwritten before they had reached every node.
 
-Such a write never travels by itself. A node that gets the later version would not know that it holds the
-effect of the earlier one, too, until it has compared its data. So a version travels with the dots that it
-overtook.
+Such a write is no longer gossiped. A node that receives only the newer version would have a gap in its node
+clock until its next anti-entropy exchange. To avoid this, each version is sent with the dots that it
+superseded.
 """
 
 from typing import NamedTuple
@@ -16,29 +16,30 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 
 SUPERSEDED_DOTS_MAX = 256
-"""A key that is written without a break would collect them for ever. So the latest ones are kept."""
+"""Only the latest dots are kept, because a continuously written key would accumulate them without bound."""
 
 
 class SupersededDots(NamedTuple):
-    """The writes that a version holds, and those that it overtook."""
+    """The dots of one version of a key, and the dots of the in-flight versions that it superseded."""
 
     dots: tuple[Dot, ...]
     stamp: Stamp
     version_vector: VersionVector | None
-    """None for a plain ``kv`` entry."""
+    """None for an LWW register."""
     superseded: tuple[Dot, ...]
 
     def includes(self, other: "SupersededDots") -> bool:
-        """True if this version has the effect of ``other``, which is no later one."""
+        """Return True if this version incorporates ``other``, which must not be newer."""
         if self.version_vector is not None:
             return all(map(self.version_vector.covers, other.dots))
         is_touch = len(self.dots) > 1 and self.dots[:1] == other.dots[:1]
         return other.version_vector is None and (self.stamp > other.stamp or is_touch)
 
     def superseding(self, earlier: "SupersededDots") -> "SupersededDots":
-        """This version, which took the place of ``earlier``.
+        """Return this version with the dots of ``earlier``, which it replaced, recorded as superseded.
 
-        It may lack that one's effect: a node that has lost a row writes without knowing it.
+        They are omitted if this version does not incorporate them, as happens when a node writes to a row
+        that it has lost.
         """
         dots, stamp, version_vector, superseded = self
         if not self.includes(earlier):
@@ -61,7 +62,7 @@ def superseded_dots_of(entry: Entry, superseded: tuple[Dot, ...] = ()) -> Supers
     dots = entry.dots()
     if isinstance(entry, MvRegister):
         return SupersededDots(dots, entry.stamp, entry.version_vector, superseded)
-    # Whoever adds builds on all that its node holds of the key, its own earlier writes included.
+    # An increment builds on its node's entire state for the key, including that writer's earlier writes.
     version_vector = VersionVector.up_to(dots)
     register = entry.register if isinstance(entry, CounterEntry) else None
     return SupersededDots(

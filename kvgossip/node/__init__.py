@@ -1,1 +1,17 @@
-"""One node without a world: the sans-I/O replica."""
+"""The sans-I/O core of a node: a full replica of the data, without sockets, threads or a clock.
+
+This package connects the CRDTs (``model/``), the storage engine (``store/``) and the gossip, anti-entropy and
+SWIM state machines (``protocol/``). Inputs are method calls that carry the current time, and outputs are
+effect values. ``runtime/`` performs the effects in production, and ``sim/`` in the simulator.
+
+Reading order:
+
+* ``replica.py`` and ``interface/``: the facade, and the values that it takes and returns.
+* ``components.py``, ``component_registry.py``: how the state machines are wired and scheduled.
+* ``write_dispatch.py``, ``write_path/``, ``commit_handler.py``: a client write, up to its response.
+* ``read_path/``, ``watches/``, ``history/``: reads, change feeds and earlier versions.
+* ``inbound.py``, ``outbound.py``, ``replication/``: peer messages, gossip and anti-entropy.
+* ``membership/``, ``peer_events.py``, ``lifecycle/``: joining, bootstrapping and leaving.
+* ``gc/``, ``clocks/``: tombstone garbage collection, expiry and clock correction.
+* ``scrubber.py``, ``health.py``, ``lag/``, ``traffic_stats.py``, ``last_backup.py``: self-monitoring.
+"""

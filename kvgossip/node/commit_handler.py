@@ -1,8 +1,8 @@
-"""The end of a commit: what was staged becomes visible, or is refused with all that was built on it.
+"""Handles the result of a commit: publishes the batch, or rejects it and all later staged writes.
 
-Then whoever waits for the disk gets an answer. A client gets the result of its ticket, and a peer the
-feedback on its entries. Entries that were news are spread. An exchange that brought very many spreads none
-of them, because others get them by an exchange too.
+After a successful commit, clients receive the results of their tickets, peers receive acknowledgments, and
+new entries are gossiped. Entries from a bulk anti-entropy exchange are not gossiped, because the other nodes
+will get them through anti-entropy too.
 """
 
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ RESTAGE_MS = 1_000
 
 
 class CommitHandler:
-    """Passes on what the disk says of a batch."""
+    """Notifies clients, peers and components that a batch has been committed or has failed."""
 
     def __init__(self, components: Components) -> None:
         self._components = components
@@ -34,10 +34,10 @@ class CommitHandler:
         self._admission = components.admission
         self._effects = components.effects
         self._restage_ms: int | None = None
-        """When to write the records again that were lost with a commit that failed."""
+        """When to restage the metadata records that were lost with a failed commit."""
 
     def finish(self, batch: Batch, now: Now) -> PendingBatch:
-        """The batch is durable. Returns what it held."""
+        """Publish a batch that has become durable, and return its contents."""
         pending = self._group_commit.finish_commit(batch)
         self._report_lags(pending, now)
         self._disseminator.handle_written(pending.rows, now.monotonic_ms)
@@ -51,14 +51,14 @@ class CommitHandler:
         return pending
 
     def respond(self, pending: PendingBatch, now_ms: int) -> None:
-        """What ``staged`` held is durable: answer whoever waits for it."""
+        """Respond to the clients and peers that were waiting for ``pending`` to become durable."""
         for ticket, result in pending.results:
             self._effects.add(Done(ticket, result))
         for job in pending.jobs:
             self._finish_job(job, pending, now_ms)
 
     def fail(self, error: StoreError, now_ms: int) -> None:
-        """The batch in flight was not stored, or may not be. What was staged on top of it is refused too."""
+        """Reject the in-flight batch and the one staged on top of it. The first may still be on disk."""
         failure = classify_failure(error)
         if failure.is_fatal:
             self._admission.close(failure.detail)
@@ -74,7 +74,7 @@ class CommitHandler:
                 self._effects.add(Done(ticket, _as_rejected(result, rejection)))
             dropped_jobs += pending.jobs
             if any(row.data is None and row.source is not None for row in pending.rows.values()):
-                self._exchanges.abort()  # the rows that its peer has found dead are still here
+                self._exchanges.abort()  # the stale rows that its peer identified were not removed
         for job in dropped_jobs:
             self._drop_job(job)
         self._components.tombstone_collector.handle_discarded()
@@ -82,7 +82,7 @@ class CommitHandler:
             self._restage_ms = now_ms + RESTAGE_MS
 
     def handle_timer(self, now_ms: int) -> None:
-        """Write the records of all machines again, if that is due."""
+        """Restage the metadata of all components once the delay after a failed commit has passed."""
         if self._restage_ms is not None and now_ms >= self._restage_ms:
             self._restage_ms = None
             self._components.registry.stage()
@@ -100,7 +100,7 @@ class CommitHandler:
             assert is_persisted, "after a restart this node would take itself for another one"
 
     def _report_lags(self, pending: PendingBatch, now: Now) -> None:
-        """How long ago the entries that came from peers were written."""
+        """Report the replication lag of each entry that came from a peer."""
         wall_ms = self._components.clock.wall_ms(now)
         written_at_ms = [
             row.entry.last_stamp >> LOGICAL_BITS for row in pending.rows.values() if row.source and row.entry
@@ -111,7 +111,7 @@ class CommitHandler:
             )
 
     def _report_arrivals(self, pending: PendingBatch) -> None:
-        """Which entries were news, and who brought them."""
+        """Report which keys changed, and where each update came from."""
         client_keys = tuple(
             key for key, row in pending.rows.items() if row.should_gossip and row.source is None
         )
@@ -123,7 +123,7 @@ class CommitHandler:
                 self._effects.notify(Arrived(tuple(key for key, _ in job.updates), path, job.sender))
 
     def _finish_job(self, job: MergeJob, pending: PendingBatch, now_ms: int) -> None:
-        """What a message brought is durable."""
+        """Acknowledge a peer's message whose entries are now durable, and gossip the new ones."""
         if isinstance(job.origin, RumorOrigin):
             self._effects.count("entries_by_rumor", job.update_count)
         else:
@@ -138,13 +138,13 @@ class CommitHandler:
                     should_gossip = self._exchanges.finish_fetch(job, origin, now_ms)
                 case GiveOrigin() as origin:
                     should_gossip = self._exchanges.finish_give(job, origin, now_ms)
-        except CorruptRowError as error:  # it breaks this exchange; others wait for this batch, too
+        except CorruptRowError as error:  # fail only this exchange: other jobs share the batch
             self._effects.log_corrupt_row(error, peer=job.sender)
         if should_gossip:
             self._disseminator.handle_merged(job, pending.rows, now_ms)
 
     def _drop_job(self, job: MergeJob) -> None:
-        """What a message brought was discarded: the exchange that it belongs to ends."""
+        """Abort the exchange, if any, whose entries were discarded."""
         if isinstance(job.origin, FetchOrigin):
             self._exchanges.abort()
         elif isinstance(job.origin, GiveOrigin):
@@ -152,7 +152,7 @@ class CommitHandler:
 
 
 def _as_rejected(result: Result, rejection: Rejected) -> Result:
-    """What takes the place of a result that was decided on staged rows."""
+    """Return the rejection that replaces a result computed from discarded rows."""
     return (
         WriteOutcomes.all_rejected(rejection, len(result.per_change))
         if isinstance(result, WriteOutcomes)
@@ -162,7 +162,7 @@ def _as_rejected(result: Result, rejection: Rejected) -> Result:
 
 @dataclass(frozen=True, slots=True)
 class CommitFailure:
-    """``refusals``: the reason for the batch in flight, and for what had gathered behind it."""
+    """A failed commit. ``reject_reasons`` apply to the in-flight batch and the next one, in order."""
 
     is_fatal: bool
     detail: str
@@ -170,7 +170,7 @@ class CommitFailure:
 
 
 def classify_failure(error: StoreError) -> CommitFailure:
-    """Certain failures may pass; after an unknown outcome nothing that the disk says is trusted again."""
+    """Classify a store error. A definite failure may be temporary, but an unknown outcome is fatal."""
     if isinstance(error, StoreFullError):
         detail = f"the disk is full, so nothing was stored; writes will resume when there is space ({error})"
         return CommitFailure(False, detail, (RejectReason.DISK_FULL, RejectReason.DISK_FULL))

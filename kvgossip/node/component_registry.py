@@ -1,11 +1,11 @@
-"""The roster: the machines of a node, and what each of them is called for.
+"""The registry of a node's components (state machines), which calls their event hooks.
 
-One input leads to one set of effects. So after an input the machines react to each other, in the order of the
-roster. A write, its commit and the frames that spread it seldom concern more than a few machines, so after
-those the machines are first asked whether they have work.
+Each input must produce all its effects at once, so the components react to each other after every input, in
+registration order. A write, its commit and its gossip frames rarely involve more than a few components. For
+those inputs the replica first checks whether any component has work.
 
-A deadline moves only when its machine is given something to do. So a machine is asked for it again only after
-an input that may have moved it: after most inputs that is every machine, after a client's write hardly any.
+Deadlines are cached, because a component's deadline changes only when it receives input. Most inputs
+invalidate the whole cache, but a client write invalidates almost nothing.
 """
 
 from collections.abc import Callable, Sequence
@@ -18,34 +18,38 @@ from kvgossip.node.write_path.group_commit import PendingBatch
 
 
 class Component(Protocol):
-    """Whatever has a state of its own has invariants, which the simulator checks."""
+    """A stateful part of the replica. The simulator checks its invariants."""
 
     def check_invariants(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
 class ComponentHooks:
-    """A machine, and how it is told what concerns it. What does not concern it is None."""
+    """A component and its event hooks. A hook that the component does not need is None."""
 
     component: Component
     next_deadline_ms: Callable[[], int | None] | None = None
-    """On the monotonic clock; None while nothing is due."""
+    """Returns the next deadline on the monotonic clock, or None if nothing is scheduled."""
     handle_timer: Callable[[Now], None] | None = None
-    """Do what is due. Called early, late or twice, it is harmless. A machine without it reacts to the time
-    as to any other input."""
+    """Runs the work that is due.
+
+    It is safe to call early, late or twice. A component without this hook handles its deadline in ``react``.
+    """
     has_work: Callable[[], bool] | None = None
-    """True if the machine has something to react to."""
+    """Returns True if ``react`` has something to do."""
     react: Callable[[Now], None] | None = None
-    """React to what other machines have found. Without ``has_work`` it is called after every input but
-    those of a write that is taken or spread."""
+    """Reacts to changes in other components.
+
+    Without ``has_work``, it is called after every input except those that only accept or gossip a write.
+    """
     handle_committed: Callable[[PendingBatch], None] | None = None
-    """A batch is durable, and this is what it held."""
+    """Called with each batch that has become durable."""
     stage: Callable[[], None] | None = None
-    """Write the records of the machine again, which may be lost with a commit that failed."""
+    """Restages the component's metadata records, which a failed commit may have lost."""
 
 
 class ComponentRegistry:
-    """All machines of a node, each with its role."""
+    """Dispatches events to all components of a node, and caches their deadlines."""
 
     def __init__(self, all_hooks: Sequence[ComponentHooks]) -> None:
         self._all_hooks = all_hooks
@@ -55,18 +59,17 @@ class ComponentRegistry:
         self._react_hooks = [(hooks.has_work, hooks.react) for hooks in all_hooks if hooks.react is not None]
         self._work_checks = [hooks.has_work for hooks in all_hooks if hooks.has_work is not None]
         self._deadlines_ms: dict[Component, int | None] = {}
-        """Of those machines that were given nothing to do since they were asked."""
+        """The cached deadlines. A component's entry is removed when it receives input."""
 
     # -- time
 
     def handle_timer(self, now: Now) -> None:
-        """Let every machine do what is due."""
         for hooks in self._all_hooks:
             if hooks.handle_timer is not None:
                 hooks.handle_timer(now)
 
     def is_only_due(self, component: Component, now_ms: int) -> bool:
-        """True if it is known that ``machine`` has something to do by now, and no other one."""
+        """Return True if all deadlines are cached and only the deadline of ``component`` has passed."""
         cached = self._deadlines_ms
         due = [other for other, at_ms in cached.items() if at_ms is not None and at_ms <= now_ms]
         return len(cached) == len(self._deadline_hooks) and due == [component]
@@ -82,20 +85,18 @@ class ComponentRegistry:
     # -- inputs
 
     def invalidate_deadlines(self, *components: Component) -> None:
-        """These machines were given something to do, and no other ones."""
+        """Drop the cached deadlines of ``components``, which alone have received input."""
         for component in components:
             self._deadlines_ms.pop(component, None)
 
     def invalidate_all_deadlines(self) -> None:
-        """Any machine may have been given something to do."""
         self._deadlines_ms.clear()
 
     def has_work(self) -> bool:
-        """True if a machine has something to react to."""
         return any(map(call, self._work_checks))
 
     def react(self, now: Now) -> None:
-        """Let the machines react to an input, and to each other."""
+        """Let the components react to an input and to each other."""
         self.invalidate_all_deadlines()
         for has_work, react in self._react_hooks:
             if has_work is None or has_work():
@@ -104,13 +105,12 @@ class ComponentRegistry:
     # -- commits
 
     def handle_committed(self, committed: PendingBatch) -> None:
-        """``staged`` is durable."""
         for hooks in self._all_hooks:
             if hooks.handle_committed is not None:
                 hooks.handle_committed(committed)
 
     def stage(self) -> None:
-        """Write the records of all machines again. Those that paused after a failed commit go on."""
+        """Restage all metadata records, and resume the components that a failed commit has paused."""
         self.invalidate_all_deadlines()
         for hooks in self._all_hooks:
             if hooks.stage is not None:

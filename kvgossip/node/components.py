@@ -1,7 +1,7 @@
-"""The machines of one node: what keeps its state, each given exactly what it talks to.
+"""The composition root of a node: creates its state machines and injects their dependencies.
 
-Made once, at the start; none is exchanged later. A new machine is added here and nowhere else: it is made in
-``__init__``, and ``_make_roster`` says what it is called for.
+All components are created once at startup and never replaced. To add one, construct it in ``__init__`` and
+register its hooks in ``_build_registry``.
 """
 
 from collections.abc import Callable
@@ -58,7 +58,7 @@ from kvgossip.wire.messages import InlineEntry, Offer
 
 
 class Components:
-    """All machines of one node."""
+    """All state machines of one node."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Components:
         lost_rows: bool,
         now: Now,
     ) -> None:
-        """Adopt what ``store`` holds. Raises ``StoreError`` or ``EncodingError`` if it cannot be read."""
+        """Load the state in ``store``. Raises ``StoreError`` or ``EncodingError`` if it is unreadable."""
         tuning, now_ms = profile.tuning, now.monotonic_ms
         self.profile, self.store = profile, store
         self.outbox = outbox = Outbox()
@@ -122,7 +122,7 @@ class Components:
         cluster_check = peers.cluster_check
 
         def has_found_cluster() -> bool:
-            """False while this node knows nobody of its cluster and looks for it."""
+            """Return False while this node has seeds to contact but knows no other member."""
             return bool(table.peers) or not set(cluster_check.contact_addresses) - {table.local_member.peer}
 
         self.has_found_cluster = has_found_cluster
@@ -309,9 +309,10 @@ class Components:
         self.registry = self._build_registry()
 
     def staleness_ms(self, now: Now) -> int | None:
-        """How long ago this node had all that some other node had: an estimate of how old its data may be.
+        """Return the time since this node was last fully in sync with any peer.
 
-        None if it has not compared its data since it started, 0 if there is no other node.
+        This estimates how stale its data may be. It is None if the node has not synced since it started, and
+        0 if there is no other node.
         """
         if self.has_found_cluster() and not self.peers.membership.table.expected_members():
             return 0
@@ -319,7 +320,7 @@ class Components:
         return None if synced_ms is None else now.monotonic_ms - synced_ms
 
     def _build_registry(self) -> ComponentRegistry:
-        """Each machine with all that it is called for, in the order in which they react."""
+        """Register the hooks of each component, in the order in which the components react."""
         group_commit, admission, horizon_state, clock = (
             self.group_commit,
             self.admission,
@@ -465,23 +466,23 @@ class Components:
         self.exchanges.scheduler.request_any(now_ms)
 
     def _handle_synced(self, peer: Address, at_ms: int) -> None:
-        """This node has all that ``peer`` had at ``at_ms``."""
+        """Record that this node has everything that ``peer`` had at ``at_ms``."""
         self.bootstrap.handle_synced(peer, at_ms)
         self.lag.record_synced(peer, at_ms)
         self.convergence_checks.record_synced(peer, at_ms)
 
     def _sync_with_stale_senders(self, now: Now) -> None:
-        """Somebody has sent what was forgotten here. An exchange tells who is right."""
+        """Request anti-entropy with the peers that sent writes which this node considers deleted."""
         for peer in self.merger.take_peers_to_sync():
             self.exchanges.scheduler.request(peer, now.monotonic_ms)
 
     def _handle_renewed_writer(self, reason: str) -> None:
-        """Dots are issued under another id now, which needs no proof."""
+        """Log the switch to a new writer ID, which makes a pending writer ID check unnecessary."""
         self.effects.log("writer-renewed", reason=reason)
         self.registry.invalidate_deadlines(self.writer_id_check)
 
     def _load_rumor(self, inline_bytes_max: int, key: Key) -> InlineEntry | Offer | None:
-        """What a rumor carries. It is over if its row cannot be read: exchanges repair the row."""
+        """Load a rumor's payload. A corrupt row ends the rumor, and anti-entropy repairs the row."""
         try:
             return self.rows.load(key, inline_bytes_max)
         except CorruptRowError as error:
@@ -490,5 +491,5 @@ class Components:
 
 
 def _with_monotonic_ms(handle: Callable[[int], None]) -> Callable[[Now], None]:
-    """For a machine that needs the monotonic clock alone."""
+    """Adapt a handler that takes only the monotonic time."""
     return lambda now: handle(now.monotonic_ms)

@@ -1,7 +1,7 @@
-"""Vital signs: the load and health that a node announces to the others, beside its identity.
+"""Publishes a node's load and health problems in its member record.
 
-The runtime measures what only it can see, every few seconds; the rest is read here. A number that varies all
-the time is announced when it has moved by a step, so that an idle cluster sends nothing.
+The runtime reports process and host measurements every few seconds, and the rest is read from the replica. A
+fluctuating value is published only when it changes by a threshold, so an idle cluster sends no updates.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
 
 CHANGE_THRESHOLD = 0.1
-"""A number that varies is announced again when it differs by this share from what was announced."""
+"""A fluctuating value is republished when it differs from the published one by this fraction."""
 CPU_THRESHOLD_PERMILLE = 50
 CLOCK_WRONG = "clock-wrong"
 MINUTE_MS = 60_000
@@ -26,18 +26,18 @@ MINUTE_MS = 60_000
 
 @dataclass(frozen=True, slots=True)
 class Vitals:
-    """What the runtime measures of its process and machine."""
+    """The runtime's measurements of its process and host."""
 
     cpu_permille: int
     memory_bytes: int
     disk_free_bytes: int
-    """0 if nothing is kept."""
+    """0 for an in-memory store."""
     health_problems: tuple[str, ...] = ()
-    """Why it cannot serve, as far as the runtime knows: ``disk-full``, ``loop-stalled``, ``stopping``."""
+    """The problems that the runtime has detected: ``disk-full``, ``loop-stalled``, ``stopping``."""
 
 
 class HealthReporter:
-    """Compares what is measured with what was announced."""
+    """Updates the local member record when the measurements differ from the published values."""
 
     def __init__(
         self,
@@ -62,12 +62,12 @@ class HealthReporter:
         self._measured = Vitals(0, 0, 0)
         self._writes_per_s = 0
         self._started_ms: int | None = None
-        """When vitals came first: whoever has compared nothing since may be as old as that."""
+        """The time of the first measurement. Staleness counts from here until the node first syncs."""
         self._last_sample: tuple[int, int] | None = None
-        """When vitals last came, and how many own writes there were by then."""
+        """The time of the last measurement, and the number of client writes up to then."""
 
     def handle_vitals(self, vitals: Vitals, now: Now) -> None:
-        """Change this node's record if it has news. Troubles are spread at once; digests find numbers."""
+        """Update the member record. Health changes are gossiped at once, and load by periodic state sync."""
         me, now_ms = self._table.local_member, now.monotonic_ms
         self._measured = vitals
         self._started_ms = now_ms if self._started_ms is None else self._started_ms
@@ -90,7 +90,7 @@ class HealthReporter:
             self._table.set_local_load(record)
 
     def read_load(self) -> Load:
-        """The numbers as they were measured last, without steps: for the aggregates."""
+        """Return the latest measurements without damping, for the cluster-wide aggregates."""
         measured = self._measured
         return Load(
             self._scrubber.estimate_key_count(),
@@ -101,7 +101,7 @@ class HealthReporter:
         )
 
     def _sample_write_rate(self, now_ms: int) -> int:
-        """Own writes a second since the last call; 0 for the first."""
+        """Return the client writes per second since the last call, or 0 on the first call."""
         count = self._group_commit.writer.issued_count - self._group_commit.writer.history_count
         last, self._last_sample = self._last_sample, (now_ms, count)
         if last is None or now_ms <= last[0]:
@@ -128,7 +128,7 @@ class HealthReporter:
 
 
 def _round_staleness(staleness_ms: int) -> int:
-    """1, 2, 4, 8 minutes and so on; 0 below the first."""
+    """Round down to 0, 1, 2, 4, 8, ... minutes."""
     minutes = staleness_ms // MINUTE_MS
     return (1 << minutes.bit_length() >> 1) * MINUTE_MS
 

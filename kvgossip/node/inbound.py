@@ -1,7 +1,7 @@
-"""Dispatch: a frame from a peer is decoded and handed to the machine that it concerns.
+"""Decodes frames from peers and routes each message to the component that handles it.
 
-No frame does harm. One that breaks the protocol is counted and logged, and so is a row that it asks for and
-that cannot be read.
+A bad frame never crashes the node. Protocol violations are counted and logged, and so are corrupt rows that a
+request touches.
 """
 
 from kvgossip.errors import CorruptRowError, RemoteError
@@ -15,7 +15,7 @@ _GOSSIP_MESSAGES = (messages.RumorPush, messages.RumorAnswer)
 
 
 class InboundDispatcher:
-    """Knows which machine takes which message, and when none does."""
+    """Routes incoming messages, and drops those from peers that have not completed the handshake."""
 
     def __init__(self, components: Components) -> None:
         self._components = components
@@ -29,9 +29,9 @@ class InboundDispatcher:
         self._effects = components.effects
 
     def receive(self, sender: Address, data: bytes, now: Now) -> bool:
-        """A frame from the peer at ``sender``. Never raises for what is in it.
+        """Handle a frame from ``sender``. Invalid content never raises an exception.
 
-        True if all it had was a push or the answer to one.
+        Return True if the frame contained only a gossip push or its acknowledgment.
         """
         try:
             message, member_updates = codec.decode_frame(data)
@@ -71,7 +71,7 @@ class InboundDispatcher:
         self._dispatch(sender, message, now)
 
     def _mark_reachable(self, sender: Address, now_ms: int) -> None:
-        """``sender`` can be reached. If news was not sent to it, an exchange brings that."""
+        """Record that ``sender`` is reachable, and request anti-entropy if gossip has been skipping it."""
         if self._disseminator.handle_peer_activity(sender, now_ms):
             self._exchanges.scheduler.request(sender, now_ms)
 
@@ -137,7 +137,7 @@ class InboundDispatcher:
         if push.confirmation == messages.REPLAY_MARKER and self._components.repair_limits.would_ignore_limit(
             sender
         ):
-            return  # unanswered, it leaves its backlog to anti-entropy, which this node paces
+            return  # without an ack, the peer falls back to anti-entropy, which this node paces
         if push.confirmation is not None:
             self._disseminator.handle_log_confirmation(sender, push.confirmation, now.monotonic_ms)
             if not push.entries:

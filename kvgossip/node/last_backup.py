@@ -1,4 +1,4 @@
-"""When the last good backup was taken from this node. The directory keeps it over restarts."""
+"""Persists the time of this node's last successful backup."""
 
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import Store
@@ -11,15 +11,15 @@ class LastBackup:
         self._group_commit = group_commit
         stored = store.get_meta(META_LAST_BACKUP)
         self.taken_ms = None if stored is None else int.from_bytes(stored, "big")
-        """By the wall clock; None if there is none."""
+        """The wall time of the last backup, or None if there has been none."""
 
     def record(self, taken_ms: int) -> None:
-        """The backup of the moment ``taken_ms`` is complete, and its client has all of it."""
+        """Record that a client has received the complete backup taken at ``taken_ms``."""
         self.taken_ms = max(taken_ms, 0)
         self.stage()
 
     def stage(self) -> None:
-        """Write the record with the next batch."""
+        """Stage the record for the next commit."""
         if self.taken_ms is not None:
             self._group_commit.stage_meta(META_LAST_BACKUP, self.taken_ms.to_bytes(8, "big"))
 

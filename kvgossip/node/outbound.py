@@ -1,4 +1,4 @@
-"""Sending: the last step of a message, from the outbox of the machines to the bytes of a ``Send``."""
+"""Encodes the messages in the components' outbox, and emits them as ``Send`` effects."""
 
 from dataclasses import replace
 
@@ -16,7 +16,7 @@ _MEMBERSHIP_MESSAGES = (messages.Hello, *MEMBER_TABLE_MESSAGES)
 
 
 class OutboundSender:
-    """Drains the outbox. What must not leave yet is held by ``Peers``."""
+    """Drains the outbox. ``PeerRegistry`` buffers the messages that must wait for a handshake."""
 
     def __init__(self, components: Components) -> None:
         self._outbox = components.outbox
@@ -46,7 +46,7 @@ class OutboundSender:
                 self._effects.add(Send(to, data, _lane_of(ready)))
 
     def _piggybacked_updates(self, message: messages.Message, now: Now) -> messages.MemberNews | None:
-        """News of members rides along with every message that is not about members itself."""
+        """Return the SWIM updates to piggyback on ``message``, unless it is a membership message itself."""
         if isinstance(message, _MEMBERSHIP_MESSAGES):
             return None
         updates = self._peers.membership.take_piggyback(self._piggyback_bytes_max)

@@ -1,7 +1,7 @@
-"""What a node does when a peer comes, says who it is, falls silent or goes.
+"""Reacts to peers that connect, identify themselves, fail or leave.
 
-``Peers`` knows the other nodes. What follows from a change among them, for the machines that talk to them and
-for the log, follows here and nowhere else.
+``PeerRegistry`` only tracks the other nodes. This module is the one place that passes its changes on to
+replication, bootstrap and the log.
 """
 
 from kvgossip.model.ids import Address, format_id
@@ -21,11 +21,11 @@ from kvgossip.protocol.swim.member_table import MEMBERS_MAX, addresses
 from kvgossip.wire.messages import Hello
 
 REJECTION_LOG_INTERVAL_MS = 60_000
-"""That strangers are refused is logged at most this often."""
+"""Members rejected because the member table is full are logged at most this often."""
 
 
 class PeerEventHandler:
-    """Hands a Hello to ``Peers``, and what has changed among the members to the machines."""
+    """Passes Hello messages to ``PeerRegistry``, and membership changes to the other components."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class PeerEventHandler:
         self._bootstrap = bootstrap
         self._effects = effects
         self._logged_rejections, self._next_rejection_log_ms = 0, 0
-        """How many refused strangers are in the log, and when the next may be."""
+        """How many rejected members have been logged, and the earliest time for the next log event."""
 
     def receive_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
         previous_replica = self._peers.address_book.former_replica_id(sender, hello.sender)
@@ -74,7 +74,7 @@ class PeerEventHandler:
 
     @property
     def has_work(self) -> bool:
-        """True if something has changed among the members."""
+        """True if there are membership changes to process."""
         return (
             self._peers.cluster_check.has_work
             or self._table.has_changes
@@ -82,7 +82,7 @@ class PeerEventHandler:
         )
 
     def react(self, now: Now) -> None:
-        """Tell the log and the machines what has changed among the members."""
+        """Log the membership changes, and notify the components that depend on them."""
         if self._peers.adopt_identity():
             self._writer_id_check.retry_now()
             self._set_targets(now.monotonic_ms)
@@ -110,13 +110,13 @@ class PeerEventHandler:
                 self._exchanges.handle_left(change.member.peer)
 
     def _owns_address(self, member: Member) -> bool:
-        """True unless another replica answers at the address of ``member`` by now."""
+        """Return True unless another replica has taken over the address of ``member``."""
         return self._peers.address_book.replica_at(member.peer) == member.replica
 
     def _take_new_identity(self, reason: str, now_ms: int) -> bool:
-        """This data directory is a copy of another, and both are members: go on as a new one.
+        """Continue as a new member, because this data directory is a clone of another member's.
 
-        False if nothing can be written: then this node stays what it is.
+        Return False and keep the current identity if the node cannot write to its disk.
         """
         if self._admission.is_closed:
             return False
@@ -133,7 +133,7 @@ class PeerEventHandler:
         self._logged_rejections, self._next_rejection_log_ms = count, now_ms + REJECTION_LOG_INTERVAL_MS
 
     def _set_targets(self, now_ms: int) -> None:
-        """Who is live may have changed. Data is compared with those that can serve, if there are any."""
+        """Update the gossip and anti-entropy targets. Anti-entropy prefers healthy peers if there are any."""
         zone = self._table.local_member.zone
         live = list(self._table.live())
         candidates = [peer for peer in live if self._bootstrap.is_sync_candidate(peer.member)] or live

@@ -1,12 +1,13 @@
-"""One node without a world: the sans-I/O replica.
+"""The sans-I/O replica: the complete logic of a node, without sockets, threads or a clock.
 
-Inputs are plain calls with the time; effects are values, taken by ``take_effects``. The replica owns the
-machines (``node/components.py``). A message goes to the machine that it concerns (``node/inbound.py``).
-Entries are merged through ``GroupCommit``, and whoever waits for them gets an answer once they are durable
-(``node/commit_handler.py``). After an input the machines react to each other (``node/component_registry.py``).
+Inputs are method calls that carry the current time. Outputs are effect values, which the driver collects with
+``take_effects``. ``Replica`` is a facade over the state machines in ``node/components.py``.
+``node/inbound.py`` routes each peer message to one of them. Writes and merges are batched by ``GroupCommit``,
+and ``node/commit_handler.py`` responds once they are durable. After each input the components react to each
+other (``node/component_registry.py``).
 
-The rule that makes the others simple: nothing leaves before it is durable. Whatever is sent is read from
-committed rows and clocks; answers that were decided on staged rows wait for their batch.
+One invariant simplifies everything else: nothing leaves the node before it is durable. Outgoing messages are
+built from committed rows and clocks, and a response that depends on staged rows waits for their commit.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -62,11 +63,11 @@ from kvgossip.store.interface import Batch, Store
 __all__ = ["NodeProfile", "Replica"]
 
 REFRESH_MS = 500
-"""Reads that want fresh data cause no more exchanges than one in this time."""
+"""Reads that demand fresh data trigger anti-entropy at most once in this interval."""
 
 
 class Replica:
-    """One node without a world. Not for more than one thread."""
+    """The facade of one node's state machines. It is not thread-safe."""
 
     def __init__(
         self,
@@ -79,15 +80,14 @@ class Replica:
         now: Now,
         lost_rows: bool = False,
     ) -> None:
-        """Adopt what ``store`` holds. The first effect is a ``Commit`` of the new generation.
+        """Load the state in ``store``. The first effect is a ``Commit`` of the new generation.
 
-        ``lost_rows``: the store may lack rows that it held, so dots are issued under a new id. Raises
-        ``StoreError`` or ``EncodingError`` if the store's own records cannot be read.
+        If ``lost_rows`` is True, the store may have lost rows, so dots are issued under a new writer ID.
+        Raises ``StoreError`` or ``EncodingError`` if the store's metadata cannot be read.
         """
         self._secret = secret
         self._next_ticket = 1
         self._next_refresh_ms = 0
-        """``refresh`` does nothing before this."""
         self._components = components = Components(
             profile,
             next_identity(store, rng, start_number),
@@ -119,7 +119,7 @@ class Replica:
     # -- inputs: clients
 
     def write(self, writes: Sequence[Change], now: Now) -> Ticket:
-        """Changes in order, each for itself. ``Done`` carries their ``Outcomes`` once all are durable."""
+        """Apply independent changes in order. ``Done`` carries ``WriteOutcomes`` once they are durable."""
         ticket = self._take_ticket()
         rejection = self._admission.rejection()
         if rejection is not None:
@@ -130,9 +130,9 @@ class Replica:
         return self._respond_after_commit(ticket, outcomes, now)
 
     def transact(self, body: Callable[[Transaction], None], now: Now) -> Ticket:
-        """Call ``body``, which may read and write. ``Done`` carries ``Outcomes`` once all that is durable.
+        """Run ``body`` as a local transaction. ``Done`` carries ``WriteOutcomes`` once it is durable.
 
-        The first outcome is that of the commit, ``Unneeded`` or ``Refused``. Those of the writes follow.
+        The first outcome describes the commit and is ``NoChange`` or ``Rejected``. One per write follows.
         """
         ticket, group_commit, corrected = self._take_ticket(), self._group_commit, self._clock.corrected(now)
         staged_store, rejection = (
@@ -152,7 +152,7 @@ class Replica:
             transaction = Transaction(
                 RowReader(staged_store), stage, lambda: group_commit.clock, corrected.wall_ms
             )
-        else:  # perhaps no commit will follow, so it must not read what waits for one
+        else:  # no commit may follow, so the transaction must not read staged rows
             transaction = Transaction(self._rows, stage, lambda: self.clock, corrected.wall_ms)
         body(transaction)
         outcomes = [NoChange(), *transaction.outcomes]
@@ -162,9 +162,9 @@ class Replica:
         return ticket
 
     def check(self, now: Now) -> Ticket:
-        """Ask all members for their roots; ``Done`` carries a ``Checked`` after 2 s at the latest.
+        """Compare the Merkle roots of all members. ``Done`` carries a ``ConvergenceReport`` within 2 s.
 
-        A node whose start is not durable asks no member, and ``Checked`` is empty.
+        The report is empty if this node's first commit is not durable yet.
         """
         ticket = self._take_ticket()
         if not self._admission.is_started:
@@ -175,9 +175,9 @@ class Replica:
         return ticket
 
     def find_copies(self, dot: Dot, now: Now, *, goal: AckGoal | None = None, wait_ms: int = 0) -> Ticket:
-        """Ask the members who has a write. ``Done`` carries ``Copies`` after 2 s at the latest.
+        """Find out which members have a write. ``Done`` carries a ``WriteAckReport`` within 2 s.
 
-        With a ``goal`` it does once that is reached, or after ``wait_ms``.
+        With a ``goal``, the report comes when the goal is reached or after ``wait_ms`` instead.
         """
         ticket = self._take_ticket()
         if goal is not None:
@@ -187,16 +187,17 @@ class Replica:
         return ticket
 
     def refresh(self, now: Now) -> None:
-        """Compare this node's data with that of others soon, if that was not just done."""
+        """Request anti-entropy with all peers, at most once per ``REFRESH_MS``."""
         if now.monotonic_ms >= self._next_refresh_ms:
             self._next_refresh_ms = now.monotonic_ms + REFRESH_MS
             self._exchanges.scheduler.request_each(now.monotonic_ms)
             self._react(now)
 
     def leave(self, now: Now, timeout_ms: int = LEAVE_TIMEOUT_MS) -> Ticket:
-        """Hand all writes over to peers that stay, then announce that this node leaves.
+        """Hand all writes over to the remaining peers, then announce that this node is leaving.
 
-        ``Done`` carries ``Left`` within ``timeout_ms``. Writes are not refused here: stop them before.
+        ``Done`` carries a ``LeaveResult`` within ``timeout_ms``. The caller must stop client writes first,
+        because the replica keeps accepting them.
         """
         ticket = self._take_ticket()
         if not self._admission.is_started:  # no peer has heard of this start
@@ -215,11 +216,10 @@ class Replica:
         reset_reason: str = "",
         now: Now,
     ) -> Watch:
-        """Follow some keys: call ``take`` of the watch, and again after ``on_news``. Hand it back to
-        ``end_watch``.
+        """Start a watch. Call its ``take`` now and after each ``on_update``, and finally ``end_watch``.
 
-        ``seen`` is what the client has been shown before, ``anew`` why that is of no use. ``on_news`` must
-        not raise, and calls nothing of this replica.
+        ``token`` is the position to resume from, and ``reset_reason`` says why the client's token was
+        unusable. ``on_update`` must not raise or call this replica.
         """
         watch = self._components.watches.register(
             target, on_update, token=token, reset_reason=reset_reason, now=now
@@ -228,18 +228,19 @@ class Replica:
         return watch
 
     def seen_now(self, target: WatchTarget, now: Now) -> WatchToken:
-        """What a client has seen that wants to be shown only what changes from now on."""
+        """Return a watch token that skips the current state and yields only future changes."""
         return self._components.watches.current_token(target, now)
 
     def end_watch(self, watch: Watch) -> None:
-        """Nobody takes from it any more."""
+        """Unregister a watch."""
         self._components.watches.unregister(watch)
         self._registry.invalidate_deadlines(self._components.watches)
 
     def set_tags(self, tags: tuple[tuple[str, str], ...], now: Now) -> None:
-        """Announce other tags, sorted by key, until the next start.
+        """Replace the announced tags until the next restart. ``tags`` must be sorted by key.
 
-        Raises ``EncodingError`` if there are too many, or one is too long or not printable; nothing changes.
+        Raises ``EncodingError`` and changes nothing if there are too many, or one is too long or not
+        printable.
         """
         table = self._peers.membership.table
         local = replace(table.local_member, tags=tags)
@@ -248,9 +249,9 @@ class Replica:
         self._react(now)
 
     def move(self, peer: Address, api: str, now: Now) -> None:
-        """Announce other addresses for this node, until the next start. Its links must be opened anew.
+        """Advertise new addresses until the next restart. The caller must reopen the peer links.
 
-        Raises ``EncodingError`` if one is too long; nothing changes.
+        Raises ``EncodingError`` and changes nothing if an address is too long.
         """
         table = self._peers.membership.table
         local = replace(table.local_member, peer=peer, api=api)
@@ -268,9 +269,9 @@ class Replica:
         return is_forgotten
 
     def declare_complete(self, now: Now) -> Ticket:
-        """Accept this node's copy as complete, because its source is gone for good.
+        """Accept this node's copy as complete, because its bootstrap source is permanently gone.
 
-        ``Done`` carries ``Unneeded`` once that is durable, or ``Refused``. A complete node is unaffected.
+        ``Done`` carries ``NoChange`` once that is durable, or ``Rejected``. A complete node is unaffected.
         """
         ticket = self._take_ticket()
         rejection = self._admission.rejection()
@@ -283,14 +284,14 @@ class Replica:
         return ticket
 
     def note_backup(self, taken_ms: int, now: Now) -> None:
-        """A good backup was taken of what this node held at the wall time ``taken_ms``."""
+        """Record a successful backup of this node's data as of the wall time ``taken_ms``."""
         self._components.last_backup.record(taken_ms)
         self._react(now)
 
-    # -- inputs: the world
+    # -- inputs: network, timer and disk
 
     def receive(self, sender: Address, data: bytes, now: Now) -> None:
-        """A frame from the peer at ``sender``. Never raises for what is in it: it is counted instead."""
+        """Handle a frame from the peer at ``sender``. Invalid content is counted and never raises."""
         if self._admission.is_started:
             if self._inbound.receive(sender, data, now):
                 self._react_to_gossip(now, self._peers, self._exchanges, self._components.merger)
@@ -298,16 +299,16 @@ class Replica:
                 self._react(now)
 
     def handle_late(self, now: Now) -> None:
-        """The deadline passed some time ago.
+        """Tell the failure detector that this process stalled past its deadline.
 
-        Call this before the frames that came meanwhile are received, and ``handle_timer`` after them.
+        Call this before passing in the frames that arrived meanwhile, and ``handle_timer`` after them.
         """
         if self._admission.is_started:
             self._peers.membership.detect_local_stall(now.monotonic_ms)
             self._registry.invalidate_all_deadlines()
 
     def handle_timer(self, now: Now) -> None:
-        """Do what is due. Called early, late or twice, it is harmless."""
+        """Run the work that is due. It is safe to call this early, late or twice."""
         self._commit_handler.handle_timer(now.monotonic_ms)
         if not self._admission.is_started:
             self._bootstrap.advance(now.monotonic_ms)
@@ -319,15 +320,15 @@ class Replica:
             self._react(now)
 
     def handle_advertised(self, dialed: Address, advertised: Address) -> None:
-        """The node that was reached at ``dialled`` calls itself ``advertised``.
+        """Record that the node reached at ``dialed`` advertises another address.
 
-        To be called before the ``handle_connected`` of that connection.
+        Call this before ``handle_connected`` for the same connection.
         """
         self._peers.cluster_check.seed_discovery.record_advertised(dialed, advertised)
         self._peers.membership.handle_advertised(dialed, advertised)
 
     def handle_connected(self, to: Address, now: Now) -> None:
-        """There is a new connection with ``to``, whoever opened it."""
+        """Handle a new connection with ``to``, whichever side opened it."""
         if self._admission.is_started:
             self._peers.send_hello(to)
             self._components.merger.handle_connected(to, now.monotonic_ms)
@@ -335,7 +336,7 @@ class Replica:
             self._react(now)
 
     def handle_send_failed(self, to: Address, now: Now) -> None:
-        """Some frames for ``to`` were dropped. Anti-entropy mends what they carried."""
+        """Handle dropped frames for ``to``. Anti-entropy repairs any data that they carried."""
         self._effects.count("sends_failed")
         self._peers.handle_send_failed(to, now.monotonic_ms)
         self._disseminator.handle_send_failed(to, now.monotonic_ms)
@@ -344,27 +345,27 @@ class Replica:
         self._react(now)
 
     def handle_refused(self, now: Now) -> None:
-        """Another node is there, and refuses to open a connection with this one."""
+        """Record that a running peer has rejected a connection from this node."""
         self._bootstrap.handle_rejected(now.monotonic_ms)
 
     def handle_seeds(self, seeds: Sequence[Address], now: Now) -> None:
-        """The seeds were resolved again."""
+        """Replace the seeds after their names have been resolved again."""
         self._peers.set_seeds(seeds)
         self._components.writer_id_check.set_seeds(seeds)
 
     def handle_pending_seeds(self, seeds: Sequence[Address], now: Now) -> None:
-        """A connection to each of these seeds is open or in progress. An empty node waits for their Hello."""
+        """Set the seeds with an open or pending connection. An empty node waits for their Hello."""
         self._bootstrap.handle_pending_seeds(seeds)
         if self._admission.is_started:
             self._react(now)
 
     def join(self, address: Address, now: Now) -> None:
-        """An operator wants this cluster and that of the node at ``address`` to be one."""
+        """Merge with the cluster of the node at ``address``, at an operator's request."""
         self._peers.join(address)
         self._react(now)
 
     def handle_vitals(self, vitals: Vitals, now: Now) -> None:
-        """What the runtime has measured of its process and machine, every few seconds."""
+        """Accept the process and host measurements that the runtime takes every few seconds."""
         if self._admission.is_started:
             self._components.health.handle_vitals(vitals, now)
             self._react(now)
@@ -374,7 +375,7 @@ class Replica:
         self._components.lag.sample(now)
 
     def handle_committed(self, batch: Batch, now: Now) -> None:
-        """The batch of the last ``Commit`` is durable."""
+        """Report that the batch of the last ``Commit`` is durable."""
         committed = self._commit_handler.finish(batch, now)
         is_unverified = self._components.writer_id_check.is_pending
         if is_unverified:
@@ -385,25 +386,25 @@ class Replica:
             self._react_to_gossip(now)
 
     def handle_commit_failed(self, batch: Batch, error: StoreError, now: Now) -> None:
-        """The batch was not stored, or may not be. Everything staged on top of it is refused too."""
+        """Report a failed or uncertain commit. All writes staged on top of it are rejected too."""
         self._commit_handler.fail(error, now.monotonic_ms)
         self._react(now)
 
-    # -- queries, of committed rows only
+    # -- queries (committed state only)
 
     def get(self, key: Key) -> Entry | None:
-        """Raises ``CorruptRowError``."""
+        """Return the entry of ``key``, which may be a tombstone. Raises ``CorruptRowError``."""
         return self._rows.get(key)
 
     def read(self, key: Key) -> tuple[Entry, str] | None:
-        """An entry and its version, which is the same on every node that holds the same.
+        """Return an entry and its version, which is equal on all nodes that store the same entry.
 
         Raises ``CorruptRowError``.
         """
         return self._rows.read(key)
 
     def read_many(self, keys: Sequence[Key]) -> list[tuple[Entry, str] | RowError | None]:
-        """What ``read`` returns or raises for each of ``keys``, for half of what that costs."""
+        """Return the result or error of ``read`` for each key, at half the cost of separate reads."""
         return self._rows.read_many(keys)
 
     def scan(
@@ -418,7 +419,7 @@ class Replica:
     def scan_bytes(
         self, start: Key, end: Key, *, rows_max: int, bytes_max: int
     ) -> Sequence[tuple[Key, bytes]]:
-        """The same without decoding, for who only counts."""
+        """Like ``scan``, but without decoding the entries, for callers that only count."""
         return self._rows.scan_bytes(start, end, rows_max=rows_max, bytes_max=bytes_max)
 
     def hash_of(self, key: Key) -> int:
@@ -426,7 +427,7 @@ class Replica:
         return self._group_commit.hash_of(key)
 
     def find_keys(self, first_hash: int, last_hash: int, *, rows_max: int) -> list[Key]:
-        """The keys of the rows between two such positions, in their order. Raises ``CorruptRowError``."""
+        """Return the keys in a range of hashes, in hash order. Raises ``CorruptRowError``."""
         positions = self._components.store.scan_positions(
             first_hash, last_hash, rows_max=rows_max, after=None
         )
@@ -464,18 +465,18 @@ class Replica:
 
     @property
     def clock(self) -> NodeClock:
-        """The writes whose effect this node shows."""
+        """The committed node clock: the dots of all writes that reads on this node reflect."""
         return self._group_commit.committed_clock
 
     @property
     def frontier(self) -> GcHorizon:
-        """What this node may forget."""
+        """The GC horizon in effect on this node."""
         return self._components.horizon_state.effective
 
     def go_on(self, session: Session, dots: Iterable[Dot]) -> Session:
-        """The session of a client that was just shown ``dots`` here. None of them means: nothing is there.
+        """Advance a client's session past a read that returned ``dots``, which is empty for a miss.
 
-        The same object, if that says nothing new.
+        Return ``session`` itself if the read adds nothing to it.
         """
         horizon_state = self._components.horizon_state
         session = session.with_dots(dots, self._group_commit.committed_clock, horizon_state.effective)
@@ -487,22 +488,23 @@ class Replica:
 
     @property
     def checkpoints(self) -> Checkpoints:
-        """What keeps the watch tokens of this node short."""
+        """The node clock checkpoints that keep this node's watch tokens short."""
         return self._components.watches.checkpoints
 
     def find_frontier(self, horizon_id: int) -> NodeClock | None:
-        """What the frontier or checkpoint with this name had seen; None if this node does not know it."""
+        """Return the node clock of the GC horizon or checkpoint with this ID, or None if it is unknown."""
         return self._components.watches.find_base_clock(horizon_id)
 
     def staleness_ms(self, now: Now) -> int | None:
-        """How long ago this node had all that some other node had: an estimate of how old its data may be.
+        """Return the time since this node was last fully in sync with any peer.
 
-        None if it has not compared its data since it started, 0 if there is no other node.
+        This estimates how stale its data may be. It is None if the node has not synced since it started, and
+        0 if there is no other node.
         """
         return self._components.staleness_ms(now)
 
     def synchronized_since(self, monotonic_ms: int) -> set[ReplicaId]:
-        """The members of which anti-entropy has brought all that they held at that time."""
+        """Return the members with which this node has fully synced after ``monotonic_ms``."""
         return self._components.convergence_checks.synchronized_since(monotonic_ms)
 
     def lag(self, now: Now) -> Lag | None:
@@ -510,35 +512,35 @@ class Replica:
         return self._components.lag.read(now.monotonic_ms)
 
     def count_unconfirmed(self) -> int:
-        """How many writes some member may lack, as far as earlier exchanges tell."""
+        """Count the writes that a member may be missing, based on earlier anti-entropy exchanges."""
         return self._components.graceful_leave.count_unconfirmed()
 
     def count_backlog(self, to_hand_over: NodeClock) -> int:
-        """An upper bound of the writes of ``owed`` that a leave would still have to hand over."""
+        """Return an upper bound on the writes in ``to_hand_over`` that a leave would still have to send."""
         return self._components.graceful_leave.count_backlog(to_hand_over)
 
     def retirement(self) -> GcStatus:
-        """What waits to be forgotten for good, and why."""
+        """Return the status of tombstone GC: its backlog, and the members that block it."""
         return self._components.gc_coordinator.status()
 
     @property
     def read_only_because(self) -> str | None:
-        """Why this node refuses writes, or values alone; None if it takes them."""
+        """Why this node rejects all writes, or all except deletes. None if it accepts writes."""
         return self._admission.read_only_reason
 
     def refusal_of_values(self) -> Rejected | None:
-        """Why this node would refuse a value now, although it may take a delete."""
+        """Return the rejection that a PUT would get now, if any. A delete may still be accepted."""
         return self._admission.rejection() or self._admission.disk_full_rejection()
 
     @property
     def is_overloaded(self) -> bool:
-        """True while writes are refused because too much waits for the disk."""
+        """True while writes are rejected because too many bytes are waiting for the disk."""
         rejection = self._admission.rejection()
         return rejection is not None and rejection.reason is RejectReason.OVERLOADED
 
     @property
     def troubles(self) -> tuple[str, ...]:
-        """Why other nodes do not choose this one to serve: as last announced, and the state of its disk."""
+        """This node's health problems: those last announced, plus the current state of its disk."""
         announced, disk_problem = (
             self._peers.membership.table.local_member.troubles,
             self._admission.health_problem,
@@ -547,7 +549,7 @@ class Replica:
 
     @property
     def is_catching_up(self) -> bool:
-        """True if this node may lack what another one holds, and must not serve before it has that."""
+        """True while this node is bootstrapping and must not serve clients."""
         return self._bootstrap.is_bootstrapping
 
     @property
@@ -569,41 +571,43 @@ class Replica:
 
     @property
     def is_looking(self) -> bool:
-        """True while an empty node waits for its seeds to answer."""
+        """True while an empty node waits for its seeds to respond."""
         return self._bootstrap.phase is BootstrapPhase.DISCOVERING
 
     @property
     def has_lasting_writer(self) -> bool:
-        """False while adds to numbers have an id that the next start will not have, which costs space in each
-        (``node/write_path/writer_id.py``)."""
+        """False while counter increments use a temporary writer ID (``node/write_path/writer_id.py``).
+
+        Such an ID adds a shard to each counter that is incremented under it.
+        """
         return not (self._group_commit.has_extended_types and self._components.writer_id_check.is_pending)
 
     @property
     def why_incomplete(self) -> str | None:
-        """Why this node may lack what others hold, to be said after "the node"; None if it is whole.
+        """Why this node may be missing data, phrased to follow "the node". None if it is complete.
 
-        It may serve nevertheless, if nobody can be reached who has it.
+        An incomplete node may still serve clients if no complete copy is reachable.
         """
         return self._bootstrap.incomplete_reason
 
     @property
     def last_backup_ms(self) -> int | None:
-        """The wall time of the last good backup that was taken of this node; None if there is none."""
+        """The wall time of this node's last successful backup, or None."""
         return self._components.last_backup.taken_ms
 
     @property
     def clock_correction_ms(self) -> int:
-        """What is added to this node's wall clock, because most others' differ from it; usually 0."""
+        """The offset added to the wall clock because it disagrees with most peers. Usually 0."""
         return self._clock.offsets.correction_ms
 
     @property
     def spared_count(self) -> int:
-        """How many versions this node has not passed on, because their writer said that all had them."""
+        """How many updates were not gossiped, because their writer confirmed that all nodes had them."""
         return self._disseminator.suppressed_count
 
     @property
     def writer(self) -> ReplicaId:
-        """The id that this node issues dots under now."""
+        """The writer ID under which this node currently issues dots."""
         return self._group_commit.writer.id
 
     def is_stranger(self, address: Address) -> bool:
@@ -612,44 +616,46 @@ class Replica:
 
     @property
     def may_be_copy(self) -> bool:
-        """True if the data directory was last used elsewhere, and names members that it could disturb."""
+        """True if the data directory was last used elsewhere, and lists members that a clone could
+        disturb.
+        """
         return self._group_commit.writer.has_moved and bool(self._peers.membership.table.peers)
 
     def wall_ms(self, now: Now) -> int:
-        """The wall time that stamps and expiries go by: this node's clock, or most others' if it is wrong."""
+        """Return the skew-corrected wall time that timestamps and TTLs use."""
         return self._clock.wall_ms(now)
 
     def clock_offset_ms(self, replica: ReplicaId) -> int | None:
-        """How far the raw clock of a member is ahead of this node's; None before it has said."""
+        """Return how far a member's uncorrected clock is ahead of this node's, or None if unknown."""
         return self._clock.offsets.offset_ms(replica)
 
     def members(self, now: Now) -> list[MemberStatus]:
-        """This node first, then the others by name."""
+        """Return the status of this node, followed by the other members sorted by name."""
         local, *others = self._peers.statuses(now)
         return [replace(local, member=replace(local.member, troubles=self.troubles)), *others]
 
     @property
     def has_majority(self) -> bool:
-        """True if more than half of the awaited members are present. Otherwise none is forgotten by time."""
+        """True if most members that have not left are present. Otherwise none is forgotten automatically."""
         return self._peers.membership.table.has_majority
 
     def aggregate(self, metric: str, now: Now) -> Aggregate | None:
-        """A metric over the cluster, as this node estimated it last; None before the first estimate.
+        """Return the latest estimate of a cluster-wide metric, or None before the first one.
 
-        Raises ``ValueError`` for an unknown metric: they are ``METRICS`` of ``model/aggregate.py``.
+        Raises ``ValueError`` if ``metric`` is not in ``METRICS`` (``model/aggregate.py``).
         """
         return self._components.aggregation.aggregate(metric, now.monotonic_ms)
 
     def sample_member(self, now: Now) -> MemberStatus | None:
-        """One random member that is live and fit, other than this node; None if there is none."""
+        """Return a random live and healthy peer, or None if there is none."""
         return self._peers.sample(now)
 
     # -- outputs
 
     def take_effects(self, *, may_commit: bool = True) -> list[Effect]:
-        """Everything to be done since the last call, in order.
+        """Drain the effects produced since the last call, in order.
 
-        Without ``may_commit`` the next batch goes on gathering, until a call with it.
+        If ``may_commit`` is False, no ``Commit`` is emitted, and the open batch keeps collecting writes.
         """
         batch = self._group_commit.begin_commit() if may_commit and not self._admission.is_closed else None
         if batch is not None:
@@ -657,7 +663,7 @@ class Replica:
         return self._effects.take()
 
     def next_deadline_ms(self) -> int | None:
-        """On the monotonic clock; None if nothing is due."""
+        """Return the monotonic time at which to call ``handle_timer``, or None if nothing is scheduled."""
         restage_ms = self._commit_handler.next_deadline_ms()
         if not self._admission.is_started:
             return restage_ms
@@ -682,9 +688,9 @@ class Replica:
         return ticket
 
     def _react_to_gossip(self, now: Now, *affected: Component) -> None:
-        """``_react`` for the most frequent inputs: those of a write that is committed or spread.
+        """The fast path of ``_react`` for the most frequent inputs: commits and gossip of writes.
 
-        Usually they concern the spreading and the ``concerned`` machines alone.
+        These usually involve only the disseminator and the ``affected`` components.
         """
         if self._group_commit.has_ready_responses or self._registry.has_work():
             self._react(now)
@@ -694,7 +700,7 @@ class Replica:
             self._outbound.send_all(now)
 
     def _react(self, now: Now) -> None:
-        """Let the machines react, then answer whoever waits for nothing more, and send what is to be sent."""
+        """Let the components react, deliver the responses that need no commit, and flush the outbox."""
         self._registry.react(now)
         if self._group_commit.has_ready_responses:
             self._commit_handler.respond(self._group_commit.take_ready_responses(), now.monotonic_ms)
@@ -702,7 +708,7 @@ class Replica:
         self._outbound.send_all(now)
 
     def _counters(self) -> dict[str, int]:
-        """Totals since the start by name, from the machines that count."""
+        """Collect the metric counters of all components, as totals since startup."""
         components, scheduler, membership = (
             self._components,
             self._exchanges.scheduler,

@@ -1,12 +1,12 @@
-"""The slow recount: does the tree still say what the rows say? The net against drift between the two.
+"""The background scrubber, which verifies the Merkle tree against the stored rows.
 
-Each step takes a few leaves, sums the digests of their rows anew and compares. Tree and rows are of one
-moment there, because both change only when a batch is published, and a leaf is recounted in one step. A
-difference is staged as a correction of that leaf and committed like a write, so the tree at rest follows.
-Corrections are differences, so writes between the step and its commit do no harm.
+Each step recomputes the digest sums of a few leaves from their rows and compares them with the tree. The
+comparison is consistent, because the tree and the rows change only when a batch is published, and a leaf is
+checked within one step. A mismatch is staged as a leaf correction and committed like a write, which also
+fixes the persisted tree. Corrections are deltas, so writes between the step and its commit do no harm.
 
-Beside it a walk through the entries counts what the tree does not know (keys, tombstones, siblings). It also
-finds rows that cannot be read before a client asks for them.
+A second scan counts keys, tombstones and siblings, which the tree does not distinguish. It also finds corrupt
+rows before a client reads them.
 """
 
 from bisect import bisect_left
@@ -35,20 +35,23 @@ STEP_ROWS = 256
 STEP_LEAVES = 64
 STEP_BYTES = 256 << 10
 ROWS_MAX = 8_192
-"""A leaf holds 64 rows, and more only while a tree grows. What one step cannot read is left out."""
+"""The most rows that a step reads; leaves beyond that are skipped.
+
+A leaf exceeds 64 rows only while the tree is growing.
+"""
 _FIRST_INTERNAL_KEY = Key(bytes([max(CLIENT_KINDS) + 1]))
 
 
 @dataclass(frozen=True, slots=True)
 class LeafMismatch:
-    """A leaf that lacked ``row_delta`` rows, or held others. ``range`` names it for people."""
+    """A leaf that did not match its rows, and was ``row_delta`` rows short. ``range`` is for the log."""
 
     range: str
     row_delta: int
 
 
 class Scrubber:
-    """One walk after another, in steps."""
+    """Scans the whole store repeatedly, in bounded steps."""
 
     def __init__(
         self,
@@ -73,7 +76,7 @@ class Scrubber:
         self.mismatch_count = 0
 
     def handle_timer(self, now: Now) -> None:
-        """Take a step if one is due. What it found is counted, logged, and staged to be mended."""
+        """Run a step if one is due. Count and log the problems that it finds, and stage corrections."""
         now_ms = now.monotonic_ms
         if self._admission.is_closed or now_ms < self._next_ms:
             return
@@ -92,10 +95,10 @@ class Scrubber:
                 self._effects.log("tree-mended", range=problem.range, rows=problem.row_delta)
 
     def estimate_key_count(self) -> int:
-        """The keys and elements of the last census, or an estimate without history before the first."""
+        """Return the keys and elements counted by the last scan, or an estimate that excludes history."""
         if self.entry_counts is not None:
             return self.entry_counts.key_count
-        with suppress(CorruptRowError):  # the census reports it
+        with suppress(CorruptRowError):  # the scan will report it
             if not self._store.scan(_FIRST_INTERNAL_KEY, None, rows_max=1, bytes_max=1):
                 return self._store.tree.root.row_count
         return self._partial_counts.key_count
@@ -122,8 +125,10 @@ class Scrubber:
         return self._verify_leaves(leaves) if leaves else []
 
     def _verify_leaves(self, leaves: Sequence[tuple[int, int]]) -> list[LeafMismatch | CorruptRowError]:
-        """Compare neighbouring leaves with their rows. One scan reads those, as each may have to step over
-        rows that were deleted behind it."""
+        """Compare adjacent leaves with their rows.
+
+        A single scan reads all the rows, because each separate scan might have to skip many deleted rows.
+        """
         first, last = hash_range(*leaves[0])[0], hash_range(*leaves[-1])[1]
         try:
             rows = self._store.scan_hashes(first, last, rows_max=ROWS_MAX)
@@ -156,7 +161,7 @@ class Scrubber:
                 self._partial_counts = _count_entry(
                     self._partial_counts, row.key, decode_entry(row.key, row.data)
                 )
-        except CorruptRowError as error:  # the entries behind it are not counted, so there is no result
+        except CorruptRowError as error:  # the remaining entries are not counted, so there is no result
             self._next_key, self._partial_counts, self.entry_counts = None, EntryCounts(), None
             return [error]
         if rows:
@@ -172,7 +177,7 @@ class Scrubber:
 
 def _count_entry(counts: EntryCounts, key: Key, entry: Entry) -> EntryCounts:
     if isinstance(entry, CollectionExpiry) or key[0] not in CLIENT_KINDS:
-        return counts  # no key of a client
+        return counts  # an internal row
     if isinstance(entry, MvRegister):
         value_count = sum(sibling.value is not None for sibling in entry.siblings)
     else:

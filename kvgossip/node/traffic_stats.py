@@ -1,6 +1,6 @@
-"""Traffic of one node by kind of message: messages and payload bytes, both ways, since the start.
+"""Counts the messages and payload bytes that a node has sent and received, by message kind.
 
-What goes to and comes from members of other zones is counted once more: lines between sites cost.
+Cross-zone bytes are also counted separately, because traffic between sites is expensive.
 """
 
 from kvgossip.wire import messages
@@ -39,7 +39,7 @@ KINDS: dict[type, str] = {
     messages.AggregatePush: "aggregate",
     messages.AggregateAnswer: "aggregate",
 }
-"""Every other message belongs to an exchange."""
+"""All other messages count as ``exchange`` (anti-entropy)."""
 
 
 class TrafficStats:
@@ -53,7 +53,6 @@ class TrafficStats:
         self._cross_zone_bytes_received = 0
 
     def count_sent(self, message: messages.Message, size: int, *, is_cross_zone: bool) -> None:
-        """``is_far``: the message goes to another zone."""
         _count(self._sent, message, size)
         self._cross_zone_bytes_sent += size * is_cross_zone
 

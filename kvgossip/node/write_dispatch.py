@@ -1,4 +1,4 @@
-"""Passes each change of a client to the rule that stages it, unless this node must refuse its kind now."""
+"""Routes each client operation to the code that stages it, after disk space and version checks."""
 
 from collections.abc import Sequence
 
@@ -21,13 +21,13 @@ from kvgossip.node.write_path.operations import (
 from kvgossip.node.write_path.register_writes import stage_change, stage_write
 
 _LAST_LEGACY_KIND = int(Kind.MV)
-"""Release 0.2.0 knows no later one."""
+"""The last key kind that release 0.2.0 supports."""
 
 
 def stage_changes(
     components: Components, changes: Sequence[Change], prefetched: PrefetchedRows, now: Now
 ) -> list[WriteOutcome]:
-    """Stage changes in order, each for itself. ``now`` has the corrected wall time."""
+    """Stage changes in order. Each succeeds or fails alone. ``now`` must have the corrected wall time."""
     group_commit, history_prefixes = components.group_commit, components.policy_table.policies.prefixes
     seed, disk_full = group_commit.digest_seed, components.admission.disk_full_rejection()
     outcomes: list[WriteOutcome] = []

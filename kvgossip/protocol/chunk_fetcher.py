@@ -1,19 +1,20 @@
-"""Transfers: a node fetches each large entry that it needs in chunks, and merges it once it is complete.
+"""Fetches large entries in chunks (lazy push): a peer offers an entry, and this node pulls it.
 
-An entry is never split by sibling, because merging some siblings under the whole version vector would erase
-the others. The receiver pulls, so it bounds its own memory. An entry is identified by its digest, so chunks
-of two versions never mix.
+An entry is merged only once it is complete. It is never split by sibling, because merging some siblings under
+the full version vector would erase the others. Pulling lets the receiver bound its own memory. An entry is
+identified by its digest, so chunks of two versions never mix.
 
-All transfers from one peer share a window (``protocol/flow_control/congestion_window.py``) and a timer. They proceed in the order of
-their offers, except that entries smaller than a chunk go first. The timer runs only while no chunk at all
-arrives from that peer. The first timeout repeats one request, because the others may just be queued. A
-transfer that fails keeps its chunks for a while, and resumes when any peer offers the version again.
+All transfers from one peer share a congestion window (``flow_control/congestion_window.py``) and a timer.
+They proceed in the order of their offers, except that entries smaller than a chunk go first. Any chunk from
+the peer restarts the timer. The first timeout retransmits only one request, because the others may just be
+queued. A failed transfer keeps its chunks for a while, and resumes when any peer offers the same version
+again.
 
-Under a bandwidth limit (``protocol/flow_control/token_bucket.py``), each request for an entry that anti-entropy has found
-waits for its turn. The timer does not run meanwhile, and new writes pass it.
+A bandwidth limit (``flow_control/token_bucket.py``) throttles requests for entries found by anti-entropy. The
+timer does not run for a throttled request, and new writes bypass the limit.
 
 Invariant: the sizes of unfinished entries, running or suspended, each counted as at least one chunk, add up
-to at most ``transfer_bytes_max``. An offer that does not fit is left to a later exchange.
+to at most ``transfer_bytes_max``. An offer that does not fit is left to a later anti-entropy exchange.
 """
 
 from collections import deque
@@ -46,7 +47,7 @@ DigestOf = Callable[[Key, bytes], int]
 
 @dataclass(slots=True, eq=False)
 class _Transfer:
-    """One entry on its way."""
+    """The download of one entry."""
 
     offer: Offer
     source: Address
@@ -56,7 +57,7 @@ class _Transfer:
     unrequested: deque[int] = field(default_factory=deque)
     """The offsets of missing chunks that have not been requested from ``source``."""
     alternate: Address | None = None
-    """Another node that has offered this version. The two take turns after each timeout: one may be gone."""
+    """Another peer that offered this version. It swaps roles with ``source`` after each timeout."""
     tries: int = 0
     """Timeouts since its source last delivered a chunk of any entry."""
 
@@ -87,12 +88,12 @@ class _Source:
     paced: deque[_Transfer] = field(default_factory=deque)
     """With ``small`` and ``large``, the transfers that have chunks left to request."""
     resume_at_ms: int | None = None
-    """When the bandwidth limit allows the next request, if only that holds it back."""
+    """When the bandwidth limit allows the next request, or None if the source is not throttled."""
     requests: dict[tuple[_Transfer, int], _ChunkRequest] = field(default_factory=dict)
     """By transfer and offset, in the order in which they were last sent."""
     bytes_in_flight: int = 0
     timed_out: set[_Transfer] = field(default_factory=set)
-    """Those whose ``tries`` the next chunk resets."""
+    """The transfers whose ``tries`` are reset by the next chunk."""
     stalls: int = 0
     """Timeouts since a chunk arrived that was requested only once."""
     waiting_since_ms: int = 0
@@ -100,9 +101,9 @@ class _Source:
 
 @dataclass(frozen=True, slots=True)
 class TransferOutcome:
-    """A transfer that ended. ``data`` is None if it did not bring the entry.
+    """The result of a finished transfer. ``data`` is None if the entry was not received.
 
-    ``failure`` then says why, or is empty if the version was merely overwritten at its source.
+    ``failure`` then gives the reason, or is empty if the version was merely overwritten at its source.
     """
 
     key: Key
@@ -129,7 +130,10 @@ class ChunkFetcher:
     def begin(
         self, offer: Offer, source: Address, now_ms: int, bandwidth: BandwidthLimit | None = None
     ) -> bool:
-        """Fetch what ``source`` offered; joins a transfer of the same version. False if there is no room."""
+        """Start fetching an offered entry, or join its transfer.
+
+        Return False if the memory limit forbids it.
+        """
         version_id = (offer.key, offer.digest)
         existing = self._active.get(version_id)
         if existing is not None:
@@ -152,7 +156,7 @@ class ChunkFetcher:
         return True
 
     def handle_chunk(self, sender: Address, chunk: Chunk, now_ms: int) -> TransferOutcome | None:
-        """Take a chunk. Returns the outcome of its transfer if that ends with it."""
+        """Store a received chunk. Return the outcome if this finishes its transfer."""
         transfer = self._active.get((chunk.key, chunk.digest))
         if transfer is None:
             return None
@@ -167,14 +171,14 @@ class ChunkFetcher:
         return outcome
 
     def handle_connected(self, peer: Address, now_ms: int) -> None:
-        """There is a new connection with ``peer``: whatever was on the old one is lost."""
+        """Retransmit all requests after a reconnect, because frames on the old connection are lost."""
         source = self._sources.get(peer)
         if source is not None:
             source.waiting_since_ms, source.stalls = now_ms, 0
             self._retransmit(source, len(source.requests), now_ms)
 
     def handle_timer(self, now_ms: int) -> list[TransferOutcome]:
-        """Ask again for chunks that did not come. Returns the transfers that were given up for that."""
+        """Retransmit overdue requests, and return the transfers that have run out of retries."""
         for version_id in [
             version_id for version_id, (until_ms, _) in self._suspended.items() if until_ms <= now_ms
         ]:
@@ -234,9 +238,8 @@ class ChunkFetcher:
         while source.timed_out:
             source.timed_out.pop().tries = 0
         request = source.requests.get((transfer, chunk.offset))
-        if (
-            request is None or request.is_retransmission or not chunk.data
-        ):  # as in TCP, a repeat does not measure the link
+        # as in TCP, retransmissions give no RTT sample
+        if request is None or request.is_retransmission or not chunk.data:
             return
         source.stalls = 0
         delay_ms = now_ms - request.sent_ms
@@ -311,10 +314,10 @@ class ChunkFetcher:
         source.timed_out -= removed
 
     def _fill_window(self, source: _Source, now_ms: int) -> None:
-        """Request what the window allows, and put the source aside if there is nothing left to fetch.
+        """Request as many chunks as the window allows, and retire the source if nothing is left to fetch.
 
         Small entries may exceed the window by a chunk, so they never wait for large ones. Large entries
-        always have one request, so they do not starve.
+        always have one request in flight, so they do not starve.
         """
         if not source.requests:
             source.waiting_since_ms = now_ms
@@ -346,7 +349,7 @@ class ChunkFetcher:
             self._request_next(source, source.paced, now_ms)
 
     def _lift_limit(self, transfer: _Transfer, offered_by: Address, now_ms: int) -> None:
-        """The version is also offered without a limit: as a new write, or by a peer in the same zone."""
+        """Stop throttling a version that was also offered as a new write, or by a peer in the same zone."""
         source = self._sources[transfer.source]
         transfer.bandwidth = None
         if offered_by != source.address:  # the limit still applies to the first source
@@ -384,7 +387,7 @@ class ChunkFetcher:
         return source.waiting_since_ms + min(timeout_ms, max(minimum_ms, STALL_MS_MAX))
 
     def _time_out(self, source: _Source, now_ms: int) -> list[TransferOutcome]:
-        """No chunk has come from ``source``: give transfers up, move them to their spares, or ask again."""
+        """Handle a stalled source: fail its transfers, move them to their alternates, or retransmit."""
         is_busy = self._outbox.backlog.is_busy(source.address, now_ms)
         transfers = [transfer for transfer in self._active.values() if transfer.source == source.address]
         for transfer in transfers:
@@ -419,7 +422,10 @@ class ChunkFetcher:
     # -- memory
 
     def _reserve(self, offer: Offer) -> bool:
-        """Reserve memory for an entry, at the expense of suspended transfers. False if there is no room."""
+        """Reserve memory for an entry, evicting suspended transfers.
+
+        Return False if it still does not fit.
+        """
         while self._bytes_reserved + _reserved_for(offer) > self._tuning.transfer_bytes_max:
             if not self._suspended:
                 return False
@@ -444,5 +450,5 @@ def _offsets_of(offer: Offer) -> range:
 
 
 def _reserved_for(offer: Offer) -> int:
-    """The bytes that an entry counts for: at least a chunk, because a peer could offer very many."""
+    """Return the memory charged for an entry: at least one chunk, to bound the number of transfers."""
     return max(offer.size, CHUNK_BYTES)

@@ -9,15 +9,15 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import Chunk, ChunkAsk
 
 CACHE_TTL_MS = 5_000
-"""How long a version is kept after one of its chunks was served, although a later one replaced it."""
+"""How long a version stays cached after one of its chunks was served, even if it is overwritten."""
 
 
 class ChunkServer:
-    """Answers ``ChunkAsk`` from committed entries.
+    """Serves ``ChunkAsk`` requests from committed entries.
 
-    Keeps the entry that it served last; otherwise every chunk would cost a read and a digest of the whole. It
-    serves this version even when a newer one is here. That is right: the version was durable here, and it can
-    be merged like any other.
+    The last entry is cached, so that it is not read and hashed again for every chunk. The cached version is
+    served even after it has been overwritten. This is safe because it was durable here and merges like any
+    other version.
     """
 
     def __init__(self, digest_of: DigestOf, outbox: Outbox) -> None:
@@ -30,7 +30,7 @@ class ChunkServer:
     def handle_request(
         self, sender: Address, request: ChunkAsk, load: Callable[[Key], bytes | None], now_ms: int
     ) -> None:
-        """Send the chunk, or an empty one if this node does not hold the version asked for."""
+        """Send the requested chunk, or an empty one if this node does not have that version."""
         version_id = (request.key, request.digest)
         if self._cached_version != version_id:
             data = load(request.key)

@@ -1,23 +1,23 @@
-"""Wall clock correction: a node whose clock differs from most others' goes by theirs.
+"""Clock skew correction: a node whose wall clock disagrees with the majority uses their time instead.
 
-Every node sends its raw wall time in its pings and acks. Three or more clocks, this node's own among them,
-make a **vote**: their median is the agreed time. One wrong clock moves it little. With two clocks nobody can
-say which is wrong, so there is no vote. A clock within the drift limit of the agreed time is not corrected:
-stamps need no better one, and the offsets contain the time that messages take.
+Every node includes its uncorrected wall time in its pings and acks. With three or more clocks, including the
+local one, a **vote** takes their median as the agreed time, which one wrong clock barely moves. Two clocks
+cannot show which is wrong, so they do not vote. A clock within the drift limit of the agreed time is not
+corrected: HLC timestamps need no more accuracy, and the measured offsets include network delay.
 
-A vote that found this node's clock wrong stands until another vote says otherwise. When a peer goes away, its
-voice is gone, but the agreed time stays. It goes on by the monotonic clock, so setting the wall clock does
-not move it. One other clock that agrees with it keeps it exact.
+A correction stays in effect until a later vote changes it, even if the voters go down. The agreed time
+advances with the monotonic clock, so setting the wall clock does not affect it. A single peer that agrees
+with it is enough to keep it from drifting.
 
-A node whose clock was found right goes by that clock. If it then **jumps**, which the monotonic clock shows,
-the node goes on from the time before the jump at once. That is a hint until there is a vote, see below: if
-all nodes were set, one after the other, their clocks agree, and the jump counts. A node that hears nobody
-believes its clock.
+A node whose wall clock was confirmed by a vote uses that clock. If it then **jumps** relative to the
+monotonic clock, the node immediately continues from the time before the jump. This correction is only a hint
+(see below) until the next vote: if an operator has reset all clocks in turn, they agree, and the jump is
+accepted. A node without live peers trusts its wall clock.
 
-After a restart the last correction is a **hint**: the clock may have been repaired meanwhile. One other clock
-is then enough. If it agrees with this node's clock, the hint is dropped. If it agrees with the hint, the node
-is corrected at once. If it agrees with neither, a vote must decide. A node that restarts alone goes by its
-own clock until it hears another: an operator can set a wrong clock right, but not a wrong hint.
+After a restart, the previous correction is a **hint**, because the clock may have been fixed. One peer is
+then enough to decide. If it agrees with the local clock, the hint is dropped. If it agrees with the hint, the
+correction is applied immediately. If it agrees with neither, a vote must decide. A node that restarts alone
+uses its own clock until it hears from a peer, because an operator can fix a wrong clock but not a wrong hint.
 """
 
 from collections.abc import Collection
@@ -25,11 +25,11 @@ from collections.abc import Collection
 from kvgossip.model.ids import ReplicaId
 
 VOTERS_MIN = 3
-"""The fewest clocks that make a vote, this node's own included: of two, nobody knows which is wrong."""
+"""The fewest clocks for a vote, including the local one. Two cannot show which is wrong."""
 
 
 class ClockOffsets:
-    """The raw offsets of others from this node's raw clock, and the time that was agreed on."""
+    """Tracks the peers' offsets from the uncorrected local clock, and derives the agreed time."""
 
     def __init__(self, drift_ms_max: int, hint_ms: int = 0) -> None:
         """``hint_ms``: the correction before the last restart; 0 if there was none."""
@@ -37,38 +37,40 @@ class ClockOffsets:
         self._hint_ms = hint_ms
         self._offsets_ms: dict[ReplicaId, int] = {}
         self._is_confirmed = False
-        """True if the last vote found this node's clock right, and somebody is still heard."""
+        """True if the last vote confirmed the local clock, and some peer is still live."""
         self._is_suspect = False
-        """True if the clock has jumped since, and neither a vote nor an equal clock says what is right."""
+        """True if the local clock has jumped since, and neither a vote nor a peer has resolved the jump."""
         self._wall_base_ms: int | None = None
-        """How far this node's wall clock was ahead of its monotonic one when they were last read."""
+        """Wall time minus monotonic time at the last reading. It changes when the wall clock jumps."""
         self._agreed_base_ms: int | None = None
-        """How far the agreed time is ahead of the monotonic clock; None if the wall clock is used."""
+        """Agreed time minus monotonic time, or None if the wall clock is used."""
         self.correction_ms = 0
-        """How far the agreed time is ahead of the raw wall time; 0 if that is right, or nobody can tell."""
+        """Agreed time minus uncorrected wall time. It is 0 if the clock is accurate or cannot be checked."""
 
     @property
     def voter_count(self) -> int:
-        """How many clocks are known, this node's own among them."""
+        """The number of known clocks, including the local one."""
         return len(self._offsets_ms) + 1
 
     @property
     def next_hint_ms(self) -> int:
-        """What the next start of this node should take as its hint."""
+        """The hint to persist for the next restart."""
         return self._hint_ms or self.correction_ms
 
     def record_sample(
         self, replica: ReplicaId, *, remote_wall_ms: int, wall_ms: int, monotonic_ms: int
     ) -> None:
-        """``replica`` has sent its raw wall time.
+        """Record the uncorrected wall time that ``replica`` sent.
 
-        ``wall_ms`` and ``monotonic_ms`` are what this node's own clocks showed when it arrived.
+        ``wall_ms`` and ``monotonic_ms`` are the local clock readings on its arrival.
         """
         self._observe_local_clocks(wall_ms, monotonic_ms)
         self._offsets_ms[replica] = remote_wall_ms - wall_ms
 
     def offset_ms(self, replica: ReplicaId) -> int | None:
-        """How far the clock of ``replica`` is ahead of ours; None if it sent no time since ours was set."""
+        """Return how far the peer's clock is ahead, or None if there is no sample since the last local
+        jump.
+        """
         return self._offsets_ms.get(replica)
 
     def corrected_ms(self, *, wall_ms: int, monotonic_ms: int) -> int:
@@ -80,7 +82,7 @@ class ClockOffsets:
         return wall_ms
 
     def vote(self, live: Collection[ReplicaId], *, wall_ms: int, monotonic_ms: int) -> None:
-        """Compute the correction anew. The ``live`` nodes vote if there are enough of them."""
+        """Recompute the correction. The ``live`` nodes vote if there are enough of them."""
         wall_base_ms = self._observe_local_clocks(wall_ms, monotonic_ms)
         for replica in [replica for replica in self._offsets_ms if replica not in live]:
             del self._offsets_ms[replica]
@@ -101,7 +103,7 @@ class ClockOffsets:
         assert is_agreed, "a clock is corrected, and nobody has agreed on a time"
 
     def _observe_local_clocks(self, wall_ms: int, monotonic_ms: int) -> int:
-        """How far the wall clock is ahead of the monotonic one. A jump makes all offsets worthless."""
+        """Return wall time minus monotonic time. If the wall clock has jumped, discard all offsets."""
         wall_base_ms = wall_ms - monotonic_ms
         if self._wall_base_ms is not None and self._has_jumped(wall_base_ms):
             self._offsets_ms.clear()
@@ -116,26 +118,29 @@ class ClockOffsets:
         return self._wall_base_ms is not None and abs(wall_base_ms - self._wall_base_ms) > self._drift_ms_max
 
     def _median(self, agreed_ms: int) -> int:
-        """The median offset. Of two in the middle it is the one nearer to the time that the node goes by,
-        because half of the clocks are not a majority."""
+        """Return the median offset.
+
+        With an even count, choose the middle value closer to the time in use, because half of the clocks are
+        not a majority.
+        """
         offsets = sorted([0, *self._offsets_ms.values()])
         middle = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]
         return min(middle, key=lambda offset_ms: abs(offset_ms - agreed_ms))
 
     def _consult_only_peer(self, agreed_ms: int | None) -> int | None:
-        """The only other clock decides about the hint, and keeps an agreed time exact if it agrees."""
+        """Use the only peer's clock to confirm or drop the hint, and to refresh the agreed time."""
         (other_ms,) = self._offsets_ms.values()
         if (self._hint_ms or self._is_suspect) and abs(other_ms) <= self._drift_ms_max:
             agreed_ms, self._hint_ms, self._is_suspect = None, 0, False
         elif self._hint_ms and abs(other_ms - self._hint_ms) <= self._drift_ms_max:
             agreed_ms = other_ms
-            if not self._is_suspect:  # else it may be set, too, a moment later
+            if not self._is_suspect:  # after a jump, the peer's clock may be about to be reset too
                 self._hint_ms = 0
         if agreed_ms is not None and abs(other_ms - agreed_ms) <= self._drift_ms_max:
             return other_ms
         return agreed_ms
 
     def _is_skewed(self, offset_ms: int) -> bool:
-        """True beyond the drift limit. A correction ends only at half of it, so that it does not flicker."""
+        """Return True beyond the drift limit. For hysteresis, a correction ends only at half the limit."""
         limit_ms = self._drift_ms_max // 2 if self.correction_ms else self._drift_ms_max
         return abs(offset_ms) > limit_ms

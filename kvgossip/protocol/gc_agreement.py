@@ -1,19 +1,25 @@
-"""How all members agree on a frontier (``model/gc/horizon.py``): two questions to each of them.
+"""Two-phase agreement among all members on the next GC horizon (``model/gc/horizon.py``).
 
-    ClockAsk       what have you seen, and up to which stamp do you write nothing more?
-    FrontierDraft  tell me when you have seen all that any of us had seen by then
+Any member can lead a round. It sends two requests to every other member ("frontier" in the message names
+means GC horizon):
 
-The frontier is agreed when every member has answered both. There is no time limit that could make it wrong:
-it speaks of what was answered, not of the time.
+    ClockAsk       the member responds (ClockTold) with its node clock, and with an HLC timestamp
+                   that all of its future writes will exceed
+    FrontierDraft  carries the union of those clocks; the member responds (FrontierCovered) once
+                   its own clock covers it
 
-Several members may begin rounds at the same time. A member takes part in the latest one that it was asked
-for, and in no earlier one from then on. So when it answers the first question of a round, it has seen all of
-every frontier that was agreed before, and of two frontiers the later one includes the earlier.
+The horizon is agreed when every member has responded to both. Its safety depends only on the responses, not
+on any timeout.
 
-The number of a round keeps up with the time. So a member that has just started, and has heard of no round, is
-answered when it begins one.
+Several members may start rounds concurrently. A member participates in the highest-numbered round that it was
+invited to, and ignores earlier ones from then on. When it responds in the first phase, its clock therefore
+covers every previously agreed horizon, so each horizon includes all earlier ones.
 
-All members must know the same members. Otherwise one that nobody asked could bring something back.
+Round numbers advance with wall time, so a freshly started member that knows of no round can still start one
+that the others accept.
+
+All participants must have the same member list. Otherwise a member that was left out could resurrect deleted
+data.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,29 +35,29 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import ClockAsk, ClockTold, FrontierCovered, FrontierDraft
 
 ROUND_MS_MAX = 60_000
-"""A round that takes longer is given up, and a later one begins anew."""
+"""A round that takes longer is abandoned, and a later one starts from scratch."""
 RETRY_MS = 3_000
-"""A question that was not answered is sent again after this."""
+"""The retransmission interval of a request."""
 MS_PER_ROUND_NUMBER = 5_000
-"""A number stands for this much time: members begin fewer rounds, and 32 bits last for centuries."""
+"""Round numbers advance once per this interval. Rounds start less often, and 32 bits last for centuries."""
 CLOCK_BYTES_MAX = FRAME_BYTES_MAX * 3 // 4
-"""A frontier has a clock, and must fit into a frame."""
+"""A GC horizon contains a clock and must fit in one frame."""
 
 
 @dataclass(frozen=True, slots=True)
 class GcReport:
-    """What a node says of itself: its committed clock, and the last stamp that it has used."""
+    """A node's input to a round: its committed clock and the last HLC timestamp that it has used."""
 
     clock: NodeClock
     until: Stamp
     members: int
-    """The fingerprint of the set of members that it waits for."""
+    """The fingerprint of the set of members whose agreement the node requires."""
     closed_ms: int = 0
-    """The elements of sets and maps are removed here that had ended for good by then."""
+    """The node has removed all set and map elements that had irrevocably expired by this time."""
 
 
 class AgreedHorizon(NamedTuple):
-    """What all members have agreed on: the parts of a frontier."""
+    """The result of a successful round, from which the new GC horizon is built."""
 
     number: int
     seen: NodeClock
@@ -61,7 +67,7 @@ class AgreedHorizon(NamedTuple):
 
 @dataclass(slots=True)
 class _Round:
-    """``missing``: whose answer to the present question has not come."""
+    """A round that this node leads. ``awaited`` contains the members yet to respond in this phase."""
 
     number: int
     participants: Sequence[Address]
@@ -74,11 +80,11 @@ class _Round:
     until: Stamp
     closed_ms: int
     draft: bytes = b""
-    """The question of the second half; empty in the first."""
+    """The encoded clock that is proposed in the second phase. Empty during the first."""
 
 
 class GcAgreement:
-    """Both sides of the agreement. At most one round of this node's own is under way."""
+    """Implements both the leader and the participant. This node leads at most one round at a time."""
 
     def __init__(
         self,
@@ -92,16 +98,19 @@ class GcAgreement:
         self._read_clock = read_clock
         self._read_clock_hash = read_clock_hash
         self._peers_to_sync: list[Address] = []
-        """Nodes that have seen something that this one has not."""
+        """Peers that have seen writes that this node lacks."""
         self._agreed: AgreedHorizon | None = None
-        """What a round has ended with, until it is taken."""
+        """The result of the last round, until ``take_agreed`` returns it."""
         self.unresponsive: frozenset[Address] = frozenset()
-        """Who does not answer."""
+        """The members that are holding up the agreement by not responding."""
         self._round: _Round | None = None
         self._latest_round: tuple[int, Address | None] = 0, None
-        """The number of the latest round that this node takes part in, and who began it; None if it did."""
+        """The number and leader of the latest round that this node joined.
+
+        None means that it is the leader.
+        """
         self._draft: NodeClock | None = None
-        """What its leader waits for: the clock that this node's must cover."""
+        """The proposed clock, which the local clock must cover before this node responds to the leader."""
 
     @property
     def is_running(self) -> bool:
@@ -109,27 +118,27 @@ class GcAgreement:
 
     @property
     def has_results(self) -> bool:
-        """True if ``take_agreed`` or ``take_wanted`` has something to return."""
+        """True if ``take_agreed`` or ``take_peers_to_sync`` has something to return."""
         return self._agreed is not None or bool(self._peers_to_sync)
 
     def take_agreed(self) -> AgreedHorizon | None:
-        """The frontier that all members have agreed on since the last call; None if there is none."""
+        """Return the horizon that was agreed since the last call, if any."""
         taken, self._agreed = self._agreed, None
         return taken
 
     def take_peers_to_sync(self) -> list[Address]:
-        """Nodes that were found to have seen something that this one has not: exchange with them at once."""
+        """Drain the peers that have writes that this node lacks. The caller should sync with them now."""
         taken, self._peers_to_sync = self._peers_to_sync, []
         return taken
 
-    # -- the node that asks
+    # -- leader
 
     def next_number(self, horizon_number: int, wall_ms: int) -> int:
-        """The number of a new round, after that of the ``frontier`` that this node has heard of."""
+        """Return a round number above the latest known horizon and round."""
         return max(horizon_number, self._latest_round[0], wall_ms // MS_PER_ROUND_NUMBER) + 1
 
     def begin(self, number: int, participants: Sequence[Address], now_ms: int) -> None:
-        """Ask all other members. ``number``: that of the new frontier."""
+        """Start a round with all other members. ``number`` becomes the number of the new horizon."""
         self._latest_round, self._draft = (number, None), None
         report = self._read_report()
         self._round = _Round(
@@ -148,11 +157,11 @@ class GcAgreement:
         self._advance()
 
     def handle_new_horizon(self) -> None:
-        """This node has heard of a new frontier, so nobody holds that up any more."""
+        """Clear the unresponsive members, because a new horizon shows that they no longer block GC."""
         self.unresponsive = frozenset()
 
     def handle_clock_response(self, sender: Address, response: ClockTold) -> None:
-        """Raises ``EncodingError``."""
+        """Add a first-phase response to the round. Raises ``EncodingError`` if its clock is malformed."""
         round_ = self._round
         if round_ is None or round_.draft or response.number != round_.number or sender not in round_.awaited:
             return
@@ -175,7 +184,7 @@ class GcAgreement:
             round_.awaited.discard(sender)
             self._advance()
 
-    # -- the nodes that answer
+    # -- participant
 
     def handle_clock_request(self, sender: Address, request: ClockAsk) -> None:
         if request.number > self._latest_round[0]:
@@ -190,7 +199,7 @@ class GcAgreement:
             )
 
     def handle_draft(self, sender: Address, draft: FrontierDraft) -> None:
-        """Raises ``EncodingError``."""
+        """Store a proposal, and confirm it once covered. Raises ``EncodingError`` if it is malformed."""
         clock = decode_clock(draft.clock)
         if (draft.number, sender) != self._latest_round:
             return
@@ -199,10 +208,10 @@ class GcAgreement:
             self._peers_to_sync.append(sender)
         self.handle_committed()
 
-    # -- time
+    # -- commits and timers
 
     def handle_committed(self) -> None:
-        """This node's committed clock may have grown."""
+        """Recheck the pending proposal and round, because the committed clock may have advanced."""
         number, leader = self._latest_round
         if self._draft is not None and leader is not None and self._read_clock().includes(self._draft):
             self._draft = None
@@ -218,7 +227,7 @@ class GcAgreement:
             self._round = None
         elif now_ms >= round_.retry_at_ms:
             round_.retry_at_ms = now_ms + RETRY_MS
-            if not round_.draft:  # the answer to a draft may take long
+            if not round_.draft:  # a slow response is normal in the second phase
                 self.unresponsive = frozenset(round_.awaited)
             self._send(round_)
 
@@ -241,10 +250,10 @@ class GcAgreement:
             assert leader is not None, "nobody waits for the answer to a draft"
             assert not clock.includes(self._draft), "a leader waits for an answer that could be sent"
 
-    # -- details
+    # -- internals
 
     def _send(self, round_: _Round) -> None:
-        """Ask whoever has not answered."""
+        """Send the current phase's request to each member that has not responded."""
         for address in round_.participants:
             if address in round_.awaited:
                 message = (
@@ -255,7 +264,7 @@ class GcAgreement:
                 self._outbox.send(address, message)
 
     def _advance(self) -> None:
-        """Go on if all have answered."""
+        """Enter the second phase, or finish the round, if all members have responded."""
         round_ = self._round
         if round_ is None or round_.awaited:
             return

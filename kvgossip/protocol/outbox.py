@@ -1,4 +1,4 @@
-"""Where the state machines put the messages that they send. The replica empties it after every input."""
+"""The queue of messages that the state machines send. The replica drains it after every input."""
 
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.retransmission import LinkBacklog
@@ -10,9 +10,8 @@ class Outbox:
 
     def __init__(self) -> None:
         self.messages: list[tuple[Address, Message]] = []
-        """Those that wait to be taken."""
         self.backlog = LinkBacklog()
-        """Which links may still be busy with earlier frames."""
+        """Estimates which links may still be busy with earlier frames."""
 
     def send(self, to: Address, message: Message) -> None:
         self.messages.append((to, message))

@@ -1,12 +1,13 @@
-"""Random choices of peers: most are of this node's zone, and a bounded share of other zones.
+"""Zone-aware random peer selection: mostly from the local zone, with a bounded share from others.
 
-Each choice falls on another zone with the chance ``cross_zone_share``, whatever the sizes of the zones, and
-there on a random peer. So a bounded share of probes and membership messages goes to other zones, and every
-zone is reached by many paths. If no peer is near, one choice is made among the others. Without zones every
-peer is near. Data takes a different route between zones (``protocol/cross_zone/``).
+Each pick goes to a random peer in another zone with probability ``cross_zone_share``, regardless of the
+zones' sizes. This bounds the share of probes and membership messages that cross zones, while every zone is
+still reached by many paths. If the local zone has no eligible peer, one peer is picked from the others.
+Without zones, all peers count as local. Data takes a different route between zones
+(``protocol/cross_zone/``).
 
-The cost of a choice depends on how many peers are drawn, not on how many there are. So passing on a rumor
-that few nodes know takes no longer among a hundred thousand peers than among ten.
+The cost depends on the number of peers drawn, not on the cluster size. Forwarding a fresh rumor takes no
+longer among a hundred thousand peers than among ten.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -26,7 +27,7 @@ def choose_by_zone(
     cross_zone_share: float,
     is_eligible: Callable[[T], bool] = lambda _: True,
 ) -> list[T]:
-    """At most ``count`` items of ``near`` and ``far`` for which ``is_open`` is true, without repetition."""
+    """Return up to ``count`` distinct eligible items from ``same_zone`` and ``other_zone``."""
     same_zone_picks = choose_at_random(rng, same_zone, count=count, is_eligible=is_eligible)
     if not other_zone:
         return same_zone_picks
@@ -38,12 +39,12 @@ def choose_by_zone(
 def choose_at_random(
     rng: Random, items: Sequence[T], *, count: int, is_eligible: Callable[[T], bool]
 ) -> list[T]:
-    """At most ``count`` items for which ``is_open`` is true, chosen uniformly and without repetition."""
+    """Return up to ``count`` distinct eligible items, chosen uniformly."""
     return list(islice(filter(is_eligible, _in_random_order(rng, items)), count))
 
 
 def _in_random_order(rng: Random, items: Sequence[T]) -> Iterator[T]:
-    """Each item once. Fisher and Yates' shuffle, of which only the moves are kept."""
+    """Yield each item once, by a lazy Fisher-Yates shuffle that stores only the swaps."""
     moved: dict[int, int] = {}
     for last in range(len(items) - 1, -1, -1):
         index = rng.randrange(last + 1)

@@ -1,4 +1,4 @@
-"""Numbers and patterns in arguments, with the syntax and the errors of Redis."""
+"""Parses numeric arguments and glob patterns, with the same syntax and error messages as Redis."""
 
 import re
 from collections.abc import Callable
@@ -20,7 +20,7 @@ _FLOAT = re.compile(
 )
 _FLOAT_BYTES_MAX = 5_120
 _EXPONENT_MAX = 4_932
-"""That of a C ``long double``, with which Redis computes."""
+"""The largest decimal exponent of a C ``long double``, which Redis uses for float arithmetic."""
 _DECIMALS = Context(prec=40, traps=[])
 _TOKEN = re.compile(rb"\\(.)|\[(\^?)((?:\\.|[^\]])*+)\]?|(.)", re.DOTALL)
 _CLASS_ITEM = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
@@ -63,7 +63,7 @@ def expiry_ms(text: bytes, command: str, *, unit_ms: int, since_ms: int, must_be
 
 
 def literal_prefix(pattern: bytes) -> bytes:
-    """What all names that match a pattern start with."""
+    """Return the part of a glob pattern before its first special character, which all matches start with."""
     return re.split(rb"[*?\[\\]", pattern, maxsplit=1)[0]
 
 

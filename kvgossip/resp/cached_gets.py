@@ -1,8 +1,8 @@
-"""Answers GETs of hot keys from the read cache, without parsing them.
+"""Serves GETs of hot keys from the read cache, without parsing the commands.
 
-A reply is stored under the encoded key of its command. If what has arrived consists of GET commands whose
-encoded keys are all in the cache, it is exactly these commands. Only strings are cached: the reply for a
-missing key also depends on the hashes and sets of that name.
+A reply is cached under the RESP-encoded key of its command. The input is split at each GET header. If every
+piece is a cached key, the input must be exactly that sequence of GETs. Only strings are cached, because the
+reply for a missing key also depends on the hashes and sets of that name.
 """
 
 from kvgossip.node.read_path.view import View
@@ -36,7 +36,7 @@ def cached_replies(client: RedisClient, data: bytes) -> bytes | None:
 
 
 def store(client: RedisClient, view: View) -> None:
-    """Offer a string that was just read from the committed rows."""
+    """Cache the reply for a string that was just read from committed rows, if the cache admits it."""
     node, value = client.node, view.value
     if value is not None and node.read_cache.admit((view.key,)) and is_cacheable(node, view):
         cached = CachedResponse(view.key, encode(value.body, 2), b"", _LABEL, (), value.expires_ms)

@@ -1,4 +1,4 @@
-"""What commands work with: the state of one client, and what all clients of a port share."""
+"""The state that Redis command handlers use: the command table, each client, and the shared server state."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -35,9 +35,9 @@ class CommandMode(Enum):
 class RedisCommand(NamedTuple):
     name: str
     handler: Handler
-    """Gets the client, and the arguments after the name."""
+    """Called with the client and the arguments that follow the command name."""
     arity: int
-    """The number of words, the name included; if it is negative, the least number."""
+    """The number of arguments including the name. As in Redis, -N means at least N."""
     mode: CommandMode
     keys: tuple[int, int, int]
     """The positions of the first and the last key, and the step between keys."""
@@ -68,7 +68,7 @@ ALL_KEYS = (1, -1, 1)
 
 
 def as_steps(result: "Reply | Steps[Reply] | Coroutine[None, None, Reply]") -> Steps[Reply]:
-    """The result of a handler that does not wait, as a generator."""
+    """Wrap the result of a synchronous handler in a generator, unless it already is one."""
     return result if isinstance(result, GeneratorType) else _finished(cast("Reply", result))
 
 
@@ -88,10 +88,10 @@ def wrong_arity(name: str) -> CommandError:
 
 
 class ClientOutput(Protocol):
-    """The connection of a client."""
+    """The operations on a client's connection that command handlers may use."""
 
     async def push(self, data: bytes) -> None:
-        """Send messages between two replies, and wait while the client does not read."""
+        """Send out-of-band messages between two replies, waiting while the client's socket is full."""
 
     def end(self, error: str = "") -> None:
         """Close the connection, after the replies that are ready and this error."""
@@ -99,6 +99,8 @@ class ClientOutput(Protocol):
 
 @dataclass(slots=True)
 class ServerState:
+    """The state that all clients of the Redis port share."""
+
     service: Service
     commands: CommandTable
     subscribers_max: int
@@ -124,6 +126,8 @@ class TransactionQueue:
 
 
 class RedisClient:
+    """The per-connection state: authentication, protocol version, transaction and subscriptions."""
+
     def __init__(
         self, server: ServerState, output: ClientOutput, address: tuple[str, int], local: tuple[str, int]
     ) -> None:
@@ -162,7 +166,7 @@ class RedisClient:
 
     @property
     def buffered_bytes(self) -> int:
-        """About the memory of the queued commands, the watched keys and the subscriptions."""
+        """The approximate memory use of the queued commands, the watched keys and the subscriptions."""
         name_count = len(self.watched) + len(self.channels) + len(self.patterns)
         return name_count * BYTES_PER_NAME + (0 if self.queue is None else self.queue.size)
 

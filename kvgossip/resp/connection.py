@@ -1,7 +1,8 @@
 """One connection of a Redis client: it feeds the pipeline, sends the replies, and applies backpressure.
 
-It is not read while ``WAITING_BYTES_MAX`` of commands wait. Many clients send a whole pipeline before they
-read its first reply, so while replies wait, ``UNREAD_PIPELINE_BYTES_MAX`` are accepted instead.
+Reading pauses while ``WAITING_BYTES_MAX`` of commands are waiting to run. Many clients send an entire
+pipeline before they read its first reply, so while replies are blocked, the limit is
+``UNREAD_PIPELINE_BYTES_MAX`` instead.
 """
 
 import asyncio
@@ -26,11 +27,11 @@ from kvgossip.service.errors import OperationError, Reason
 WAITING_BYTES_MAX = 1 << 20
 UNREAD_PIPELINE_BYTES_MAX = 32 << 20
 UNTRACKED_BYTES_MAX = 32 << 10
-"""A connection that holds less is not counted against the memory of the port."""
+"""A connection that buffers no more than this does not count toward the server's memory limit."""
 
 
 class ConnectionOwner(Protocol):
-    """The connections of a port."""
+    """The server's connection manager, which enforces the limits on connections and memory."""
 
     server: ServerState
 
@@ -46,25 +47,27 @@ class RedisConnection(asyncio.Protocol):
         self.progress = 0
         """Grows whenever the client completes a command or reads enough of its replies."""
         self.received_bytes = 0
-        """Not counting what was answered from the cache."""
+        """Excludes the requests that were served from the read cache."""
         self.is_busy = False
-        """True while a commit, a turn or a waiting command is awaited."""
+        """True while waiting for a commit, a time slice or a blocking command."""
         self.blocked_since_s = inf
         self._owner = owner
         self._parser = CommandParser()
         self._can_use_cache = False
-        """True if a GET that arrives now may be answered from the cache."""
+        """True if a GET that arrives now may be served from the read cache."""
         self._is_reading = True
         self._is_memory_tracked = False
         self._closing_error: str | None = None
-        """Set once the connection is to be closed."""
+        """The error to send before closing, empty for a clean close, or None while the connection stays
+        open.
+        """
         self._closing: LingeringClose | None = None
         self._task: asyncio.Task[None] | None = None
         self._after_commit: NextStep | None = None
         self._is_writable = asyncio.Event()
         self._is_writable.set()
 
-    # -- the transport
+    # -- asyncio.Protocol callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -110,11 +113,11 @@ class RedisConnection(asyncio.Protocol):
         self._release()
         self._owner.on_closed(self)
 
-    # -- the port and the commands
+    # -- used by the server and by command handlers
 
     @property
     def is_idle(self) -> bool:
-        """True if no command is arriving, running or being answered."""
+        """True if no command is arriving or running, and no reply is blocked."""
         return not self.is_busy and self._parser.is_empty and self.blocked_since_s == inf
 
     @property
@@ -144,7 +147,7 @@ class RedisConnection(asyncio.Protocol):
         self._release()
         self._transport.abort()
 
-    # -- running
+    # -- command execution
 
     def _advance(self) -> None:
         if self.is_busy or self.blocked_since_s < inf or self._closing_error is not None:
@@ -154,7 +157,7 @@ class RedisConnection(asyncio.Protocol):
             self._start_next_step(self._pipeline.run())
 
     def _start_next_step(self, step: NextStep) -> None:
-        """Send the replies of a run, and start what the pipeline needs next."""
+        """Send the replies from a pipeline run, and start the step that the pipeline needs next."""
         self._send_replies()
         if (
             self._closing_error is not None
@@ -244,7 +247,7 @@ class RedisConnection(asyncio.Protocol):
         )
 
     def _release(self) -> None:
-        """Execute nothing more, and free what the client holds."""
+        """Stop executing commands, and free the client's resources."""
         client = self.client
         client.is_disconnected = client.is_quitting = True
         self._closing_error, self._can_use_cache = self._closing_error or "", False

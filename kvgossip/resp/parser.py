@@ -1,7 +1,7 @@
-"""Splits what a client sends into commands: arrays of bulk strings, or inline commands for people and probes.
+"""An incremental parser for Redis commands, sent as arrays of bulk strings or in the inline format.
 
-A command that is well formed but over a limit is rejected at once, and the rest of it is skipped without
-being kept, so the connection stays usable. After a malformed frame nothing more can be read.
+A well-formed command that exceeds a limit is rejected immediately, and the rest of it is discarded without
+buffering, so the connection stays usable. After a malformed frame, nothing more can be read.
 
 Source: https://redis.io/docs/latest/develop/reference/protocol-spec/
 """
@@ -20,7 +20,7 @@ ANONYMOUS_BYTES_MAX = 16 << 10
 """The limits before a client has authenticated."""
 DECLARED_COUNT_MAX = (1 << 31) - 1
 DECLARED_BYTES_MAX = 512 << 20
-"""Redis takes no more either, so anything larger is a malformed frame."""
+"""These are also the limits in Redis, so anything larger is a malformed frame."""
 ARGUMENT_OVERHEAD_BYTES = 48
 NOAUTH = "NOAUTH Authentication required."
 
@@ -50,9 +50,9 @@ class CommandParser:
         self._data = b""
         self._offset = 0
         self._needed_bytes = 1
-        """How many bytes from ``_at`` on it takes to get any further."""
+        """The number of bytes after ``_offset`` that the parser needs to make progress."""
         self._arguments: list[bytes] | None = []
-        """Of the command that is being read; None if it was rejected."""
+        """The arguments of the current command so far, or None if it was rejected."""
         self._arguments_left = 0
         self._size = 0
         self._bytes_to_skip = 0
@@ -96,7 +96,9 @@ class CommandParser:
         return arguments
 
     def _refill(self) -> bool:
-        """Drop what is to be skipped, and join chunks only once that helps, so that each is copied once."""
+        """Discard skipped bytes, and join chunks once enough have arrived, so that each is copied only
+        once.
+        """
         while self._bytes_to_skip:
             dropped = min(self._bytes_to_skip, len(self._data) - self._offset)
             self._offset, self._bytes_to_skip = self._offset + dropped, self._bytes_to_skip - dropped

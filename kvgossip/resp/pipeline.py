@@ -1,6 +1,6 @@
-"""Executes the commands of one connection in order, in runs.
+"""Executes the commands of one connection in order, in bounded slices of work called runs.
 
-A run ends when no complete command is left, or when it has done its share of work. Reads run on the committed
+A run ends when no complete command is left, or when it has used up its cost budget. Reads see the committed
 rows. From the first write on, a run is one transaction: all its commands share a commit, each sees the
 earlier ones, and their replies wait until that commit is durable. A long command continues in the next run.
 """
@@ -31,7 +31,7 @@ from kvgossip.service.errors import partly_applied
 from kvgossip.service.keyspace.keyspace import Steps
 
 RUN_COST = 2_000
-"""A few hundred writes, or 2,000 rows that are read."""
+"""The cost budget of a run: a few hundred writes, or 2,000 row reads."""
 ATOMIC_COST = 10_000
 """A command is not interrupted before it has cost this much, which is at least 500 small keys."""
 RUN_REPLY_BYTES = 256 << 10
@@ -52,23 +52,23 @@ _UNSUPPORTED_REASONS = dict.fromkeys(
 
 
 class NextStep(Enum):
-    """What a pipeline needs after a run."""
+    """The step that the connection must take after a run."""
 
     INPUT = auto()
     YIELD = auto()
-    """Another run, after others have had their turn."""
+    """Run again after other connections have had a time slice."""
     TRANSACTION = auto()
     WAIT = auto()
-    """A call of ``wait``."""
+    """Call ``CommandPipeline.wait`` for a blocking command."""
     CLOSE = auto()
 
 
 class CommandPipeline:
     def __init__(self, client: RedisClient, parser: CommandParser) -> None:
         self.replies: list[bytes] = []
-        """The connection takes them, unless a transaction waits for its commit."""
+        """The encoded replies. The connection drains them, except while a transaction awaits its commit."""
         self.command_count = 0
-        """The connection resets it."""
+        """The number of commands parsed since the connection last reset this counter."""
         self._client = client
         self._parser = parser
         self._keyspace = client.keyspace
@@ -77,11 +77,11 @@ class CommandPipeline:
         """The command that is next, or that was interrupted."""
         self._steps: Steps[Reply] | None = None
         self._earlier_cost = 0
-        """What that command cost in earlier runs."""
+        """The cost of the current command in earlier runs."""
         self._has_written = False
-        """True if some of its writes are stored."""
+        """True if some of the current command's writes are already stored."""
         self._has_staged_writes = False
-        """True if it was interrupted with writes that wait for the commit."""
+        """True if the current command was interrupted with writes that await the commit."""
         self._resumes_partial_write = False
         """True if the transaction continues a command that has stored writes."""
         self._reply_bytes = 0
@@ -124,7 +124,7 @@ class CommandPipeline:
         return NextStep.CLOSE
 
     async def wait(self) -> None:
-        """Execute a command that waits."""
+        """Execute a blocking command, such as AUTH or WAIT."""
         assert self._current is not None
         command, arguments = self._current
         try:
@@ -138,13 +138,13 @@ class CommandPipeline:
         self._current = None
 
     def confirm(self) -> None:
-        """The transaction is durable."""
+        """Record that the transaction is durable, which makes its replies final."""
         self._keyspace.on_committed()
         self._has_written = self._has_written or self._has_staged_writes
         self._uncommitted_replies.clear()
 
     def fail(self, error: Exception, *, has_run: bool) -> None:
-        """The transaction was refused or lost, so nothing that it has read or written may be reported."""
+        """Handle a rejected or lost transaction: replace all replies that depend on it with errors."""
         for position in self._uncommitted_replies:
             is_partial = self._resumes_partial_write and position == self._uncommitted_replies[0]
             self.replies[position] = self._encode_error(
@@ -161,7 +161,10 @@ class CommandPipeline:
         self._current = self._steps = None
 
     def _take_command(self) -> bool:
-        """False if there is none. It is answered at once if it is invalid or only queued."""
+        """Parse the next command, or return False if there is none.
+
+        Invalid or queued ones get their reply here.
+        """
         client, parser = self._client, self._parser
         parser.needs_auth, command = client.needs_auth, None
         try:
@@ -240,7 +243,7 @@ class CommandPipeline:
             return True
 
     def _abort(self, error: Exception) -> None:
-        """End the command at the head with an error."""
+        """Fail the current command with an error."""
         assert self._current is not None
         if self._current[0].name == "exec":
             self._client.queue, self._client.watched = None, {}

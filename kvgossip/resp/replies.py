@@ -58,7 +58,7 @@ def status(text: str) -> EncodedReply:
 
 
 def verbatim(text: str) -> EncodedReply:
-    """Text for people, which ``redis-cli`` prints without quoting."""
+    """Build a verbatim string, which ``redis-cli`` prints without quoting."""
     data = text.encode("utf-8", "surrogateescape")
     return EncodedReply(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
 
@@ -86,7 +86,7 @@ def encode_error(text: str) -> bytes:
 
 
 def format_argument(argument: bytes) -> str:
-    """An argument as an error quotes it."""
+    """Truncate and decode an argument for use in an error message."""
     return argument[:128].decode("utf-8", "replace")
 
 
@@ -109,7 +109,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
 def encode_in_steps(
     reply: Sequence[Reply] | Mapping[bytes, Reply], protocol: int, keyspace: Keyspace
 ) -> Steps[Reply]:
-    """Encode a long array or map."""
+    """Encode a long array or map incrementally, so that it does not block the event loop."""
     head, items = _header_and_items(reply, protocol)
     parts = [head]
     for item in items:

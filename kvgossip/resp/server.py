@@ -1,4 +1,4 @@
-"""The Redis port of a node, with the limits and time-outs of all its connections."""
+"""The Redis listener of a node, which enforces connection limits, memory limits and timeouts."""
 
 import asyncio
 import socket
@@ -23,9 +23,9 @@ from kvgossip.runtime.node import Node
 from kvgossip.service.service import Service
 
 BUFFERED_BYTES_MAX = 128 << 20
-"""The commands and replies that all connections together may hold. Beyond it, the largest is closed."""
+"""The limit on buffered commands and replies across all connections. Above it, the largest is closed."""
 COMMAND_TIMEOUT_S = 60.0
-"""How long one command may take to arrive. ``HEAD_TIMEOUT_S`` without a single byte of it end it sooner."""
+"""How long one command may take to arrive. It also times out after ``HEAD_TIMEOUT_S`` without any data."""
 LINGERING_MAX = 100
 SWEEP_INTERVAL_S = 1.0
 _POLL_S = 0.01
@@ -34,7 +34,7 @@ _WITHOUT_TLS = encode_error("ERR this port requires TLS; use rediss:// instead o
 
 @dataclass(slots=True)
 class _Activity:
-    """What the last sweep saw. Counters are cheaper for the connections than reading the clock."""
+    """A connection's counters at the last sweep. Counting is cheaper than reading the clock per command."""
 
     progress: int = 0
     received_bytes: int = 0
@@ -44,6 +44,8 @@ class _Activity:
 
 
 class RedisConnections:
+    """The protocol factory of the Redis listener, which tracks all its connections."""
+
     def __init__(self, node: Node) -> None:
         self.server = ServerState(Service(node), COMMANDS, watches_max(), node.settings.zone.encode())
         self._counts = node.measures.redis_connections
@@ -62,7 +64,7 @@ class RedisConnections:
         return len(self.server.clients) - self.server.subscriber_count
 
     def admit(self, connection: RedisConnection) -> bool:
-        """False if there is no room, and no connection that has been idle for a while can make room."""
+        """Accept a connection. Return False if the limit is reached and no idle connection can be evicted."""
         if len(self._activity) + len(self._rejected) - len(self.server.clients) >= LINGERING_MAX:
             next(
                 candidate
@@ -102,7 +104,7 @@ class RedisConnections:
             self._counts["closed"] += 1
 
     def begin_shutdown(self) -> None:
-        """The protocol has no way to announce it. A node that stops replies with ``LOADING``."""
+        """Do nothing, because RESP cannot announce a shutdown. A stopping node replies with ``LOADING``."""
 
     async def close_when_idle(self) -> None:
         while self.server.clients:

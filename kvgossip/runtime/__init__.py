@@ -1,1 +1,10 @@
-"""The real world around a replica: asyncio, sockets, threads, the clock."""
+"""The I/O shell around the sans-I/O replica: the event loop, sockets, threads and clocks.
+
+Start with these modules:
+
+* ``node.py``: the public ``Node``, which starts, connects and stops all other parts.
+* ``engine.py``: feeds inputs to the replica and performs its effects.
+* ``transport/``: authenticated WebSocket links to peers.
+* ``disk/``: the commit thread and background compaction.
+* ``settings.py`` and ``startup.py``: configuration, and opening the ports and the store.
+"""

@@ -1,7 +1,8 @@
-"""What a node advertises to others: what its settings say, or else where others are likely to find it.
+"""Chooses the addresses that a node advertises, and corrects them if peers cannot reach them.
 
-At the start its seeds tell that (``place_by_seeds.py``), later the peers that it meets (``whereabouts.py``).
-Here are the occasions to ask, and what follows from the answers.
+Configured addresses always win. Otherwise the initial choice comes from the seeds
+(``addresses/address_from_seeds.py``). Connection events then trigger a check with each peer
+(``addresses/address_discovery.py``).
 """
 
 import asyncio
@@ -30,20 +31,20 @@ _BY_HOST_NAME = "that is its host name"
 
 
 class AdvertisedAddresses(NamedTuple):
-    """What a node tells others of itself when it starts."""
+    """The addresses that a node advertises at startup."""
 
     peer: Address
     api: Address
     reason: str
-    """Why it chose the address for other nodes; empty if the settings say it."""
+    """Why the peer address was chosen, or empty if it is configured."""
 
 
 async def choose_advertised_addresses(
     settings: Settings, resolver: DnsResolver, peer_bound: Endpoint, api_bound: Endpoint | None
 ) -> AdvertisedAddresses:
-    """``peer_bound`` and ``api_bound``: where the ports were found to be.
+    """Choose the initial addresses, given the endpoints to which the listeners are bound.
 
-    Looks up the seeds for a second at most. Raises ``SettingsError``.
+    Waits at most one second for seeds to resolve. Raises ``SettingsError``.
     """
     peer, api = settings.peer_address(peer_bound), settings.api_address(api_bound)
     if not settings.guesses_peer_host:
@@ -63,12 +64,11 @@ async def choose_advertised_addresses(
 
 
 class Advertiser:
-    """Moves a node to another address if its peers do not find it at the one that it advertises."""
+    """Changes a node's advertised address if its peers cannot reach the current one."""
 
     def __init__(
         self, settings: Settings, seed_lookups: SeedLookups, replica: Replica, engine: Engine, log: Log
     ) -> None:
-        """``seeds`` tells what is behind each seed."""
         self._settings = settings
         self._seed_lookups = seed_lookups
         self._replica = replica
@@ -78,11 +78,11 @@ class Advertiser:
         self._reached_at: Endpoint | None = None
         self._has_address_conflict = False
         self._warned_peers: set[Address] = set()
-        """Peers of which the log has that loopback is advertised."""
+        """Peers for which the loopback warning has been logged."""
         self._verifications: set[asyncio.Task[None]] = set()
 
     def attach(self, transport: Transport, advertised: AdvertisedAddresses) -> None:
-        """Begin to ask the peers of ``transport``, if the settings do not say what to advertise."""
+        """Set the transport, and enable address discovery unless the address is configured."""
         self._transport = transport
         self._address = advertised.peer
         if advertised.reason:
@@ -91,40 +91,40 @@ class Advertiser:
             self._log.write(Event("advertised", {"peer": advertised.peer, "reason": advertised.reason}))
 
     def handle_connected(self, to: Address) -> None:
-        """There is a link to the peer at ``to``."""
+        """Verify the advertised address with the peer at ``to``, which has just connected."""
         link_ips = self._transport.link_ip_addresses(to)
         if link_ips is not None:
             local_ip, remote_ip = link_ips
             self._warn_if_loopback(to, remote_ip)
-            with suppress(EndpointError):  # a peer may advertise any text
+            with suppress(EndpointError):  # a peer may advertise a malformed address
                 self._start_verification(Endpoint(remote_ip, Endpoint.parse(to).port), local_ip)
 
     def handle_rejected(self, to: Address) -> None:
-        """It may be another machine with the same host name. That one can be asked as well."""
+        """Verify the address after a rejected handshake: the peer may have the same host name."""
         endpoint = Endpoint.parse(to)
         if endpoint.is_numeric:
             with suppress(OSError):
                 self._start_verification(endpoint, source_address_for(*endpoint))
 
     def handle_reached_at(self, dialed: str) -> None:
-        """A member has reached this node as ``dialled``. That counts if a seed stands for it."""
+        """Record that a member reached this node at ``dialed``, if that address belongs to a seed."""
         for seed, addresses, _ in self._seed_lookups():
             if dialed in (seed, *addresses):
                 self._reached_at = Endpoint.parse(seed if len(addresses) <= 1 else dialed)
                 self._resolve_address_conflict()
 
     def handle_address_conflict(self) -> None:
-        """Another node has this node's address, too.
+        """Handle another node that advertises the same address as this one.
 
-        So both are behind address translation, where machines often have equal addresses.
+        This indicates that both are behind NAT, where private addresses often collide.
         """
         self._has_address_conflict = True
         self._resolve_address_conflict()
 
     def _resolve_address_conflict(self) -> None:
-        """Advertise the seed at which members find this node. They were told to find it there.
+        """Advertise the seed address through which members have reached this node.
 
-        Only if its own address is another one's too: a seed may also lead to several nodes by turns.
+        This happens only after a conflict, because a seed may be a load balancer for several nodes.
         """
         if self._has_address_conflict and self._reached_at and self._discovery and self._discovery.finish():
             self._change_address(
@@ -133,16 +133,16 @@ class Advertiser:
             )
 
     async def stop(self) -> None:
-        """Ask nobody any more."""
+        """Cancel all pending verifications."""
         tasks = list(self._verifications)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _warn_if_loopback(self, to: Address, remote_ip: str) -> None:
-        """Say so if one of two nodes on different machines tells the other to find it on loopback.
+        """Log a warning if the nodes are on different hosts and either advertises a loopback address.
 
-        ``there``: the numeric host of the peer. The link works, but nobody else can open another one.
+        The existing link works, but no other host can connect to that node.
         """
         local_address = self._address
         if (
@@ -170,7 +170,7 @@ class Advertiser:
         self._change_address(Endpoint.parse(self._address)._replace(host=host), reason)
 
     def _change_address(self, to: Endpoint, reason: str) -> None:
-        """Advertise this from now on, wherever nothing else was asked for."""
+        """Advertise ``to`` as the peer address. The API host follows it unless it is configured."""
         api = self._replica.members(read_now())[0].member.api
         if self._settings.guesses_api_host:
             api = str(Endpoint.parse(api)._replace(host=to.host))

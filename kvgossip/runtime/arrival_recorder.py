@@ -1,7 +1,7 @@
-"""What a node with ``--allow-faults`` has for experiments, beside the faults: how each write came to it.
+"""State for the laboratory UI (``--allow-faults``): injected faults, and how updates arrived.
 
-The page of the laboratory asks every node directly, since during a cut no node can see the other side. So
-pages from the API of each member may use this node, as if ``--allow-origin`` named them.
+The UI queries every node directly, because no node can see both sides of a partition. Pages served by any
+member's API may therefore access this node, as if listed in ``--allow-origin``.
 """
 
 from collections import deque
@@ -20,7 +20,7 @@ LOCALHOST = "localhost"
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """An entry that was news here. ``at_ms`` is by the clock of the machine."""
+    """An update that changed this node's state. ``at_ms`` is wall-clock time."""
 
     sequence: int
     at_ms: float
@@ -31,28 +31,27 @@ class Arrival:
 
 @dataclass(slots=True)
 class Laboratory:
-    """Faults between this node and others, and the last entries that were news to it."""
+    """The network faults injected at this node, and its most recently received updates."""
 
     faults: Faults = field(default_factory=Faults)
     _arrivals: deque[Arrival] = field(default_factory=lambda: deque(maxlen=ARRIVALS_MAX))
     _last_sequence: int = field(default_factory=lambda: round(time() * 1_000))
-    """The greatest number so far. After a restart the numbers go on, because they begin with the time."""
+    """Starts at the current time, so that sequence numbers keep increasing across restarts."""
 
     def record_arrivals(self, arrived: Arrived) -> None:
-        """These entries have just become readable here."""
+        """Record entries that have just become readable on this node."""
         at_ms = round(time() * 1_000, 1)
         for key in arrived.keys:
             self._last_sequence += 1
             self._arrivals.append(Arrival(self._last_sequence, at_ms, key, arrived.path, arrived.sender))
 
     def arrivals_after(self, sequence: int) -> list[Arrival]:
-        """Those with a later number, as far as they are kept."""
+        """Return the retained arrivals with a sequence number above ``sequence``."""
         return [arrival for arrival in self._arrivals if arrival.sequence > sequence]
 
 
 def origins_of(api: str) -> list[Origin]:
-    """Where pages come from that the API at this address serves. A browser may call its own machine
-    ``localhost``."""
+    """Return the origins of pages served at ``api``, including ``localhost`` if it is loopback."""
     try:
         origins = [Origin.parse(f"{scheme}://{api}") for scheme in ("http", "https")]
     except OriginError:

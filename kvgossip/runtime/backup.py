@@ -1,8 +1,8 @@
-"""Backups of a running node: one moment of all that it holds, made into parts while the node goes on.
+"""Online backups: streams a point-in-time snapshot in chunks while the node keeps serving.
 
-What belongs to this start or this machine is left out, because whoever starts from a backup is another
-replica. So is everything that is made of the cluster's secret. All other records go in, those of later
-versions too.
+A node restored from a backup is a new replica, so metadata specific to this process or host is excluded. So
+is everything derived from the cluster secret. All other metadata is included, even records that only later
+versions understand.
 """
 
 import asyncio
@@ -38,31 +38,31 @@ EXCLUDED_META_KEYS = frozenset(
         *(META_RESTORED, META_BOOTSTRAP, META_BOOTSTRAP_SOURCE, META_FORMER_CLUSTER, META_LAST_BACKUP),
     }
 )
-"""``cluster`` has the seed of the digests. Name and identity of the cluster are in ``About``."""
+"""``META_CLUSTER`` contains the digest seed. The cluster's name and ID go in the header instead."""
 SNAPSHOT_TIMEOUT_S = 20.0
-"""How long a backup waits for the commit in flight: less than commands wait for an answer."""
+"""How long a backup waits for the commit in flight. Shorter than the CLI's request timeout."""
 CHUNK_BYTES = 64 << 10
 STEP_ROWS_MAX = 512
 STEP_S = 0.001
-"""About how long the event loop is held for one part. Fewer rows are read at a time if they take longer."""
+"""The target time for which one chunk blocks the event loop. The row count adapts to it."""
 
 
 class BackupStream:
-    """Takes a backup: ``next_part`` until it returns None, then ``close``."""
+    """A backup in progress. Call ``next_chunk`` until it returns None, then ``close``."""
 
     def __init__(
         self, snapshot: Snapshot, replica: Replica, *, forget_after_ms: int, partial_because: str = ""
     ) -> None:
-        """``snapshot`` was taken just now."""
+        """``snapshot`` must be fresh, because the header records the current time."""
         status, now = replica.status(), read_now()
         self._snapshot = snapshot
         self._writer = BackupWriter()
         self._next_key: Key | None = None
-        """From where the rows are still to be read; None before the first part."""
+        """The key at which the scan resumes, or None before the first chunk."""
         self._step_rows = STEP_ROWS_MAX // 8
         self._is_finished = False
         self.failure: str | None = "the client has disconnected"
-        """Why it is not complete; None once it is."""
+        """Why the backup is incomplete, or None once it is complete."""
         self._header = About(
             taken_ms=replica.wall_ms(now),
             node=status.name,
@@ -79,16 +79,16 @@ class BackupStream:
 
     @property
     def taken_ms(self) -> int:
-        """The wall time of its moment."""
+        """The wall-clock time of the snapshot."""
         return self._header.taken_ms
 
     @property
     def row_count(self) -> int:
-        """How many rows it has so far."""
+        """The number of rows written so far."""
         return self._writer.row_count
 
     def next_chunk(self) -> bytes | None:
-        """The next bytes; None at the end. Raises ``StoreError`` if they cannot be read."""
+        """Return the next chunk, or None at the end. Raises ``StoreError`` if the read fails."""
         if self._is_finished:
             return None
         if self._next_key is None:
@@ -108,7 +108,7 @@ class BackupStream:
         return chunk
 
     def fail(self, reason: str) -> bytes:
-        """What to send in place of the rest."""
+        """Abort the backup, and return the failure marker that ends the stream."""
         self._is_finished, self.failure = True, reason
         return self._writer.fail(reason)
 
@@ -116,7 +116,7 @@ class BackupStream:
         self._snapshot.close()
 
     def _metadata_records(self) -> list[tuple[str, bytes]]:
-        """The records of the node, and among its members the node itself."""
+        """Return the metadata to back up, with this node added to the member records."""
         records = {name: data for name, data in self._snapshot.scan_meta() if name not in EXCLUDED_META_KEYS}
         records[f"{META_MEMBERS}{self._header.replica}"] = self._local_member_row
         return sorted(records.items())
@@ -132,15 +132,16 @@ class BackupManager:
         self._forget_after_ms = tuning.forget_after_ms
         self._log = log
         self.open_count = 0
-        """How many are being taken now."""
+        """The number of backups in progress."""
 
     @asynccontextmanager
     async def take(self, *, partial_because: str = "") -> AsyncIterator[BackupStream]:
-        """One moment of all that the node holds, to be read part by part.
+        """Take a snapshot, yield a stream of it, and log the outcome.
 
-        With ``partial_because`` the backup is marked as partial, and does not count as the last good one.
+        With ``partial_because``, the backup is marked as partial and does not count as the last good one.
+
         Waits for the commit in flight. Raises ``StoreError`` if the database cannot be read, and
-        ``TimeoutError`` if that commit has not ended after ``SNAPSHOT_TIMEOUT_S``.
+        ``TimeoutError`` if that commit has not finished after ``SNAPSHOT_TIMEOUT_S``.
         """
         self.open_count += 1
         try:
@@ -175,7 +176,7 @@ class BackupManager:
 
         def take() -> None:
             if future.done():
-                return  # nobody is waiting any more
+                return  # the caller timed out or was canceled
             try:
                 future.set_result(self._store.take_snapshot())
             except Exception as error:

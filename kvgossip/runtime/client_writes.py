@@ -1,4 +1,4 @@
-"""How the API writes to a node: by coroutines, or by callbacks where a coroutine would cost too much."""
+"""The write methods of ``Node``: coroutines, and cheaper callback variants for the hot path."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -19,7 +19,7 @@ _STOPPING = Rejected(RejectReason.OVERLOADED, "the node is stopping: use another
 
 
 class ClientWrites:
-    """The part of a node that takes writes. All are refused while it stops."""
+    """A base class of ``Node`` that passes writes to the engine, or rejects them during shutdown."""
 
     def __init__(self) -> None:
         self._engine: Engine | None = None
@@ -44,7 +44,7 @@ class ClientWrites:
         condition: Condition = NO_CONDITION,
         account: str = "",
     ) -> None:
-        """``put`` for callers that are not coroutines: ``reply`` is called once, now or later."""
+        """The callback variant of ``put``. ``reply`` is called exactly once, possibly immediately."""
         if self._is_stopping:
             reply(_STOPPING)
         else:
@@ -64,14 +64,14 @@ class ClientWrites:
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
     ) -> None:
-        """``delete`` for callers that are not coroutines: ``reply`` is called once, now or later."""
+        """The callback variant of ``delete``. ``reply`` is called exactly once, possibly immediately."""
         if self._is_stopping:
             reply(_STOPPING)
         else:
             self._require_engine().delete(key, context, condition, reply)
 
     async def change(self, changes: Sequence[Change]) -> Sequence[WriteOutcome]:
-        """Make changes that are staged, and become durable, together. Returns what became of each."""
+        """Apply ``changes`` in a single commit, and return the outcome of each."""
         result = await await_reply(lambda reply: self.begin_writes(changes, reply))
         if isinstance(result, Rejected):
             return (result,) * len(changes)
@@ -79,7 +79,7 @@ class ClientWrites:
         return result.per_change
 
     def begin_writes(self, writes: Sequence[Change], reply: Reply) -> None:
-        """Many changes; ``reply`` is called once with their ``Outcomes``, or a ``Refused`` for all."""
+        """Submit a batch. ``reply`` is called once, with all outcomes or a ``Refused`` for the batch."""
         if self._is_stopping:
             reply(_STOPPING)
         else:
@@ -97,7 +97,7 @@ class ClientWrites:
         return self._require_engine().nx_conflicts
 
     async def find_copies(self, dot: Dot, *, goal: AckGoal | None = None, wait_ms: int = 0) -> WriteAckReport:
-        """Which members say that they have a write: now, or once ``goal`` is reached or the time is up."""
+        """Return the members that have acknowledged a write, waiting up to ``wait_ms`` for ``goal``."""
         result = await await_reply(
             lambda reply: self._require_engine().find_copies(dot, goal, wait_ms, reply)
         )
@@ -109,12 +109,12 @@ class ClientWrites:
 
 
 async def await_reply(begin: Callable[[Reply], None]) -> Result:
-    """Call ``begin`` and wait for its reply."""
+    """Call ``begin`` with a callback, and return or raise the result that the callback receives."""
     future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 
     def reply(result: Result | KvGossipError) -> None:
         if future.done():
-            return  # nobody is waiting any more
+            return  # the caller was canceled
         if isinstance(result, KvGossipError):
             future.set_exception(result)
         else:

@@ -1,4 +1,4 @@
-"""The clocks of the real world, read together."""
+"""Reads the system clocks for the replica, and aligns the timers of periodic tasks."""
 
 import os
 import time
@@ -6,11 +6,11 @@ import time
 from kvgossip.node.interface.effects import Now
 
 _CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", None)
-"""Linux has it. Elsewhere a machine that was suspended looks like one whose wall clock was set."""
+"""Linux only. On other systems, a suspend is indistinguishable from a wall-clock jump."""
 _PHASE_S = os.getpid() * 0.618
-"""Keeps the nodes of one machine from waking together."""
+"""A per-process offset, so that nodes on the same host do not wake at the same time."""
 _DELAY_FRACTION_MIN = 0.1
-"""A timer may ring a little early, and must not be set to the same moment again."""
+"""A timer may fire slightly early, and must not be rescheduled for the same tick."""
 
 
 def read_now() -> Now:
@@ -22,9 +22,9 @@ def read_now() -> Now:
 
 
 def aligned_delay_s(period_s: float) -> float:
-    """How long a chore waits that is done every ``period_s``, so that the process wakes once for all chores.
+    """Return the delay until the next tick of ``period_s``, so that periodic tasks share a wakeup.
 
-    At most a tenth more than ``period_s``.
+    The result is at most 10% longer than ``period_s``.
     """
     delay_s = period_s - (time.monotonic() + _PHASE_S) % period_s
     return delay_s if delay_s >= _DELAY_FRACTION_MIN * period_s else delay_s + period_s

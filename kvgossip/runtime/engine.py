@@ -1,12 +1,11 @@
-"""Feeds a replica from the real world and performs its effects.
+"""Drives the sans-I/O replica: feeds it inputs and performs its effects.
 
-Everything but ``store.write`` happens on one event loop. Inputs only note that a *pump* is due; it runs once
-in the next turn of the loop, takes all effects, performs them, and sets the one timer. So the writes of one
-turn share a commit. They are also staged together, when the turn is over, which costs a third less. If very
-many come at once, some wait here, because all writes of one commit end in one step. A busy node lets the
-writes of several turns share a commit (``commit_delay.py``).
+Everything except ``store.write`` runs on one event loop. Each input schedules ``_pump``, which runs once in
+the next loop iteration. It stages the queued writes (``write_batcher.py``), performs the replica's effects
+and sets the single timer. All writes of one iteration therefore share a commit. On a busy node, several
+iterations do (``disk/commit_delay.py``).
 
-A failure inside one input or effect ends there: it is written to the log and counted, and the next is served.
+An exception in one input or effect is logged and counted, and does not affect the others.
 """
 
 import asyncio
@@ -55,33 +54,36 @@ from kvgossip.runtime.transport.transport import Transport
 from kvgossip.store.interface import Batch, Store
 
 STAGED_WRITES_MAX = 256
-"""Client writes that are staged and not yet durable: usually half of them in flight and half in the next
-commit. Further ones wait unstaged, because the end of a commit holds the loop for as long as all its writes
-take."""
+"""The limit on client writes that are staged but not yet durable, typically half in flight and half in the
+next commit.
+
+Further writes stay queued, because completing a commit blocks the loop in proportion to its size.
+"""
 STAGING_GROUP_SIZE = 16
-"""Writes that are staged by one call. Each reads the row that it replaces, which may have megabytes."""
+"""Writes staged per call. Each reads the row that it replaces, which may be megabytes in size."""
 STAGING_BUDGET_S = 0.02
-"""After this much staging, the remaining writes wait for the next turn of the loop."""
+"""The time spent on staging before the remaining writes are deferred to the next loop iteration."""
 WRITE_OVERHEAD_BYTES = 512
-"""About the memory that a waiting write takes besides its value."""
+"""The approximate memory use of a queued write, excluding its value."""
 COMMIT_RETRY_S = 0.2
-"""After a commit that failed, the next one waits this long, or a full disk would cause a busy loop."""
+"""The delay after a failed commit. Without it, a full disk would cause a busy loop."""
 STALL_THRESHOLD_S = 0.05
-"""A timer that is late by this much shows that the loop was held, and that frames may wait in its sockets."""
+"""A timer this late means that the loop stalled, and that the sockets may hold unread frames."""
 _DRAIN_ITERATIONS = 8
-"""Turns of the loop in which these frames are read before the timer is handled."""
+"""Loop iterations spent on reading sockets after a stall, before the timer is handled."""
 _TIMER_S_MIN = 0.001
 _TIMER_FAR_MS = 200
 _TIMER_EARLY_S = 0.002
-"""A timer may ring this much too early: uvloop 0.24 rounds its delay and its clock to milliseconds
-(``call_later`` in its ``loop.pyx``)."""
+"""A timer may fire this much too early, because uvloop 0.24 rounds its delay and its clock to milliseconds
+(``call_later`` in its ``loop.pyx``).
+"""
 
 _new_tuple = tuple.__new__
-"""Makes a named tuple in half the time."""
+"""Builds a named tuple twice as fast as its constructor."""
 
 P = ParamSpec("P")
 Reply = Callable[[Result | KvGossipError], None]
-"""Called once, on the loop, with the result of a request. With an error, nothing was done."""
+"""Called once, on the loop, with the result of a request. An error means that it had no effect."""
 TransactionBody = Callable[[Transaction], None]
 _WriteRequest = Write | Sequence[Change] | TransactionBody
 
@@ -103,26 +105,25 @@ class Engine:
         laboratory: Laboratory | None = None,
         on_commit: Callable[[int], None] | None = None,
     ) -> None:
-        """``publish`` gets the changes among the members, and never raises.
+        """``publish`` receives membership events, and must not raise.
 
-        ``gathered_bytes_max`` limits the writes that wait to be staged, behind those that wait for the disk.
-        ``on_commit`` gets the number of rows of each commit that begins.
+        ``queued_bytes_max`` limits the writes that are waiting to be staged. ``on_commit`` receives the row
+        count of each commit as it starts.
         """
         self.is_started = False
-        """True once the first commit has ended: this start is durable, or reads alone are served."""
+        """True once the first commit has finished. If it failed, the node serves only reads."""
         self.is_ready = False
-        """True once this start has begun, while it lacks nothing that another node is known to hold. Each
-        request reads this."""
+        """True if the node has started and is not bootstrapping. Cached because every request reads it."""
         self.disk_changed = asyncio.Event()
-        """Set when the disk begins to refuse what clients write, and when it takes that again."""
+        """Set whenever the node becomes read-only or writable again."""
         self.internal_errors = 0
-        """Inputs and effects that failed in an unforeseen way; each is in the log."""
+        """The number of unexpected exceptions in inputs and effects. Each one is logged."""
         self.nx_conflicts = NxConflicts(log.write)
         self._replica = replica
         self._store = store
         self._read_cache = read_cache
         self._cache_dependencies: tuple[bool, bool, int, int] | None = None
-        """What cached responses depend on: readiness, completeness, the digest seed, the clock correction."""
+        """Cached responses depend on readiness, completeness, the digest seed and the clock correction."""
         self._log = log
         self._trace = trace
         self._publish = publish
@@ -135,9 +136,9 @@ class Engine:
         self._transport: Transport | None = None
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
         self._queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
-        """Writes that are not staged yet: more may come with them, or too many others wait."""
+        """Unstaged requests as ``(request, batch size or None, reply, size in bytes)``."""
         self._last_queue_length = 0
-        """How many the last pump has left."""
+        """The length of the queue after the previous pump."""
         self._queued_bytes = 0
         self._queued_bytes_max = queued_bytes_max
         self._pending_replies: dict[Ticket, Reply] = {}
@@ -147,13 +148,13 @@ class Engine:
         self._commits_in_flight = 0
         self._commit_delay = CommitDelay()
         self._between_commits: list[Callable[[], None]] = []
-        """What to call as soon as no commit is in flight."""
+        """Callbacks to run as soon as no commit is in flight."""
         self._has_commit_failed = False
         self._is_read_only = False
         self._logged_failure: str | int | None = None
         self._is_pump_scheduled = False
         self._is_closing = False
-        """True once the store may be closed at any moment: only the end of the last commit is still fed."""
+        """True once the store may close at any moment. The last commit's result is the only further input."""
         self._is_stopped = False
         self._timer: asyncio.Handle | None = None
         self._timer_planned_s = 0.0
@@ -161,7 +162,7 @@ class Engine:
 
     @property
     def is_idle(self) -> bool:
-        """True if nobody waits for a write."""
+        """True if no request or commit is pending."""
         return not self._queue and not self._pending_replies and not self._commits_in_flight
 
     def attach(self, transport: Transport) -> None:
@@ -169,12 +170,12 @@ class Engine:
         self._transport = transport
 
     async def start(self) -> None:
-        """Begin, and wait until this start is durable or its first commit has failed."""
+        """Start the replica, and wait until its first commit has succeeded or failed."""
         self._schedule_pump()
         await self._first_commit
 
     async def stop(self, timeout_s: float) -> bool:
-        """Finish the last batch, and close the store. False if the disk is not done after ``timeout_s``."""
+        """Finish the last batch and close the store. Return False if that exceeds ``timeout_s``."""
         self._is_closing = True
         if self._timer is not None:
             self._timer.cancel()
@@ -195,7 +196,7 @@ class Engine:
             )
         return is_store_closed
 
-    # -- inputs: clients
+    # -- inputs from clients
 
     def put(
         self,
@@ -214,15 +215,18 @@ class Engine:
         self._enqueue(Write(key, None, context, condition), None, reply, 0)
 
     def write(self, writes: Sequence[Change], reply: Reply) -> None:
-        """Many writes, which are staged together; ``reply`` is called with their ``Outcomes``."""
+        """Queue a batch of writes to be staged together. ``reply`` receives all their outcomes."""
         size = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
         self._enqueue(writes, len(writes), reply, size)
 
     def transact(self, body: TransactionBody, reply: Reply) -> None:
-        """Run ``body`` in its turn among the writes. ``reply`` gets ``Unneeded`` once all that it has read
-        and written is durable. It may get a ``Refused`` instead, also without a call of ``body``."""
+        """Queue a transaction, in order with other writes.
+
+        ``reply`` is called once everything that ``body`` read and wrote is durable. It may receive
+        ``Refused`` instead, possibly without ``body`` having run.
+        """
         self._enqueue(body, None, reply, 0)
 
     def check(self, reply: Reply) -> None:
@@ -239,10 +243,7 @@ class Engine:
         self._register_reply(self._replica.leave(read_now(), timeout_ms), reply)
 
     def call_between_commits(self, callback: Callable[[], None]) -> None:
-        """Call ``look`` when the disk is given nothing to write: now, or when the commit in flight has ended.
-
-        ``look`` must not raise.
-        """
+        """Run ``callback`` now, or as soon as the commit in flight finishes. It must not raise."""
         if self._commits_in_flight:
             self._between_commits.append(callback)
         else:
@@ -256,7 +257,7 @@ class Engine:
         seen: WatchToken | None,
         reset_reason: str,
     ) -> Watch:
-        """Follow some keys, as ``Replica.watch`` says."""
+        """Start a watch. See ``Replica.watch``."""
         watch = self._replica.watch(target, on_change, token=seen, reset_reason=reset_reason, now=read_now())
         self._schedule_pump()
         return watch
@@ -265,12 +266,12 @@ class Engine:
         self._replica.end_watch(watch)
 
     def set_tags(self, tags: tuple[tuple[str, str], ...]) -> None:
-        """Raises ``EncodingError``; then nothing has changed."""
+        """Replace this node's tags. Raises ``EncodingError`` with state unchanged."""
         self._replica.set_tags(tags, read_now())
         self._schedule_pump()
 
     def change_address(self, peer: Address, api: str) -> None:
-        """Raises ``EncodingError``; then nothing has changed."""
+        """Change the advertised addresses. Raises ``EncodingError`` with state unchanged."""
         self._replica.move(peer, api, read_now())
         self._schedule_pump()
 
@@ -280,7 +281,7 @@ class Engine:
         return is_forgotten
 
     def declare_complete(self, reply: Reply) -> None:
-        """Accept the local copy as complete. ``reply`` gets ``Unneeded`` once durable, or ``Refused``."""
+        """Accept the local data as complete. ``reply`` is called once that is durable or rejected."""
         self._register_reply(self._replica.declare_complete(read_now()), reply)
 
     def record_backup(self, taken_ms: int) -> None:
@@ -291,7 +292,7 @@ class Engine:
         self._replica.join(address, read_now())
         self._schedule_pump()
 
-    # -- inputs: the world. None of them raises.
+    # -- inputs from the network, the timer and the disk. None of them raises.
 
     def receive(self, sender: Address, data: bytes) -> None:
         self._commit_delay.record_input()
@@ -319,7 +320,7 @@ class Engine:
         self._feed(self._replica.handle_vitals, vitals, read_now())
 
     def _handle_timer(self) -> None:
-        """Wake the replica. After a stall, first read what the sockets hold, so that no peer seems silent."""
+        """Wake the replica. After a stall, drain the sockets first, so that no peer appears to be down."""
         if time.monotonic() - self._timer_planned_s < STALL_THRESHOLD_S:
             self._wake_replica()
         else:
@@ -348,7 +349,7 @@ class Engine:
             self._read_cache.clear()  # the store may be reopened, with or without this batch
             self._feed_while_closing(self._replica.handle_commit_failed, batch, error, read_now())
         self._update_disk_state()
-        if not self._commits_in_flight:  # the next one is submitted in another turn of the loop
+        if not self._commits_in_flight:  # the next commit is submitted in a later loop iteration
             pending, self._between_commits = self._between_commits, []
             for callback in pending:
                 callback()
@@ -366,7 +367,7 @@ class Engine:
             self._read_cache.clear()
 
     def _update_disk_state(self) -> None:
-        """Say once that the disk takes no more values, and once that it takes them again."""
+        """Log and signal transitions into and out of read-only mode."""
         reason = self._replica.read_only_because
         if (reason is not None) == self._is_read_only:
             return
@@ -375,7 +376,7 @@ class Engine:
         if reason is None:
             self._logged_failure = None
             self._log.write(Event("commits-again", {}))
-        elif not self._has_commit_failed:  # else the replica says so
+        elif not self._has_commit_failed:  # the replica logs a failed commit itself
             self._log.write(Event("disk-full", {"reason": reason}))
 
     def _register_reply(self, ticket: Ticket, reply: Reply) -> None:
@@ -383,12 +384,12 @@ class Engine:
         self._schedule_pump()
 
     def _feed(self, handler: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
-        """One input of the replica; whatever fails in it ends there. None comes after the stop."""
+        """Pass one input to the replica, and log any exception. Inputs are dropped during shutdown."""
         if not self._is_closing:
             self._feed_while_closing(handler, *args, **kwargs)
 
     def _feed_while_closing(self, handler: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
-        """The same for the end of a commit, which the writer reports before it closes the store."""
+        """Like ``_feed``, but also during shutdown: commit results arrive before the store closes."""
         if self._is_stopped:
             return
         try:
@@ -398,7 +399,7 @@ class Engine:
         self._schedule_pump()
 
     def _enqueue(self, request: _WriteRequest, count: int | None, reply: Reply, size: int) -> None:
-        """``count`` is None for one write; ``size`` that of its values."""
+        """Queue a request. ``count`` is None unless it is a batch, and ``size`` is its value bytes."""
         size += WRITE_OVERHEAD_BYTES if count is None else count * WRITE_OVERHEAD_BYTES
         if self._queue and self._queued_bytes + size > self._queued_bytes_max:
             detail = f"the write queue is full ({self._queued_bytes_max} bytes): try again"
@@ -410,7 +411,7 @@ class Engine:
             self._schedule_pump()
 
     def _stage_queued(self) -> None:
-        """Stage what was asked for, in groups, as far as there is room and time."""
+        """Stage queued requests in groups, until the staging limit or the time budget is reached."""
         deadline_s = time.monotonic() + STAGING_BUDGET_S
         while self._may_stage():
             if callable(self._queue[0][0]):
@@ -421,10 +422,10 @@ class Engine:
                 return
 
     def _may_stage(self) -> bool:
-        """True if there are writes to stage, and room for them.
+        """Return True if the request at the head of the queue can be staged now.
 
-        Renewals of large values are small requests that stage much. So a run of writes without values waits
-        for the commit of the earlier ones, and is not refused because of them.
+        Touching large values is a small request that stages many bytes. While the replica is overloaded, a
+        batch without values therefore waits for earlier writes to commit instead of being rejected.
         """
         if not self._queue or self._staged_count >= STAGED_WRITES_MAX:
             return False
@@ -478,7 +479,7 @@ class Engine:
             self._pending_replies[ticket] = reply_to_each
 
     def _stage_transactions(self, deadline_s: float) -> None:
-        """Run the transactions at the head of the queue as one."""
+        """Run the consecutive transactions at the head of the queue as one replica transaction."""
         replies: list[Reply] = []
         count = 0
 
@@ -599,10 +600,10 @@ class Engine:
         self._log.write(event)
 
     def _set_timer(self) -> None:
-        """Wake up at the replica's next deadline.
+        """Schedule a wakeup for the replica's next deadline.
 
-        An earlier timer does no harm, so it stays if it rings soon. One that is far off would wake an idle
-        node in vain, which costs more than to set it anew.
+        An early wakeup is harmless, so an existing timer is kept if it fires soon. A distant one is
+        rescheduled, which is cheaper than waking an idle node needlessly.
         """
         due_ms = self._replica.next_deadline_ms()
         if due_ms is None or self._is_closing:
@@ -615,7 +616,7 @@ class Engine:
             self._timer.cancel()
         delay_s = max(due_ms / 1_000 - now_s, _TIMER_S_MIN)
         if delay_s * 1_000 >= _TIMER_FAR_MS:
-            delay_s += _TIMER_EARLY_S  # or an idle node would wake twice
+            delay_s += _TIMER_EARLY_S  # otherwise an idle node would wake twice
         self._timer = self._loop.call_later(delay_s, self._handle_timer)
         self._timer_planned_s = now_s + delay_s
         self._timer_due_ms = due_ms

@@ -1,13 +1,12 @@
-"""The event loop that carries a node: uvloop where it exists, asyncio's own elsewhere.
+"""Selects the event loop (uvloop if available), and limits pauses from Python's garbage collector.
 
-The garbage collector must not hold it. A start makes some 50,000 objects that live as long as the process. A
-full collection walks all of them, which takes 26 ms, and frees none. That is too long: reads shall take 2 ms,
-and nothing may hold the loop for 20 ms. So there is one collection at the end of the start, and later ones
-leave these objects out.
+Startup creates about 50,000 objects that live as long as the process. A full collection takes 26 ms to scan
+them and frees none, while the targets are 2 ms for a read and under 20 ms for any loop stall. The node
+therefore collects once after startup and freezes the survivors.
 
-Nor should it walk the rows of large commits, which have no cycles and are freed soon. So it pauses for them,
-but only for a moment. A higher threshold would not do: it counts objects and not bytes, and a request that
-failed may leave a cycle with a body of 1 MiB.
+The rows of large commits are short-lived and have no cycles, so collection is paused briefly for them.
+Raising the threshold instead would be unsafe: it counts objects rather than bytes, and a failed request can
+leave a cycle that holds a 1 MiB body.
 """
 
 import asyncio
@@ -23,7 +22,7 @@ T = TypeVar("T")
 
 
 def run(main: Coroutine[None, None, T]) -> T:
-    """``asyncio.run`` on the fastest loop there is."""
+    """Like ``asyncio.run``, but on uvloop if it is available."""
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(main)
 
@@ -31,22 +30,22 @@ def run(main: Coroutine[None, None, T]) -> T:
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     try:
         import uvloop
-    except ImportError:  # not made for this platform
+    except ImportError:  # not available on this platform
         return asyncio.new_event_loop
     return uvloop.new_event_loop
 
 
 def freeze_startup_objects() -> None:
-    """Leave all objects that exist now out of later collections. Call it once, at the end of the start."""
+    """Exclude all existing objects from future collections. Call once, at the end of startup."""
     gc.collect()
     gc.freeze()
 
 
 @contextmanager
 def gc_disabled() -> Iterator[None]:
-    """Collect no garbage during a short step that creates many containers, such as parsing a large body.
+    """Disable the collector for a short, allocation-heavy step, such as parsing a large body.
 
-    The collector would walk them again and again, which takes three times as long as the step itself.
+    Repeated scans of the new objects would take three times as long as the step itself.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -58,9 +57,9 @@ def gc_disabled() -> Iterator[None]:
 
 
 def pause_gc_for_commit(row_count: int) -> None:
-    """A commit of ``row_count`` rows begins. If those are many, collect no garbage for ``PAUSE_S``.
+    """Disable the collector for ``GC_PAUSE_S`` if the commit that is starting is large.
 
-    Further commits do not extend a pause. It concerns the whole process, so this is not for an embedded node.
+    Further commits do not extend the pause. It affects the whole process, so embedded nodes do not use it.
     """
     if row_count >= LARGE_COMMIT_ROWS and gc.isenabled():
         gc.disable()

@@ -1,4 +1,4 @@
-"""Whether a node has joined others: its seeds, what became of each, and whom it has met."""
+"""Tracks whether a node has joined its cluster, and the connection status of each seed."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ OTHER_CLUSTER = (
 
 
 class JoinTracker:
-    """Hands the seeds on to the replica, and says how they answer. ``attach`` a transport first."""
+    """Passes resolved seeds to the replica and reports their status. Call ``attach`` first."""
 
     def __init__(self, settings: Settings, resolver: DnsResolver, log: Log, member_feed: MemberFeed) -> None:
         self._seeds = SeedResolver(settings.seeds, resolver, log.write)
@@ -32,20 +32,20 @@ class JoinTracker:
         member_feed.add_hook(MemberEventKind.ALIVE, self._on_member_alive)
 
     def attach(self, transport: Transport, is_foreign: Callable[[Address], bool]) -> None:
-        """Set the transport that reaches the seeds, and who knows whether a node is of another cluster."""
+        """Set the transport, and a predicate that identifies nodes of other clusters."""
         self._transport = transport
         self._is_foreign = is_foreign
 
     def addresses(self) -> tuple[Address, ...]:
-        """Those of all seeds, as they were last resolved."""
+        """Return the most recently resolved addresses of all seeds."""
         return self._seeds.addresses()
 
     def lookups(self) -> list[tuple[str, Sequence[Address], str]]:
-        """The name of each seed, the addresses behind it, and why the last look-up found none."""
+        """Return ``(name, addresses, last lookup error)`` for each seed."""
         return self._seeds.lookups()
 
     def statuses(self) -> list[SeedStatus]:
-        """The seeds and the nodes that an operator has named, and the last answer of each."""
+        """Return the last dial result for each seed and each target of ``kvgossip join``."""
         lookups = self._seeds.lookups()
         join_targets = [(address, (address,), "") for address in self._join_targets]
         return seed_statuses([*lookups, *join_targets], self._last_dial_result)
@@ -65,13 +65,13 @@ class JoinTracker:
         ]
 
     def seed_at(self, address: Address) -> str | None:
-        """The seed, or the node that an operator has named, that leads to ``address``; None if none does."""
+        """Return the seed or join target that resolves to ``address``, or None."""
         if address in self._join_targets:
             return address
         return next((name for name, addresses, _ in self.lookups() if address in (name, *addresses)), None)
 
     def was_reached(self, address: Address) -> bool:
-        """True if a node was reached at ``address`` since this start."""
+        """Return True if a node has been reached at ``address`` since startup."""
         return self._transport.last_dial_result(address).was_reached
 
     @property
@@ -79,16 +79,16 @@ class JoinTracker:
         return bool(self._transport.connected_peers())
 
     def add_join_target(self, address: Address) -> None:
-        """An operator wants this node's cluster and that of the node at ``address`` to be one."""
+        """Record an operator's request to merge with the cluster of the node at ``address``."""
         if address not in self._join_targets and address not in self.addresses():
             self._join_targets.append(address)
 
     @property
     def has_joined(self) -> bool:
-        """False while this node has seeds, and none takes it in, or while most members refuse it.
+        """False if most members reject this node, or if it has seeds but is isolated.
 
-        Either it has met no other node since its start, or it has lost all links and a seed refuses it now,
-        as after a change of the secret.
+        A node is isolated if it has seen no live member since startup, or if it has no links and a seed
+        rejects it, as happens after the secret changes.
         """
         if self.rejection_reason is not None:
             return False
@@ -100,13 +100,13 @@ class JoinTracker:
 
     @property
     def rejection_reason(self) -> str | None:
-        """Why the members refuse this node, if one reason holds for most of them."""
+        """The reason for which most members reject this node, or None."""
         return self._transport.rejection_reason
 
     async def publish_seeds(self, engine: Engine, is_awaiting_seeds: Callable[[], bool]) -> None:
-        """Tell the replica of the seeds, each as soon as it is resolved, as long as the node runs.
+        """Pass seed addresses to the replica as they are resolved, until canceled.
 
-        ``is_looking``: True while the replica is empty, and waits for its seeds to answer.
+        ``is_awaiting_seeds`` returns True while the replica is empty and waits for its seeds to respond.
         """
 
         def publish() -> None:
@@ -130,7 +130,7 @@ class JoinTracker:
             tasks.create_task(report_pending())
             tasks.create_task(self._seeds.keep_resolved(self._interval_s, publish))
             while True:
-                publish()  # meanwhile one may have turned out to be this node itself
+                publish()  # a seed may have turned out to be this node
                 await asyncio.sleep(self._seeds.interval_s(self._interval_s))
 
     def _last_dial_result(self, address: Address) -> DialResult:
@@ -140,5 +140,5 @@ class JoinTracker:
         return result
 
     def _on_member_alive(self, event: MemberEvent) -> None:
-        """Another member is live. That is heard from a peer, so this node belongs to a cluster."""
+        """Only a peer can report a live member, so this event proves that the node has joined."""
         self._has_seen_member = True

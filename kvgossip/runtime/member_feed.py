@@ -1,9 +1,8 @@
-"""Publishes what happens among the members: to streams of events over HTTP, and to hooks in Python.
+"""Publishes membership events to HTTP event streams and to Python hooks.
 
-The replica notifies, and the engine publishes here, on the event loop. A listener has a bounded queue. One
-that does not keep up is dropped, and this reason is the last thing that it gets. A hook is called at once, so
-it must be quick; one that raises is written to the log and called again the next time. Nothing here can hold
-up the loop or the other listeners.
+The engine publishes each event here, on the event loop. Every subscription has a bounded queue. If it
+overflows, the subscription ends with the reason ``slow``, so a slow client blocks neither the loop nor other
+clients. Hooks are called synchronously and must be fast. A hook that raises is logged and stays registered.
 """
 
 import asyncio
@@ -16,35 +15,35 @@ from enum import StrEnum
 from kvgossip.node.interface.effects import Event, MemberEvent
 
 QUEUED_EVENTS_MAX = 1_024
-"""Events that wait for one listener: room for some hundred members that go and come at once."""
+"""The queue limit per subscription: enough for several hundred members that restart at once."""
 SUBSCRIPTIONS_MAX = 64
 
 
 class MemberEventKind(StrEnum):
-    """What can happen to another member. What a node does itself is not an event for it."""
+    """The kinds of membership event. A node receives no events about itself."""
 
     JOIN = "join"
-    """A member that this node had never heard of."""
+    """A previously unknown member was discovered."""
     ALIVE = "alive"
-    """It is live from now on: it is new, back, or no longer suspected."""
+    """The member became alive: it is new, has returned, or is no longer suspected."""
     SUSPECT = "suspect"
     DOWN = "down"
     LEAVE = "leave"
-    """It announced that it leaves."""
+    """The member left gracefully."""
     CHANGE = "change"
-    """What it says of itself is new: its start, addresses, zone, tags, version or health."""
+    """The member restarted, or its addresses, zone, tags, version or health changed."""
     FORGET = "forget"
 
 
 class EndReason(StrEnum):
-    """Why a stream of events is over."""
+    """Why an event stream ended."""
 
     SLOW = "slow"
     STOPPING = "stopping"
     FORBIDDEN = "forbidden"
-    """The listener may not see them any more."""
+    """The subscriber has lost the required permission."""
     GONE = "gone"
-    """Nobody reads it any more."""
+    """The subscriber has disconnected."""
 
 
 Hook = Callable[[MemberEvent], None]
@@ -66,7 +65,7 @@ def kind_of(event: MemberEvent) -> MemberEventKind:
 
 
 class MemberSubscription:
-    """One stream: its events in order, then the reason of its end."""
+    """The event queue of one subscriber. Queued events remain readable after the stream ends."""
 
     def __init__(self, kinds: frozenset[MemberEventKind]) -> None:
         self.kinds = kinds
@@ -76,7 +75,7 @@ class MemberSubscription:
         self._wakeup = asyncio.Event()
 
     async def next(self, timeout_s: float) -> MemberEvent | None:
-        """The next event. None after ``timeout_s`` without any, or when the stream has ended and is empty."""
+        """Return the next event, or None on timeout or once the stream is finished."""
         if not self._queue and self.end_reason is None:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._wakeup.wait(), timeout_s)
@@ -102,7 +101,7 @@ class MemberSubscription:
 
 
 class MemberFeed:
-    """All listeners and hooks of one node."""
+    """The subscriptions and hooks of one node."""
 
     def __init__(self, write_event: Callable[[Event], None]) -> None:
         self._write_event = write_event
@@ -118,7 +117,7 @@ class MemberFeed:
         self._hooks[kind].append(hook)
 
     def subscribe(self, kinds: frozenset[MemberEventKind]) -> MemberSubscription:
-        """A new listener for events of ``kinds``. Hand it back to ``unlisten``."""
+        """Subscribe to events of ``kinds``. The caller must eventually call ``unsubscribe``."""
         subscription = MemberSubscription(kinds)
         if self._is_closed:
             subscription.end(EndReason.STOPPING)
@@ -129,7 +128,7 @@ class MemberFeed:
         self._subscriptions.remove(subscription)
 
     def publish(self, event: MemberEvent) -> None:
-        """Pass an event to all listeners and hooks of its kind. Never raises."""
+        """Pass an event to all subscriptions and hooks for its kind. Never raises."""
         kind = kind_of(event)
         for subscription in self._subscriptions:
             if kind in subscription.kinds:
@@ -142,7 +141,7 @@ class MemberFeed:
                 self._write_event(Event("member-hook-failed", fields))
 
     def close(self) -> None:
-        """End all streams: the node stops."""
+        """End all streams because the node is stopping."""
         self._is_closed = True
         for subscription in self._subscriptions:
             subscription.end(EndReason.STOPPING)

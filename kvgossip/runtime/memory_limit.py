@@ -14,19 +14,18 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 
 LIMIT_DIVISOR = 8
-"""The block cache and the streams may each take one part in this many of the limit, and the read cache
-half as much."""
+"""The block cache and the streams each get the limit divided by this, and the read cache half that."""
 SIZE_BYTES_MIN = 8 << 20
 BLOCK_CACHE_BYTES_MAX = 128 << 20
 STREAM_BYTES_MAX = 256 << 20
 READ_CACHE_BYTES_MAX = 64 << 20
 _UNLIMITED_BYTES = 1 << 60
-"""Version 1 reports the absence of a limit as a number above this."""
+"""cgroup v1 reports the absence of a limit as a number above this."""
 _PROCESS = Path("/proc/self")
 
 
 class MemorySizes(NamedTuple):
-    """The settings of these names, with automatic ones resolved."""
+    """The effective values of the ``Tuning`` fields with the same names."""
 
     block_cache_bytes: int
     stream_bytes_max: int
@@ -41,7 +40,7 @@ class MemoryGroup(NamedTuple):
 
 
 def choose_sizes(tuning: Tuning, limit_bytes: int | None) -> MemorySizes:
-    """A setting of 0 is derived from ``limit_bytes``, which is None without a limit."""
+    """Derive each size that is set to 0 from ``limit_bytes``, which is None if there is no limit."""
     share = max((limit_bytes or _UNLIMITED_BYTES) // LIMIT_DIVISOR, SIZE_BYTES_MIN)
     return MemorySizes(
         tuning.block_cache_bytes or min(share, BLOCK_CACHE_BYTES_MAX),
@@ -51,7 +50,7 @@ def choose_sizes(tuning: Tuning, limit_bytes: int | None) -> MemorySizes:
 
 
 def read_memory_limit(process: Path = _PROCESS) -> int | None:
-    """The limit in bytes of the process with this ``/proc`` directory; None if it has none."""
+    """Return the memory limit in bytes of the process with this ``/proc`` directory, or None."""
     limits = [_UNLIMITED_BYTES]
     for directory, limit_file in memory_groups(process):
         with suppress(OSError, ValueError):  # no memory controller here, or the word "max"

@@ -1,7 +1,8 @@
-"""One running node: ties together what a node needs, and closes it in order.
+"""``Node``: assembles the components of a running node, starts them and shuts them down in order.
 
-The core is the replica; ``engine.py`` drives it and ``transport.py`` carries its frames. What is here is the
-start, the stop, and what the API asks of a node besides its writes (``client_writes.py``).
+The replica holds the protocol state, ``engine.py`` drives it, and ``transport/`` carries its frames. This
+module contains the lifecycle, status queries and administrative operations. The write methods are in
+``client_writes.py``.
 """
 
 import asyncio
@@ -66,22 +67,22 @@ from kvgossip.runtime.watch_feed import WatchFeed
 from kvgossip.security.tls.contexts import ReloadableTls
 
 PENDING_WRITES_TIMEOUT_S = 3.0
-"""How long a stop waits for writes in flight."""
+"""How long shutdown waits for writes in flight."""
 LEAVE_MARGIN_S = 0.5
-"""How much longer than ``LEAVE_TIMEOUT_MS`` a stop waits for the replica to say that it has left."""
+"""How long shutdown waits beyond ``LEAVE_TIMEOUT_MS`` for the replica to finish leaving."""
 ANNOUNCE_TIMEOUT_S = 0.5
-"""How long a stop waits until the announcement is sent to the peers."""
+"""How long shutdown waits for the leave announcement to be sent to peers."""
 WRITER_TIMEOUT_S = 3.0
-"""How long a stop waits until the disk has the last batch and the store is closed: two syncs."""
+"""How long shutdown waits for the last commit and for closing the store, which take two fsyncs."""
 WRITER_ID_CHECK_TIMEOUT_S = 1.0
-"""How long a start waits at most for the other nodes to say that its writer id is its own."""
+"""How long startup waits for peers to confirm that this node may reuse its writer ID."""
 SEED_CHECK_TIMEOUT_S = 2.0
-"""How long a start waits at most until an empty node knows whether its seeds hold data."""
+"""How long startup waits for an empty node to learn whether its seeds have data."""
 _POLL_S = 0.01
 
 
 def unreplicated_warning(count: int, data_dir: Path | None) -> str:
-    """The warning of a node that has left without a confirmation of ``count`` writes."""
+    """Return the warning for a node that left with ``count`` writes unacknowledged by its peers."""
     cause = f"no remaining node has acknowledged {count:,} {'write' if count == 1 else 'writes'}"
     if data_dir is None:
         return (
@@ -100,11 +101,11 @@ class Node(ClientWrites):
     replica: Replica
     secret: ClusterSecret
     peer_bound: Endpoint
-    """Where it listens for other nodes."""
+    """The endpoint to which the peer listener is bound."""
     data_dir_inode = 0
-    """By which a command knows that it looks at the directory of this very node."""
+    """Lets a CLI command verify that a directory belongs to this node."""
     members_at_start: list[MemberStatus]
-    """The members that the data directory knew when this start began, this node first."""
+    """The members loaded from the data directory at startup, this node first."""
     backups: BackupManager
 
     def __init__(
@@ -116,27 +117,28 @@ class Node(ClientWrites):
         api_bound: Endpoint | None = None,
         on_commit: Callable[[int], None] | None = None,
     ) -> None:
-        """Opens nothing. ``asked_to_stop`` is set when an operator wants the node to leave: then stop it.
+        """Create a node without opening its ports or its store.
 
-        ``api_bound`` is where ``listen`` was found to be, if something listens there. ``on_commit`` gets the
-        number of rows of each commit that begins.
+        The node sets ``asked_to_stop`` when an operator requests a leave, and the caller should then call
+        ``stop``. ``api_bound`` is the bound endpoint of the HTTP API, if there is one. ``on_commit`` receives
+        the row count of each commit as it starts.
 
         Raises ``SettingsError`` if the secret, the accounts or a certificate cannot be used.
         """
         super().__init__()
         self.settings = settings
         self.created_ms = read_now().monotonic_ms
-        """When this object was made, on the monotonic clock. The node has heard nobody before that."""
+        """The monotonic creation time, which precedes all contact with peers."""
         self._secrets = settings.read_secrets()
         self.laboratory = Laboratory() if settings.allow_faults else None
         self.allowed_origins = settings.allowed_origins
-        """The web pages that may use the API. In the laboratory, those of all members are among them."""
+        """The origins allowed by CORS. With ``--allow-faults``, they include all members' APIs."""
         self._owns_log = log is None
         self._log = log or Log(node=settings.node, cluster=settings.cluster)
         self.guard = open_authenticator(settings, self._log_fields)
-        """Who may do what. None if everybody may do everything."""
+        """Authenticates clients. None if the node has no accounts, in which case access is unrestricted."""
         self.client_tls, self._peer_tls = open_tls(settings, self._log_fields)
-        self._rng = SystemRandom()  # so nobody can predict which peer a node talks to next
+        self._rng = SystemRandom()  # makes peer selection unpredictable
         self._stop_requested = asked_to_stop or asyncio.Event()
         self._api_bound = api_bound
         self._on_commit = on_commit
@@ -153,64 +155,67 @@ class Node(ClientWrites):
         self._tasks: list[asyncio.Task[None]] = []
         self._drain_task: asyncio.Task[None] | None = None
         self.stops_when_asked = asked_to_stop is not None
-        """False if nobody acts on ``ask_to_stop``, as in an embedded node."""
+        """False if ``ask_to_stop`` has no effect, as in an embedded node."""
         self.unreplicated_count = 0
-        """After ``drain``: the writes that no staying node has confirmed."""
+        """Set by ``drain``: the number of writes that no remaining node has acknowledged."""
         self.is_hung = False
-        """True if a stop did not wait for the disk. Then end the process with ``os._exit``: the interpreter
-        crashes if it ends while RocksDB is still closing."""
+        """True if ``stop`` timed out waiting for the disk.
 
-    # -- what the API asks
+        The process must then use ``os._exit``, because the interpreter crashes if it exits while RocksDB is
+        still closing.
+        """
+
+    # -- status queries and administration
 
     @property
     def is_ready(self) -> bool:
-        """True from the start to the stop, if only for reads, while no other node is known to hold more."""
+        """True if the node serves at least reads: it has started, and is not bootstrapping or stopping."""
         return self._engine is not None and self._engine.is_ready and not self._is_stopping
 
     @property
     def faults(self) -> Faults | None:
-        """What cuts this node off from others. None unless that is allowed."""
+        """The injected network faults, or None without ``--allow-faults``."""
         return None if self.laboratory is None else self.laboratory.faults
 
     def now(self) -> Now:
         return read_now()
 
     async def check(self) -> ConvergenceReport:
-        """The roots of all members that answer within two seconds. Of none while the node stops."""
+        """Return the Merkle roots of members that respond within two seconds (none during shutdown)."""
         result = await await_reply(self._require_engine().check)
         return result if isinstance(result, ConvergenceReport) else ConvergenceReport(())
 
     def on_member(self, kind: MemberEventKind, hook: Hook) -> None:
-        """Call ``hook`` on the event loop whenever ``kind`` happens to a member. It must be quick.
+        """Call ``hook`` on the event loop for every membership event of ``kind``. It must be fast.
 
-        A hook that raises is written to the log and stays.
+        A hook that raises is logged and stays registered.
         """
         self.member_feed.add_hook(kind, hook)
 
     def set_tags(self, tags: tuple[tuple[str, str], ...]) -> None:
-        """Announce other tags, sorted by key, until the next start. Raises ``EncodingError``."""
+        """Replace the tags until the next restart. They must be sorted by key. Raises ``EncodingError``."""
         self._require_engine().set_tags(tags)
 
     def forget(self, replica: ReplicaId) -> bool:
-        """Make the cluster forget a member that is gone. False if it is present, or unknown."""
+        """Remove a departed member from the cluster. Return False if it is still present or unknown."""
         return self._require_engine().forget(replica)
 
     def join(self, address: Address) -> None:
-        """Make the cluster of the node at ``address`` and this node's one, until the next start."""
+        """Merge with the cluster of the node at ``address``. The request lasts until the next restart."""
         self._require_engine().join(address)
         self._join_tracker.add_join_target(address)
 
     async def declare_complete(self) -> Rejected | None:
-        """Accept the local copy as complete. Return None once that is durable, or else the refusal."""
+        """Accept the local data as complete. Return None once that is durable, or the rejection."""
         result = await await_reply(self._require_engine().declare_complete)
         return result if isinstance(result, Rejected) else None
 
     def refresh(self) -> None:
-        """Compare the data of this node with another one's soon, if that was not just done."""
+        """Schedule an anti-entropy exchange, unless one has just run."""
         self._require_engine().refresh()
 
     def note_act(self, act: str, account: str, **details: str | int) -> None:
-        """Log what an operator has asked for. ``account`` is empty on a node without accounts."""
+        """Log an operator's action for auditing. ``account`` is empty on a node without accounts."""
         self._log_event("operator-acted", act=act, account=account, **details)
 
     def note_bulk_change(
@@ -221,11 +226,11 @@ class Node(ClientWrites):
         self._log_fields(event, {"account": account, **details, "count": count, "outcome": outcome})
 
     def ask_to_stop(self) -> None:
-        """Ask whoever runs this node to do now what it does on SIGTERM."""
+        """Signal the node's owner to shut it down gracefully, as on SIGTERM."""
         self._stop_requested.set()
 
     def counters(self) -> dict[str, int]:
-        """Totals since the start by stable names: the replica's, the transport's and the engine's."""
+        """Return the totals of the replica, transport and engine since startup, under stable names."""
         return {
             **self.replica.status().counters,
             **self._transport.counters(),
@@ -237,37 +242,37 @@ class Node(ClientWrites):
         }
 
     def round_trips_s(self) -> dict[Address, float]:
-        """The round trip to each peer with an open link."""
+        """Return the round-trip time to each connected peer."""
         return self._transport.round_trips_s()
 
     def links(self) -> dict[Address, LinkState]:
-        """Which peers this node has a link to, and why it has none to the others."""
+        """Return the state of the link to each peer, including the last connection error."""
         return self._transport.links()
 
     def unencrypted_links(self) -> list[Address]:
-        """The peers with an open link that can be read on the way, by the address that they advertise."""
+        """Return the advertised addresses of peers that are connected without TLS."""
         return sorted(peer for peer, link in self.links().items() if link.is_open and not link.is_encrypted)
 
     def why_bbr_refused(self) -> str | None:
-        """Why the kernel refuses BBR, with the remedy, if it does so for a link that is slow."""
+        """Return the reason and the fix if the kernel rejected BBR for a slow link, or else None."""
         return next((link.bbr_error for link in self.links().values() if link.bbr_error), None)
 
     def certificate_terms(self) -> list[tuple[str, float, float]]:
-        """For each port that was given a certificate: when that begins and ends, in seconds since 1970.
+        """Return ``(port, not before, not after)`` for each configured certificate, in Unix seconds.
 
         The ports are called ``clients`` and ``nodes``.
         """
         return [(tls.port, tls.not_before_s, tls.not_after_s) for tls in self._reloadable_tls()]
 
     def refused_files(self) -> dict[str, bool]:
-        """For accounts and certificates: whether a file has changed and cannot be used as it is now."""
+        """Report whether the last reload failed, for the accounts file and for the certificates."""
         return {
             "accounts": self.guard is not None and self.guard.has_reload_failed,
             "certificate": any(tls.has_reload_failed for tls in self._reloadable_tls()),
         }
 
     def seeds(self) -> list[SeedStatus]:
-        """The seeds, and the last answer of each."""
+        """Return each seed with the result of the last attempt to connect to it."""
         return self._join_tracker.statuses()
 
     def unreached_seeds(self) -> list[str]:
@@ -276,36 +281,37 @@ class Node(ClientWrites):
 
     @property
     def has_joined(self) -> bool:
-        """False while this node has seeds, and none takes it in, or while most members refuse it."""
+        """False if this node has seeds but none accepts it, or if most members reject it."""
         return self._join_tracker.has_joined
 
     @property
     def refused_because(self) -> str | None:
-        """Why the members refuse this node, if one reason holds for most of them."""
+        """The reason for which most members reject this node, or None."""
         return self._join_tracker.rejection_reason
 
     @property
     def why_incomplete(self) -> str | None:
-        """Why this node may lack what others hold, to be said after "the node"; None if it is whole."""
-        if self.refused_because is not None:  # to the replica, they are only down
+        """Why this node may be missing data, phrased to follow "the node", or None if it is complete."""
+        if self.refused_because is not None:  # the replica only sees those members as down
             return "is rejected by most members, which have a different secret"
         return self.replica.why_incomplete
 
     @property
     def silent_s(self) -> float:
-        """How long the event loop has done nothing that was due: near 0 on a healthy node."""
+        """The time since the event loop's last heartbeat, which is near 0 on a healthy node."""
         return self._watchdog.silent_s
 
     # -- start and stop
 
     async def start(self, peer_socket: socket.socket | None = None) -> None:
-        """Open everything and wait until this start is durable, or its first commit has failed.
+        """Open the store and the peer port, and wait until the first commit has succeeded or failed.
 
-        An empty node gives its seeds a second to say that they hold data, and one with counters gives its
-        members a second to say that its id is its own. Raises
-        ``SettingsError`` or ``StoreError``; then nothing is left open.
+        An empty node also waits briefly for its seeds to report whether they have data. A node with counters
+        waits up to a second for its peers to confirm its writer ID.
 
-        ``peer_socket`` already listens at ``peer_listen``. The node takes it over, and closes it.
+        ``peer_socket``, if given, must already listen at ``peer_listen``. The node takes ownership of it.
+
+        Raises ``SettingsError`` or ``StoreError``, and leaves nothing open in that case.
         """
         with ExitStack() as cleanup:
             sock = peer_socket or listen_for_peers(self.settings)
@@ -395,10 +401,10 @@ class Node(ClientWrites):
         )
 
     async def drain(self) -> None:
-        """Take no more writes, finish those in flight, hand all over, and announce that this node leaves.
+        """Stop accepting writes, finish pending ones, hand off data and announce the leave.
 
-        Ends within six seconds, and sets ``unreplicated_count``. A second call waits for the first. Reads
-        and the health checks go on until ``stop``.
+        Returns within six seconds, and sets ``unreplicated_count``. A second call waits for the first. Reads
+        and health checks are served until ``stop``.
         """
         if self._drain_task is None:
             self._is_stopping = self._resource_meter.is_stopping = True
@@ -431,7 +437,7 @@ class Node(ClientWrites):
         self._log_fields("node-left", fields)
 
     async def stop(self) -> None:
-        """Drain, unless that is done, and close everything. Ends within ten seconds."""
+        """Drain the node if necessary, and close everything. Returns within ten seconds."""
         engine = self._require_engine()
         await self.drain()
         for task in self._tasks:
@@ -498,7 +504,7 @@ class Node(ClientWrites):
         )
 
     def _make_invitation_server(self) -> InvitationServer | None:
-        """None if this node has no directory for invitations, or no secret to hand out."""
+        """Return None if the node cannot invite, because it has no data directory or no secret."""
         settings = self.settings
         if settings.data_dir is None or settings.secret_file is None:
             return None
@@ -506,10 +512,10 @@ class Node(ClientWrites):
         return InvitationServer(settings.data_dir, inviter, self._log_fields)
 
     def _routable_peers(self) -> list[Address]:
-        """The members that this node has a link to, but for those that only this machine reaches."""
+        """Return the addresses of connected peers, excluding loopback addresses."""
         addresses = []
         for address in self._transport.connected_peers():
-            with suppress(EndpointError):  # a peer may advertise any text
+            with suppress(EndpointError):  # a peer may advertise a malformed address
                 if not Endpoint.parse_remote(address).is_loopback:
                     addresses.append(address)
         return addresses

@@ -1,8 +1,8 @@
-"""Encoded responses to the reads of hot keys, which every front end of a node shares.
+"""A cache of encoded responses for hot keys, shared by the HTTP and Redis front ends.
 
-A front end stores a response under the bytes by which it recognizes the request. The engine drops it in the
-step that makes a change of its key visible, before any client is told of that change. It empties the cache
-whenever something else changes that a response depends on.
+A front end stores a response under the bytes that identify the request. The engine invalidates it in the same
+step that makes a change of its key visible, before any client learns of that change. It clears the cache when
+anything else that responses depend on changes.
 
 A key is admitted on its second miss within the last ``RECENT_MAX`` missed keys, so a scan of cold keys stores
 nothing. Eviction is CLOCK: a response that was used since the last pass gets a second chance.
@@ -20,9 +20,9 @@ from kvgossip.model.ids import Key
 from kvgossip.store.interface import RowChange
 
 VALUE_BYTES_MAX = 32 << 10
-"""Sending a larger value costs much more than finding it."""
+"""Larger values are not cached, because sending them costs much more than looking them up."""
 OVERHEAD_BYTES = 600
-"""About the memory of the Python objects around one response."""
+"""The approximate memory overhead of the Python objects for one response."""
 RECENT_MAX = 32_768
 """Remembering this many keys takes 2 MB."""
 EVICTION_STEPS_MAX = 16
@@ -30,16 +30,16 @@ EVICTION_STEPS_MAX = 16
 
 
 class CachedResponse(Struct, gc=False):
-    """A response in two parts. The front end puts between them what differs from one request to the next."""
+    """An encoded response. The front end inserts per-request bytes between ``head`` and ``tail``."""
 
     key: Key
     head: bytes
     tail: bytes
     label: tuple[str, str, int]
-    """What the request is counted as."""
+    """The labels for the request metric: path, method and status."""
     dots: tuple[Dot, ...]
     expires_ms: int
-    """When the response becomes wrong although its key is unchanged; 0 for never."""
+    """When the response becomes stale even if its key is unchanged, or 0 for never."""
     size: int = 0
     is_used: bool = False
 
@@ -56,7 +56,7 @@ class ReadCache:
         self._recent_misses: set[int] = set()
 
     def admit(self, keys: Sequence[Key]) -> Collection[Key]:
-        """Note that these keys have missed, and return those that are hot enough to be stored."""
+        """Record a miss for each key, and return the keys that are hot enough to cache."""
         hashes, recent = [*map(hash, keys)], self._recent_misses
         hot = () if recent.isdisjoint(hashes) else {key for key in keys if hash(key) in recent}
         if len(recent) >= RECENT_MAX:
@@ -65,7 +65,7 @@ class ReadCache:
         return hot
 
     def store(self, request: bytes, cached: CachedResponse) -> None:
-        """Keep a response that was read from the committed rows in this same step, if there is room."""
+        """Cache a response if it fits. It must have been read from committed rows in the current step."""
         cached.size = OVERHEAD_BYTES + len(request) + len(cached.key) + len(cached.head) + len(cached.tail)
         if request in self._by_request:
             self._remove(request)

@@ -1,11 +1,11 @@
-"""Reads the secret file: one secret, or a list of them while a cluster changes its secret.
+"""Reads the secret file, which holds one secret, or a list of them during secret rotation.
 
-A file whose first line is ``kvgossip-secrets`` is a list, one secret a line. The first is used, and the
-others are accepted. Any other file is one secret, with all bytes that it has. Empty lines, surrounding space,
-a byte-order mark, UTF-16 and the line ends of Windows make no difference to a list.
+A file whose first line is ``kvgossip-secrets`` is a list with one secret per line. The node uses the first
+and also accepts the others. Lists tolerate blank lines, surrounding whitespace, a byte-order mark, UTF-16 and
+Windows line endings. Any other file is a single secret: its entire content without surrounding whitespace.
 
-The line ``no-secret`` stands for what nodes without a secret file have in common. So they too can get a
-secret one after the other.
+The line ``no-secret`` denotes the default secret of nodes without a secret file. It lets such a cluster adopt
+a secret in a rolling restart.
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
@@ -19,9 +19,9 @@ LIST_HEADER = b"kvgossip-secrets"
 NO_SECRET = b"no-secret"
 SECRET_BYTES_MAX = 4_096
 SECRETS_MAX = 8
-"""A change needs two. Each costs some hashes for every handshake and context that is not of the first."""
+"""Rotation needs two. Each adds hashing to handshakes and contexts that do not use the first."""
 _FILE_BYTES_MAX = 2 * (SECRETS_MAX + 1) * SECRET_BYTES_MAX
-"""Room for a full list in UTF-16."""
+"""Large enough for a full list in UTF-16."""
 
 
 class SecretFileError(LocalError):
@@ -29,15 +29,15 @@ class SecretFileError(LocalError):
 
 
 def read_secrets(path: Path) -> tuple[bytes, ...]:
-    """The secrets in a file, the one to use first. Raises ``SecretFileError``.
+    """Return the secrets in a file, primary first. Raises ``SecretFileError``.
 
-    An empty one is that of nodes without a secret file.
+    ``no-secret`` is returned as empty bytes.
     """
     return parse_secrets(read_secret_file(path))
 
 
 def read_secret_file(path: Path) -> bytes:
-    """What a secret file has, as it is. Raises ``SecretFileError``."""
+    """Return the raw content of a secret file. Raises ``SecretFileError``."""
     try:
         with path.open("rb") as file:
             return file.read(_FILE_BYTES_MAX + 1)
@@ -51,7 +51,7 @@ def read_secret_file(path: Path) -> bytes:
 
 
 def parse_secrets(raw: bytes) -> tuple[bytes, ...]:
-    """The secrets that ``raw``, the content of a file, holds. Raises ``SecretFileError``."""
+    """Parse the content of a secret file. Raises ``SecretFileError``."""
     for text in _decodings(raw):
         lines = [line.removeprefix(BOM_UTF8).strip() for line in text.splitlines()]
         if next(filter(None, lines), None) == LIST_HEADER:
@@ -65,7 +65,7 @@ def parse_secrets(raw: bytes) -> tuple[bytes, ...]:
 
 
 def _decodings(raw: bytes) -> Iterator[bytes]:
-    """What ``raw`` says if it is UTF-8, or UTF-16 with either end first."""
+    """Yield ``raw`` interpreted as UTF-8, UTF-16LE and UTF-16BE, each encoded as UTF-8."""
     yield raw
     for bom, encoding in ((BOM_UTF16_LE, "utf-16-le"), (BOM_UTF16_BE, "utf-16-be")):
         yield raw.removeprefix(bom).decode(encoding, "ignore").encode()

@@ -1,7 +1,7 @@
-"""The settings of one node, checked as a whole before anything is opened.
+"""The settings of one node, validated together before anything is opened.
 
-Every field has a default that works alone: a node on loopback, without peers, that keeps nothing. Where the
-values come from (flags, environment, file) is the command line's business.
+The defaults describe a standalone in-memory node on loopback. The CLI is responsible for reading values from
+flags, the environment and the configuration file.
 """
 
 from collections.abc import Callable
@@ -32,7 +32,7 @@ V = TypeVar("V")
 
 
 class SettingsError(LocalError):
-    """A setting cannot be used. Nothing was opened; the message is one line and says what to write."""
+    """A setting is invalid. Nothing was opened, and the one-line message says how to fix it."""
 
 
 def default_node_name() -> str:
@@ -175,7 +175,7 @@ class Settings:
 
     @property
     def tags(self) -> tuple[tuple[str, str], ...]:
-        """Sorted by key. Raises ``SettingsError`` if one is not of the form ``key=value``, or given twice."""
+        """The parsed tags, sorted by key. Raises ``SettingsError`` for a malformed or conflicting tag."""
         tags: dict[str, str] = {}
         for text in self.tag:
             key, separator, value = text.partition("=")
@@ -187,38 +187,38 @@ class Settings:
 
     @property
     def allowed_origins(self) -> frozenset[Origin]:
-        """The pages that ``allow_origin`` names."""
+        """The parsed values of ``allow_origin``."""
         return frozenset(Origin.parse(text) for text in self.allow_origin)
 
     @property
     def peer_place(self) -> str:
-        """Where this node listens for other nodes: ``peer_listen``, or else what it chooses itself."""
+        """The listen address for peers: ``peer_listen`` if it is set, or else the automatic default."""
         if self.peer_listen is not None:
             return self.peer_listen
         has_stored_secret = self.data_dir is not None and self.secret_file == self.data_dir / SECRET
         return choose_peer_listen(self.seeds, has_stored_secret=has_stored_secret)
 
     def peer_address(self, bound: Endpoint | None = None) -> Address:
-        """What this node tells its peers to dial. ``bound`` is where ``peer_listen`` was found to be."""
+        """Return the peer address to advertise. ``bound`` is the peer listener's actual endpoint."""
         return _advertised_address(self.advertise_peer, self.peer_place, bound)
 
     def api_address(self, bound: Endpoint | None = None) -> Address:
-        """What this node tells others of its HTTP API."""
+        """Return the HTTP API address to advertise. ``bound`` is the API listener's actual endpoint."""
         return _advertised_address(self.advertise_api, self.listen, bound)
 
     @property
     def shuns_internet(self) -> bool:
-        """True if this node itself chooses where others reach it, and no secret keeps strangers out."""
+        """True if peers on public IP addresses are rejected: neither a secret nor ``peer_listen`` is set."""
         return self.peer_listen is None and self.secret_file is None
 
     @property
     def guesses_peer_host(self) -> bool:
-        """True if nothing says at which of its addresses others reach this node."""
+        """True if the advertised peer host must be inferred, because only a wildcard is known."""
         return self.advertise_peer is None and Endpoint.parse(self.peer_place).is_wildcard
 
     @property
     def guesses_api_host(self) -> bool:
-        """True if nothing says at which of its addresses clients reach this node."""
+        """True if the advertised API host must be inferred, because only a wildcard is known."""
         return self.advertise_api is None and Endpoint.parse(self.listen).is_wildcard
 
     def _check_tls(self) -> None:
@@ -235,7 +235,7 @@ class Settings:
                 raise SettingsError(f"{name} requires a certificate: add --{needed}")
 
     def read_secrets(self) -> tuple[bytes, ...]:
-        """The secrets in the file, the one to use first; none if no file is set. Raises ``SettingsError``."""
+        """Return the secrets, primary first, or none without a secret file. Raises ``SettingsError``."""
         if self.secret_file is None:
             return ()
         try:
@@ -276,7 +276,7 @@ def _check_tuning(tuning: Tuning) -> None:
     for tunable in fields(Tuning):
         value = getattr(tuning, tunable.name)
         if value == 0 and tunable.name in (*MemorySizes._fields, "repair_bytes_per_s"):
-            continue  # it follows from the memory limit, or there is no limit
+            continue  # 0 means automatic or unlimited
         if isinstance(value, int | float) and not isinstance(value, bool) and not value > 0:
             raise SettingsError(f"tuning {tunable.name}: {value} must be greater than 0")
     if not tuning.cross_zone_share <= 1:
@@ -290,7 +290,7 @@ def _check_tuning(tuning: Tuning) -> None:
 
 
 def _parse_setting(setting: str, parse: Callable[[V], T], value: V) -> T:
-    """``parse(value)``, with the name of the setting in front of its error."""
+    """Return ``parse(value)``, converting its error to a ``SettingsError`` that names the setting."""
     try:
         return parse(value)
     except (EncodingError, EndpointError, OriginError) as error:
@@ -306,14 +306,17 @@ def _check_host(text: str) -> None:
 
 
 def _check_reachable(setting: str, text: str) -> None:
-    """``text`` may name a subnet: it means the address that this machine has there."""
+    """Validate an advertised address. A subnet is allowed, and selects this host's address in it."""
     endpoint = _parse_setting(setting, Endpoint.parse, text)
     if endpoint.is_wildcard or not endpoint.port:
         raise SettingsError(f"{setting}: {text!r} is not a reachable address; give a host and a port")
 
 
 def _advertised_address(configured: str | None, listen: str, bound: Endpoint | None) -> Address:
-    """A name to listen on may be a whole service's: then others are told which address of it is ours."""
+    """Return the address to advertise for a listener.
+
+    A listen name may resolve to all hosts of a service, so it is replaced by the IP address that was bound.
+    """
     endpoint = Endpoint.parse(configured or listen)
     try:
         interface_ip = resolve_interface_or_subnet(endpoint.host)

@@ -1,4 +1,7 @@
-"""What a node opens when it starts. Whatever fails is an error of one line that says what to do."""
+"""Startup steps: opening the peer port, TLS, the accounts and the store, and logging warnings.
+
+Every failure raises an error with a one-line message that says how to fix it.
+"""
 
 import socket
 from collections.abc import Sequence
@@ -31,7 +34,7 @@ from kvgossip.store.rocks.store import RocksStore
 
 
 def listen_for_peers(settings: Settings) -> socket.socket:
-    """Raises ``SettingsError``."""
+    """Bind the peer port. Raises ``SettingsError``."""
     address = settings.peer_place
     try:
         return bind(Endpoint.parse(address))
@@ -40,7 +43,7 @@ def listen_for_peers(settings: Settings) -> socket.socket:
 
 
 def open_authenticator(settings: Settings, report: ReportEvent) -> Authenticator | None:
-    """None if everybody may do everything. Raises ``SettingsError``."""
+    """Load the accounts file, or return None if none is configured. Raises ``SettingsError``."""
     try:
         return None if settings.accounts is None else Authenticator(settings.accounts, report)
     except AccountsError as error:
@@ -48,10 +51,10 @@ def open_authenticator(settings: Settings, report: ReportEvent) -> Authenticator
 
 
 def open_tls(settings: Settings, report: ReportEvent) -> tuple[ReloadableTls | None, PortTls | None]:
-    """The TLS of the port for clients and of the one for other nodes; None for a port without it.
+    """Return the TLS configuration of the client port and the peer port, or None for a plain port.
 
-    A secret is enough for the port for nodes: then the node makes its certificate itself. Without a secret
-    nothing would prove whose certificate that is. Raises ``SettingsError`` if a certificate cannot be used.
+    With a secret but no certificate, the peer port uses a self-signed one. Without a secret, nothing could
+    authenticate such a certificate. Raises ``SettingsError`` if a certificate cannot be used.
     """
     cert, key = settings.tls_cert, settings.tls_key
     client_files = None if cert is None else CertificateFiles(cert, key)
@@ -79,7 +82,7 @@ def open_tls(settings: Settings, report: ReportEvent) -> tuple[ReloadableTls | N
 
 
 def warn_without_secret(settings: Settings, bound: Endpoint, log: Log) -> None:
-    """Say who can join this node's cluster, if it has no secret. ``bound`` is the port for other nodes."""
+    """Warn that the cluster is open to join if it has no secret. ``bound`` is the peer endpoint."""
     if settings.secret_file is not None:
         return
     if bound.is_loopback:
@@ -95,7 +98,7 @@ def warn_without_secret(settings: Settings, bound: Endpoint, log: Log) -> None:
 
 
 def warn_if_unauthenticated(settings: Settings, bound: Endpoint | None, log: Log) -> None:
-    """Say loudly that other machines may do everything, if that is so."""
+    """Warn about each client port that other hosts can use without authentication."""
     if settings.accounts is None and settings.redis_listen is not None:
         redis = Endpoint.parse(settings.redis_listen)
         if not redis.is_loopback:
@@ -114,7 +117,7 @@ def warn_if_unauthenticated(settings: Settings, bound: Endpoint | None, log: Log
 
 
 def warn_if_moved(settings: Settings, replica: Replica, log: Log) -> None:
-    """Say what to do if the data directory is a copy. It need not be: each new container is another place."""
+    """Log advice if the data directory may be a copy. A recreated container also triggers this."""
     if replica.may_be_copy:
         quoted_dir = quote(str(settings.data_dir))
         reason = (
@@ -126,7 +129,7 @@ def warn_if_moved(settings: Settings, replica: Replica, log: Log) -> None:
 
 
 def open_trace(settings: Settings) -> VisibilityTrace | None:
-    """None if none is wanted. Raises ``SettingsError``."""
+    """Open the ``--trace`` file, or return None if none is configured. Raises ``SettingsError``."""
     path = settings.trace
     try:
         return VisibilityTrace(path) if path is not None else None
@@ -137,9 +140,9 @@ def open_trace(settings: Settings) -> VisibilityTrace | None:
 def open_store(
     settings: Settings, secrets: Sequence[bytes], log: Log
 ) -> tuple[MemoryStore | RocksStore, ClusterSecret]:
-    """The store in the data directory, or one in memory, and what its cluster shares.
+    """Open the on-disk or in-memory store, and derive the keys of its cluster.
 
-    Blocks as long as the disk takes. Raises ``StoreError``, also if the directory belongs to another cluster.
+    Blocks on disk I/O. Raises ``StoreError``, also if the directory belongs to another cluster.
     """
     secret = ClusterSecret.derive(settings.cluster or DEFAULT_CLUSTER, *secrets)
 
@@ -179,9 +182,9 @@ def make_replica(
     seeds: tuple[Address, ...],
     rng: Random,
 ) -> Replica:
-    """The replica of this start, which is known at ``peer`` and ``api``.
+    """Create the replica, which advertises the addresses ``peer`` and ``api``.
 
-    Raises ``SettingsError`` if its record is beyond the bounds: peers would refuse it.
+    Raises ``SettingsError`` if its member record exceeds the size limits, because peers would reject it.
     """
     profile = NodeProfile(
         name=settings.node,
@@ -214,9 +217,9 @@ def make_replica(
 
 
 def _find_cluster(store: RocksStore, settings: Settings) -> ClusterRecord | None:
-    """The cluster to which the directory belongs; None if it is new.
+    """Return the cluster record of the data directory, or None if the directory is new.
 
-    Raises ``StoreError`` if the settings name another one.
+    Raises ``StoreError`` if the settings name a different cluster.
     """
     stored = store.get_meta(META_CLUSTER)
     if stored is None:
@@ -236,9 +239,9 @@ def _find_cluster(store: RocksStore, settings: Settings) -> ClusterRecord | None
 
 
 def _directory_location(settings: Settings, peer: Address) -> str:
-    """The place of the data directory. A copy of it has another address, machine or inode.
+    """Identify where the data directory is used. A copy has a different address, host or inode.
 
-    An address that the node chooses itself may be another one at each start, so it does not count.
+    An inferred address may change at each restart, so a stable substitute is used for it.
     """
     data_dir = settings.data_dir
     if settings.guesses_peer_host:

@@ -1,15 +1,15 @@
-"""One memory budget for the data that streaming responses have produced and their clients have not read.
+"""A node-wide memory budget for streamed response data that clients have not read yet.
 
-A stream *holds* its buffers until it has sent them. A buffer that many streams share, such as a value that is
-sent to all its watchers, counts once. While the budget is exhausted, streams wait in ``admit`` before they
-produce more, so it is exceeded by one step at most.
+A stream reserves its buffers until it has sent them. A buffer that many streams share, such as a value sent
+to all its watchers, counts once. While the budget is exhausted, streams wait in ``admit`` before they produce
+more, so it is exceeded by at most one step.
 
-Clients that do not read must not block the others. So while a stream waits for room, the connections that
-have accepted nothing for ``STALLED_S`` are closed, the largest first, until there is room. After
-``WAIT_S_MAX`` without room, slow connections are closed too. A watcher resumes with its token and loses
-nothing. Redis bounds its output buffers in the same way (``maxmemory-clients``).
+Clients that do not read must not block the others. While a stream is waiting, connections that have accepted
+no data for ``STALLED_S`` are closed, largest first, until memory is available. After ``WAIT_S_MAX``, slow
+connections are closed too. A watcher resumes with its token and loses nothing. Redis bounds its output
+buffers in the same way (``maxmemory-clients``).
 
-Invariant: ``held_bytes`` is the total size of the distinct buffers of all holds.
+Invariant: ``reserved_bytes`` is the total size of the distinct buffers of all reservations.
 """
 
 import asyncio
@@ -26,9 +26,9 @@ STALLED_S = 2.0
 WAIT_S_MAX = 10.0
 POLL_INTERVAL_S = 0.1
 SHARED_BYTES_MAX = 8 << 20
-"""The encodings that are kept for other streams. The newest one is kept even if it is larger."""
+"""The size of the cache of encoded buffers. The newest buffer is kept even if it is larger."""
 SHARED_TTL_S = 10.0
-"""They are dropped at this interval, so an idle node keeps none."""
+"""The cache is cleared at this interval, so an idle node keeps no buffers."""
 
 
 @dataclass(slots=True, eq=False)
@@ -38,7 +38,7 @@ class BufferReservation:
     buffers: Sequence[bytes]
     abort: Callable[[], None]
     blocked_since_s: float = inf
-    """Since when the stream has waited for its client; infinite while it does not."""
+    """When the stream started waiting for its client, or infinity if it is not blocked."""
 
 
 class StreamBudget:
@@ -50,14 +50,14 @@ class StreamBudget:
         self.time_slices = TimeSlices()
         self._reservations: dict[BufferReservation, None] = {}
         self._refcounts: Counter[int] = Counter()
-        """How many holds have each buffer, by its identity."""
+        """The number of reservations that include each buffer, keyed by ``id``."""
         self._admission_lock = asyncio.Lock()
         self._has_capacity = asyncio.Event()
         self._shared: OrderedDict[Hashable, bytes] = OrderedDict()
         self._shared_bytes = 0
 
     async def admit(self) -> None:
-        """Wait until a stream may produce its next step. It must hold the result before it suspends again."""
+        """Wait until the stream may produce more data. It must reserve that data before it next awaits."""
         await self.time_slices.take()
         if self._is_exhausted or self._admission_lock.locked():
             async with self._admission_lock:
@@ -78,7 +78,7 @@ class StreamBudget:
             self._release(reservation)
 
     def share(self, name: Hashable, encode: Callable[[], bytes]) -> bytes:
-        """The buffer that ``name`` identifies. ``encode`` is called only if no stream has made it lately."""
+        """Return the cached buffer for ``name``, calling ``encode`` on a miss."""
         shared = self._shared
         if name in shared:
             shared.move_to_end(name)
@@ -107,7 +107,7 @@ class StreamBudget:
                     await self._has_capacity.wait()
 
     def _evict(self, *, cutoff_s: float) -> None:
-        """Close connections that have been blocked since that time, until there is room."""
+        """Abort connections blocked since ``cutoff_s`` or earlier, until memory is available."""
         blocked = [
             reservation for reservation in self._reservations if reservation.blocked_since_s <= cutoff_s
         ]
@@ -118,7 +118,7 @@ class StreamBudget:
             reservation.abort()
 
     def _weight(self, reservation: BufferReservation) -> float:
-        """The share of the budget that a hold accounts for."""
+        """Return a reservation's size, dividing each shared buffer equally among its users."""
         return sum(len(buffer) / self._refcounts[id(buffer)] for buffer in reservation.buffers)
 
     def _release(self, reservation: BufferReservation) -> None:

@@ -1,13 +1,13 @@
-"""Decides whether an address that does not answer deserves a warning.
+"""Decides whether an unreachable address deserves a warning.
 
 The transport reports every such address as ``peer-unreachable``, with advice about firewalls and listeners.
-When nodes are replaced, most of them are expected not to answer: the member has left or moved, or DNS still
-caches the former address of a seed. Those are logged as ``peer-absent``, at the level INFO.
+When nodes are replaced, most of these failures are expected: the member has left or moved, or DNS still
+caches a seed's former address. They are logged as ``peer-absent`` at INFO level instead.
 
-The news that explains a failure may arrive a moment after it. So the warning waits for ``NEWS_S``, and is
-dropped if the peer is reached meanwhile. Only for a seed that was given by its address and has never answered
-is there nothing to wait for. If others reach a member that advertises a host name, DNS may still cache its
-address from before a restart, and the warning waits for ``DNS_CACHE_S``.
+The membership update that explains a failure may arrive shortly after it. The warning is therefore delayed by
+``GRACE_S``, and dropped if the peer is reached in that time. Only a seed that is configured by address and
+has never responded is reported immediately. If other nodes can reach a member that advertises a host name,
+DNS may still cache its address from before a restart, and the delay is ``DNS_CACHE_S``.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
 from kvgossip.runtime.join_status import JoinTracker
 
 GRACE_S = 5.0
-"""How long a warning waits for news that explains the failure."""
+"""How long a warning waits for a membership update that explains the failure."""
 DNS_CACHE_S = 90.0
-"""How long a name may give an address that nobody has. Most clusters cache for 30 seconds."""
+"""How long a stale DNS record is tolerated. Most clusters cache records for 30 seconds."""
 
 
 class UnreachableLog:
-    """Passes the events of the transport on to ``write``."""
+    """Forwards transport events to ``write``, delaying or downgrading ``peer-unreachable``."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class UnreachableLog:
         self._members = members
         self._loop = asyncio.get_running_loop()
         self._timers: dict[Address, asyncio.TimerHandle] = {}
-        """Warnings that are held back."""
+        """The timers of the delayed warnings."""
         self._is_closed = False
 
     def handle_event(self, event: Event) -> None:
@@ -52,7 +52,7 @@ class UnreachableLog:
         self._write(event)
 
     def close(self) -> None:
-        """Warn no more: this node leaves, so it would not hear the news that explains a failure."""
+        """Suppress all further warnings, because a leaving node would miss the updates that explain them."""
         self._is_closed = True
         for address in list(self._timers):
             self._cancel(address)
@@ -87,7 +87,7 @@ class UnreachableLog:
             self._warn_after(event, waited_s, after_s=GRACE_S)
 
     def _warn_after(self, event: Event, waited_s: float, *, after_s: float) -> None:
-        """Warn if the failure is ``after_s`` old. Otherwise judge it again when it is."""
+        """Log the warning if the failure is ``after_s`` old, or else reclassify it at that age."""
         if waited_s >= after_s:
             self._write(event)
         else:
@@ -106,5 +106,5 @@ class UnreachableLog:
 def _is_host_name(address: Address) -> bool:
     try:
         return not Endpoint.parse_remote(address).is_numeric
-    except EndpointError:  # a peer may advertise any text
+    except EndpointError:  # a peer may advertise a malformed address
         return False

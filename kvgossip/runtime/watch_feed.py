@@ -1,11 +1,12 @@
-"""Watches of keys for coroutines: one ``Follower`` for each client that follows some.
+"""An asyncio interface to key watches, with one ``WatchSubscription`` per client.
 
-The replica says what to show next, and when there is something (``node/watches/cursor.py``). Here a coroutine
-waits for that. A client that is slow holds up nobody, because it asks for each step itself.
+The replica's watch cursor (``node/watches/cursor.py``) produces the changes, and a subscription lets a
+coroutine await them. Each client pulls its own changes, so a slow one delays no others.
 
-A watch gives up what this node lacks after a while, and begins anew. A client that asks for a few seconds at
-a time, or whose proxy ends its streams, comes back with the same token each time. So the node remembers since
-when.
+A resume token may cover writes that this node has not received. The watch then waits for the node to catch
+up, and resets if that takes too long. A client that long-polls, or whose proxy cuts its streams, reconnects
+with the same token. The feed remembers when it first saw each token, so that reconnecting does not restart
+the timeout.
 """
 
 import asyncio
@@ -19,14 +20,14 @@ from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.member_feed import EndReason
 
 SYNC_AFTER_S = 0.05
-"""A node that lacks what a client has seen for so long compares its data with others. Rumors take less."""
+"""Anti-entropy is triggered if the node stays behind a token for this long. Gossip is faster."""
 CATCH_UP_S_MAX = CATCH_UP_MS_MAX / 1_000
 TRACKED_TOKENS_MAX = 16_384
-"""Some 2 MB."""
+"""About 2 MB of memory."""
 
 
 class WatchSubscription:
-    """One client. Hand it back to ``KeyFeed.unfollow``."""
+    """One client's watch. The owner must eventually pass it to ``WatchFeed.unsubscribe``."""
 
     def __init__(
         self,
@@ -38,11 +39,11 @@ class WatchSubscription:
         first_seen_s: float,
     ) -> None:
         self.end_reason: EndReason | None = None
-        """Set once nothing more is shown."""
+        """Set once no more changes will be delivered."""
         self.token_hash = token_hash
-        """The hash of what its client came with; 0 for nothing."""
+        """The hash of the client's resume token, or 0 if it had none."""
         self.first_seen_s = first_seen_s
-        """When it first came with that, by the clock of the event loop."""
+        """The event loop time at which the token was first presented."""
         self._engine = engine
         self._wakeup = asyncio.Event()
         self.watch: Watch = engine.watch(target, self._wakeup.set, seen=seen, reset_reason=reset_reason)
@@ -50,10 +51,10 @@ class WatchSubscription:
     async def next(
         self, timeout_s: float, admit: Callable[[], Awaitable[None]] | None = None
     ) -> WatchStep | None:
-        """The next step. None after ``timeout_s`` without any, or when it has ended.
+        """Return the next batch of changes, or None on timeout or once the subscription has ended.
 
-        ``admit`` is awaited before rows are read, and nothing suspends between it and the return.
-        Raises ``CorruptRowError`` if a row on the way cannot be read.
+        ``admit`` is awaited before rows are read, and nothing suspends between it and the return. Raises
+        ``CorruptRowError`` if a row cannot be read.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
@@ -83,7 +84,7 @@ class WatchSubscription:
         return None
 
     def checkpoint(self) -> WatchToken | None:
-        """What a client that was shown everything has seen by now; None if there is more to show."""
+        """Return a resume token for the current position, or None if changes are still pending."""
         return self.watch.current_token()
 
     def end(self, reason: EndReason) -> None:
@@ -99,13 +100,13 @@ class WatchSubscription:
 
 
 class WatchFeed:
-    """All followers of one node."""
+    """All watch subscriptions of one node."""
 
     def __init__(self) -> None:
         self._engine: Engine | None = None
         self._subscriptions: dict[WatchSubscription, None] = {}
         self._waiting_tokens: OrderedDict[int, tuple[float, float]] = OrderedDict()
-        """Clients that went while this node lacked something: when each first came, and when it went."""
+        """``(first seen, disconnected)`` times for tokens whose clients left while this node was behind."""
         self._is_closed = False
 
     def attach(self, engine: Engine) -> None:
@@ -118,13 +119,13 @@ class WatchFeed:
     def subscribe(
         self, target: WatchTarget, *, seen: WatchToken | None, reset_reason: str, token: str = ""
     ) -> WatchSubscription:
-        """``seen``: what the client has been shown before, by ``token``; ``anew``: why that is of no use."""
+        """Start a watch. ``seen`` is the decoded ``token``, or ``reset_reason`` says why it is unusable."""
         assert self._engine is not None, "the node was not started"
         now_s = asyncio.get_running_loop().time()
-        token_hash = hash(token)  # that of an empty text is 0
+        token_hash = hash(token)  # the empty string hashes to 0
         first_seen_s, disconnected_s = self._waiting_tokens.pop(token_hash, (now_s, now_s))
         if now_s > disconnected_s + CATCH_UP_S_MAX:
-            first_seen_s = now_s  # it has done something else since
+            first_seen_s = now_s  # too late to count as a reconnect
         subscription = WatchSubscription(self._engine, target, seen, reset_reason, token_hash, first_seen_s)
         if self._is_closed:
             subscription.end(EndReason.STOPPING)
@@ -144,7 +145,7 @@ class WatchFeed:
                 self._waiting_tokens.popitem(last=False)
 
     def close(self) -> None:
-        """End all watches: the node stops."""
+        """End all watches because the node is stopping."""
         self._is_closed = True
         for subscription in self._subscriptions:
             subscription.end(EndReason.STOPPING)

@@ -1,1 +1,1 @@
-"""Who may do what, and who may read along: accounts and certificates."""
+"""Client authentication (``auth/``), TLS (``tls/``) and invitations for new nodes."""

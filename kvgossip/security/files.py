@@ -1,6 +1,10 @@
-"""Small files that are replaced as a whole, and that only their owner may read when they are new.
+"""File handling for secrets, accounts and certificates: atomic writes and change detection.
 
-Whoever reads one sees the old text or the new one, also after a power loss.
+After an atomic write, readers see either the old content or the new, even across a power loss. New files are
+readable only by their owner.
+
+Change detection follows symlinks, because Kubernetes updates a mounted secret by replacing the directory to
+which its links point.
 """
 
 import os
@@ -14,10 +18,10 @@ from tempfile import mkstemp
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
-    """Let other commands wait that change the same file. Raises ``OSError`` if its folder is missing."""
+    """Lock out other commands that edit ``path``. Raises ``OSError`` if its directory is missing."""
     directory = os.open(_resolve_symlinks(path).parent, os.O_RDONLY)
     try:
-        with suppress(OSError):  # some network file systems know no locks
+        with suppress(OSError):  # some network file systems do not support locks
             flock(directory, LOCK_EX)
         yield
     finally:
@@ -25,12 +29,12 @@ def locked(path: Path) -> Iterator[None]:
 
 
 def write_atomically(path: Path, data: bytes) -> None:
-    """Replace the file as a whole, or make it, for its owner alone. It keeps its owner and mode.
+    """Replace a file atomically, keeping its owner and mode, or create it with mode 0600.
 
-    If root makes it, it belongs to the owner of its folder. Raises ``OSError``; then it is unchanged.
+    A file created by root is assigned to the directory's owner. Raises ``OSError`` with the file unchanged.
     """
     target = _resolve_symlinks(path)
-    descriptor, temp_path = mkstemp(dir=target.parent, prefix=f".{target.name}.")  # for its owner alone
+    descriptor, temp_path = mkstemp(dir=target.parent, prefix=f".{target.name}.")  # mode 0600
     try:
         with os.fdopen(descriptor, "wb") as file:
             _copy_ownership(descriptor, target)
@@ -46,7 +50,7 @@ def write_atomically(path: Path, data: bytes) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Make new file names in ``folder`` durable: a power loss may undo them before this."""
+    """Fsync a directory, so that created and renamed files survive a power loss."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -55,9 +59,9 @@ def sync_directory(directory: Path) -> None:
 
 
 def _copy_ownership(descriptor: int, target: Path) -> None:
-    """Give a draft the owner and the mode of the file that it replaces.
+    """Give a temporary file the owner and mode of the file that it will replace.
 
-    If there is none, root gives it to the owner of the folder, who is probably the one that runs the node.
+    If there is none, root assigns it to the directory's owner, who probably runs the node.
     """
     is_new = not target.exists()
     wanted, current = os.stat(target.parent if is_new else target), os.fstat(descriptor)
@@ -68,26 +72,22 @@ def _copy_ownership(descriptor: int, target: Path) -> None:
 
 
 def _resolve_symlinks(path: Path) -> Path:
-    """The file behind links, which stay links."""
+    """Return the final target of ``path``, so that a write does not replace a symlink."""
     return Path(os.path.realpath(path))
 
-
-# MERGED: Notices that files were replaced, such as certificates that were renewed.
-#
-# What counts is the file behind a name, not the name: Kubernetes replaces the folder to which its links lead.
 
 FileSignatures = tuple[tuple[int, int, int] | None, ...]
 
 
 class WatchedFiles:
-    """Some files, and how they were when they were last asked about."""
+    """Detects changes to a set of files by polling their inode, size and modification time."""
 
     def __init__(self, paths: Iterable[Path | None]) -> None:
         self._paths = tuple(path for path in paths if path is not None)
         self._signatures = self._read_signatures()
 
     def have_changed(self) -> bool:
-        """True if one was replaced, written, made or deleted since the last call, or since the beginning."""
+        """Return True if any file was created, modified, replaced or deleted since the last check."""
         previous, self._signatures = self._signatures, self._read_signatures()
         return self._signatures != previous
 
@@ -103,13 +103,11 @@ def _signature_of(path: Path) -> tuple[int, int, int] | None:
     return info.st_ino, info.st_size, info.st_mtime_ns
 
 
-# MERGED: Line ends of text files. Some editors and spreadsheets on macOS still end a line with a lone CR.
-
 _CARRIAGE_RETURNS = re.compile(rb"\r+\n?")
 
 
 def replace_lone_cr(content: bytes) -> bytes:
-    """``content`` with LF in place of each CR that ends a line by itself. CRLF stays."""
+    """Convert lone CR line endings, which some macOS programs still write, to LF. CRLF is kept."""
     return _CARRIAGE_RETURNS.sub(
         lambda run: run[0] if run[0].endswith(b"\n") else b"\n" * len(run[0]), content
     )

@@ -1,24 +1,24 @@
-"""An invitation lets one more machine have the secret of a cluster, once and for a limited time.
+"""Invitations: single-use, time-limited tokens with which a new node fetches the cluster secret.
 
-A person takes its text from the node that invites to the other machine::
+An operator copies the invitation from the inviting node to the new host::
 
     cf3841cc93bbdcba7d96bf2a58df87b1543f1a95@n1:7701,10.0.0.1:7701
-    `- id --``- key -----------------------´ `- where the node is ´
+    |- ID -||- key ------------------------| |- addresses -------|
 
-Nothing of the secret is in it. Both sides know the *key*, and so each can prove to the other that it has the
-invitation without showing it. They talk under TLS, though neither can know whether the certificate there is
-the right one. So each says which certificate it sees or shows, under its proof. What sits between them and
-decrypts must show another one, and both notice. The newcomer also proves the channel binding of its TLS
-session, by which the node notices a relay that has a copy of its certificate and key.
+It contains nothing derived from the secret. Both sides authenticate their messages with a MAC under the key,
+which is never sent. The connection uses TLS, but the client cannot validate the certificate. Each side
+therefore includes the certificate's hash in its messages, which exposes a man in the middle to both. The
+client also includes the TLS channel binding, so the server detects even a relay that has its certificate and
+private key.
 
-**The exchange** is two questions on one connection, each with an answer:
+The protocol has two requests on one connection:
 
-1. Who are you? The answer proves that this is the node that invites, and names its cluster.
-2. Take me in. The newcomer now also says its *applicant number*, which it has drawn and written down before.
-   The answer has the secret. Only the same applicant can ask again, if the answer was lost.
+* **Identify.** The response authenticates the inviting node and names its cluster.
+* **Redeem.** The client sends a random *applicant ID*, which it has saved beforehand. The response contains
+  the secret. If it is lost, only the same applicant can retry.
 
-The applicant number comes second so that nobody but the right node ever sees it: with the number, and with
-the text of a used invitation, one could pass for the newcomer.
+The applicant ID is sent only after the server is authenticated, because together with a used invitation it
+would let an attacker impersonate the new node.
 """
 
 import json
@@ -35,7 +35,7 @@ KEY_BYTES = 16
 APPLICANT_ID_BYTES = 16
 ADDRESSES_MAX = 8
 RETENTION_S = 86_400
-"""How long an invitation is remembered after its use and its end, to say what became of it."""
+"""How long an invitation is kept after its use and expiry, so that its state can be reported."""
 CHANGE_THE_SECRET = "change the secret (docs/SECURITY.md#changing-the-secret)"
 
 _TEXT = re.compile(rf"(?<!\w)([0-9a-f]{{{2 * ID_BYTES}}})([0-9a-f]{{{2 * KEY_BYTES}}})@(\S+)", re.IGNORECASE)
@@ -44,12 +44,10 @@ _APPLICANT = re.compile(rf"[0-9a-f]{{{2 * APPLICANT_ID_BYTES}}}")
 
 
 class InvitationError(LocalError):
-    """An invitation cannot be used. The message never has its key."""
+    """An invitation cannot be used. The message never contains its key."""
 
 
 class InvitationState(Enum):
-    """What became of an invitation."""
-
     OPEN = "open"
     USED = "used"
     EXPIRED = "expired"
@@ -58,7 +56,7 @@ class InvitationState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """What the other machine is told. ``addresses``: where the node that invites may be reached."""
+    """An invitation as the new node receives it. ``addresses`` lead to the inviting node."""
 
     id: str
     key: bytes = field(repr=False)
@@ -66,7 +64,7 @@ class Invitation:
 
     @staticmethod
     def parse(text: str) -> "Invitation":
-        """Also from the whole line that ``kvgossip invite`` prints. Raises ``InvitationError``."""
+        """Parse an invitation, or a command line that contains one. Raises ``InvitationError``."""
         match = _TEXT.search(text)
         if match is None:
             raise InvitationError(
@@ -79,13 +77,13 @@ class Invitation:
 
     @property
     def text(self) -> str:
-        """With the key: for the person who invites, and for nobody else."""
+        """The full invitation, including its key. Show it only to the operator who created it."""
         return f"{self.id}{self.key.hex()}@{','.join(self.addresses)}"
 
 
 @dataclass(frozen=True, slots=True)
 class Redemption:
-    """Who has used an invitation. After a crash at the wrong moment only the applicant number is known."""
+    """The node that redeemed an invitation. After a crash, only the applicant ID may be known."""
 
     applicant_id: str
     at_s: float = 0.0
@@ -95,7 +93,7 @@ class Redemption:
 
 @dataclass(frozen=True, slots=True)
 class IssuedInvitation:
-    """An invitation as the node that invites keeps it. Times are seconds since 1970."""
+    """An invitation as the inviting node stores it. Times are Unix seconds."""
 
     id: str
     key: bytes = field(repr=False)
@@ -106,11 +104,11 @@ class IssuedInvitation:
 
     @staticmethod
     def generate(now_s: float, ttl_s: float) -> "IssuedInvitation":
-        """A new invitation."""
+        """Create an invitation with a random ID and key."""
         return IssuedInvitation(token_hex(ID_BYTES), token_bytes(KEY_BYTES), now_s, now_s + ttl_s)
 
     def encode(self) -> bytes:
-        """The content of its file. Whether it was used or taken back is in the name of the file."""
+        """Return the file content. The file's name records whether it was redeemed or revoked."""
         fields: dict[str, object] = {"key": self.key.hex(), "made": self.created_s, "ends": self.expires_s}
         if self.redemption is not None:
             fields |= {"used": self.redemption.at_s, "by": self.redemption.node, "from": self.redemption.host}
@@ -120,7 +118,7 @@ class IssuedInvitation:
     def decode(
         id_: str, raw: bytes, *, is_revoked: bool = False, applicant_id: str = ""
     ) -> "IssuedInvitation":
-        """Raises ``InvitationError`` if ``raw`` is garbled."""
+        """Decode an invitation file. Raises ``InvitationError`` if it is corrupt."""
         try:
             fields = json.loads(raw)
             key, created_s, expires_s = (
@@ -153,20 +151,19 @@ class IssuedInvitation:
         return replace(self, redemption=redemption)
 
     def is_redeemable_by(self, applicant_id: str, now_s: float) -> bool:
-        """True if ``applicant`` may have the secret: it is the first, or it has not got its answer."""
+        """Return True if the invitation is open, or the applicant that redeemed it is retrying."""
         if self.redemption is not None:
             return self.redemption.applicant_id == applicant_id
         return self.state(now_s) is InvitationState.OPEN
 
     def is_past_retention(self, now_s: float) -> bool:
-        """True if nobody needs to hear any more what became of it."""
         return (
             now_s
             >= max(self.expires_s, self.redemption.at_s if self.redemption is not None else 0.0) + RETENTION_S
         )
 
     def describe_state(self, now_s: float) -> str:
-        """What became of it, in words for a refusal."""
+        """Describe the state for an error message, phrased to follow "the invitation"."""
         state = self.state(now_s)
         if self.redemption is not None:
             when = f" at {format_utc(self.redemption.at_s)}" if self.redemption.at_s else ""
@@ -179,28 +176,25 @@ class IssuedInvitation:
 
 
 def is_invitation_id(text: str) -> bool:
-    """True for what can be the id of an invitation, and so the name of its file."""
+    """Return True if ``text`` is a well-formed invitation ID, and thus safe as a file name."""
     return _ID.fullmatch(text) is not None
 
 
 def is_applicant_id(text: object) -> bool:
-    """True for what can be an applicant number, and so a part of the name of a file."""
+    """Return True if ``text`` is a well-formed applicant ID, and thus safe in a file name."""
     return isinstance(text, str) and _APPLICANT.fullmatch(text) is not None
 
 
 def request_mac_input(id_: str, body: bytes) -> bytes:
-    """What a newcomer proves: that it has the invitation, and that ``body`` is its question."""
+    """Return the bytes that the client authenticates with the invitation's key."""
     return b"question:" + id_.encode() + b":" + body
 
 
 def response_mac_input(request_mac: bytes, body: bytes) -> bytes:
-    """What a node proves: that it has made the invitation, and that ``body`` answers this very question.
-
-    ``question`` is the proof that came with that.
-    """
+    """Return the bytes that the server authenticates, which bind the response to its request."""
     return b"answer:" + request_mac + body
 
 
 def format_utc(at_s: float) -> str:
-    """A time that means the same on both machines."""
+    """Format a Unix time in UTC, because the two hosts may be in different time zones."""
     return strftime("%Y-%m-%d %H:%M UTC", gmtime(at_s))

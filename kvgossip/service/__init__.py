@@ -1,1 +1,6 @@
-"""The operations of the store, for every front end: permission, readiness, session, and the work itself."""
+"""Protocol-independent operations on the store, shared by all front ends.
+
+Each operation checks permissions and readiness, and maintains the caller's session. Start with ``caller``,
+then read ``operations`` (single keys), ``ranges`` and ``watch``. ``keyspace`` provides the Redis data model,
+and ``history`` provides versions and reverts.
+"""

@@ -1,7 +1,7 @@
-"""Authentication, and the permissions of a request for as long as it runs.
+"""Authentication and authorization, including revocation during a running request.
 
-A ``Permit`` records the permissions that its request uses. When the accounts are reloaded, the requests that
-have lost one of them are told so. A node without accounts gives everybody ``UNRESTRICTED``.
+A ``Permit`` records the permissions that its request uses. When the accounts are reloaded, requests that have
+lost one of them are notified. On a node without accounts, every request gets ``UNRESTRICTED``.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -16,13 +16,13 @@ from kvgossip.service.errors import OperationError, Reason
 
 KEY_ACTIONS = (Action.READ, Action.WRITE)
 CACHED_PERMITS_MAX = 512
-"""How many pairs of credentials and address ``Access.recognize`` remembers."""
+"""The number of (credentials, address) pairs that ``authenticate_cached`` remembers."""
 
 
 class Permit:
-    """What one request may do: the ``rights`` that its account had when it arrived.
+    """The authorization of one request, based on its account's permissions when it arrived.
 
-    The ``demand`` methods raise ``OperationError`` for the first permission that is missing.
+    The ``require`` methods raise ``OperationError`` for the first missing permission.
     """
 
     __slots__ = ("_account", "_in_use", "_on_revoked", "_revoked", "is_restricted", "permissions")
@@ -41,7 +41,7 @@ class Permit:
         return "" if self._account is None else self._account.name
 
     def require(self, actions: Collection[Action], name: bytes = b"") -> None:
-        """Use these permissions, for the key ``name`` or all keys that start with it."""
+        """Check permissions for the key or prefix ``name``, and track them for revocation."""
         if self.is_restricted:
             self._in_use = [
                 Permission(action, name.decode() if action in KEY_ACTIONS else "") for action in actions
@@ -51,11 +51,11 @@ class Permit:
                     raise _permission_error(permission)
 
     def require_range(self, actions: Collection[Action], prefix: bytes) -> None:
-        """Use the permission to write all keys that start with ``prefix``, or to read some of them."""
+        """Require write access to all keys with ``prefix``, or read access to at least some of them."""
         if not self.is_restricted:
             return
         if Action.WRITE in actions:
-            if prefix or not self.permissions.writable:  # otherwise the error is that the prefix is missing
+            if prefix or not self.permissions.writable:  # otherwise the handler reports the missing prefix
                 self.require(actions, prefix)
             return
         self._in_use = [
@@ -65,7 +65,7 @@ class Permit:
             raise _permission_error(Permission(Action.READ, prefix.decode()))
 
     def track_key_permissions(self) -> None:
-        """Use all permissions on keys that the account has. ``demand_key`` then checks each key."""
+        """Track all key permissions of the account for revocation. ``require_key`` then checks each key."""
         if self.is_restricted:
             self._in_use = [permission for permission in self.permissions if permission.action in KEY_ACTIONS]
 
@@ -90,7 +90,7 @@ class Permit:
         return [Write(*change[:4], name) if isinstance(change, Write) else change for change in changes]
 
     def readable_prefixes(self, prefix: bytes) -> list[bytes]:
-        """The sorted, disjoint prefixes of the names that start with ``prefix`` and may be read."""
+        """Return the sorted, disjoint prefixes under ``prefix`` that the account may read."""
         allowed = self.permissions.readable
         return [
             max(prefix, granted)
@@ -99,7 +99,7 @@ class Permit:
         ]
 
     def on_revoked(self, callback: Callable[[], None]) -> None:
-        """Call ``end`` when a permission in use is revoked, because the request may be waiting then."""
+        """Register a callback that wakes a waiting request when a permission in use is revoked."""
         if self.is_restricted:
             self._on_revoked = callback
 
@@ -114,7 +114,7 @@ class Permit:
             raise _permission_error(self._revoked)
 
     def revalidate(self, authenticator: Authenticator) -> OperationError | None:
-        """End the request if it has lost a permission. Returns what ``check`` raises from then on."""
+        """Notify the request if it has lost a permission, and return the error that ``check`` will raise."""
         assert self._account is not None
         for permission in self._in_use:
             if not authenticator.is_allowed(self._account, permission):
@@ -153,7 +153,7 @@ class AccessControl:
         return permit
 
     def authenticate_cached(self, credentials: str, address: str) -> Permit | None:
-        """Return a permit for single keys, valid now, without waiting. None if it takes ``authenticate``."""
+        """Return a currently valid permit for single-key requests, or None if ``authenticate`` is needed."""
         if self._node.guard is None:
             return UNRESTRICTED
         permit = self._cache.get((credentials, address))

@@ -1,4 +1,4 @@
-"""Which reads may be answered from the cache (``runtime/read_cache.py``), and the checks that a hit needs."""
+"""Decides which reads can be cached (``runtime/read_cache.py``), and validates cache hits."""
 
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -10,10 +10,10 @@ from kvgossip.service.caller import Caller
 
 
 def is_cacheable(node: Node, view: View) -> bool:
-    """True for the view of a ``kv`` key that stays right until the key changes or its value expires.
+    """Return True for a ``kv`` view that stays valid until the key changes or its value expires.
 
-    That is not so for a value that has expired, which returns if the clock is set back, nor for a counter
-    with a TTL, whose version depends on the time.
+    This excludes an expired value, which reappears if the clock is set back, and a counter with a TTL, whose
+    version depends on the time.
     """
     entry, value = view.entry, view.value
     if view.key[0] != Kind.KV or not node.is_ready or node.replica.clock_correction_ms:
@@ -33,10 +33,10 @@ def is_cacheable(node: Node, view: View) -> bool:
 
 
 def accept_hit(caller: Caller, cached: CachedResponse) -> bool:
-    """Do what ``operations.read`` does around a read. False if the request must be answered in that way.
+    """Apply the checks and session update of ``operations.read``. Return False to force a normal read.
 
-    A caller without an account or a session may skip this for a response that does not expire: the cache of a
-    node that is not ready is empty.
+    A caller without an account or a session may skip this for a response that does not expire, because the
+    cache is empty whenever the node is not ready.
     """
     if cached.expires_ms and cached.expires_ms <= caller.wall_ms():
         return False

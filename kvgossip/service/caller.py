@@ -1,7 +1,7 @@
-"""Who an operation runs for: a permit, and optionally a session.
+"""The client context of an operation: its permissions and its session guarantees.
 
-A front end makes a ``Caller``, has it ``enter``, which waits until the node can serve it, and passes it to
-the operations. Those check the permission for each key and record in the session what they return.
+A front end creates a ``Caller``, awaits ``wait_until_servable``, and passes it to the operations. They check
+the permission for each key, and record the writes that they return in the session.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ _NO_SESSION = Session()
 
 
 class Caller:
-    """One request, or one connection. ``is_gone`` tells long operations that nobody waits for them."""
+    """The context of one request or connection. Long operations stop once ``is_disconnected()``."""
 
     __slots__ = (
         "_client_token",
@@ -58,16 +58,18 @@ class Caller:
         self._client_token = session
         self._session = _NO_SESSION if session is None else session.session
         self._pending_dots: set[Dot] | None = None
-        """Dots that were returned and are not in ``_session`` yet; None if nothing was returned since."""
+        """Returned dots not yet merged into ``_session``; None if nothing was returned since the last
+        merge.
+        """
         self._is_disconnected = is_disconnected
 
     def wall_ms(self) -> int:
-        """The time that TTLs go by: the node's clock, corrected if most nodes disagree with it."""
+        """Return the time used for TTLs: the node's clock, corrected if most nodes disagree with it."""
         node = self.node
         return node.replica.wall_ms(node.now())
 
     def can_serve_now(self) -> bool:
-        """True if ``enter`` would return at once."""
+        """Return True if the node is ready and has all writes of the session."""
         node, client_token = self.node, self._client_token
         return node.is_ready and (client_token is None or client_token.is_satisfied_by(node.replica))
 
@@ -103,7 +105,7 @@ class Caller:
             self._update_session()
 
     def token(self) -> str:
-        """The session token for the next request: the one that was sent, if that says as much."""
+        """Return the session token for the next request, reusing the client's if it is unchanged."""
         if self._pending_dots is not None:
             self._update_session()
         client_token = self._client_token
@@ -172,7 +174,7 @@ def check_ready(node: Node) -> None:
 
 
 def not_ready_reason(node: Node) -> str | None:
-    """What a node that serves no clients is doing; None if it is ready."""
+    """Return why the node is not serving clients, or None if it is ready."""
     if node.is_ready:
         return None
     return node.replica.why_incomplete if node.replica.is_catching_up else "is starting or stopping"

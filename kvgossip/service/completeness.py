@@ -55,6 +55,6 @@ def _depends_on_value(change: Change) -> bool:
             return removes_observed or condition != NO_CONDITION
         case Increment():  # the TTL applies only if the counter is new
             return bool(change.expires_ms) or change.condition != NO_CONDITION
-        case Touch():  # a collection has no value of its own; touching an empty one yields ``Unneeded``
+        case Touch():  # a collection has no value of its own; touching an empty one yields ``NoChange``
             return not is_collection_key(change.key)
     return False

@@ -1,6 +1,7 @@
-"""Preconditions as clients write them: lists of ETags, which are versions in double quotes (RFC 9110, 8.8.3).
+"""Parses preconditions: lists of ETags, which are versions in double quotes (RFC 9110, 8.8.3).
 
-They are checked against what one node holds, so they are not a lock: another node may have another version.
+A precondition is checked only against local state. It is not a lock, because another node may have a
+different version.
 """
 
 import re
@@ -25,7 +26,7 @@ def parse_condition(if_match: Sequence[str] | None, if_none_match: Sequence[str]
 
 
 def _parse_etags(lines: Sequence[str], *, is_strong: bool) -> tuple[str, ...]:
-    """Weak ETags are left out of a strong comparison, and a quoted asterisk always: neither can match."""
+    """Parse an ETag list. Omit items that cannot match: ``"*"``, and weak ETags if ``is_strong``."""
     text = ",".join(lines).strip(" \t")
     single = _SINGLE_ETAG.fullmatch(text)
     if single is not None:

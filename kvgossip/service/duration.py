@@ -1,4 +1,4 @@
-"""A duration as people write it: ``90``, ``0.5``, ``500ms``, ``15m``, ``1h30m`` or ``7d``."""
+"""Parses durations such as ``90``, ``0.5``, ``500ms``, ``15m``, ``1h30m`` or ``7d``."""
 
 import re
 
@@ -9,7 +9,7 @@ _DURATION = re.compile(rf"{_NUMBER}|(?:{_PART.pattern})+")
 
 
 def parse_duration_ms(text: str) -> int | None:
-    """Milliseconds, rounded up; None if ``text`` is no duration. A number without a unit is in seconds."""
+    """Return milliseconds, rounded up, or None if ``text`` is invalid. The default unit is seconds."""
     if not _DURATION.fullmatch(text):
         return None
     parts = _PART.findall(text if text[-1].isalpha() else f"{text}s")

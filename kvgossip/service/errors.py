@@ -1,4 +1,4 @@
-"""Why an operation failed, independent of the protocol. Each front end maps a ``Reason`` to its own code."""
+"""Protocol-independent operation errors. Each front end maps a ``Reason`` to its own error code."""
 
 import logging
 from enum import Enum
@@ -18,7 +18,7 @@ _log = logging.getLogger("kvgossip.api")
 
 
 class Reason(Enum):
-    """The values are the problem types of docs/HTTP.md. They include those of ``Refusal``."""
+    """The problem types of docs/HTTP.md, which include the replica's reasons for rejecting a write."""
 
     BAD_REQUEST = "bad-request"
     BAD_KEY = "bad-key"
@@ -86,7 +86,7 @@ class OperationError(KvGossipError):
 
 
 def classify(error: Exception, *, what: str = "a request") -> OperationError:
-    """Return what the client is told about any error. Unless it is at fault, log that ``what`` failed."""
+    """Convert any exception to a client-facing error. Log store errors and bugs, the latter with ``what``."""
     match error:
         case OperationError():
             return error

@@ -1,12 +1,12 @@
-"""``Idempotency-Key`` on a batch: each increment gets its own receipt, so a repeated batch counts it once.
+"""``Idempotency-Key`` for batches, so that a retry applies each increment only once.
 
-A batch is streamed, so it cannot be recognized as a whole before its first lines take effect, and a first
-attempt may have broken off anywhere. Each increment is therefore identified by the header, its counter, and
-its position among the increments of that counter in the batch. The first one has the same receipt as a single
-``POST ?add`` with that header (``model/idempotency_record.py``).
+A batch is streamed, so it cannot be recognized as a retry before its first lines take effect, and the first
+attempt may have stopped anywhere. Each increment therefore gets its own idempotency record, identified by the
+header, its counter, and its position among that counter's increments in the batch. The first one has the same
+record as a single ``POST ?add`` with that header (``model/idempotency_record.py``).
 
-An increment that follows a put or delete of its counter in the same batch gets no receipt. A repeat performs
-the put or delete again, which resets the counter, so skipping the increment would lose it.
+An increment that follows a put or delete of its counter in the same batch gets no record. A retry repeats the
+put or delete, which resets the counter, so skipping the increment would lose it.
 """
 
 from hashlib import blake2b, sha256
@@ -23,19 +23,19 @@ _RESET = -1
 
 
 class BatchIdempotency:
-    """Assigns receipts to the increments of one batch. It must see all changes, in order."""
+    """Assigns idempotency records to the increments of one batch. It must see all changes, in order."""
 
     def __init__(self, header: str) -> None:
-        # Releases up to 0.3.0 accepted any header on a batch, so none is refused.
+        # Releases up to 0.3.0 accepted any header on a batch, so an invalid one is hashed, not rejected.
         is_valid_key = IDEMPOTENCY_KEY.fullmatch(header)
         self._idempotency_key = (
             header if is_valid_key else sha256(header.encode(errors="backslashreplace")).hexdigest()
         )
         self._counts: dict[int, int] = {}
-        """By the hash of a key, which is smaller than a long key: its increments so far, or ``_RESET``."""
+        """The number of increments so far, or ``_RESET``, for each key. Keys are hashed to save memory."""
 
     def assign(self, change: Change) -> Change:
-        """Return ``change``, with a receipt if it is an increment that needs one.
+        """Return ``change``, with an idempotency record key if it is an increment that needs one.
 
         Raises ``OperationError`` for an increment of a key beyond the first ``KEYS_MAX``.
         """
@@ -59,7 +59,7 @@ class BatchIdempotency:
         if count == _RESET:
             return change
         self._counts[hashed] = count + 1
-        # A client's name has no space, so the suffix cannot collide with another name.
+        # An idempotency key contains no spaces, so the suffix cannot cause a collision.
         name = f"{self._idempotency_key} {count + 1}" if count else self._idempotency_key
         return change._replace(idempotency_key=idempotency_record_key(name, change.key))
 

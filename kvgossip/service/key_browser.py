@@ -27,7 +27,7 @@ Item = dict[str, str | int]
 
 @dataclass(frozen=True, slots=True)
 class KeyFilter:
-    """Which keys a request asks for. ``search`` is case-folded."""
+    """Selects the keys of a listing. ``search`` is case-folded."""
 
     kinds: tuple[Kind, ...]
     prefix: bytes
@@ -37,7 +37,7 @@ class KeyFilter:
     only_conflicts: bool
 
     def folder_of(self, name: bytes) -> bytes:
-        """The folder that stands for ``name`` in the listing; empty if the key is listed itself."""
+        """Return the prefix under which ``name`` is grouped, or empty bytes if it is listed itself."""
         ends = (
             offset + len(separator)
             for separator in self.separators
@@ -47,6 +47,8 @@ class KeyFilter:
 
 
 class Page(NamedTuple):
+    """One page of the listing. The field names are JSON keys of the public API."""
+
     items: list[Item]
     scanned: int
     next_key: str | None
@@ -74,7 +76,7 @@ async def browse(caller: Caller, key_filter: KeyFilter, limit: int, cursor: str 
 
 
 async def _consume_item(caller: Caller, scan: MergedScan, row: RawRow, key_filter: KeyFilter) -> Item | None:
-    """Move past ``row`` and all else that its item stands for. None if the row is not listed."""
+    """Return the item for ``row``, or None if it is not listed, and skip all rows that it represents."""
     if key_filter.search and key_filter.search not in row.name.decode().casefold():
         scan.skip_name(row)
         return None
@@ -94,7 +96,7 @@ async def _consume_item(caller: Caller, scan: MergedScan, row: RawRow, key_filte
 
 
 def _describe_key(row: RawRow, key_filter: KeyFilter, wall_ms: int) -> Item | None:
-    """None if the key has no value, or is not of the wanted sort."""
+    """Return None if the key has no value or does not match the filter."""
     view = view_of(row.key, decode_entry(row.key, row.data), "", wall_ms)
     values, kind = view.values, COUNTER if view.is_counter else row.kind.name.lower()
     if len(values) < (2 if key_filter.only_conflicts else 1) or (

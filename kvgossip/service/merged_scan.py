@@ -1,9 +1,9 @@
-"""A scan over the rows of several kinds at once, in order of name, then kind, then element.
+"""A scan over the rows of several kinds at once, ordered by name, then kind, then element.
 
-The store keeps each kind in a range of its own, so this is a merge of one sorted scan per kind. Rows are not
-decoded, which makes a search by name cheap. The event loop gets a turn before each read from the store, and a
-read is bounded in rows and bytes. As in ``node/read_path/scan.py``, only readable keys are met, the scan
-is no snapshot, and its position is one key, which stays valid across writes and on every node.
+The store keeps each kind in a separate range, so this merges one sorted scan per kind. Rows are not decoded,
+which makes a search by name cheap. The scan yields to the event loop before each read, and each read is
+bounded in rows and bytes. As in ``node/read_path/scan.py``, it visits only readable keys and is not a
+snapshot. Its position is a single key, which stays valid across writes and on every node.
 """
 
 import asyncio
@@ -37,9 +37,9 @@ class MergedScan:
         self.bytes_read = 0
 
     async def peek(self) -> RawRow | None:
-        """The next row, which stays the next one; None at the end.
+        """Return the next row without consuming it, or None at the end.
 
-        Raises ``CorruptRowError``, and ``OperationError`` if the permission is revoked or the node stops.
+        Raises ``CorruptRowError``, or ``OperationError`` if the permission is revoked or the node stops.
         """
         for scan in self._scans.values():
             while not scan.rows and not scan.scan.is_done:

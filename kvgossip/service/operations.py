@@ -29,10 +29,10 @@ from kvgossip.service.completeness import (
 from kvgossip.service.errors import OperationError, Reason, partly_applied
 
 REPLACED_BYTES_MAX = 16 << 20
-"""A commit reads every row that it replaces in one turn of the event loop, so their total size is bounded."""
+"""A commit reads all rows that it replaces without yielding, so their total size is limited."""
 
 WriteOutcome = Written | NoChange | KvGossipError
-"""``Unneeded``: there was nothing to delete or to touch."""
+"""``NoChange`` means that there was nothing to delete or touch."""
 
 
 def read(caller: Caller, key: Key) -> View:
@@ -48,7 +48,7 @@ def read(caller: Caller, key: Key) -> View:
 
 
 def read_many(callers: Sequence[Caller], keys: Sequence[Key]) -> Sequence[View | KvGossipError]:
-    """Read one key for each caller, at half the cost of single reads. An error takes the place of its key."""
+    """Read one key per caller, at half the cost of single reads. Errors are returned in place."""
     views: list[View | KvGossipError] = [*read_views(callers[0].node.replica, keys, callers[0].wall_ms())]
     is_incomplete = callers[0].node.replica.is_incomplete
     for index, caller in enumerate(callers):
@@ -89,9 +89,10 @@ def begin_put(
 def begin_writes(
     caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]
 ) -> None:
-    """Make changes in one commit, each for itself. ``reply`` is called once they are durable or refused.
+    """Submit changes in one commit. Each succeeds or fails independently.
 
-    Raises ``OperationError`` if a permission is missing. Then nothing is written.
+    ``reply`` is called once all are durable or rejected. Raises ``OperationError`` without writing anything
+    if a permission is missing.
     """
     changes = caller.permit.authorize(changes)
     if can_report_absence(caller):
@@ -175,12 +176,12 @@ def _to_outcome(caller: Caller, key: Key, result: Result | KvGossipError) -> Wri
         return result
     if isinstance(result, Rejected):
         return rejection_error(caller, key, result)
-    assert isinstance(result, NoChange | KvGossipError)  # the other results answer other requests
+    assert isinstance(result, NoChange | KvGossipError)  # a write has no other result types
     return result
 
 
 def _resolve(future: asyncio.Future[list[WriteOutcome]], outcomes: list[WriteOutcome]) -> None:
-    if not future.done():  # otherwise nobody is waiting any more
+    if not future.done():  # the waiting task may have been canceled
         future.set_result(outcomes)
 
 

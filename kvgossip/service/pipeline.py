@@ -1,8 +1,8 @@
-"""Many operations of one client, in order and in bounded memory. It is not a transaction.
+"""Pipelines one client's operations in order and in bounded memory. It is not a transaction.
 
-A read sees the writes before it and none after it. Many writes are in flight at once, but their number and
-size are bounded, so a client that does not take its results cannot add more. Consecutive reads, or
-consecutive writes, form a *run* and start together, which costs half as much or less.
+A read sees all earlier writes and no later ones. Many writes can be in flight, but their number and size are
+limited, so a client that does not consume its results meets backpressure. Consecutive reads, or consecutive
+writes, form a *run* and start together, which at least halves their cost.
 """
 
 import asyncio
@@ -22,15 +22,15 @@ from kvgossip.service.caller import Caller
 
 IN_FLIGHT_MAX = 256
 BYTES_IN_FLIGHT_MAX = 4 << 20
-"""The operations and results that a pipeline may hold before the next operation starts."""
+"""Limits on buffered operations and results, beyond which ``add`` blocks."""
 RUN_MAX = 64
-"""A run of this length takes about a millisecond; then other work has its turn."""
+"""A run of this length takes about a millisecond, after which the pipeline yields."""
 READ_BATCH_MAX = 32
 """Reading more at once gains nothing, and 32 values may already take 32 MiB."""
 
 R = TypeVar("R")
 ResultEncoder = Callable[[View | Written | NoChange | Exception], tuple[R, int]]
-"""Turns the outcome of an operation into its result and the size of that in bytes. It must not raise."""
+"""Converts an operation's outcome to its result and that result's size in bytes. Must not raise."""
 
 
 class _Slot(Generic[R]):
@@ -51,7 +51,7 @@ class Pipeline(Generic[R]):
         self._run: list[_Slot[R]] = []
         """The latest operations, which have not started: all reads, or all writes."""
         self._read_batch_size = 1
-        """How many rows are read at once, which is few while the values are large."""
+        """Adapts to the size of the values, so that large ones are read a few at a time."""
         self._writes_in_flight: Counter[Key] = Counter()
         self._is_closed = False
         self._has_results = asyncio.Event()
@@ -61,7 +61,7 @@ class Pipeline(Generic[R]):
     async def add(self, operation: Key | Change | Exception, encode: ResultEncoder[R], size: int = 0) -> None:
         """Queue a read of a key, a change of about ``size`` bytes, or an error to report in its place.
 
-        A change that the caller may not make fails those next to it too, so check each with ``demand_key``.
+        An unauthorized change also fails the adjacent ones, so check each with ``require_key`` first.
         """
         while len(self._slots) >= IN_FLIGHT_MAX or self._bytes >= BYTES_IN_FLIGHT_MAX:
             await (self.flush() if self._run else self._wait_for_progress())
@@ -140,18 +140,18 @@ class Pipeline(Generic[R]):
                 await self._caller.node.streams.time_slices.take()
 
     def _has_earlier_slot(self, slot: _Slot[R]) -> bool:
-        """True if an earlier slot is left, whose result will make room."""
+        """Return True if an earlier slot remains, which will free memory when its result is taken."""
         return self._slots[0] is not slot
 
     def _must_wait(self, read: _Slot[R]) -> bool:
-        """True while an earlier write of the key is in flight, or of the TTL of its collection."""
+        """Return True while an earlier write to the key, or to its collection's TTL, is in flight."""
         key = read.key
         return key in self._writes_in_flight or (
             is_element(key) and collection_of(key) in self._writes_in_flight
         )
 
     def _read(self, slots: list[_Slot[R]]) -> int:
-        """Finish as many reads as there is room for, and return how many."""
+        """Complete as many reads as the memory limit allows, and return their number."""
         views: Sequence[View | Exception]
         try:
             views = operations.read_many([self._caller] * len(slots), [slot.key for slot in slots])

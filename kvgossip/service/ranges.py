@@ -55,7 +55,7 @@ def scan_keys(
     separator: bytes = b"",
     only_conflicts: bool = False,
 ) -> Scan:
-    """Begin a scan over the keys of a kind that the caller may read. For sets and maps it meets elements."""
+    """Start a scan over the readable keys of a kind. For sets and maps, it yields elements."""
     kind_prefix = bytes([kind])
     return Scan(
         Key(kind_prefix + prefix),
@@ -80,7 +80,7 @@ def scan_elements(caller: Caller, collection: Key, prefix: bytes = b"") -> Scan:
 
 
 def resume(scan: Scan, cursor: str | None) -> Scan:
-    """Continue at a cursor, if there is one. Raises ``OperationError`` if it is not one of this scan."""
+    """Seek to ``cursor``, if given. Raises ``OperationError`` if it belongs to another scan."""
     if cursor:
         position = decode_cursor(cursor, reverse=scan.reverse)
         if not scan.low <= position <= scan.high:
@@ -133,7 +133,7 @@ async def count(caller: Caller, scan: Scan) -> int:
 
 
 async def sum_numbers(caller: Caller, scan: Scan) -> tuple[int, int]:
-    """Return the sum of all values that are integers, and how many these are."""
+    """Return the sum and the count of the values that are integers."""
     total = integer_count = 0
     for views in steps(caller, scan):
         caller.check()

@@ -1,4 +1,4 @@
-"""What the front ends of one node share."""
+"""The state that all front ends of a node share: access control and decoded session tokens."""
 
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import AccessControl

@@ -1,4 +1,4 @@
-"""Session tokens as clients send them, decoded once (``model/tokens/session_token.py`` has their meaning)."""
+"""Decodes and caches clients' session tokens (``model/tokens/session_token.py``)."""
 
 from dataclasses import dataclass
 from functools import reduce
@@ -19,7 +19,7 @@ class SessionToken:
     """Empty for a new session, and if several tokens were joined."""
     session: Session
     satisfied_at: NodeClock | None = None
-    """A version vector of this node that includes the session."""
+    """The last local node clock that was found to cover the session."""
 
     def is_satisfied_by(self, replica: Replica) -> bool:
         """True if ``replica`` returns nothing older than the client has seen."""
@@ -30,7 +30,7 @@ class SessionToken:
 
 
 class SessionCache:
-    """The tokens that one node has decoded lately."""
+    """The session tokens that a node has decoded recently."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -1,4 +1,4 @@
-"""Turns what a client wants to write into a valid ``Change``, or raises ``OperationError``."""
+"""Validates client input and builds mutations from it. Invalid input raises ``OperationError``."""
 
 import re
 
@@ -53,7 +53,7 @@ def increment(
     condition: Condition = NO_CONDITION,
     idempotency_key: str | None = None,
 ) -> Increment:
-    """Add to a counter. A node that knows of an earlier increment with this key does not apply it again."""
+    """Build an increment. A node that has already seen its idempotency key does not apply it again."""
     if idempotency_key is not None and not IDEMPOTENCY_KEY.fullmatch(idempotency_key):
         detail = "Idempotency-Key must be 1 to 64 printable ASCII characters without spaces"
         raise OperationError(Reason.BAD_REQUEST, detail)

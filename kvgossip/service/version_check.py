@@ -1,4 +1,4 @@
-"""The release of the code of a node. A client that was installed by itself may be of another one."""
+"""Detects that a different release of the standalone client was installed over the server."""
 
 import kvgossip
 
@@ -6,7 +6,7 @@ RELEASE = "0.5.0.dev0"
 
 
 def version_mismatch_reason() -> str | None:
-    """What to do if the client beside this code is of another release; None if all is well."""
+    """Return an error message with the remedy if the releases differ, and otherwise None."""
     if kvgossip.__version__ == RELEASE:
         return None
     return (

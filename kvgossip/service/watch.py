@@ -19,14 +19,15 @@ from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.completeness import can_report_absence, check_complete
 
 HEARTBEAT_S = 15.0
-"""How long a watch is silent at most, which is less than the time-out of the usual proxies."""
+"""The heartbeat interval, which is shorter than the timeouts of common proxies."""
 
 
 class WatchEvent(NamedTuple):
-    """``name`` is ``put``, ``conflict``, ``delete``, ``expire`` or ``renew`` for a ``view``, or one of these:
+    """An event of a watch.
 
-    ``present``: the client has all that the node has. ``mark``: a heartbeat. ``reset``: the client must drop
-    what it has, for this ``reason``.
+    With a ``view``, ``name`` is ``put``, ``conflict``, ``delete``, ``expire`` or ``renew``. Otherwise it is
+    ``present`` (the client has caught up), ``mark`` (a heartbeat) or ``reset`` (the client must discard its
+    state because of ``reason``).
     """
 
     name: str
@@ -70,7 +71,7 @@ class Watcher:
         only_new: bool = False,
         must_reset: bool = False,
     ) -> None:
-        """``must_reset``: the client has state whose token cannot be used."""
+        """Set ``must_reset`` if the client has state but no usable token for it."""
         node = caller.node
         check_ready(node)
         caller.permit.check()
@@ -78,7 +79,7 @@ class Watcher:
         self.token = token
         self.only_new = only_new and not (token or must_reset)
         self.is_caught_up = False
-        """True if the last step has left the client with all that the node has."""
+        """True if the client had caught up with this node after the last step."""
         position = decode_token(node.secret, token, node.replica.find_frontier) if token else None
         reset_reason = RESET_TOKEN_UNKNOWN if (token or must_reset) and position is None else ""
         if self.only_new:
@@ -115,7 +116,7 @@ class Watcher:
         return None
 
     def heartbeat(self) -> WatchEvent:
-        """Bring the token up to date if the client has seen everything, so that it does not grow old."""
+        """Return a heartbeat. If the client is caught up, advance its token so that it does not go stale."""
         position, node = self._subscription.checkpoint(), self._caller.node
         if position is not None and can_report_absence(self._caller):
             self.is_caught_up = True
@@ -142,7 +143,7 @@ class Watcher:
         return events
 
     def _event_of(self, change: KeyUpdate, token: str, wall_ms: int) -> WatchEvent | None:
-        """None if nothing has changed for a reader."""
+        """Return the event for a change, or None if the change is invisible to readers."""
         key, entry, version, has_expired, is_renewal = change
         expiry = read_collection_expiry(self._caller.node.replica, key) if is_element(key) else None
         view = view_of(key, entry, version, wall_ms, expiry)

@@ -1,1 +1,13 @@
-"""The simulator: clusters of real replicas in simulated time, with a simulated network and disks."""
+"""Deterministic simulation testing: production replicas with simulated time, network and disks.
+
+A random seed determines an entire run, so every failure can be replayed. Start with ``run``, which combines
+these packages:
+
+* ``world``: the scheduler, network, disks and nodes.
+* ``clients`` and ``faults``: the workload and the injected faults.
+* ``checkers``: the invariants that every run must satisfy.
+
+``shrink`` minimizes a failing run, and ``mutants`` lists deliberate bugs that the checkers must catch.
+``swim``, ``datatypes`` and ``history`` test single subsystems. ``experiments`` measures convergence time and
+traffic.
+"""

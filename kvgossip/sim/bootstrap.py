@@ -1,7 +1,8 @@
-"""Scenarios in which new nodes could mistake their copy for a complete one.
+"""Scenarios in which bootstrapping nodes could wrongly conclude that they have all the data.
 
-Each needs a sequence of faults that the random schedules of ``sim check`` seldom produce. The seed draws the
-number of nodes, their zones and the timing. ``WholeBeforeServing`` judges, and all nodes must end complete.
+Each needs a sequence of faults that the random schedules of ``sim check`` seldom produce. The seed determines
+the number of nodes, their zones and the timing. The ``WholeBeforeServing`` checker runs throughout, and all
+nodes must eventually complete their bootstrap.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,7 +39,7 @@ def run(name: str, seed: int) -> Violation | None:
 
 
 def _new_site(harness: Harness) -> None:
-    """A site takes a write before its link opens. The link then fails again for a while."""
+    """A new site accepts a write before its link comes up. The link then fails again for a while."""
     old, new = _add_site(harness)
     heal = harness.partition(old, new)
     harness.run(4_000)

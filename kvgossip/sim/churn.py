@@ -1,9 +1,9 @@
-"""Membership under churn: a cluster of five whose oldest node is replaced again and again.
+"""Membership under churn: a five-node cluster whose oldest node is replaced repeatedly.
 
-Each new node has a new name, a new address and an empty disk. It writes a key and deletes an older one. No
-node lives as long as ``forget_after_ms``, and no operator steps in. In the first half of every hundred
-replacements nodes also crash, as long as fewer than half of the awaited members are then down. One client
-watches all keys, and moves on with its token when its node goes.
+Each new node has a new name, a new address and an empty disk. It writes one key and deletes an older one. No
+node lives as long as ``forget_after_ms``, and no operator intervenes. In the first half of every hundred
+replacements, some nodes crash instead of leaving, provided that a majority of members stays up. One client
+watches all keys, and uses its token to resume on other nodes.
 """
 
 from collections import Counter
@@ -31,11 +31,11 @@ _ALL = WatchTarget((Key(bytes([Kind.KV])),))
 
 @dataclass(slots=True)
 class ChurnReport:
-    """The peaks are over all running nodes and all replacements."""
+    """The results of a run. Peaks are taken over all running nodes and all replacements."""
 
     crashed: set[str] = field(default_factory=set)
     members_peak: int = 0
-    """Members that a node listed, those that are gone included."""
+    """The size of the largest member list, including departed members."""
     tombstones_peak: int = 0
     token_chars_peak: int = 0
     events: Counter[str] = field(default_factory=Counter)
@@ -43,18 +43,18 @@ class ChurnReport:
     is_settled: bool = False
     """True if in the end all nodes list only each other, hold the same data, and have no tombstones."""
     keys: set[Key] = field(default_factory=set)
-    """What the oldest node holds in the end."""
+    """The final keys of the oldest node."""
     watched_keys: set[Key] = field(default_factory=set)
-    """What the watching client holds in the end."""
+    """The final keys of the watch client."""
 
 
 def key_of(number: int) -> Key:
-    """The key that the node of this replacement writes."""
+    """Return the key that is written during replacement ``number``."""
     return make_key(Kind.KV, b"key%d" % number)
 
 
 class Churn:
-    """One run, which its seed determines."""
+    """A churn simulation, fully determined by its seed."""
 
     def __init__(self, seed: int) -> None:
         self._harness = harness = Harness(NODE_COUNT, seed, TUNING)
@@ -113,7 +113,7 @@ class Churn:
         return node.running.members(node.now(self._harness.scheduler.now_us))
 
     def _watch(self) -> None:
-        """One long poll at the node in the middle, which is another one each time."""
+        """Make one long poll on the node of median age, which differs on each call."""
         node, report = self._running[NODE_COUNT // 2], self._report
         replica, now = node.running, node.now(self._harness.scheduler.now_us)
         token = decode_token(node.secret, self._token, replica.find_frontier) if self._token else None
@@ -141,7 +141,7 @@ class Churn:
 
 
 class _EventCounter(Checker):
-    """Notes what the nodes log."""
+    """Counts the events that the nodes log."""
 
     def __init__(self, harness: Harness, report: ChurnReport) -> None:
         super().__init__(harness.cluster.history, harness.cluster.oracle)

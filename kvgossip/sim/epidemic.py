@@ -1,15 +1,14 @@
-"""One rumor among many nodes in synchronous cycles: the model of Demers et al. 1987, section 1.4.
+"""Spreads one rumor in synchronous cycles: the model of Demers et al. 1987, section 1.4.
 
-The rumor machine and the codec are the shipped ones: every contact is a frame that is encoded and decoded.
-Everything around them is simplified. The nodes share one read-only member table. The store of a node is the
-cycle in which it got the rumor. Contacts and feedback take no time. A node has a rumor machine only once it
-has something to send or to answer; where nodes pull, all have one. ``sim/experiments/full_replicas.py`` compares this
-model with whole replicas.
+It uses the production ``RumorMonger`` and codec, so every contact is a real encoded frame. Everything else is
+simplified. All nodes share one read-only member table, a node stores only the cycle in which it received the
+rumor, and messages take no time. A node's ``RumorMonger`` is created on first use, or at the start if nodes
+pull. ``sim/experiments/full_replicas.py`` validates this model against complete replicas.
 
-There are two rules for what counts as news. ``AS_SHIPPED``: a node that has the rumor says so at once.
-``AS_IN_PAPER``: the state at the start of the cycle counts, so two contacts in one cycle with a node that did
-not know the rumor are both useful. And all pulls from one node in one cycle count together: a useful one
-resets the counter, while useless ones add one to it in all (footnote to Table 3 of the paper).
+There are two feedback rules. With ``AS_SHIPPED``, a node reports a rumor as known as soon as it has received
+it. With ``AS_IN_PAPER``, feedback reflects the state at the start of the cycle, so two contacts with an
+uninformed node in one cycle are both useful. All pulls from one node in a cycle also count together: any
+useful pull resets the counter, and otherwise it increases by one (footnote to Table 3 of the paper).
 """
 
 from collections import deque
@@ -37,14 +36,14 @@ CYCLES_MAX = 10_000
 
 
 class FeedbackRule(Enum):
-    """When a node that gets the rumor twice answers that it knew it."""
+    """Determines when a node starts to report a rumor as already known."""
 
     AS_SHIPPED = "as shipped"
     AS_IN_PAPER = "as in the paper"
 
 
 def in_cycles(tuning: Tuning) -> Tuning:
-    """``tuning`` for synchronous cycles: a hot rumor goes to ``fanout`` peers in each, also in the first."""
+    """Adapt ``tuning`` so that a hot rumor goes to ``fanout`` peers in every cycle, even the first."""
     return replace(tuning, own_fanout=0, rumor_coalesce_ms=CYCLE_MS, rumor_interval_ms=CYCLE_MS)
 
 
@@ -54,18 +53,22 @@ PAPER = in_cycles(Tuning(fanout=1, rumor_k=1, rumor_targets=RumorTargets.UNIFORM
 
 @dataclass(frozen=True, slots=True)
 class EpidemicResult:
-    """What the paper measures. ``traffic``: updates sent per node. Times are in cycles."""
+    """The paper's metrics. Times are in cycles.
+
+    ``residue`` is the fraction of nodes that the rumor missed, and ``traffic`` the number of updates sent per
+    node.
+    """
 
     residue: float
     traffic: float
     t_avg: float
     t_last: int
     reached: tuple[int, ...]
-    """How many nodes hold the rumor after each cycle. The first item is the node that begins."""
+    """The number of nodes that have the rumor after each cycle, starting with 1 for the origin."""
     sent: tuple[int, ...]
     """How many updates had been sent after each cycle."""
     bytes_sent: int
-    """The size of all frames, including answers and pulls."""
+    """The total size of all frames, including responses and pulls."""
 
 
 class PeerAddresses(Sequence[Address]):
@@ -91,8 +94,6 @@ class PeerAddresses(Sequence[Address]):
 
 @dataclass(slots=True)
 class _Node:
-    """The rumor machine of one node, and its outbox."""
-
     monger: RumorMonger
     outbox: Outbox
 
@@ -118,12 +119,12 @@ class Epidemic:
         self._reached_at: dict[int, int] = {}
         self._frames: deque[tuple[int, Address, bytes]] = deque()
         self._infected: list[tuple[int, Address]] = []
-        """Nodes that got the rumor in this cycle, and from whom.
+        """Nodes that received the rumor in this cycle, and its senders.
 
-        Only used in the paper's model, in which they hold it from the end of the cycle on.
+        Used only in the paper's model, where infection takes effect at the end of the cycle.
         """
         self._feedback: dict[int, list[tuple[Address, messages.RumorAnswer]]] = {}
-        """In the paper's model: the answers of this cycle to nodes that were pulled from."""
+        """In the paper's model, this cycle's responses to each node that was pulled from."""
         self._sent_count = 0
         self._bytes_sent = 0
         self._carried = messages.InlineEntry(KEY, encode_entry(ENTRY))
@@ -133,7 +134,7 @@ class Epidemic:
         self._infect(0, None, cycle=0)
 
     def run(self, *, until_all: bool = False) -> EpidemicResult:
-        """Run until no node spreads the rumor any more. ``until_all``: or until all nodes hold it."""
+        """Run until the rumor dies out or, if ``until_all``, until all nodes have it."""
         reached, sent, count = [1], [0], len(self._addresses)
         for cycle in range(1, CYCLES_MAX):
             self._cycle(cycle)
@@ -172,7 +173,7 @@ class Epidemic:
         self._infected.clear()
 
     def _collect(self, number: int, node: _Node) -> None:
-        """Encode what a machine wants to send."""
+        """Encode and queue a node's outgoing messages."""
         for to, message in node.outbox.take():
             frame = codec.encode(message)
             self._bytes_sent += len(frame)
@@ -197,7 +198,7 @@ class Epidemic:
         self._collect(number, node)
 
     def _receive_rumor(self, number: int, source: Address, cycle: int) -> bool:
-        """Node ``number`` gets the rumor from ``source``. True if that is news to it."""
+        """Deliver the rumor to node ``number``. Return True if it was new to that node."""
         if number in self._reached_at:
             self._nodes[number].monger.record_known_by(KEY, VERSION, source)
             return False
@@ -210,9 +211,9 @@ class Epidemic:
     def _apply_feedback(
         self, monger: RumorMonger, responses: list[tuple[Address, messages.RumorAnswer]], now_ms: int
     ) -> None:
-        """Give a machine the useful answers of one cycle, or one useless answer if there are none.
+        """Pass on a cycle's useful responses, or a single useless one if there are none.
 
-        For the machine the other contacts have not happened.
+        The remaining contacts are reported as failed sends, so they do not count.
         """
         useful = [response for response in responses if any(response[1].was_new)]
         counted = useful or responses[:1]

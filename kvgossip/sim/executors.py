@@ -1,10 +1,9 @@
-"""Where seeds run: in this process, in processes of this machine, or on the workers of a Dask cluster.
+"""Runs seeds in parallel, in a local process pool or on a Dask cluster.
 
-All of them are a ``concurrent.futures.Executor``, so the rest of the code does not need to know which. A seed
-fixes its run, so it does not matter where it runs: if a worker is lost, Dask gives its seeds to another, and
-that only costs time. (If more than ``distributed.scheduler.allowed-failures`` workers, 3, are lost over one
-seed, Dask takes the seed for the cause and gives it up.) A worker must have the same version of this package,
-or its results would be those of another program.
+Both are exposed as a ``concurrent.futures.Executor``. Runs are deterministic, so if a worker is lost, Dask
+can rerun its seeds elsewhere. It abandons a seed after losing more than
+``distributed.scheduler.allowed-failures`` workers (3) to it. All workers must have the same version of this
+package, or their results would describe a different program.
 """
 
 from collections.abc import Iterator
@@ -23,7 +22,7 @@ class SchedulerError(KvGossipError):
 
 @contextmanager
 def open_executor(jobs: int, scheduler: str | None) -> Iterator[Executor]:
-    """``jobs`` processes, or the Dask cluster whose scheduler is at ``scheduler`` (``tcp://host:port``)."""
+    """Open a pool of ``jobs`` processes, or connect to the Dask ``scheduler`` (``tcp://host:port``)."""
     if scheduler is None:
         with ProcessPoolExecutor(jobs) as pool:
             yield pool

@@ -1,17 +1,17 @@
-"""Gossip Glomers, challenge 3: 25 nodes broadcast over slow links, counted and timed as Maelstrom does it.
+"""Simulates Gossip Glomers challenge 3 (broadcast), and measures it as Maelstrom does.
 
-The published rules (fly.io/dist-sys/3d, 3e; github.com/jepsen-io/maelstrom): 25 nodes, every message between
-servers takes 100 ms, 100 operations a second for 20 s, each a broadcast or a read with even chances at a
-random node, then ten quiet seconds and a last read at every node. The nodes are the shipped ``Replica``
-through the real codec, each with a simulated disk; a broadcast is the put of a ``kv`` key of its own.
+The published rules (fly.io/dist-sys/3d, 3e; github.com/jepsen-io/maelstrom) specify 25 nodes, 100 ms per
+message between servers, and 100 operations per second for 20 s. Each operation is a broadcast or a read, with
+equal probability, on a random node. After ten quiet seconds, every node is read once more. The nodes run the
+production ``Replica`` and codec on simulated disks, and a broadcast is a put of a new ``kv`` key.
 
-What is counted: every frame between nodes from the first start to the last read, including answers,
-membership, exchanges, and frames that a partition drops. The count is divided by the number of broadcasts and
-reads, without the last reads.
+Every frame between nodes counts, from the first start to the final reads. That includes responses,
+membership, anti-entropy and frames that a partition drops. The count is divided by the number of broadcasts
+and reads, excluding the final reads.
 
-Two times are measured from the moment at which a broadcast is acknowledged. *Visible*: until a read at every
-node would show it. *Stable*, as Maelstrom's set checker finds it: until the last read that did not show it.
-The second is never longer, because it depends on the reads that were made.
+Two latencies are measured from the acknowledgment of a broadcast. *Visible* lasts until a read on any node
+would return it. *Stable*, as in Maelstrom's set checker, lasts until the last read that did not return it.
+The latter is never longer, because it depends on the reads that were actually made.
 """
 
 from collections import Counter
@@ -47,13 +47,13 @@ NEMESIS_US = 10 * SECOND
 ROWS_MAX = 1 << 20
 
 _WAN_TUNING = replace(Tuning.of(Profile.WAN), rumor_timeout_ms=1_000, exchange_timeout_ms=1_000)
-"""Members are probed as rarely as between sites; but time-outs are shorter, because links take 100 ms."""
+"""The WAN profile's infrequent probes, with shorter timeouts that suit 100 ms links."""
 SETTINGS = {
     "default": Tuning(),
     "batched": replace(_WAN_TUNING, rumor_coalesce_ms=60, fanout=3, own_fanout=0),
     "mail": replace(_WAN_TUNING, rumor_targets=RumorTargets.MAIL, rumor_coalesce_ms=280),
 }
-"""With ``default`` and ``batched`` nodes pass rumors on. ``mail`` is the setting that meets the bars."""
+"""``default`` and ``batched`` forward rumors. ``mail`` (direct mail) meets the challenge's targets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,11 +122,11 @@ class _Broadcast:
     visible_at: dict[str, int] = field(default_factory=dict)
     known_us: int | None = None
     absent_us: int = 0
-    """The last read that did not show it, once it was known."""
+    """The time of the last read that missed the broadcast after it was known."""
 
 
 class _Observer(Checker):
-    """Counts all frames, and notes when each row becomes visible at each node."""
+    """Counts all frames, and records when each row becomes visible on each node."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster.history, cluster.oracle)
@@ -205,7 +205,7 @@ class _GameRunner:
     # -- clients
 
     def _run_workload(self, end_us: int) -> None:
-        """Send operations in an open loop: at random times, whether the last one was answered or not."""
+        """Send operations in an open loop: at random times, without waiting for responses."""
         interval_us = SECOND // self._game.rate_per_s
         while True:
             self._scheduler.run_until(self._scheduler.now_us + self._rng.randrange(2 * interval_us))
@@ -239,7 +239,7 @@ class _GameRunner:
     # -- the nemesis
 
     def _partition(self, end_us: int) -> None:
-        """Cut the network for a while: into halves, one node off, or a ring where each sees most others."""
+        """Partition the network for a while: into halves, around one node, or as a ring of majorities."""
         if self._scheduler.now_us >= end_us:
             return
         links = self._rng.choice((self._halves, self._single_node, self._ring))()

@@ -1,4 +1,4 @@
-"""The figures of Gossip Glomers as JSON and as Markdown: the games that are played, and their scores."""
+"""Lists the Gossip Glomers runs, and formats their scores as JSON and Markdown."""
 
 import json
 from collections.abc import Sequence
@@ -8,7 +8,7 @@ from kvgossip.sim.experiments import markdown
 from kvgossip.sim.glomers import Game, Score
 
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
-"""The table stands between these two lines of the page."""
+"""The markers between which the generated table is inserted."""
 
 PLAN = (
     *(Game("mail", seed) for seed in range(5)),
@@ -36,7 +36,7 @@ _HEAD = (
 
 
 def line(score: Score) -> str:
-    """One line for a terminal."""
+    """Summarize a score in one line for the terminal."""
     nemesis = f", {score.partition_count} partitions" if score.game.has_partitions else ""
     return (
         f"{score.game.setting} seed {score.game.seed}{nemesis}: {_operations(score)} operations,"
@@ -55,7 +55,7 @@ def table(scores: Sequence[Score]) -> str:
 
 
 def with_table(page: str, scores: Sequence[Score]) -> str:
-    """``page`` with the table of ``scores`` between its marks."""
+    """Return ``page`` with the table of ``scores`` between its markers."""
     before, rest = page.split(BEGIN)
     _, after = rest.split(END)
     return f"{before}{BEGIN}\n\n{table(scores)}\n{END}{after}"

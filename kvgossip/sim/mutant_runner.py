@@ -1,8 +1,8 @@
-"""Mutants: faults of one line in the code under test, each of which the simulator must catch.
+"""Mutation testing: runs the simulator against deliberate bugs, each of which it must catch.
 
-A checker that never complains proves nothing. So each promise is broken on purpose: the package is copied to
-a temporary directory with one text replaced. There a separate process runs seeds until a checker complains.
-The name of the checker, the seed and the time go into ``docs/simulation/mutants.md``.
+A checker that cannot fail proves nothing. For each mutant, the package is copied to a temporary directory
+with one piece of source replaced. A subprocess then runs seeds against the copy until a checker reports a
+violation. The checker, seed and duration are recorded in ``docs/simulation/mutants.md``.
 """
 
 import json
@@ -39,7 +39,7 @@ _TABLE_ROW = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class MutantResult:
-    """What became of a mutant. ``promise`` is None if it survived all seeds."""
+    """The result of testing a mutant. ``invariant`` is None if it survived all seeds."""
 
     mutant: Mutant
     invariant: str | None
@@ -89,7 +89,7 @@ def is_programming_error(violation: Violation) -> bool:
 
 
 def hunt(experiment: str | None, seeds: int, first: int) -> None:
-    """Run seeds up to the first broken promise, in the mutant's process; print a line of JSON."""
+    """Run seeds until the first violation, and print it as JSON. Runs in the mutant's subprocess."""
     for seed in range(first, first + seeds):
         if experiment in runner.EXPERIMENTS:
             violation = runner.run(experiment, seed)
@@ -109,7 +109,7 @@ def hunt(experiment: str | None, seeds: int, first: int) -> None:
 
 @contextmanager
 def mutated_package(mutant: Mutant) -> Iterator[tuple[str, dict[str, str]]]:
-    """A copy of the package with the fault in it: the folder and environment of a process that imports it."""
+    """Create a mutated copy of the package, and yield the directory and environment to run it."""
     source = mutant.source()
     with tempfile.TemporaryDirectory(prefix="kvgossip-mutant-") as directory:
         copy = Path(directory) / PACKAGE.name
@@ -138,7 +138,7 @@ def try_mutant(mutant: Mutant, seeds: int = SEEDS_MAX) -> MutantResult:
 
 
 def table(results: list[MutantResult]) -> str:
-    """``docs/simulation/mutants.md``."""
+    """Return the contents of ``docs/simulation/mutants.md``."""
     lines = [
         "# Mutants",
         "",

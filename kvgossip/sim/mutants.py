@@ -1,7 +1,8 @@
-"""The mutants: faults of one line, each aimed at a promise.
+"""The table of mutants: deliberate one-line bugs, each of which should violate one invariant.
 
-The first six are the ones that every store of this kind should fear; the others break a rule each that the
-code names. A line that changes takes its mutant along: a test asserts that each text is still there, once.
+Each entry gives a name, a file, the original text, its replacement and the checker that should catch it. The
+first few are classic bugs of replicated stores, and the others each break a rule of this implementation. When
+you change a quoted line, update its mutant: a test checks that each text occurs exactly once.
 """
 
 from kvgossip.sim.datatypes.mutants import DATATYPE_MUTANTS
@@ -46,7 +47,7 @@ MUTANTS: tuple[Mutant, ...] = (
         'digest: int = 0 if data[1] == 1 else xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
         "Convergence",
     ),
-    # -- and more
+    # -- durability, merging, clocks and identity
     Mutant(
         "read-shows-what-is-staged",
         "node/replica.py",
@@ -291,7 +292,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "ClustersStayApart",
         first_seed=284,
     ),
-    # -- the log of own writes
+    # -- the replication log
     Mutant(
         "all-have-what-one-has",
         "protocol/gossip/replication_log.py",
@@ -360,7 +361,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "WatchersSeeAll",
         first_seed=33,
     ),
-    # -- sessions and copies
+    # -- sessions and write acknowledgments
     Mutant(
         "session-served-by-a-node-that-has-seen-less",
         "model/tokens/session_token.py",
@@ -399,7 +400,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "(*earlier.dots, dots[0]._replace(counter=dots[0].counter + 1))",
         "DurableBeforeSeen",
     ),
-    # -- forgetting
+    # -- garbage collection, bootstrap and handoff
     Mutant(
         "values-expire-by-the-own-clock",
         "node/clocks/cluster_time.py",
@@ -517,7 +518,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "HubConnectsBranches",
         first_seed=34,
     ),
-    # -- what one machine is told of another
+    # -- notifications between components
     Mutant(
         "member-not-told-of-a-write-that-has-come",
         "node/components.py",
@@ -546,7 +547,7 @@ MUTANTS: tuple[Mutant, ...] = (
 
 
 def find_mutant(name: str) -> Mutant:
-    """Raises ``MutantError`` for a name that is none."""
+    """Return the mutant with this name. Raises ``MutantError`` if there is none."""
     for mutant in MUTANTS:
         if mutant.name == name:
             return mutant

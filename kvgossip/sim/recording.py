@@ -1,12 +1,11 @@
-"""A recording of one run, to be replayed in a browser: plain numbers, in order of time.
+"""Records a run in a compact numeric form, for replay in a browser.
 
-The recorder gets what the checkers get, and every frame of the network; it looks at the nodes and the cuts
-every 50 ms. It changes nothing: a recorded run has the same trace as one that is not recorded.
+The recorder receives the checker events and every network frame, and samples node states and partitions every
+50 ms. It does not affect the run, so the trace stays the same.
 
-Times are in tenths of a millisecond. ``frames`` is one flat list with five numbers for each frame: the time
-since the frame before, the sender, the receiver, the kind (an index of ``kinds``), and how long it was on its
-way, or -1 if it was lost. Nodes are numbered as they join, roots as they appear; root 0 is that of an empty
-store.
+Times are in tenths of a millisecond. ``frames`` is a flat list with five numbers per frame: the time since
+the previous frame, the sender, the receiver, the kind (an index into ``kinds``), and the latency, or -1 if
+the frame was lost. Nodes and Merkle roots are numbered in order of appearance. Root 0 is the empty store.
 """
 
 from dataclasses import asdict, dataclass, field
@@ -33,25 +32,25 @@ UNKNOWN_KIND = "Strange"
 
 @dataclass(slots=True)
 class Recording:
-    """What happened in one run. Times are in tenths of a millisecond, and nodes and roots are numbers."""
+    """The recorded events of one run. ``sim/watch.html`` reads these fields by name."""
 
     seed: int
     duration: int = 0
     healed: int = 0
     settled: int = 0
     broken: str = ""
-    """The promise that was broken, and what was seen; empty if all held."""
+    """The violation message, or empty if all invariants held."""
     trace: str = ""
     nodes: list[str] = field(default_factory=list)
     kinds: list[str] = field(default_factory=list)
     frames: list[int] = field(default_factory=list)
-    """For each frame: time since the one before, sender, receiver, kind, time on its way (-1: lost)"""
+    """For each frame: time since the previous one, sender, receiver, kind, latency (-1 if lost)."""
     states: list[tuple[int, int, int]] = field(default_factory=list)
     """(time, node, state)"""
     roots: list[tuple[int, int, int]] = field(default_factory=list)
     """(time, node, root)"""
     cuts: list[tuple[int, list[int]]] = field(default_factory=list)
-    """All links that are cut from that time on: from, to, from, to, …"""
+    """(time, the links that are blocked from then on, flattened as from, to, from, to, ...)"""
     faults: list[tuple[str, int, int]] = field(default_factory=list)
     """(kind, begin, end)"""
     residue: list[tuple[int, int]] = field(default_factory=list)
@@ -89,7 +88,7 @@ class _Recorder(Checker):
         self._seen_roots: dict[int, int] = {}
         self._seen_blocked: list[int] = []
         self._stale_counts: dict[Key, int] = {}
-        """By key: how many nodes do not hold the merge of all nodes' versions."""
+        """For each key, the number of nodes whose entry differs from the merge of all entries."""
         self._dirty: set[Key] = set()
 
     # -- notifications
@@ -118,10 +117,10 @@ class _Recorder(Checker):
         detail = fields.get("member") or fields.get("reason") or fields.get("peer") or ""
         self._recording.events.append((self._now(), self._numbers[node], f"{event.name} {detail}".strip()))
 
-    # -- regular looks
+    # -- periodic sampling
 
     def sample(self) -> None:
-        """Record what has changed since the last look, and schedule the next one."""
+        """Record the changes since the last sample, and schedule the next one."""
         self._register_new_nodes()
         for number, node in enumerate(self._cluster.nodes):
             state = DOWN if not node.is_up else FROZEN if node.is_frozen else UP

@@ -1,6 +1,6 @@
-"""A run as one HTML file that replays it: the template beside this file, with the recording in it as JSON.
+"""Renders a recorded run as a self-contained HTML page that replays it.
 
-The page loads nothing else: it opens from disk, without a network.
+The recording is embedded as JSON in the ``watch.html`` template, so the page works offline.
 """
 
 import json
@@ -13,8 +13,8 @@ _PLACEHOLDER = '<script id="data" type="application/json">null</script>'
 
 
 def page(recording: Recording) -> str:
-    """The page of a recording. The same recording gives the same bytes."""
+    """Return the HTML page for a recording. The output is deterministic."""
     data = json.dumps(recording.as_dict(), separators=(",", ":"))
-    data = data.replace("<", "\\u003c")  # no text in it can end the script
+    data = data.replace("<", "\\u003c")  # so that no string can close the script element
     before, after = TEMPLATE.read_text().split(_PLACEHOLDER)
     return f"{before}{_PLACEHOLDER.replace('null', data)}{after}"

@@ -1,12 +1,11 @@
-"""One run of one seed: a cluster under writes and faults, which must converge once it is healed.
+"""Runs one seed: a cluster under writes and faults, which must converge once it is healed.
 
-The seed draws everything: the number of nodes, their zones, clocks and settings, the keys, the clients and
-the faults. When the faults end, a connected core of nodes is healed first and must converge alone. Then all
-other nodes are healed, and must converge with it.
+The seed determines the number of nodes, their zones, clocks and settings, and the keys, clients and faults.
+When the faults end, a connected core of nodes is healed first and must converge on its own. The other nodes
+are then healed, and the whole cluster must converge.
 
-A quarter of the seeds run with the default settings. The others draw many of them anew, often far below
-the default: with fifty keys at most, only small limits reach the deep parts of the tree and the chunked
-transfers. A ``Case`` is a seed, or a part of it with fewer faults, clients or writes, to study a failure.
+A quarter of the seeds use the default settings. The rest randomize many of them, often far below the default.
+With at most fifty keys, only small limits exercise deep Merkle tree levels and chunked transfers.
 """
 
 import traceback
@@ -105,21 +104,21 @@ CHECKERS: tuple[type[Checker], ...] = (
 )
 
 NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
-"""Small clusters find as much as large ones, in a fraction of the time."""
+"""Mostly small clusters, which find as many bugs as large ones in a fraction of the time."""
 SEED_NODE_COUNT = 2
-"""How many nodes, counted from the first, are the seed addresses of the others."""
+"""The first this many nodes are the seed nodes of the cluster."""
 WRITES_MIN = 500
 KEYS_MAX = 50
 FAULT_KINDS_MIN = 3
 WORK_US_MAX = 300 * SECOND
 SETTLE_US_MAX = 120 * SECOND
-"""Time to converge, once for the core and once for all nodes: twelve default exchange periods."""
+"""The time limit for the core, and then all nodes, to converge: twelve anti-entropy intervals."""
 PARTIAL_HEAL_US_MAX = 20 * SECOND
 """How long everything else may stay broken once the core has converged."""
 QUIET_US = 2 * SECOND
-"""How long a converged cluster runs on before the checkers judge it."""
+"""How long a converged cluster keeps running before the final checks."""
 FULL_GC_SHARE = 0.3
-"""The share of runs that go on until nothing is left to be forgotten."""
+"""The fraction of runs that continue until all garbage has been collected."""
 FULL_GC_US_MAX = 900 * SECOND
 CHECKS_MAX = 3
 CHECK_US_MAX = 3 * SECOND
@@ -129,14 +128,17 @@ READER_COUNT = 8
 WATCHED_US_MAX = 30 * SECOND
 STEP_US = 250 * MS
 CLEANUP_STEP_US = 5 * SECOND
-"""How often the end of a cleanup is looked for. That takes a scan of all history records."""
+"""How often to poll for the end of history cleanup. Each poll scans all history records."""
 INVARIANTS_US = 10 * SECOND
 """How often the invariants of every node and its store are checked."""
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A seed, or a part of it. None means what the seed draws; windows and clients are given by number."""
+    """A seed, optionally reduced to fewer faults, clients or writes in order to study a failure.
+
+    A field that is None takes the value that the seed draws. Windows and clients are selected by number.
+    """
 
     seed: int
     windows: tuple[int, ...] | None = None
@@ -150,7 +152,10 @@ class Case:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What happened in a run, and how it ended. ``violation`` is None if every promise held."""
+    """The statistics and result of a run. ``violation`` is None if all invariants held.
+
+    The field names are JSON keys in saved sweeps (``sim/sweep_results.py``).
+    """
 
     case: Case
     windows: tuple[Window, ...]
@@ -171,23 +176,23 @@ class Report:
     erased_count: int
     """Acknowledged writes that an operator deleted with the last disk that held them."""
     broken_exchange_count: int
-    """Exchanges that ended before they were complete."""
+    """Anti-entropy exchanges that were aborted."""
     injected: dict[Fault, int]
     event_count: int
     simulated_s: float
     core_count: int
-    """Nodes of the core, which is healed first and must converge while all others are still away."""
+    """The size of the core, which is healed first and must converge without the other nodes."""
     core_settled_s: float
     """From the heal of the core to its convergence."""
     settled_s: float
-    """From the heal of all to convergence."""
+    """From the final heal to the convergence of all nodes."""
     trace: str
     violation: Violation | None
     zone_count: int = 0
     core_reads_s: float | None = None
-    """From the heal of the core until its nodes answer all reads alike. None in results of older versions."""
+    """From the heal of the core until its nodes agree on all reads. None in older results."""
     reads_s: float | None = None
-    """The same for all nodes, from the heal of all."""
+    """From the final heal until all nodes agree on all reads."""
     crossings: float | None = None
     """How often a write in steady state crossed into each other zone, on average. None without zones."""
     recorded_count: int = 0
@@ -197,17 +202,17 @@ class Report:
 
 
 def run_seed(seed: int, write_trace: Callable[[str], None] | None = None) -> Report:
-    """Run a seed to its end or to the first broken promise."""
+    """Run a seed to its end or to the first violation."""
     return run_case(Case(seed), write_trace)
 
 
 def run_case(case: Case, write_trace: Callable[[str], None] | None = None) -> Report:
-    """Run a seed, or a part of it, to its end or to the first broken promise."""
+    """Run a case to its end or to the first violation."""
     return Simulation(case, write_trace).run()
 
 
 class Simulation:
-    """A case, drawn and ready to run."""
+    """The cluster, clients and fault schedule of one case."""
 
     def __init__(self, case: Case, write_trace: Callable[[str], None] | None = None) -> None:
         self._case = case
@@ -292,7 +297,7 @@ class Simulation:
         return Random(f"{self._case.seed} {purpose}")
 
     def _make_node(self, view: DiskView | None) -> SimNode:
-        """Make the next node, and register it with the ledger. ``view``: what its disk holds."""
+        """Create the next node. ``view`` is the initial content of its disk in the oracle."""
         i = len(self.cluster.nodes)
         name, rng = f"n{i}", self._rng(f"shape of node {i}")
         disk = self.cluster.make_disk(name, self._secret.digest_seed, self._rng(f"disk {i}"), view)
@@ -304,7 +309,7 @@ class Simulation:
         return SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, node_rng, zone=zone)
 
     def _run_workload(self) -> None:
-        """Start the nodes, then let clients and faults work on them."""
+        """Start the nodes, clients and faults, and run until the workload is done."""
         rng = self._rng("start")
         for node in self.cluster.nodes:
             self._scheduler.at(rng.randrange(500 * MS), partial(self.cluster.start, node))
@@ -323,7 +328,7 @@ class Simulation:
                 raise Violation("AvailableAlone", "the clients did not finish")
 
     def _settle(self) -> None:
-        """Heal the cluster, wait until all nodes agree and a little longer, then judge."""
+        """Heal the cluster, wait for it to converge, and check the final state."""
         self._faults.heal()
         self.cluster.joins_split_clusters = True
         self._session_clients.stop()
@@ -341,7 +346,7 @@ class Simulation:
             if self._has_hub:
                 HubConnectsBranches(self.cluster).run(self._keys, self._rng("hub writes"))
         self._scheduler.run_until(max(self._settled_us + QUIET_US, RUN_US))
-        self._wait_converged(self.cluster.nodes)  # they may just be forgetting something, one after the other
+        self._wait_converged(self.cluster.nodes)  # roots differ briefly while nodes collect tombstones
         self._wait_for_cleanup()
         self._check_final_state()
         if self._rng("space").random() < FULL_GC_SHARE:
@@ -400,7 +405,7 @@ class Simulation:
             self._wait_converged(self.cluster.nodes)
 
     def _wait_for_gc(self) -> None:
-        """Run on until every tombstone and every expired value is forgotten, and judge again."""
+        """Run until all tombstones and expired values are collected, then repeat the final checks."""
         nodes = self.cluster.nodes
         end_us = self._scheduler.now_us + FULL_GC_US_MAX
         while garbage := next(filter(None, map(self._garbage_at, nodes)), None):
@@ -412,7 +417,7 @@ class Simulation:
         self._check_final_state()
 
     def _garbage_at(self, node: SimNode) -> list[str]:
-        """What a node could forget. Tombstones of a time that is still to come at any clock have to wait."""
+        """Describe a node's collectable rows, except those whose timestamp is ahead of any clock."""
         non_registers = self.cluster.oracle.disks[node.name].non_registers
         if not node.running.retirement().tombstone_count and not non_registers:
             return []
@@ -426,7 +431,7 @@ class Simulation:
         ]
 
     def _check_coverage(self) -> None:
-        """Fail a whole seed with too few writes or kinds of fault, or too many keys: it proves too little."""
+        """Fail a seed that tests too little: too few writes or kinds of fault, or too many keys."""
         kinds = [
             fault for fault, count in self._injected.items() if count and fault is not Fault.PARTIAL_HEAL
         ]
@@ -437,10 +442,10 @@ class Simulation:
             raise Violation("Shape", f"{len(history.operations)} writes of {len(history.all_keys())} keys")
 
     def _check_final_state(self) -> None:
-        """Let every checker judge the final state, then run the convergence check of an operator."""
+        """Run all checkers on the final state, then the convergence check that an operator would run."""
         self.cluster.check_invariants()
         self._wait_for_watchers()
-        while not self._has_converged(self.cluster.nodes):  # one has just forgotten an expired value
+        while not self._has_converged(self.cluster.nodes):  # a node just collected an expired value
             if not self._wait_converged(self.cluster.nodes):
                 break
             self._wait_for_watchers()
@@ -453,7 +458,7 @@ class Simulation:
         if self._history_workload is not None:
             self._history_workload.read_all()
         responses: list[ConvergenceReport] = []
-        for _ in range(CHECKS_MAX):  # one may just be forgetting something: then an operator asks again
+        for _ in range(CHECKS_MAX):  # retry, because roots differ briefly during GC
             responses.clear()
             self.cluster.requests.check(self.cluster.nodes[0], responses.append)
             self._scheduler.run_until(self._scheduler.now_us + CHECK_US_MAX)
@@ -463,7 +468,7 @@ class Simulation:
             raise Violation("Convergence", f"all nodes hold the same, but the check answers {responses}")
 
     def _wait_for_watchers(self) -> None:
-        """Run on until every watcher was shown everything."""
+        """Run until every watcher has caught up."""
         self._watchers.make_sticky()
         end_us = self._scheduler.now_us + WATCHED_US_MAX
         while not self._watchers.are_caught_up:
@@ -472,7 +477,7 @@ class Simulation:
             self._step()
 
     def _reports_convergence(self, checked: ConvergenceReport) -> bool:
-        """True if every running replica has answered, and all with the same root."""
+        """Return True if all running replicas responded with the same Merkle root."""
         live = {state.replica for state in self.cluster.states()}
         roots = {response.root for response in checked.members if response.replica in live}
         return (
@@ -564,7 +569,7 @@ def _draw_tuning(rng: Random) -> Tuning:
 
 
 def _is_garbage(entry: Entry, wall_ms: int) -> bool:
-    """True if nothing of an entry will be shown again."""
+    """Return True if no part of the entry can become visible again."""
     if isinstance(entry, CollectionExpiry):
         return entry.expiry.at_ms <= wall_ms
     return entry.is_tombstone or (isinstance(entry, CounterEntry) and entry.is_empty_at(wall_ms))

@@ -1,8 +1,9 @@
-"""Shrinking: from a seed that breaks a promise to a small part of it that breaks the same one.
+"""Shrinks a failing seed to a smaller case that violates the same invariant.
 
-Delta debugging (Zeller, Hildebrandt 2002), greedy: leave out faults, then clients, then writes, in halves and
-then one by one, and keep what still breaks the same promise. Each window and client has its own random
-generator, so what is kept changes little. The number of runs is limited, because one may take seconds.
+This is greedy delta debugging (Zeller, Hildebrandt 2002). It removes faults and then clients, first in halves
+and finally one by one, and then halves the number of writes. A step is kept if the same invariant still
+fails. Each window and client has its own random generator, so removing one barely affects the rest. The
+number of runs is limited, because each may take seconds.
 """
 
 from collections.abc import Callable, Sequence
@@ -48,7 +49,7 @@ class _Shrinker:
 
 
 def shrink(report: Report, run: Callable[[Case], Report] = run_case, runs_max: int = RUNS_MAX) -> Report:
-    """The report of a smaller case that breaks the same promise; ``report`` itself if none was found."""
+    """Return the report of a smaller case with the same violation, or ``report`` if there is none."""
     shrinker = _Shrinker(report, run, runs_max)
     windows = [window.number for window in report.windows]
     shrinker.minimize(windows, lambda case, kept: replace(case, windows=kept))

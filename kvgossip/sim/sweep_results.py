@@ -1,6 +1,6 @@
-"""The results of a sweep, a JSON line for each seed, so that a long one can go on where it was interrupted.
+"""Saves the results of a sweep as one JSON line per seed, so that it can resume if interrupted.
 
-Seeds that broke a promise are not kept: they have to be run again.
+Failing seeds are not saved, and therefore run again.
 """
 
 import json
@@ -16,7 +16,7 @@ _SPECIAL = ("case", "windows", "injected", "violation")
 
 
 class SavedResult(NamedTuple):
-    """``took_s``: how much longer the sweep took for it."""
+    """The result of one seed. ``took_s`` is the wall-clock time that it added to the sweep."""
 
     report: Report
     commit: str
@@ -24,7 +24,7 @@ class SavedResult(NamedTuple):
 
 
 def save_result(path: Path, saved: SavedResult) -> None:
-    """Add the result of a seed that kept every promise."""
+    """Append the result of a passing seed."""
     report = saved.report
     assert report.violation is None
     scalars = {

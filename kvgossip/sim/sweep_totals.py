@@ -1,6 +1,6 @@
-"""Sums over many seeds, which show how much a sweep has tried.
+"""Aggregates the reports of many seeds, to show what a sweep has covered.
 
-``figures`` is JSON, from which ``page`` makes ``docs/simulation/seeds.md``.
+``Totals.summary`` returns JSON, from which ``page`` generates ``docs/simulation/seeds.md``.
 """
 
 from collections import Counter
@@ -35,11 +35,11 @@ _LABELS = {
     "erased by an operator": "writes erased by an operator",
     "exchanges broken half way": "interrupted anti-entropy rounds",
 }
-"""What the page calls the counts whose JSON names are not self-explanatory."""
+"""Display labels for the counts whose JSON names are not self-explanatory."""
 
 
 class Totals:
-    """Sums over reports."""
+    """Running totals over the reports of a sweep."""
 
     def __init__(self) -> None:
         self.seed_count = 0
@@ -109,7 +109,7 @@ class Totals:
         )
 
     def summary(self, command: str, environment: Summary, real_s: float) -> Summary:
-        """The sums as JSON. ``where``: the machine and the commit."""
+        """Return the totals as JSON. ``environment`` describes the machine and the commit."""
         samples = {"core_reads_s": self._core_reads_s, "reads_s": self._reads_s, "crossings": self._crossings}
         return {
             "command": command,
@@ -132,7 +132,7 @@ class Totals:
 
 
 def page(summary: Summary) -> str:
-    """``docs/simulation/seeds.md``."""
+    """Return the contents of ``docs/simulation/seeds.md``."""
     environment, nodes = _as_dict(summary["environment"]), _as_dict(summary["nodes"])
     simulated_s, real_s = _as_number(summary["simulated_s"]), _as_number(summary["real_s"])
     core, settled = _format_quantiles(summary["core_settled_s"]), _format_quantiles(summary["settled_s"])

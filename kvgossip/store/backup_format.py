@@ -1,25 +1,26 @@
-"""The bytes of a backup: a stream that shows by itself whether it is whole.
+"""The backup file format: a stream of checksummed blocks in which any truncation is detectable.
 
-    backup = signature format part*
-    part   = kind (1) length (4) check (8) check (8) payload
-    kinds  : "A" about the backup: JSON, in which later versions may add fields
-             "O" the node's own records: (length name length data)*, names in order
-             "R" rows: (length key length data)*, keys in order over all parts
-             "E" the end: the number of rows, as JSON
-             "F" the node could not go on; why, as text
+    backup = signature format block*
+    block  = kind (1) length (4) checksum (8) checksum (8) payload
+    kinds  : "A" header (``About``): JSON, to which later versions may add fields
+             "O" the node's metadata records: (length name length data)*, sorted by name
+             "R" rows: (length key length data)*, sorted by key across all blocks
+             "E" trailer: the row count, as JSON
+             "F" failure: the reason why the node aborted the backup, as text
 
-There is one "A", one "O", then "R" as often as needed, and "E". Lengths are big-endian, 4 bytes each. Nothing
-points back, so a backup can be written to a pipe and read from one.
+A backup has one "A", one "O", any number of "R" blocks, and one "E". Lengths are 4 bytes, big-endian. There
+are no back references, so a backup can be written to and read from a pipe.
 
-The first ``check`` is of kind and length, so a length is known to be right before that many bytes are read.
-The second is of the payload. Each is an XXH3, seeded with the check before it. So a bit that has changed, and
-a part that is missing, doubled or misplaced, are found where they are. That guards against accidents, not
-against forgery.
+The first checksum covers kind and length, so that a length is verified before that many bytes are read. The
+second covers the payload. Each is an XXH3 hash seeded with the previous checksum. A flipped bit, or a
+missing, duplicated or reordered block, is therefore detected where it occurs. This protects against
+accidents, not forgery.
 
-The signature is made like that of PNG (W3C, "PNG (Third Edition)", section 5.2): a program that takes the
-file for text changes it at once.
+The signature is modeled on PNG's (W3C, "PNG (Third Edition)", section 5.2), so that a transfer in text mode
+corrupts it visibly.
 
-**A later version must read this format.** ``tests/store/golden.kvgossip`` was written by the first one.
+**Every later release must be able to read this format.** ``tests/store/golden.kvgossip`` was written by its
+first version.
 """
 
 import json
@@ -39,7 +40,7 @@ from kvgossip.model.ids import Key, check_key
 SIGNATURE = b"\x89kvgossip\r\n\x1a\n"
 FORMAT = 1
 BLOCK_BYTES_MAX = 2 * MERGED_ENTRY_BYTES_MAX
-"""A part is as long as its longest row, so a greater length is damage."""
+"""A block must be able to hold the largest row. A length above this limit indicates corruption."""
 
 _BLOCK_HEADER = struct.Struct(">cI")
 _CHECKSUMS = struct.Struct(">QQ")
@@ -47,28 +48,30 @@ _LENGTH = struct.Struct(">I")
 _ABOUT, _META, _ROWS, _END, _FAILED = b"A", b"O", b"R", b"E", b"F"
 _MAGIC = SIGNATURE + bytes([FORMAT])
 COMPRESSION_MAGIC = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ\0": "xz", b"BZh": "bzip2"}
-"""How files of compressing programs begin."""
+"""The magic bytes of common compression formats."""
 
 Read = Callable[[int], bytes]
-"""Returns that many bytes, and fewer only at the end."""
+"""Reads the given number of bytes, or fewer at the end of the stream."""
 
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """What a backup says of itself. A new field needs a default: older backups lack it."""
+    """The backup header. Its field names are JSON keys. A new field needs a default for older backups."""
 
     taken_ms: int
-    """The moment that it shows, in milliseconds since 1970, by the node's corrected clock."""
+    """The time of the snapshot in Unix milliseconds, by the node's corrected clock."""
     node: str
     replica: str
     software: str
     cluster: str
     cluster_id: str
     forget_after_ms: int
-    """How long the cluster remembers that it has forgotten a member. Whoever introduces the members of an
-    older backup may bring one back."""
+    """How long the cluster remembers a removed member.
+
+    Restoring the member list of a backup older than this may reintroduce one.
+    """
     partial_because: str = ""
-    """Why the node may have lacked data, to be said after "the node". Not written if it is empty."""
+    """Why the backup may be incomplete, phrased to follow "the node". Omitted from the header if empty."""
 
 
 class BackupRow(NamedTuple):
@@ -78,14 +81,14 @@ class BackupRow(NamedTuple):
 
 
 class BackupWriter:
-    """Makes the bytes of one backup, part by part."""
+    """Encodes one backup, block by block."""
 
     def __init__(self) -> None:
         self._checksum = 0
         self.row_count = 0
 
     def begin(self, about: About, meta: Iterable[tuple[str, bytes]]) -> bytes:
-        """The start. ``own``: the records of the node, in order of name."""
+        """Encode the signature, the header and the node's ``meta`` records, which must be sorted by name."""
         self._checksum = xxh3_64_intdigest(_MAGIC)
         document = asdict(about)
         if not about.partial_because:
@@ -95,7 +98,7 @@ class BackupWriter:
         return _MAGIC + self._encode_block(_ABOUT, header_json) + self._encode_block(_META, records)
 
     def rows(self, rows: Iterable[tuple[Key, bytes]]) -> bytes:
-        """Some rows, in order of key, all behind those of earlier calls."""
+        """Encode a block of rows. Keys must be ascending across all calls."""
         pairs = list(rows)
         self.row_count += len(pairs)
         return self._encode_block(_ROWS, _encode_pairs(pairs))
@@ -104,7 +107,7 @@ class BackupWriter:
         return self._encode_block(_END, json.dumps({"rows": self.row_count}).encode())
 
     def fail(self, reason: str) -> bytes:
-        """Instead of the rest: nobody takes this backup for a whole one."""
+        """Encode a failure block in place of the remainder, so that readers reject the backup."""
         return self._encode_block(_FAILED, reason.encode())
 
     def _encode_block(self, kind: bytes, payload: bytes) -> bytes:
@@ -115,10 +118,10 @@ class BackupWriter:
 
 
 class BackupReader:
-    """Reads one backup. ``about`` and ``own`` are there at once; the rows follow."""
+    """Reads and verifies one backup. ``about`` and ``meta`` are read at once, and the rows are streamed."""
 
     def __init__(self, read: Read) -> None:
-        """Raises ``BackupError`` if this is no backup, or not one that this version can read."""
+        """Raises ``BackupError`` if the stream is not a backup that this version can read."""
         self._read = read
         self._position = 0
         self.row_count = 0
@@ -138,9 +141,9 @@ class BackupReader:
         return self._position
 
     def raw_rows(self) -> Iterator[list[tuple[bytes, bytes]]]:
-        """The rows, as many at a time as a part has, not decoded. Raises ``BackupError``.
+        """Yield the undecoded rows, one block at a time. Raises ``BackupError``.
 
-        Only when this has ended without an error, the backup is whole.
+        The backup is known to be complete only once this iterator is exhausted without an error.
         """
         while True:
             kind, payload = self._read_block(_ROWS, _END)
@@ -155,7 +158,7 @@ class BackupReader:
             raise BackupError(f"it has extra data after its end, at byte {self._position}")
 
     def rows(self) -> Iterator[list[BackupRow]]:
-        """``raw_rows``, each checked and decoded."""
+        """Like ``raw_rows``, but validate and decode each row."""
         last = b""
         for rows in self.raw_rows():
             decoded = []
@@ -171,7 +174,7 @@ class BackupReader:
             yield decoded
 
     def _read_block(self, *kinds: bytes) -> tuple[bytes, bytes]:
-        """The kind and the payload of the next part, which must be of one of ``kinds``."""
+        """Return the kind and payload of the next block, which must have one of the given ``kinds``."""
         offset = self._position
         header, checksums = self._read_bytes(_BLOCK_HEADER.size), self._read_bytes(_CHECKSUMS.size)
         if len(checksums) < _CHECKSUMS.size:
@@ -238,7 +241,7 @@ def _decode_about(payload: bytes) -> About:
 
 
 def _explain_bad_magic(start: bytes) -> str:
-    """Why this is not the start of a backup that this version reads."""
+    """Diagnose a stream that does not start with the expected signature and format."""
     if not start:
         return "it is empty"
     if start.startswith(SIGNATURE) and len(start) == len(_MAGIC):

@@ -1,17 +1,17 @@
-"""The contract of a store: committed rows, ordered by key and by hash, and the Merkle tree over them.
+"""The ``Store`` protocol: committed rows, indexed by key and by key hash, and their Merkle tree.
 
-A *row* is an entry at rest: key, hash of the key, digest, stamp, due, bytes. A commit has three steps,
-because it is performed by a thread (or a simulated disk) while the replica goes on:
+A *row* is a stored entry: its key, key hash, digest, timestamp, GC deadline and encoded bytes. A commit has
+three phases, because a writer thread (or a simulated disk) performs it while the replica keeps running:
 
-    prepare(batch)   by the replica: adds the tree's changed leaves to the batch; reads, changes nothing
-    write(batch)     by the writer thread: durable when it returns; reads do not see it yet
-    publish(batch)   by the replica: from now on reads and the tree show it
+    prepare(batch)   replica thread: adds the changed Merkle leaves to the batch; read-only
+    write(batch)     writer thread: makes the batch durable, but not yet visible
+    publish(batch)   replica thread: makes the batch visible to reads and in the tree
 
-One batch at a time goes through them, so a store has at most one batch that is written and not published.
-A store that is opened after a crash shows every batch whose ``write`` had returned, whole.
+Batches are committed one at a time, so at most one is written but unpublished. After a crash, a reopened
+store contains every batch whose ``write`` had returned, in full.
 
-Reads are synchronous. Each call is bounded in rows and bytes, so a long scan takes many calls, each of which
-goes on from the position of the last row.
+Reads are synchronous. Each call is bounded in rows and bytes, so a long scan consists of many calls, each
+resuming after the last row returned.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -27,15 +27,14 @@ HASH_MAX = (1 << 64) - 1
 
 
 TreePosition = tuple[int, Key]
-"""Where a row lies in the tree: the hash of its key, and the key."""
+"""A row's position in the Merkle tree: its key hash and its key."""
 
 
 class RowSummary(NamedTuple):
-    """Shows whether another version of an entry is later, without reading the entry.
+    """Row metadata with which two versions can usually be compared without reading the entry.
 
-    ``stamp`` is that of a ``kv`` entry, and nearly always decides; it is 0 for an ``mv`` entry. ``due`` is
-    when the entry has to be looked at again (``model/gc/deadline.py``); 0 if never, or if the row was written before
-    nodes forgot.
+    ``stamp`` is the timestamp of an LWW register, and 0 for other entries. ``gc_deadline`` is defined in
+    ``model/gc/deadline.py``. It is 0 for never, and for rows written by a release without tombstone GC.
     """
 
     digest: int
@@ -44,7 +43,7 @@ class RowSummary(NamedTuple):
 
 
 class HashRow(NamedTuple):
-    """What the exchange compares: a key's place in the tree, and the mark of its entry."""
+    """A row as anti-entropy compares it: its position in the tree, its digest and its timestamp."""
 
     hash: int
     key: Key
@@ -59,8 +58,10 @@ class StoredRow(NamedTuple):
 
 @dataclass(slots=True)
 class RowChange:
-    """A row as it will be. ``digest`` and ``data`` are None if it is removed, ``old_digest`` if the key is
-    new."""
+    """An insert, update or removal of a row.
+
+    ``digest`` and ``data`` are None for a removal, and ``old_digest`` is None for an insert.
+    """
 
     key: Key
     hash: int
@@ -69,52 +70,52 @@ class RowChange:
     old_digest: int | None
     gc_deadline: int = NEVER
     old_gc_deadline: int = NEVER
-    """As in the marks of the new row and of the old one."""
+    """The GC deadline in the summary of the row being replaced."""
     keeps_data: bool = False
-    """True if only the due changes: the store has ``data`` already."""
+    """True if only the GC deadline changes, so that ``data`` need not be rewritten."""
     old_size: int = 0
-    """The bytes of the entry that it replaces, if that was read; else 0."""
+    """The size of the replaced entry in bytes, or 0 if it was not read."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """Rows and records that become durable together, or not at all. A key occurs at most once."""
+    """Row changes and metadata records that are committed atomically. Each key occurs at most once."""
 
     changes: list[RowChange] = field(default_factory=list)
     meta: dict[str, bytes | None] = field(default_factory=dict)
-    """Small records by name (identity, node clock, stamp, members); None removes one."""
+    """Metadata records by name (identity, node clock, HLC, members). None deletes a record."""
     corrections: list[LeafCorrection] = field(default_factory=list)
-    """Corrections of the tree alone, where a recount found that it differs from the rows."""
+    """Corrections to Merkle leaves that the scrubber found to disagree with their rows."""
     leaves: dict[int, bytes] = field(default_factory=dict)
-    """What ``prepare`` adds: the tree's records to be written with the rows."""
+    """Set by ``prepare``: the Merkle tree records to write with the rows."""
     tombstone_count: int = 0
-    """What ``prepare`` adds: how many tombstones there are after this batch."""
+    """Set by ``prepare``: the number of tombstones in the store after this batch."""
 
 
 class Snapshot(Protocol):
-    """All published rows and records as they were at one moment.
+    """A point-in-time view of all published rows and metadata records.
 
-    It keeps what is replaced meanwhile, on the disk or in memory, so close it soon. The store may close it
-    first. After that every read raises ``StoreError``.
+    It pins overwritten data on disk or in memory, so it should be closed promptly. The store may close it
+    first, after which every read raises ``StoreError``.
     """
 
     def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[StoredRow]:
-        """Rows from ``start`` on, as ``Store.scan`` finds them. No call may start before an earlier one."""
+        """Return rows from ``start`` on, like ``Store.scan``. ``start`` must not decrease between calls."""
         ...
 
     def scan_meta(self) -> list[tuple[str, bytes]]:
-        """All records of the replica by name, in order."""
+        """Return all metadata records, sorted by name."""
         ...
 
     def close(self) -> None:
-        """Give up what was kept for this snapshot. May be called twice."""
+        """Release the snapshot. Idempotent."""
         ...
 
 
 class Store(Protocol):
-    """Committed rows, and how a batch becomes one of them: ``prepare``, ``write``, ``publish``.
+    """Reads committed rows, and commits batches through ``prepare``, ``write`` and ``publish``.
 
-    Every read raises ``CorruptRowError`` for a row that cannot be read.
+    Every read raises ``CorruptRowError`` for an unreadable row.
     """
 
     @property
@@ -124,34 +125,34 @@ class Store(Protocol):
 
     @property
     def digest_seed(self) -> int:
-        """What all hashes and digests of this store are made of."""
+        """The seed of all key hashes and digests in this store."""
         ...
 
     @property
     def full_reason(self) -> str | None:
-        """Why there is no room for values, though deletes may still be taken; None if there is room."""
+        """Why the store has no space for new values, or None if it has. Deletes may still be accepted."""
         ...
 
     def reseed(self, digest_seed: int) -> None:
-        """Compute all hashes and digests anew, of another seed. Not while a batch is written.
+        """Recompute all hashes and digests with a new seed. No commit may be in progress.
 
-        Takes as long as reading every row. Raises as ``write`` does.
+        This reads every row. Raises like ``write``.
         """
         ...
 
     def get(self, key: Key) -> bytes | None:
-        """The bytes of the entry of ``key``; None if there is none."""
+        """Return the encoded entry of ``key``, or None if it is absent."""
         ...
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
-        """The bytes of the entry of each of ``keys``, None where there is none.
+        """Return the encoded entry of each key, or None where it is absent.
 
-        A third cheaper than one ``get`` for each. One corrupt row fails the whole call.
+        This is a third cheaper than calling ``get`` for each. One corrupt row fails the entire call.
         """
         ...
 
     def get_summaries(self, positions: Sequence[TreePosition]) -> list[RowSummary | None]:
-        """The mark at each of ``places``, None where there is no row. One corrupt row fails all."""
+        """Return the row summary at each position, or None if absent. One corrupt row fails the call."""
         ...
 
     def scan(
@@ -165,9 +166,9 @@ class Store(Protocol):
         ...
 
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
-        """Rows with ``first <= hash <= last`` in order of (hash, key).
+        """Return rows with ``first <= hash <= last``, ordered by (hash, key).
 
-        With ``after``, only those behind (``first``, ``after``): the position of the last row read.
+        With ``after``, resume after the position (``first``, ``after``).
         """
         ...
 
@@ -184,19 +185,19 @@ class Store(Protocol):
     def scan_gc_deadlines(
         self, first: int, last: int, *, rows_max: int, after: Key | None = None
     ) -> list[tuple[int, Key]]:
-        """(due, key) of the first rows with ``first <= due <= last``, in order.
+        """Return the first (deadline, key) pairs with ``first <= deadline <= last``, in order.
 
-        With ``after``, only those behind (``first``, ``after``): the position of the last row read.
+        With ``after``, resume after the position (``first``, ``after``).
         """
         ...
 
     @property
     def tombstone_count(self) -> int:
-        """How many published rows have the due of a tombstone."""
+        """The number of published rows whose GC deadline marks them as tombstones."""
         ...
 
     def get_meta(self, name: str) -> bytes | None:
-        """The record ``name``; None if there is none."""
+        """Return the metadata record ``name``, or None if it is absent."""
         ...
 
     def scan_meta(self, prefix: str) -> Iterator[tuple[str, bytes]]:
@@ -211,7 +212,7 @@ class Store(Protocol):
         ...
 
     def prepare(self, batch: Batch) -> None:
-        """Fill ``batch.leaves``. Called on the replica's thread, with no other batch in between."""
+        """Fill in ``batch.leaves``. Called on the replica's thread, when no other commit is in progress."""
         ...
 
     def write(self, batch: Batch) -> None:
@@ -223,7 +224,7 @@ class Store(Protocol):
         ...
 
     def publish(self, batch: Batch) -> None:
-        """Let reads and the tree show ``batch``, whose ``write`` returned. Called on the replica's thread."""
+        """Make a written batch visible to reads and in the tree. Called on the replica's thread."""
         ...
 
     def fingerprint(self, prefix: int, bits: int) -> Fingerprint:
@@ -231,24 +232,24 @@ class Store(Protocol):
         ...
 
     def children(self, prefix: int, bits: int, child_bits: int) -> list[Fingerprint]:
-        """The fingerprints of the ``2 ** (child_bits - bits)`` ranges below (``prefix``, ``bits``), in order.
+        """Return the fingerprints of the ``2 ** (child_bits - bits)`` subranges of (``prefix``, ``bits``).
 
-        Works at any depth: below the tree's leaves it reads the rows of the range. It takes a step for each
-        child, and one for each leaf or row in the range. So ask for few children of a small range.
+        This works at any depth, and reads rows below the leaf level. The cost is linear in the number of
+        children, and of leaves or rows in the range, so callers should keep both small.
         """
         ...
 
     def check_invariants(self) -> None:
-        """Assert that the tree equals a recount over all rows. Slow: for tests and the simulator."""
+        """Assert that the tree matches one recomputed from all rows. Slow: for tests and the simulator."""
         ...
 
     def close(self) -> None:
-        """Give up the directory. A batch that was written but not published is shown at the next opening."""
+        """Release the directory. A written but unpublished batch becomes visible when it is reopened."""
         ...
 
 
 def count_new_tombstones(changes: Iterable[RowChange]) -> int:
-    """By how much ``changes`` raise the number of tombstones."""
+    """Return the net change in the number of tombstones."""
     return sum(
         [
             (c.gc_deadline >= TOMBSTONE_BIT) - (c.old_gc_deadline >= TOMBSTONE_BIT)

@@ -1,8 +1,8 @@
-"""The store without a disk: the whole contract of ``Store``, on sorted containers.
+"""An in-memory ``Store``, built on sorted containers.
 
-It is for tests, for the simulator (``reopen`` is the crash of a node, ``copy`` the backup of its directory)
-and for a node without a data directory. It keeps the published rows and at most one batch that is written but
-not published: exactly what a disk would hold.
+It serves tests, nodes without a data directory, and the simulator, where ``reopen`` models a crash and
+``copy`` a copy of the directory. It holds the published rows and at most one written but unpublished batch,
+exactly as a disk would.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -29,10 +29,10 @@ from kvgossip.store.merkle_tree import Fingerprint, MerkleTree
 
 
 class MemorySnapshot:
-    """The rows of a ``MemoryStore`` as they were when this was made.
+    """A copy-on-write snapshot of a ``MemoryStore``.
 
-    It reads the rows in use. The store gives it the old version of each row that changes, and it keeps those
-    that it has not passed yet.
+    It reads the store's live rows. The store hands it the old version of each row that changes, which it
+    keeps until the scan has passed that key.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class MemorySnapshot:
         self._meta = sorted(meta)
         self._handle_closed = handle_closed
         self._replaced: SortedDict[Key, bytes | None] = SortedDict()
-        """What has changed since; None for a key that was not there."""
+        """The old versions of changed rows. None stands for a key that did not exist."""
         self._start = Key(b"")
         self._is_closed = False
 
@@ -81,7 +81,7 @@ class MemorySnapshot:
             self._handle_closed(self)
 
     def preserve(self, key: Key, data: bytes | None) -> None:
-        """``key`` is about to change: now it has ``data``, or no row."""
+        """Save the current ``data`` of a key that is about to change."""
         if key >= self._start:
             self._replaced.setdefault(key, data)
 
@@ -92,7 +92,7 @@ class MemoryStore:
     def __init__(self, digest_seed: int) -> None:
         self.digest_seed = digest_seed
         self.full_reason: str | None = None
-        """For tests: set it, and the node takes deletes alone."""
+        """Tests set this to simulate a full disk, on which the node accepts only deletes."""
         self._rows: SortedDict[Key, bytes] = SortedDict()
         self._digests: SortedDict[tuple[int, Key], int] = SortedDict()
         self._meta: dict[str, bytes] = {}
@@ -192,7 +192,7 @@ class MemoryStore:
         self._tree.publish(batch.changes, batch.leaves, batch.corrections)
 
     def close(self) -> None:
-        """There is no directory to give up, only snapshots."""
+        """Close all open snapshots."""
         for snapshot in list(self._snapshots):
             snapshot.close()
 
@@ -205,11 +205,11 @@ class MemoryStore:
     # -- faults
 
     def copy(self) -> "MemoryStore":
-        """A second store with all that is written here, like a copy of the directory."""
+        """Return an independent store with all written data, like a copy of the data directory."""
         return self.reopen()
 
     def copy_without(self, keys: Iterable[Key]) -> "MemoryStore":
-        """A copy that has lost some rows, and keeps all records."""
+        """Return a copy that has lost the rows ``keys`` but keeps all metadata."""
         store = self.copy()
         for key in keys:
             gc_deadline = store._gc_deadlines.get(key, NEVER)
@@ -221,9 +221,9 @@ class MemoryStore:
         return store.reopen()
 
     def reopen(self, digest_seed: int | None = None) -> "MemoryStore":
-        """A second store with all that is written here, as a restart after a crash finds it.
+        """Return a new store with all written data, as a restart after a crash would find it.
 
-        With a ``digest_seed``, the restarted node has another cluster secret.
+        Passing ``digest_seed`` models a restart with a different cluster secret.
         """
         store = MemoryStore(self.digest_seed if digest_seed is None else digest_seed)
         store._rows = self._rows.copy()
@@ -307,7 +307,7 @@ class MemoryStore:
             yield position[0], digests[position]
 
     def _recompute(self) -> None:
-        """Compute hashes, digests and tree from the rows, because none of this seed are at rest."""
+        """Rebuild the hashes, digests and Merkle tree from the rows, using the current seed."""
         self._digests.clear()
         self._leaves.clear()
         seed = self.digest_seed

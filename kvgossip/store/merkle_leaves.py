@@ -1,16 +1,15 @@
-"""The leaves of the Merkle tree, in flat arrays and as records at rest.
+"""The layout of the Merkle tree's leaves, in flat arrays and in on-disk records.
 
-A leaf is a sum of digests (128 bits) and a number of rows (32 bits). Eight neighbours of one depth make a
-*page* of 160 bytes: in memory twenty words of one array, on disk one record of the same bytes. That makes few
-enough records for a start to read those of ten million rows in a fraction of a second, and small enough ones
-for a write to one key to cost little. A commit handles one page for each row, so pages are copied as they are
-and never unpacked.
+A leaf is a 128-bit sum of digests and a 32-bit row count. Eight adjacent leaves of one depth form a 160-byte
+*page*: twenty array words in memory, and one record with the same bytes on disk. Pages are large enough that
+the tree for ten million rows loads in a fraction of a second, and small enough that a single-key write is
+cheap. A commit touches one page per row, so pages are copied verbatim and never unpacked.
 
     record 0                     header = version seed-check depth split-count sum row-count
     record depth << 32 | page    page   = 8 high halves, 8 low halves, 8 row counts
 
-All numbers are little-endian; two row counts share a word. A page of zeros may be missing. When some leaves
-of a page have been split, their values in it are void. When all of them have been, the page is removed.
+All integers are little-endian, and two row counts share a word. An all-zero page may be omitted. Once a leaf
+has been split, its value in the page is meaningless. The page is deleted when all its leaves have been split.
 """
 
 import struct
@@ -23,7 +22,6 @@ from itertools import chain
 from kvgossip.model.digest import DIGEST_MASK
 
 HEADER_RECORD = 0
-"""The number of the header's record."""
 PAGE_LEAVES = 8
 PAGE_WORDS = 20
 PAGE_BYTES = 8 * PAGE_WORDS
@@ -38,7 +36,7 @@ _HEADER = struct.Struct("<B16sBI16sQ")
 _MASK_64 = (1 << 64) - 1
 
 LeafDelta = tuple[int, int, int]
-"""The index of a leaf, and what is added to its sum and to its row count. Both may be negative."""
+"""A leaf index, and the signed changes to its digest sum and row count."""
 
 
 def page_record(depth: int, page: int) -> int:
@@ -107,7 +105,7 @@ class Leaves:
         return _leaf(self._words, page_number * PAGE_WORDS, slot)
 
     def total(self, first: int, end: int) -> tuple[int, int]:
-        """Sum (not reduced) and row count (below 2 ** 32) of the leaves from ``first`` to before ``end``."""
+        """Return the unreduced digest sum and the row count (below 2 ** 32) of the leaves in [first, end)."""
         first_page, end_page = -(-first // PAGE_LEAVES), end // PAGE_LEAVES
         if first_page >= end_page:
             return self._total_one_by_one(range(first, end))
@@ -134,7 +132,7 @@ class Leaves:
         )
 
     def pages_with(self, deltas: Iterable[LeafDelta]) -> Iterable[tuple[int, bytes]]:
-        """The number and the new bytes of each page to which something is ``added``. Changes nothing here."""
+        """Return the number and new bytes of each page that ``deltas`` affect, without applying them."""
         pages: dict[int, array[int]] = {}
         words = self._words
         for leaf, digests, rows in deltas:
@@ -167,7 +165,7 @@ class Leaves:
 
     @staticmethod
     def completed_pages(first: int, end: int) -> range:
-        """The pages whose last leaf is one from ``first`` to before ``end``."""
+        """Return the pages whose last leaf is in [first, end)."""
         return range(first // PAGE_LEAVES, end // PAGE_LEAVES)
 
     def _total_one_by_one(self, indices: Iterable[int]) -> tuple[int, int]:
@@ -180,7 +178,7 @@ class Leaves:
 
 
 def _leaf(words: "array[int]", offset: int, slot: int) -> tuple[int, int]:
-    """A leaf of the page that begins at ``words[at]``."""
+    """Return one leaf of the page that starts at ``words[offset]``."""
     pair = words[offset + _COUNTS_OFFSET + (slot >> 1)]
     return words[offset + slot] << 64 | words[
         offset + _LOW_OFFSET + slot

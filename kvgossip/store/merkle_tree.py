@@ -1,29 +1,27 @@
-"""The Merkle tree over the hashes of keys: which ranges of two stores differ, at the cost of the difference.
+"""A Merkle tree over key hashes, with which comparing two stores costs only as much as they differ.
 
-The *fingerprint* of a range of hashes is the sum (mod 2**128) of the digests of its entries and their number.
-A sum does not depend on the shape of the tree, so trees of different depth compare, an inner node is the sum
-of its leaves, and an overwrite costs one subtraction and one addition. (Merkle 1987; the use for anti-entropy
-is Dynamo's, DeCandia et al. 2007. Both hash the hashes of the children; a sum is easier to forge, and the
-digests are seeded from the cluster secret instead.)
+A *range* (prefix, bits) contains all hashes whose top ``bits`` bits equal ``prefix``. Its *fingerprint* is
+the sum (mod 2**128) of its entries' digests, together with their count. A sum does not depend on the shape of
+the tree, so trees of different depths can be compared, and an overwrite costs one subtraction and one
+addition. Merkle (1987) and Dynamo (DeCandia et al. 2007) hash the children's hashes instead. A sum is easier
+to forge, so the digests are seeded from the cluster secret.
 
-A *range* is (prefix, bits): all hashes whose top ``bits`` bits are ``prefix``.
+The tree grows by linear hashing (Litwin 1980) on the top bits. With ``depth`` d and ``split_count`` s, the
+first s of the 2**d ranges have been split into two *deep* leaves of d + 1 bits, and the others are still
+*shallow* leaves. Each commit splits the next few leaves by reading their rows, so no commit pays for a full
+rebuild. When s reaches 2**d, d is incremented. Leaves hold 16 to 64 rows, 32 on average, except that there
+are always at least 256 leaves. The tree never shrinks. A nearly empty tree pre-splits for the rows announced
+through ``expect``, because splitting an empty leaf needs no read.
 
-The tree grows by linear hashing (Litwin 1980), on the top bits: with ``depth`` d and ``split_count`` s, the
-first s of the 2**d ranges of d bits have been split into two leaves of d + 1 bits, the others are leaves
-still. Each commit splits the leaves that it owes, in order, by reading the rows of those leaves, so no commit
-pays for the whole. When s reaches 2**d, d goes up by one. Leaves hold 16 to 64 rows, 32 in the mean; below
-8,192 rows there are 256 leaves, which hold less. The tree does not shrink. A nearly empty one grows
-ahead of the rows that it is told to ``expect``, because an empty leaf is split without reading.
+Leaves are stored in flat arrays (``store/merkle_leaves.py``), with no Python object per entry. They take 20
+bytes each, or about 6 MB for ten million rows. The root and the 256 sums at depth 8 are cached separately.
 
-Leaves lie in flat arrays (``store/merkle_leaves.py``): 20 bytes a leaf, some 6 MB at ten million rows, and no Python
-object for any entry. The 256 sums at 8 bits and the root are kept beside them.
+``prepare`` computes the tree records that a batch changes, which are written atomically with its rows, and
+``publish`` applies them in memory. The persisted tree therefore always matches the persisted rows, and is
+loaded rather than rebuilt at startup.
 
-``prepare`` computes what a batch does to the tree as records, which are written with its rows, and changes
-nothing; ``publish`` applies the records. So the tree at rest is always that of the rows at rest, and is
-loaded, not computed, at a start.
-
-Invariants: the root is the sum of the leaves, without those that were split; there are at least
-row_count / 32 leaves, unless the last batch came to the end of a depth: then the next one does the rest.
+Invariants: the root is the sum of all unsplit leaves. There are at least row_count / 32 leaves, unless the
+last batch completed a level, in which case the next batch performs the remaining splits.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -36,7 +34,7 @@ from kvgossip.store.merkle_leaves import HEADER_RECORD, LeafDelta, Leaves, TreeH
 TOP_BITS = 8
 ROWS_PER_LEAF = 32
 PRESPLIT_ROWS_PER_LEAF = 4
-"""A tree that grows ahead gains a leaf for this many new rows. So one that expects in vain stays small."""
+"""Pre-splitting adds one leaf per this many new rows, so the tree stays small if they never arrive."""
 HASH_BITS = 64
 
 
@@ -51,8 +49,7 @@ EMPTY = Fingerprint(0, 0)
 
 
 class DigestChange(Protocol):
-    """What the tree needs to know of a changed row. ``old_digest`` is None if it is new, ``digest`` if it is
-    gone."""
+    """A row change as the tree sees it. ``old_digest`` is None for an insert, ``digest`` for a removal."""
 
     @property
     def hash(self) -> int: ...
@@ -63,10 +60,10 @@ class DigestChange(Protocol):
 
 
 class LeafCorrection(NamedTuple):
-    """What a recount found to be missing in a leaf, to be added to its sum and its row count.
+    """The amounts to add to a leaf's sum and row count after the scrubber found them to be wrong.
 
-    ``hash`` is the last one of the leaf. If the leaf is split before it is corrected, the error stays in the
-    upper half (see ``_split``), and so does this hash.
+    ``hash`` is the last hash in the leaf. If the leaf is split before the correction is applied, both the
+    error (see ``_split``) and this hash end up in the upper half.
     """
 
     hash: int
@@ -75,24 +72,24 @@ class LeafCorrection(NamedTuple):
 
 
 _HashDelta = tuple[int, int, int]
-"""A hash, and what is added there to the sum and to the row count."""
+"""A key hash, and the changes to the digest sum and row count at that hash."""
 
 ReadDigests = Callable[[int, int], Iterable[tuple[int, int]]]
 """(hash, digest) of all published rows with first <= hash <= last, in any order."""
 
 
 class MerkleTree:
-    """The tree over the published rows. Below its leaves it asks ``read`` for the rows of a range."""
+    """The tree over the published rows. Below the leaf level it calls ``read`` for the rows of a range."""
 
     def __init__(self, digest_seed: int, read: ReadDigests) -> None:
-        """The tree over no rows."""
+        """Create an empty tree."""
         self._seed_check = seed_check(digest_seed)
         self._read = read
         self._header = TreeHeader(self._seed_check, TOP_BITS, 0, 0, 0)
         self._shallow = Leaves(1 << TOP_BITS)
         self._deep = Leaves(0)
         self._top_sums = [0] * (1 << TOP_BITS)
-        """Not reduced: that is left to whoever asks."""
+        """These are reduced mod 2**128 only when they are read."""
         self._top_counts = [0] * (1 << TOP_BITS)
         self._expected_count = 0
 
@@ -100,7 +97,7 @@ class MerkleTree:
     def load(
         digest_seed: int, read: ReadDigests, records: Mapping[int, bytes] | Iterable[tuple[int, bytes]]
     ) -> "MerkleTree | None":
-        """The tree from its ``records`` on disk; None if they are of another seed, incomplete or garbled."""
+        """Load a persisted tree. Return None if its records are incomplete, corrupt or use another seed."""
         pages = dict(records)
         header = TreeHeader.decode(pages.pop(HEADER_RECORD, b""))
         tree = MerkleTree(digest_seed, read)
@@ -136,9 +133,9 @@ class MerkleTree:
         return Fingerprint(sum(digests) & DIGEST_MASK, len(digests))
 
     def children(self, prefix: int, bits: int, child_bits: int) -> list[Fingerprint]:
-        """The fingerprints of the ranges of ``child_bits`` bits in (``prefix``, ``bits``), in order.
+        """Return the fingerprints of the ``child_bits``-bit subranges of (``prefix``, ``bits``), in order.
 
-        Takes a step for each leaf in the range, or for each row of it if a child is below the leaves.
+        The cost is linear in the leaves of the range, or in its rows if a child is below the leaf level.
         """
         assert 0 <= bits <= child_bits <= HASH_BITS
         first = prefix << child_bits - bits
@@ -149,7 +146,7 @@ class MerkleTree:
                 Fingerprint(digests & DIGEST_MASK, rows) if rows or digests else EMPTY
                 for digests, rows in tops
             ]
-        if self.is_summed(end - 1, child_bits):  # leaves are split in order, so all children are
+        if self.is_summed(end - 1, child_bits):  # leaves split in order, so this holds for all children
             return [self._node_fingerprint(child, child_bits) for child in range(first, end)]
         sums = [0] * (end - first)
         counts = [0] * (end - first)
@@ -174,7 +171,7 @@ class MerkleTree:
         bits = HASH_BITS - (last - first).bit_length()
         prefix = first >> HASH_BITS - bits
         if hash_range(prefix, bits) != (first, last):
-            return True  # several ranges of the tree, or parts of them
+            return True  # not aligned with a single tree node
         leaf, leaf_bits = self.leaf_at(first)
         if bits > leaf_bits:
             prefix, bits = leaf, leaf_bits
@@ -183,15 +180,15 @@ class MerkleTree:
     # -- commits
 
     def expect(self, row_count: int) -> None:
-        """The store will probably have this many rows soon. Changes no fingerprint."""
+        """Hint that the store will soon have this many rows. No fingerprint changes."""
         self._expected_count = row_count
 
     def prepare(
         self, changes: Sequence[DigestChange], corrections: Sequence[LeafCorrection] = ()
     ) -> dict[int, bytes]:
-        """The new records of the tree for ``changes`` and ``mends``. Does not change the tree.
+        """Return the tree records that ``changes`` and ``corrections`` produce, without applying them.
 
-        A record with empty bytes is to be removed.
+        An empty record means that the record must be deleted.
         """
         header = self._header
         split_count = header.split_count
@@ -218,7 +215,7 @@ class MerkleTree:
         records: Mapping[int, bytes],
         corrections: Iterable[LeafCorrection] = (),
     ) -> None:
-        """Apply the ``records`` that ``prepare(changes, mends)`` returned."""
+        """Apply the ``records`` that ``prepare(changes, corrections)`` returned."""
         header = TreeHeader.decode(records[HEADER_RECORD])
         assert header is not None
         if header.depth == self._header.depth:
@@ -241,7 +238,7 @@ class MerkleTree:
     # -- checks
 
     def check_invariants(self) -> None:
-        """Assert that the tree equals a recount over all rows."""
+        """Assert that the tree matches one recomputed from all rows."""
         header = self._header
         shallow = Leaves(1 << header.depth)
         deep = Leaves(2 * header.split_count)
@@ -265,7 +262,7 @@ class MerkleTree:
         self._deep = Leaves(2 * header.split_count)
 
     def _load_page(self, record: int, data: bytes) -> bool:
-        """Load one page. False if there is no place for it."""
+        """Load one page. Return False if it does not fit the shape of the tree."""
         depth, page = divmod(record, 1 << 32)
         if depth == self._header.depth:
             return self._shallow.put_page(page, data)
@@ -289,7 +286,7 @@ class MerkleTree:
         return Fingerprint((split_sum + unsplit_sum) & DIGEST_MASK, split_rows + unsplit_rows)
 
     def _splits_needed(self, row_count: int) -> int:
-        """How many leaves a batch splits, after which there are ``row_count`` rows."""
+        """Return the number of leaves to split in a batch that brings the store to ``row_count`` rows."""
         header, wanted = self._header, row_count // ROWS_PER_LEAF
         if 2 * header.row_count <= header.leaf_count * ROWS_PER_LEAF:  # else each split would read many rows
             presplit = header.leaf_count + (row_count - header.row_count) // PRESPLIT_ROWS_PER_LEAF
@@ -303,10 +300,10 @@ class MerkleTree:
         shallow: Sequence[LeafDelta],
         deep: list[LeafDelta],
     ) -> list[LeafDelta]:
-        """Split the next ``owed_count`` leaves: add their halves to ``deep``, with what has ``changed``.
+        """Split the next ``new_splits`` leaves, and append their halves, including ``changed``, to ``deep``.
 
-        Returns what is left of ``shallow``. Only the rows of the lower half are read: the upper half is what
-        remains.
+        Return the deltas in ``shallow`` whose leaves were not split. Only the rows of each lower half are
+        read, and the upper half is computed by subtraction.
         """
         depth, split_count = self._header.depth, self._header.split_count
         end = split_count + new_splits
@@ -348,8 +345,10 @@ def hash_range(prefix: int, bits: int) -> tuple[int, int]:
 
 
 def _coalesce_deltas(changes: Iterable[DigestChange], bits: int) -> list[_HashDelta]:
-    """What ``changes`` add to the tree. Those that follow each other in one range of ``bits`` bits are added
-    up, because an exchange brings rows in order of hash."""
+    """Convert ``changes`` to deltas, summing consecutive changes that share a ``bits``-bit prefix.
+
+    This pays off because anti-entropy delivers rows in hash order.
+    """
     deltas: list[_HashDelta] = []
     shift = HASH_BITS - bits
     prefix = -1
@@ -366,4 +365,4 @@ def _coalesce_deltas(changes: Iterable[DigestChange], bits: int) -> list[_HashDe
             digests -= old_digest
             rows -= 1
     deltas.append((first, digests, rows))
-    return deltas[1:]  # the first one is from before the first change
+    return deltas[1:]  # the first item is the empty initial accumulator

@@ -1,18 +1,19 @@
-"""The codec of messages: a version byte, then one msgpack array (type number, fields...).
+"""The message codec. A frame is a version byte and a msgpack array of the type number and fields.
 
-Decoding is total: whatever the bytes, it gives a message whose every field is of its exact type and within
-its bounds, or raises ``EncodingError``. The frame is read field by field as its type prescribes, never as a
-whole, because msgpack makes room for every length that a frame claims before it sees the items: 3 KB of
-nested claims would cost 76 MiB. So no array is made but one that is due, maps (and with them duplicate keys)
-and extension types are refused, and a hostile frame of 1 MiB costs at most some 25 MiB for the moment of its
-decoding. Fields that a later version appends are skipped; a type that this version does not know is refused.
-A field that this version has appended is ``_appended`` in the table: it may be missing, and is then empty.
+Decoding is total: any input either yields a message whose fields all have their exact type and are within
+bounds, or raises ``EncodingError``. A frame is read field by field according to its type, because msgpack
+allocates every declared length before it sees the items: 3 KB of nested array headers would cost 76 MiB.
+Arrays are accepted only where the schema expects one, and maps (and thus duplicate keys) and extension types
+are rejected. A hostile 1 MiB frame costs at most about 25 MiB while it is decoded.
 
-The table lists the fields of each message once, in the order of its class; encoding and decoding both follow
-it. So the order of the attributes in ``wire/messages.py`` is part of the wire format.
+For compatibility, unknown trailing fields are skipped, but unknown message types are rejected. A field that
+was added later is marked ``_appended``, and defaults to an empty value.
 
-Entries are not looked into: whoever merges one decodes it, one by one, so that a poisonous entry spoils
-itself and not its frame.
+``_TABLE`` lists each message's fields in the order of its class, and drives both encoding and decoding. The
+order of the attributes in ``wire/messages.py`` is therefore part of the wire format.
+
+Entries remain opaque bytes here. They are decoded one at a time when they are merged, so a malformed entry
+does not invalidate the rest of its frame.
 """
 
 from collections.abc import Callable
@@ -50,10 +51,10 @@ from kvgossip.wire import messages
 _U64_MAX = (1 << 64) - 1
 _ITEMS_MAX = 16_384
 MEMBER_ITEMS_MAX = 1_024
-"""The most digests or records in one message: each record may cause a message to the member that it names."""
+"""The limit on digests or records per message, because each record can trigger a message to its member."""
 EPOCH_MAX = (1 << 48) - 1
 EPOCH_MS_MAX = 60_000
-"""The most time that an epoch of aggregation may have left."""
+"""The maximum remaining duration of an aggregation epoch."""
 WRITE_WAIT_MS_MAX = 60_000
 """How long a node may be asked to wait for a write that it lacks."""
 
@@ -65,9 +66,10 @@ def _reject_container(*parts: object) -> None:
 
 
 _SCALARS_ONLY: dict[str, Any] = {"max_array_len": 0, "max_map_len": 0, "max_ext_len": 0}
-"""Lets ``unpack`` read one scalar; an array that is due is read by its header."""
+"""Restricts ``unpack`` to scalars. Expected arrays are read with ``read_array_header``."""
 if msgpack.Unpacker.__module__ == "msgpack.fallback":
-    # In pure Python the limits hold for headers and skipped fields too, but claimed lengths cost nothing.
+    # The pure-Python unpacker applies these limits to headers and skipped fields too. It does not
+    # preallocate, so hooks are sufficient.
     _SCALARS_ONLY = {
         "list_hook": _reject_container,
         "object_pairs_hook": _reject_container,
@@ -79,12 +81,12 @@ _REQUIRED = object()
 
 @dataclass(frozen=True, slots=True)
 class _Field:
-    """How one field travels. As a decorator, it makes the field that a function reads."""
+    """The reader and writer of one field. As a decorator, it turns a read function into a field."""
 
     read: Callable[[msgpack.Unpacker], Any]
-    """Takes the field from a frame and returns it as the message holds it, or raises."""
+    """Reads and validates the field."""
     write: Callable[[Any], Any] | None = None
-    """Turns it into what msgpack takes; None if msgpack takes it as it is."""
+    """Converts the value for msgpack. None if no conversion is needed."""
     default: Any = _REQUIRED
 
 
@@ -92,17 +94,17 @@ Fields = tuple[_Field, ...]
 
 
 def encode(message: messages.Message, piggyback: messages.MemberNews | None = None) -> bytes:
-    """A frame with ``message``, and ``news`` behind it."""
+    """Encode ``message`` as a frame, optionally followed by piggybacked membership updates."""
     return _VERSION + _pack_message(message) + (b"" if piggyback is None else _pack_message(piggyback))
 
 
 def decode(frame: bytes) -> messages.Message:
-    """The message of a frame, without the news behind it. Raises ``EncodingError``."""
+    """Decode a frame, discarding any piggybacked updates. Raises ``EncodingError``."""
     return decode_frame(frame)[0]
 
 
 def decode_frame(frame: bytes) -> tuple[messages.Message, messages.MemberNews | None]:
-    """The message of a frame, and the news behind it. Raises ``EncodingError`` (the sender's fault)."""
+    """Return a frame's message and piggybacked updates. Raises ``EncodingError`` (the sender's fault)."""
     if not 2 <= len(frame) <= FRAME_BYTES_MAX:
         raise EncodingError(f"a frame has 2 to {FRAME_BYTES_MAX} bytes, this one {len(frame)}")
     if frame[0] != WIRE_VERSION:
@@ -122,9 +124,9 @@ def decode_frame(frame: bytes) -> tuple[messages.Message, messages.MemberNews | 
 
 
 def all_fields(message: messages.Message) -> tuple[Any, ...]:
-    """The type number and every field as msgpack takes them, also the empty ones that are not sent.
+    """Return the type number and all fields, including the empty trailing ones that ``encode`` omits.
 
-    A later version sends them all before a field of its own.
+    A later release sends all of these before any field that it adds.
     """
     number = _TYPE_NUMBERS[type(message)]
     return (number, *_WRITERS[number](message))
@@ -137,7 +139,7 @@ def _pack_message(message: messages.Message) -> bytes:
 
 
 def _trim_empty_fields(fields: tuple[Any, ...], required_count: int) -> tuple[Any, ...]:
-    """Without the last fields that are empty, as an earlier release would send it."""
+    """Drop empty trailing fields, so that the encoding matches that of earlier releases."""
     while len(fields) > required_count and not fields[-1]:
         fields = fields[:-1]
     return fields
@@ -163,7 +165,7 @@ def _read_message(unpacker: msgpack.Unpacker) -> messages.Message:
 
 
 def _read_fields(unpacker: msgpack.Unpacker, count: int, fields: Fields) -> list[Any]:
-    """The fields of an array of ``count``; further ones, of a later version, are skipped."""
+    """Read an array of ``count`` fields, skipping any that a later release has added."""
     if count < len(fields):
         return _read_with_defaults(unpacker, count, fields)
     values = [field.read(unpacker) for field in fields]
@@ -173,7 +175,7 @@ def _read_fields(unpacker: msgpack.Unpacker, count: int, fields: Fields) -> list
 
 
 def _read_with_defaults(unpacker: msgpack.Unpacker, count: int, fields: Fields) -> list[Any]:
-    """The fields of an array that lacks some: the sender's release does not know them, or they are empty."""
+    """Read an array whose trailing fields were omitted, because they are empty or unknown to the sender."""
     missing = [field.default for field in fields[count:] if field.default is not _REQUIRED]
     if count + len(missing) < len(fields):
         raise EncodingError(f"{count} fields instead of {len(fields)}")
@@ -181,7 +183,7 @@ def _read_with_defaults(unpacker: msgpack.Unpacker, count: int, fields: Fields) 
 
 
 def _writer(names: tuple[str, ...], fields: Fields) -> Callable[[Any], list[Any]]:
-    """A function that lists the attributes with these ``names`` as msgpack takes them."""
+    """Return a function that lists the attributes ``names`` of an object, converted for msgpack."""
     writes = [(name, field.write) for name, field in zip(names, fields, strict=True)]
     return lambda x: [
         getattr(x, name) if write is None else write(getattr(x, name)) for name, write in writes
@@ -189,10 +191,10 @@ def _writer(names: tuple[str, ...], fields: Fields) -> Callable[[Any], list[Any]
 
 
 def _appended(field: _Field, default: Any) -> _Field:
-    """A field that was added behind the last one of a message or record. If it is missing, it is ``default``.
+    """Mark a field as a later addition to its message or record. If absent, it decodes as ``default``.
 
-    ``default`` is the empty value of its type (0, False, no bytes, no items). A message ends before the
-    appended fields that are empty, so it then has the same bytes as in a release without them.
+    ``default`` must be the empty value of its type. Empty trailing fields are not sent, so such a message has
+    the same bytes as in a release without them.
     """
     assert not default
     return replace(field, default=default)
@@ -238,7 +240,7 @@ def _flag(unpacker: msgpack.Unpacker) -> bool:
 
 @_Field
 def _float(unpacker: msgpack.Unpacker) -> float:
-    """A finite float that is not negative. What else it must be is checked where a value is made of it."""
+    """Read a finite, non-negative float. The enclosing value checks any further constraints."""
     raw = unpacker.unpack()
     if type(raw) is not float or not 0 <= raw < inf:
         raise EncodingError("not a finite float from 0 on")
@@ -315,8 +317,10 @@ def _optional_record(cls: Any, fields: Fields) -> _Field:
 
 @_Field
 def _inline_entry(unpacker: msgpack.Unpacker) -> messages.InlineEntry:
-    """Written out for speed, because a frame has hundreds of these. ``_new`` makes a named tuple in a third
-    of the time."""
+    """Read a key and its entry. This is inlined for speed, because a frame can have hundreds of them.
+
+    ``_new`` constructs a named tuple in a third of the usual time.
+    """
     count = unpacker.read_array_header()
     key, data = unpacker.unpack(), unpacker.unpack()
     if count < 2 or type(key) is not bytes or type(data) is not bytes:
@@ -335,7 +339,7 @@ def _make_mass(*fields: Any) -> Mass:
 
 
 def _make_record(*fields: Any) -> messages.Record:
-    """Makes a record from the fields of a member, with incarnation and state of its standing among them."""
+    """Build a record from its wire fields, which interleave the member's metadata and its claim."""
     *member_fields, incarnation, state, entries, staleness_ms, gone_ms = fields
     member = Member(*(*member_fields, entries, staleness_ms))
     member.check()
@@ -403,7 +407,7 @@ _MEMBER_FIELDS = (
     _load,
     _u128,
 )
-"""The attributes of a ``Member`` up to ``root``. The later ones follow its standing."""
+"""The attributes of ``Member`` up to ``root``. On the wire, the remaining ones follow the claim."""
 _write_member = _writer(Member.__match_args__[: len(_MEMBER_FIELDS)], _MEMBER_FIELDS)
 _member_record = _array(
     _make_record, (*_MEMBER_FIELDS, _incarnation, _state, *(_appended(_metric, 0),) * 3), _write_record

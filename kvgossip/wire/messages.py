@@ -1,10 +1,12 @@
-"""All messages between replicas, as frozen values. Messages are one-way: an answer is another message.
+"""The messages that replicas exchange, as immutable values. A response is a separate one-way message.
 
-Entries travel as opaque canonical bytes. An entry above ``inline_bytes_max`` is not carried but *offered*,
-and fetched in chunks by whoever needs it. Lists of fixed-width things (fingerprints, rows of hashes) travel
-packed in one bytes field, so that no frame decodes into many small objects.
+Entries are sent as opaque canonical bytes. An entry larger than ``inline_bytes_max`` is only announced
+(``Offer``), and a node that needs it fetches it in chunks. Lists of fixed-width items, such as fingerprints,
+are packed into one bytes field, so that a frame does not decode into many small objects.
 
-The attributes of a class travel in their order here (``wire/codec.py``), so a new one goes last.
+Attributes are encoded in the order in which they are declared (``wire/codec.py``), so a new one must go last.
+The class names of messages appear in simulator traces and in ``docs/PROTOCOL.md``, and are fixed. ``*Ask`` is
+a request, and ``*Answer`` or ``*Told`` is its response.
 """
 
 from dataclasses import dataclass
@@ -18,7 +20,7 @@ from kvgossip.model.member import Member, MemberClaim
 
 
 class InlineEntry(NamedTuple):
-    """An entry, whole."""
+    """A key and its complete encoded entry."""
 
     key: Key
     data: bytes
@@ -26,7 +28,7 @@ class InlineEntry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """An entry too large to carry: fetch it by ``ChunkAsk`` if its ``dots`` or ``digest`` are news to you."""
+    """Announces a large entry (lazy push). A node that lacks its dots or digest sends ``ChunkAsk``."""
 
     key: Key
     digest: int
@@ -34,12 +36,12 @@ class Offer:
     dots: tuple[Dot, ...]
 
 
-# -- acquaintance ----------------------------------------------------------------------------------------
+# -- handshake -------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaInfo:
-    """A start of a replica, and the greatest counter that is known of its dots."""
+    """Identifies one process start of a replica, with the highest known counter of its dots."""
 
     replica: ReplicaId
     generation: Generation
@@ -51,24 +53,27 @@ NO_START = StartNumber(0)
 
 
 class DiscoveryState(IntEnum):
-    """Whether a node still looks for its cluster (``node/membership/seed_discovery.py``)."""
+    """A node's progress in finding its cluster (``node/membership/seed_discovery.py``)."""
 
     UNKNOWN = 0
-    """Not filled in yet: that happens at sending."""
+    """A placeholder that is replaced when the message is sent."""
     LOOKING = 1
-    """It has seeds at which no member has answered yet."""
+    """The node has seeds at which no member has responded yet."""
     ALONE = 2
-    """It looks for none, and may be taken in: it knows nobody, or there is no data yet."""
+    """The node is not searching, and may be adopted by a cluster: it has no peers, or there is no data
+    yet.
+    """
     SETTLED = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The first message of a connection. It is answered until each side knows what the other knows of it.
+    """The handshake message. Peers exchange it until each has learned what the other knows about it.
 
-    ``me`` is the sender. ``you`` is what it knows of the receiver, None if it has not heard from it yet.
-    ``has_your_word`` is True once the receiver has said what it knows of the sender. Both are about the
-    receiver's start ``your_start`` (``NO_START``: about none), and say nothing to a later start.
+    ``sender`` describes the sending node. ``receiver`` is its knowledge of the receiving node, or None if it
+    has not heard from that node. ``has_receiver_report`` is True once the receiver has reported what it knows
+    about the sender. Both refer to the receiver's process ``receiver_start`` (``NO_START`` if unknown), and
+    are void after a restart.
     """
 
     sender: ReplicaInfo
@@ -76,21 +81,23 @@ class Hello:
     has_receiver_report: bool
     receiver_start: StartNumber
     cluster: bytes = b""
-    """The identity of the sender's cluster, filled in at sending."""
+    """The sender's cluster ID, set when the message is sent."""
     digest_seed: int = 0
     is_same_cluster: bool = False
-    """The sender counts the receiver to its cluster."""
+    """The sender regards the receiver as part of its cluster."""
     has_data: bool = False
     """The sender, or its cluster, holds data."""
     discovery: DiscoveryState = DiscoveryState.UNKNOWN
     is_unconditional: bool = False
-    """``is_kin`` holds whatever the receiver has joined meanwhile: it is a member, or an operator asked."""
+    """``is_same_cluster`` applies even if the receiver has since joined another cluster, because it is a
+    known member or an operator requested the join.
+    """
     name: str = ""
-    """What people call the sender."""
+    """The sender's node name."""
     features: int = 0
-    """The ``FEATURES`` of its release, filled in at sending."""
+    """The sender's protocol feature level (``FEATURES``), set when the message is sent."""
     repair_bytes_per_s: int = 0
-    """The sender's bandwidth limit for repair, filled in at sending; 0 if it has none."""
+    """The sender's bandwidth limit for repair, or 0 if it has none. Set when the message is sent."""
     entry_count: int = 0
     """The size of the sender's copy of the data; 0 if that copy is incomplete."""
     incomplete_version: int = 0
@@ -102,7 +109,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """Are you there, ``target``? ``wall_ms``: the sender's uncorrected wall time, filled in at sending."""
+    """A liveness probe of ``target``. ``wall_ms`` is the sender's uncorrected wall time when it is sent."""
 
     sequence: int
     target: ReplicaId
@@ -111,9 +118,9 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """The answer to a ``Ping``. A helper sends it, too, when the target that it pinged has answered.
+    """The response to a ``Ping``, or to a ``PingReq`` whose target has responded.
 
-    ``table``: the fingerprint of the sender's member table.
+    ``table`` is the fingerprint of the sender's membership table.
     """
 
     sequence: int
@@ -123,7 +130,7 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class PingReq:
-    """Ping ``target`` for me."""
+    """Requests an indirect probe of ``target``."""
 
     sequence: int
     target: ReplicaId
@@ -131,7 +138,7 @@ class PingReq:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """A helper's other answer to a ``PingReq``: it is well itself, but the target was silent."""
+    """The negative response to a ``PingReq``: the intermediary is alive, but the target did not respond."""
 
     sequence: int
 
@@ -141,7 +148,7 @@ class Nack:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A standing without the record. ``by``: the node that suspects the member; 0 in all other states."""
+    """A member's state without its metadata. ``suspected_by`` is 0 unless the state is suspect."""
 
     replica: ReplicaId
     claim: MemberClaim
@@ -150,7 +157,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A member's record, and its standing as the sender knows it."""
+    """A member's metadata, with its state as the sender knows it."""
 
     member: Member
     claim: MemberClaim
@@ -160,7 +167,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class MemberDigest:
-    """A summary of one member: the version of its record, and its standing."""
+    """A summary of one member: the version of its metadata, and its state."""
 
     replica: ReplicaId
     version: int
@@ -169,9 +176,9 @@ class MemberDigest:
 
 @dataclass(frozen=True, slots=True)
 class MemberSyn:
-    """Summaries of the sender's member table, to be compared with the receiver's.
+    """Digests of the sender's membership table, for the receiver to compare with its own.
 
-    ``is_whole``: the sender does not know members that are not mentioned.
+    ``is_complete`` means that they list every member that the sender knows.
     """
 
     digests: tuple[MemberDigest, ...]
@@ -180,10 +187,10 @@ class MemberSyn:
 
 @dataclass(frozen=True, slots=True)
 class MemberAck:
-    """The answer to a ``MemberSyn``: what is newer here, and in ``asked`` whose newer records are wanted.
+    """The response to ``MemberSyn``: the responder's newer state, and the records that it requests.
 
-    ``digests``: summaries of a part of the answering node's table; none if the SYN was whole. ``has_more``:
-    not everything fitted.
+    ``digests`` summarize part of the responder's table, and are empty if the SYN was complete. ``has_more``
+    means that the response was truncated.
     """
 
     digests: tuple[MemberDigest, ...]
@@ -195,7 +202,7 @@ class MemberAck:
 
 @dataclass(frozen=True, slots=True)
 class MemberAck2:
-    """The answer to a ``MemberAck``: the records that it asked for, and what is newer than its digests."""
+    """The response to ``MemberAck``: the requested records, and any state newer than its digests."""
 
     records: tuple[Record, ...]
     claims: tuple[Claim, ...]
@@ -203,7 +210,7 @@ class MemberAck2:
 
 @dataclass(frozen=True, slots=True)
 class MemberNews:
-    """What changed in the member table. Travels alone, or behind another message in its frame."""
+    """Membership updates, sent alone or piggybacked on another message."""
 
     records: tuple[Record, ...]
     claims: tuple[Claim, ...]
@@ -213,9 +220,9 @@ class MemberNews:
 
 
 class SupersededWrites(NamedTuple):
-    """Writes that an item of a push took the place of before everybody had them.
+    """The writes that one item of a push superseded before they had reached every node.
 
-    ``place``: that of the item in the answer, which counts entries first.
+    ``item_index`` counts the entries of the push first, and then its offers.
     """
 
     item_index: int
@@ -223,11 +230,11 @@ class SupersededWrites(NamedTuple):
 
 
 class DeliveryConfirmation(NamedTuple):
-    """What a push from the log of its sender's own writes says besides (``protocol/gossip/replication_log.py``).
+    """The delivery status in a push from the replication log (``protocol/gossip/replication_log.py``).
 
-    The members with the fingerprint ``members`` all have the writes at the positions from ``had_from`` to
-    before ``had_to``, and are sent those of this push. The word that all have these, too, should come
-    within ``wait_ms``.
+    All members of the set with the fingerprint ``members`` have acknowledged the log positions from
+    ``acked_from`` up to but excluding ``acked_to``, and are being sent the writes in this push. The
+    confirmation for those writes should arrive within ``wait_ms``.
     """
 
     members: int
@@ -237,19 +244,19 @@ class DeliveryConfirmation(NamedTuple):
 
 
 NOT_ALL_REACHABLE = 0
-"""In the place of a fingerprint: some live member does not answer, so news is to be passed on."""
+"""Replaces the fingerprint when a live member is unresponsive, so that receivers forward the updates."""
 REPLAY_MARKER = DeliveryConfirmation(NOT_ALL_REACHABLE, 1, 0)
-"""The push has writes that its receiver has missed while it was away. They are not to be passed on.
+"""Marks a push that replays writes which the receiver missed while it was away. They are not forwarded.
 
-From ``BACKLOG_SINCE`` on, this note may have a ``wait_ms``: more such writes follow within that time.
+From feature level ``BACKLOG_SINCE`` on, a nonzero ``wait_ms`` announces more such writes within that time.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class RumorPush:
-    """Hot versions. Answered once they are durable; one that has only a ``note`` is not.
+    """Gossiped updates, acknowledged once they are durable. A bare ``confirmation`` is not acknowledged.
 
-    ``relay_to``: the zones to which the receiver should forward them (from ``RELAYS_SINCE`` on).
+    ``relay_to`` lists the zones to which the receiver should forward them (from ``RELAYS_SINCE`` on).
     """
 
     sequence: int
@@ -262,7 +269,7 @@ class RumorPush:
 
 @dataclass(frozen=True, slots=True)
 class RumorAnswer:
-    """One byte for each item of the push, entries first: 1 if it was news, 0 if it was known already."""
+    """Acknowledges a push with one byte per item, entries first: 1 if it was new, 0 if already known."""
 
     sequence: int
     was_new: bytes
@@ -270,7 +277,7 @@ class RumorAnswer:
 
 @dataclass(frozen=True, slots=True)
 class RumorPull:
-    """Asks for hot versions. Answered by a ``RumorPush``, or not at all if there are none."""
+    """Requests the peer's hot rumors. The peer responds with a ``RumorPush`` only if it has any."""
 
 
 # -- transfer of large entries ---------------------------------------------------------------------------
@@ -300,10 +307,11 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class ExchangeOpen:
-    """Begins an exchange: the peer compares roots. ``salt`` blinds its truncated fingerprints.
+    """Starts an anti-entropy exchange with a comparison of roots. ``salt`` salts the truncated hashes.
 
-    ``frontier`` names the frontier in effect at the sender (``model/gc/horizon.py``). ``is_behind``: the sender
-    has heard of a later one and has not seen enough for it, so it may hold what all others have forgotten.
+    ``gc_horizon_id`` identifies the sender's GC horizon (``model/gc/horizon.py``). ``is_behind`` means that
+    the sender knows of a later horizon but lacks some of its writes, so it may hold data that all other nodes
+    have deleted and collected.
     """
 
     session: int
@@ -317,9 +325,9 @@ class ExchangeOpen:
 
 @dataclass(frozen=True, slots=True)
 class ExchangeOpened:
-    """The answer to ``ExchangeOpen``. If the roots differ, it has the fingerprints of the level below.
+    """The response to ``ExchangeOpen``. If the roots differ, it has the fingerprints of the next level.
 
-    ``clock`` is the sender's, for a node that is behind; empty for all others.
+    ``clock`` is the responder's node clock if the initiator is behind the GC horizon, and otherwise empty.
     """
 
     session: int
@@ -341,11 +349,11 @@ class RangeChildren:
 
 @dataclass(frozen=True, slots=True)
 class RangeRows:
-    """All rows of a range, each as one number.
+    """Packed, fixed-width summaries of all rows in a hash range.
 
-    A row begins with what the range leaves open of its hash, in whole bytes. Then come 32 bits of the salted
-    digest and 48 bits for the milliseconds of the stamp: 16 bytes in a range of 16 bits. The milliseconds
-    show which side has the later entry. They are 0 if a merge needs both entries.
+    Each has the bits of the key hash that follow the range's prefix, rounded up to bytes, then 32 bits of the
+    salted digest and 48 bits of timestamp in milliseconds. That makes 16 bytes under a 16-bit prefix. The
+    timestamp shows which side has the newer entry, and is 0 if the merge needs both entries.
     """
 
     prefix: int
@@ -355,7 +363,7 @@ class RangeRows:
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """Asks what differs in these ranges. ``bytes_max`` is as in ``Fetch``."""
+    """Requests the differences within these ranges. ``bytes_max`` is as in ``Fetch``."""
 
     session: int
     sequence: int
@@ -366,14 +374,14 @@ class Compare:
 
 @dataclass(frozen=True, slots=True)
 class Compared:
-    """The answer to ``Compare``. What it does not mention is equal.
+    """The response to ``Compare``. Anything that it does not mention is equal on both sides.
 
-    Of a range that was described by children it describes those that differ, each by rows or by its children.
-    What does not fit is only named in ``undescribed`` (prefix and bits, 9 bytes each).
+    For a range sent as child fingerprints, it describes each differing child by its rows or by its own
+    children. Ranges that do not fit are only listed in ``undescribed`` (prefix and bits, 9 bytes each).
 
-    Of a range that was described by rows it has the sender's entries that are different or additional, and in
-    ``wanted`` (8 bytes each) the hashes at which the sender lacks a row. The last ``earlier_count`` of them
-    are those at which it has a row with an earlier stamp.
+    For a range sent as rows, it contains the responder's differing or additional entries. ``wanted`` (8 bytes
+    each) lists the key hashes of the rows that the responder needs. For the last ``earlier_count`` of them,
+    it has a row with an older timestamp.
     """
 
     session: int
@@ -389,10 +397,10 @@ class Compared:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Asks for all entries in some ranges of hashes (16 bytes each, both ends included).
+    """Requests all entries in the given hash ranges (16 bytes each, with inclusive bounds).
 
-    ``after``: go on behind this key at the first hash of the first range; empty at the beginning.
-    ``bytes_max``: the response is full at this size; 0 leaves the size to the responder.
+    ``after`` is the key after which to resume at the first hash of the first range, and is initially empty.
+    ``bytes_max`` is the target size of the response, or 0 to let the responder choose.
     """
 
     session: int
@@ -404,9 +412,10 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """The answer to ``Fetch``: all entries in the first ``done_count`` ranges.
+    """The response to ``Fetch``: all entries in the first ``done_count`` ranges.
 
-    If more ranges were asked for, the next one is sent up to the position (``next_hash``, ``next_after``).
+    If more ranges were requested, the next one is included up to the position (``next_hash``,
+    ``next_after``).
     """
 
     session: int
@@ -420,9 +429,10 @@ class Fetched:
 
 @dataclass(frozen=True, slots=True)
 class Give:
-    """Asks the peer to merge entries.
+    """Pushes entries for the peer to merge.
 
-    The first ``later_count`` items, entries first, have a later stamp than what the peer has at their hashes.
+    The first ``later_count`` items, counting entries before offers, are newer than the peer's rows at the
+    same key hashes.
     """
 
     session: int
@@ -439,11 +449,11 @@ class Give:
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """The answer to ``Give``, once the entries are durable. ``refused_count`` of them could not be merged.
+    """The response to ``Give``, sent once the entries are durable. ``rejected_count`` could not be merged.
 
-    ``tied`` is about the first ``later_count`` items: the hashes (8 bytes each) at which the sender now also
-    has another key. ``dead`` is empty, or has one byte for each item, entries first: 0, or one of the
-    verdicts of ``model/gc/resurrection.py``.
+    ``collisions`` lists the key hashes (8 bytes each) among the first ``later_count`` items at which the
+    responder also has a different key. ``stale_decisions`` is either empty or has one byte per item, entries
+    first, with a ``ROW_*`` constant from ``model/gc/resurrection.py``.
     """
 
     session: int
@@ -455,9 +465,10 @@ class Given:
 
 @dataclass(frozen=True, slots=True)
 class ClockShare:
-    """A part of the clock that opened the exchange; empty if not every difference was settled.
+    """One part of the initiator's node clock as of the start of the exchange.
 
-    ``root`` is the sender's present root. ``index`` counts parts from 0.
+    ``clock`` is empty unless every difference was repaired. ``root`` is the sender's current Merkle root, and
+    ``index`` counts the parts from 0.
     """
 
     session: int
@@ -469,7 +480,7 @@ class ClockShare:
 
 @dataclass(frozen=True, slots=True)
 class ClockShared:
-    """The answer to ``ClockShare``: the same part of the answering node's clock, which has ``part_count``."""
+    """The response to ``ClockShare``: the same part of the responder's clock, out of ``part_count``."""
 
     session: int
     sequence: int
@@ -480,10 +491,10 @@ class ClockShared:
 
 @dataclass(frozen=True, slots=True)
 class ExchangeOver:
-    """The sender has no such session, or no longer. Both sides of an exchange can send this.
+    """Ends or rejects an exchange. Either side can send it.
 
-    ``is_busy``: the sender is in another exchange, so try again soon. Otherwise it has ended the session, has
-    restarted, or answers too many exchanges already.
+    With ``is_busy``, the sender is in another exchange, and the peer should retry soon. Otherwise the sender
+    has closed the session, has restarted, or is already serving too many exchanges.
     """
 
     session: int
@@ -495,7 +506,7 @@ class ExchangeOver:
 
 @dataclass(frozen=True, slots=True)
 class RootAsk:
-    """Asks for the root, to check whether all members agree."""
+    """Requests the Merkle root, to check whether all members have converged."""
 
     sequence: int
 
@@ -508,14 +519,14 @@ class RootAnswer:
     clock_hash: int
 
 
-# -- who has a write -------------------------------------------------------------------------------------
+# -- write acknowledgments -------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class WriteAsk:
-    """Does the receiver have the write ``dot`` on its disk? If it does not, it answers once it does.
+    """Requests an acknowledgment once the write ``dot`` is durable on the receiver.
 
-    It waits for ``wait_ms`` at most, and then says no.
+    The receiver responds negatively after ``wait_ms``. ``number`` identifies the request.
     """
 
     number: int
@@ -535,18 +546,18 @@ class RangeAsk:
 
 @dataclass(frozen=True, slots=True)
 class WriteTold:
-    """The answer to ``WriteAsk`` and ``RangeAsk``."""
+    """The response to ``WriteAsk`` and ``RangeAsk``."""
 
     number: int
     has_write: bool
 
 
-# -- the writer id of a start ----------------------------------------------------------------------------
+# -- writer ID check after a restart ---------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class WriterAsk:
-    """May this start go on under the writer id that its directory keeps?"""
+    """Sent by a restarted node to check whether it can safely reuse its stored writer ID."""
 
     start_number: StartNumber
     writer: ReplicaId
@@ -554,9 +565,9 @@ class WriterAsk:
 
 @dataclass(frozen=True, slots=True)
 class WriterAnswer:
-    """The answer to ``WriterAsk``: the greatest counter that the sender has seen of the writer id.
+    """The response to ``WriterAsk``: the highest counter that the responder has seen from that writer.
 
-    ``members``: the fingerprint of the set of members that the sender knows.
+    ``members`` is the fingerprint of the set of members that the responder knows.
     """
 
     start_number: StartNumber
@@ -565,12 +576,12 @@ class WriterAnswer:
     members: int
 
 
-# -- the frontier: which tombstones may go for good -------------------------------------------------------
+# -- agreement on the GC horizon (called the frontier in message names) ----------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class ClockAsk:
-    """Asks a member for its committed clock, unless that has the hash ``clock_hash``."""
+    """Requests a member's committed node clock, unless its hash equals ``clock_hash``."""
 
     number: int
     clock_hash: int
@@ -578,10 +589,11 @@ class ClockAsk:
 
 @dataclass(frozen=True, slots=True)
 class ClockTold:
-    """The answer to ``ClockAsk``. ``clock`` is empty if it has the hash that was asked with.
+    """The response to ``ClockAsk``. ``clock`` is empty if its hash matched the request.
 
-    The sender makes no write with a stamp up to ``until`` any more. ``members``: the fingerprint of the set
-    of members that it waits for. ``closed_ms``: what had ended for good by then is removed there.
+    The responder will issue no further write with a timestamp up to ``until``. ``members`` is the fingerprint
+    of the set of members that it waits for. It has deleted the elements of collections whose expiry was final
+    by ``cleared_ms``.
     """
 
     number: int
@@ -593,7 +605,7 @@ class ClockTold:
 
 @dataclass(frozen=True, slots=True)
 class FrontierDraft:
-    """Asks for an answer as soon as the receiver's committed clock covers ``clock``."""
+    """Proposes a GC horizon. The receiver responds once its committed node clock covers ``clock``."""
 
     number: int
     clock: bytes
@@ -601,14 +613,14 @@ class FrontierDraft:
 
 @dataclass(frozen=True, slots=True)
 class FrontierCovered:
-    """The answer to ``FrontierDraft``."""
+    """The response to ``FrontierDraft``."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class FrontierShare:
-    """The frontier in effect at the sender, encoded."""
+    """Announces the sender's current GC horizon, in encoded form."""
 
     gc_horizon: bytes
 
@@ -618,14 +630,15 @@ class FrontierShare:
 
 @dataclass(frozen=True, slots=True)
 class HandoverAsk:
-    """A node that leaves asks whether the receiver stays, and which writes it holds."""
+    """Sent by a leaving node to learn whether the receiver is staying, and which writes it has."""
 
 
 @dataclass(frozen=True, slots=True)
 class HandoverTold:
-    """The answer to ``HandoverAsk``, from the start with this ``generation``.
+    """The response to ``HandoverAsk``, with the responder's ``generation``.
 
-    ``clock`` is the committed clock. It is empty if the sender leaves too, or if it does not fit a frame.
+    ``clock`` is its committed node clock. It is empty if the responder is also leaving, or if it does not fit
+    in a frame.
     """
 
     generation: Generation
@@ -679,10 +692,10 @@ class RouteAnswer:
 
 @dataclass(frozen=True, slots=True)
 class AggregatePush:
-    """One half of what the sender held of an epoch.
+    """Half of the sender's push-sum mass.
 
-    The epoch is named by its number and by the node that began it, its ``starter``. ``sequence`` names the
-    share: it is sent again until it is answered. ``left_ms`` is the time until the epoch ends.
+    An epoch is identified by its number and its ``starter`` node. ``sequence`` identifies this share, which
+    is retransmitted until it is acknowledged. ``remaining_ms`` is the time until the epoch ends.
     """
 
     epoch: int
@@ -694,9 +707,9 @@ class AggregatePush:
 
 @dataclass(frozen=True, slots=True)
 class AggregateAnswer:
-    """The answer to ``AggregatePush``: the epoch that its sender is in.
+    """The response to ``AggregatePush``, with the responder's current epoch.
 
-    The share was taken if it belongs to this epoch.
+    The share was accepted if it belongs to that epoch.
     """
 
     epoch: int

@@ -1,4 +1,4 @@
-"""A small Maelstrom: starts adapters, carries their messages, cuts them apart, and plays the client."""
+"""A minimal Maelstrom, which starts adapter processes, routes their messages and acts as a client."""
 
 import json
 import os
@@ -17,7 +17,7 @@ Json = dict[str, Any]
 
 
 class Router:
-    """The network and its one client. While it waits, it carries messages."""
+    """The network and its single client. It routes messages while it waits for a response."""
 
     def __init__(self, node_count: int, workload: str, tuning: Sequence[str] = ()) -> None:
         self.node_ids = [f"n{number}" for number in range(1, node_count + 1)]
@@ -59,7 +59,7 @@ class Router:
             process.stdout.close()
 
     def request(self, node_id: str, body: Json) -> Json:
-        """Send a request of the client, and return the body of the answer."""
+        """Send a client request, and return the body of the response."""
         number = self.send(node_id, body)
         deadline_s = time.monotonic() + DEADLINE_S
         while number not in self._responses:
@@ -68,7 +68,7 @@ class Router:
         return self._responses.pop(number)
 
     def send(self, node_id: str, body: Json) -> int:
-        """The same without waiting. Returns the number of the request."""
+        """Send a client request without waiting, and return its message ID."""
         self._last_id += 1
         self._deliver({"src": CLIENT, "dest": node_id, "body": {**body, "msg_id": self._last_id}})
         return self._last_id
@@ -80,7 +80,7 @@ class Router:
         self._blocked.clear()
 
     def pump(self, seconds: float) -> None:
-        """Carry the messages that come within ``seconds``."""
+        """Route the messages that arrive within ``seconds``."""
         ready, _, _ = select.select(list(self._pipes), [], [], seconds)
         for pipe in ready:
             node_id = self._pipes[pipe]

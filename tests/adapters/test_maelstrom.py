@@ -1,4 +1,4 @@
-"""The Maelstrom adapter: real processes on pipes, a router between them that cuts, and its start."""
+"""Tests the Maelstrom adapter as real processes, including partitions and startup time."""
 
 import json
 import os
@@ -15,7 +15,7 @@ from tests.suites import long
 
 START_S_MAX = 0.150
 BARE_S = 0.011
-"""The time of an interpreter that does nothing, on the machine for which the limit was set."""
+"""The startup time of a bare interpreter on the machine for which the limit was set."""
 NODE = [sys.executable, "-m", "kvgossip.adapters.maelstrom"]
 BARE = [sys.executable, "-c", "input(); print('init_ok')"]
 FAST = (
@@ -124,10 +124,10 @@ def test_a_node_that_is_started_imports_neither_asyncio_nor_aiohttp() -> None:
 
 @pytest.mark.long
 def test_node_responds_to_init_within_150_ms(tmp_path: Path) -> None:
-    """Processor time counts, of the fastest of several starts, with cached bytecode.
+    """Measures the CPU time of the fastest of several starts, with cached bytecode.
 
-    A busy or slow machine takes longer for everything. So a bare interpreter is started in turn with the
-    node, and the limit grows with the time that it takes.
+    To allow for slow or busy machines, the limit scales with the startup time of a bare interpreter, which is
+    measured in alternation with the node.
     """
     environment = {k: v for k, v in os.environ.items() if k != "PYTHONDONTWRITEBYTECODE"}
     environment["PYTHONPYCACHEPREFIX"] = str(tmp_path)

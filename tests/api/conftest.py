@@ -1,6 +1,6 @@
-"""Every test of the API runs twice: with the short path, and with none, so that the router sees all.
+"""Runs every API test twice: with the fast path ("short"), and through the router alone ("long").
 
-``make test`` has the first run alone, and ``make test-long`` the second.
+``make test`` includes only the first run, and ``make test-long`` the second.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
-"""A guard that believes what a request says of its own rights: ``Authorization: Bearer read a/,write b/``.
+"""An authenticator that grants the permissions in the token: ``Bearer read a/,write b/``.
 
-The lines are percent-encoded. So a test can draw accounts without a file. How an account proves itself is the
-business of ``tests/security``.
+The permissions are percent-encoded. This lets tests generate accounts without an accounts file.
+``tests/security`` covers real authentication.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ def trusting_node(
 
 
 def authorization_for(permissions: str) -> str:
-    """The header of an account with these rights, separated by commas."""
+    """Return the ``Authorization`` value for comma-separated permissions."""
     return f"{SCHEME} {quote(permissions, safe=' /,')}"
 
 
@@ -50,7 +50,7 @@ def request_as(
     body: bytes | None = None,
     **headers: str,
 ) -> HttpResult:
-    """The answer to an account with these rights; to nobody if they are None."""
+    """Send a request with the given permissions, or without credentials if they are None."""
     request_headers = {name.replace("_", "-"): text for name, text in headers.items()}
     if permissions is not None:
         request_headers["Authorization"] = authorization_for(permissions)
@@ -58,13 +58,13 @@ def request_as(
 
 
 class TrustingAuthenticator(Authenticator):
-    """Like the real one, it recognises only what it has identified before."""
+    """Like the real authenticator, it caches credentials only after verifying them once."""
 
     def __init__(self) -> None:
         self.failure_counts = dict.fromkeys(AuthFailure, 0)
         self.known: dict[str, Account] = {}
         self.revoked: set[Permission] = set()
-        """Rights that nobody has any more."""
+        """Permissions that have been revoked from all accounts."""
         self._hooks: list[Callable[[], None]] = []
         self._reload_error = None
 
@@ -90,11 +90,11 @@ class TrustingAuthenticator(Authenticator):
         self._hooks.append(hook)
 
     def revoke(self, permission: Permission) -> None:
-        """Take a right away from everybody."""
+        """Revoke a permission from all accounts."""
         self.revoked.add(permission)
         self.known.clear()
         for hook in self._hooks:
             hook()
 
     async def reload_on_change(self) -> None:
-        """There is no file."""
+        """Do nothing, since there is no accounts file to reload."""

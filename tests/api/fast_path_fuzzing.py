@@ -1,13 +1,13 @@
-"""The short path against the long one: the same bytes to both, on connections without a network.
+"""Differential fuzzing of the fast path against the router, over in-memory connections.
 
-    python -m tests.api.fast_path_fuzzing --seconds 1200     what ``make fuzz-paths`` runs
+    python -m tests.api.fast_path_fuzzing --seconds 1200              run by ``make fuzz-paths``
     python -m tests.api.fast_path_fuzzing --rng-seed 7 --rounds 1     replays a failure
 
-A stream is some requests of one client: plain and strange ones, some damaged, cut into pieces anywhere. It
-goes to two nodes, one of them without the short path. Both must answer the same, byte for byte, except for
-what names a write: stamps, versions, contexts, times and the id of the replica are replaced by numbers, in
-the order in which they occur. Both nodes must close the connection, or both keep it open, count the same
-requests, and hold the same values in the end. Every second stream goes to two nodes with accounts.
+A stream is a sequence of simple, unusual or corrupted requests from one client, split at arbitrary offsets.
+It is sent to two nodes, one with the fast path disabled. Their responses must be identical after timestamps,
+versions, contexts, expiry times and replica IDs are numbered in order of appearance. The nodes must also
+agree on closing the connection, on request counts and on the final values. Every other stream goes to a pair
+of nodes with accounts.
 """
 
 import argparse
@@ -28,7 +28,7 @@ from tests.api.fake_authenticator import trusting_node
 from tests.api.server import memory_node
 
 IDLE_ITERATIONS = 12
-"""After this many turns of the loop without a byte and without a waiting write, nothing more will come."""
+"""A node counts as idle after this many event loop iterations without output or pending writes."""
 REQUESTS_MAX = 6
 _WRITE_IDENTIFIERS = re.compile(
     rb"\b(?:[0-9a-f]{16}){1,2}\b|(?<=Kv-Stamp: )[\d.]+|(?<=\"stamp\": \")[\d.]+"
@@ -38,7 +38,7 @@ DATE = re.compile(rb"Date: [^\r]+")
 
 
 class FakeTransport(asyncio.Transport):
-    """What a connection writes to."""
+    """An in-memory transport that collects the output of a connection."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -92,9 +92,9 @@ class FuzzTarget:
         fast_path.begin = begin_and_count  # type: ignore[method-assign]
 
     async def run_stream(self, pieces: list[tuple[bytes, bool]]) -> tuple[bytes, bool]:
-        """The answer to the pieces, and whether the connection is closed then. True: settle after a piece.
+        """Send a stream, and return the normalized output and whether the connection was closed.
 
-        An empty piece is the end of what the client sends.
+        The flag of each piece says whether to wait until the node is idle afterward. An empty piece is EOF.
         """
         transport, connection = FakeTransport(), self._connections()
         connection.connection_made(transport)
@@ -128,7 +128,7 @@ def _normalize(output: bytes) -> bytes:
 
 
 async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
-    """Counts what was sent, and how much of it was plain. Raises ``AssertionError`` with the seed."""
+    """Run a stream per seed and return statistics. Raises ``AssertionError`` with the failing seed."""
     started_s, counts = time.monotonic(), Counter[str]()
     pairs = [
         [
@@ -182,7 +182,7 @@ def draw_stream(rng: Random) -> list[tuple[bytes, bool]]:
 
 
 def draw_request(rng: Random, oddity: float) -> bytes:
-    """A request. ``oddity`` is the chance of each of its parts to be not plain."""
+    """Generate a request, each part of which is unusual with probability ``oddity``."""
 
     def is_odd() -> bool:
         return rng.random() < oddity

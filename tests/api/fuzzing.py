@@ -1,12 +1,11 @@
-"""Schemathesis against a running node: requests are drawn from ``/openapi.json``, and answers must match it.
+"""Fuzzes a running node with Schemathesis, and checks its responses against ``/openapi.json``.
 
-    python -m tests.api.fuzzing --seconds 1200          what ``make fuzz-http`` runs; ends with the counts
-    python -m tests.api.fuzzing --rng-seed 7 --rounds 1 replays a failure
+    python -m tests.api.fuzzing --seconds 1200             run by ``make fuzz-http``; prints counts
+    python -m tests.api.fuzzing --rng-seed 7 --rounds 1    replays a failure
 
-Half of the requests follow the document and half break it. Every answer must have a status, a media type, a
-body and headers that the document names; none may be a 5xx, and all must come within ``TIMEOUT_S``. Only the
-beginning of a stream of events is checked. The node is a process with a data directory, and its memory is
-reported.
+Half of the requests are valid and half violate the document. Every response must have a documented status,
+media type, body and headers, must not be a 5xx, and must arrive within ``TIMEOUT_S``. Only the start of an
+event stream is checked. The node is a separate process with a data directory, and its memory use is reported.
 """
 
 import argparse
@@ -60,9 +59,9 @@ def encode_lines(context: object, value: object) -> bytes:
 
 
 def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] = ()) -> Counts:
-    """Send ``examples`` good and as many bad requests to each operation, except for the paths ``without``.
+    """Send ``examples`` valid and as many invalid requests to each path not in ``without``.
 
-    Raises the error of schemathesis if an answer does not match the document.
+    Raises the Schemathesis error if a response does not match the document.
     """
     schema = schemathesis.openapi.from_url(f"{base_url}/openapi.json")
     counts: Counts = Counter()
@@ -96,14 +95,14 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
 
 
 def shorten_wait(case: Case[Any]) -> None:
-    """A watch of what is new is answered after ``wait`` seconds, since nothing happens."""
+    """Cap ``wait``, because a long poll on an idle node blocks for all of it."""
     wait = (case.query or {}).get("wait")
     if isinstance(wait, int | float) and 0 < wait <= WAIT_S_MAX:
         case.query["wait"] = min(wait, 0.1)
 
 
 def call(case: Case[Any], base_url: str, session: requests.Session) -> Response:
-    """The answer to one request; of an endless one, the first part."""
+    """Send one request. Read only the first chunk of an unbounded stream."""
     request_kwargs = case.as_transport_kwargs(base_url=base_url)
     raw = session.request(**request_kwargs, timeout=TIMEOUT_S, stream=True, allow_redirects=False)
     media = raw.headers.get("Content-Type")
@@ -117,7 +116,7 @@ def call(case: Case[Any], base_url: str, session: requests.Session) -> Response:
 
 
 def fill_shared_key(session: requests.Session, base_url: str, *, siblings: int) -> None:
-    """Give the key of half of the requests a value; the ``mv`` key gets ``siblings`` of them."""
+    """Populate the key that half of the requests use, giving the ``mv`` key ``siblings`` values."""
     for kind in ("kv", "mv"):
         url = f"{base_url}/v1/{kind}/{SHARED_KEY}"
         session.delete(url, timeout=TIMEOUT_S)

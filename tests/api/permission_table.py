@@ -1,6 +1,6 @@
-"""Each path with its methods and the right that it needs, as two pages of docs/ list them.
+"""Generates the path, method and permission columns of the endpoint tables in docs/.
 
-python -m tests.api.permission_table          prints the rows, which the pages go on with what a path is for
+Run ``python -m tests.api.permission_table`` to print the rows. The docs add a description to each.
 """
 
 from kvgossip.api.http.cors import SAFE_METHODS
@@ -9,11 +9,11 @@ from kvgossip.model.permissions import Action
 
 APPLICATIONS, OPERATORS = "docs/HTTP.md", "docs/OPERATORS-API.md"
 DATA_PERMISSIONS = {(), (Action.READ,), (Action.WRITE,)}
-"""The rights of applications. Whatever needs another one, or none, is for operators."""
+"""The permissions of application endpoints. All others, including public ones, are for operators."""
 
 
 def endpoint_rows(page: str) -> list[list[str]]:
-    """The first three cells of each row on ``page``. HEAD is left out: it goes with each GET."""
+    """Return the first three cells of each row on ``page``. HEAD is implied by GET and omitted."""
     rows: list[list[str]] = []
     for path in dict.fromkeys(route.path for route in ROUTES):
         needed = {route.method: route.permissions for route in ROUTES if route.path == path}

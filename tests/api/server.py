@@ -1,4 +1,4 @@
-"""A node that serves its API in a thread, and two clients for it: one well-behaved, one raw socket."""
+"""Runs a node's HTTP API in a background thread, with an HTTP client and a raw socket client."""
 
 import asyncio
 import json
@@ -80,7 +80,7 @@ class RunningServer:
         return self.call("GET", target)
 
     def send_raw(self, data: bytes, *, timeout_s: float = TIMEOUT_S) -> bytes:
-        """All that comes back until the node closes the connection."""
+        """Send raw bytes, and return all output until the node closes the connection."""
         with socket.create_connection(("127.0.0.1", self.port), timeout=timeout_s) as sock:
             sock.sendall(data)
             return read_to_end(sock)
@@ -91,7 +91,7 @@ def read_to_end(sock: socket.socket) -> bytes:
     try:
         while part := sock.recv(65_536):
             parts.append(part)
-    except ConnectionResetError:  # closed while we still had things to say
+    except ConnectionResetError:  # the node closed with input unread
         pass
     return b"".join(parts)
 
@@ -137,7 +137,7 @@ def memory_node(
     tls: str | None = None,
     tls_cert: Path | None = None,
 ) -> Node:
-    """A node that is not started yet, listens anywhere, and keeps nothing."""
+    """Create an unstarted in-memory node that uses ephemeral loopback ports."""
     settings = Settings(
         node=name,
         listen="127.0.0.1:0",
@@ -158,7 +158,7 @@ def memory_node(
 
 
 def disk_node(data_dir: Path, *, cluster: str = "kvgossip") -> Node:
-    """A node that is not started yet, listens anywhere, and keeps its data in ``data_dir``."""
+    """Create an unstarted node that uses ephemeral loopback ports and stores data in ``data_dir``."""
     settings = Settings(
         node="n1", cluster=cluster, listen="127.0.0.1:0", peer_listen="127.0.0.1:0", data_dir=data_dir
     )

@@ -1,6 +1,6 @@
-"""Every status by its cause, each with code that brings it about: the last tables of two pages of docs/.
+"""Every documented HTTP status with its cause, and a function that triggers it.
 
-python -m tests.api.status_cases          prints both tables
+Run ``python -m tests.api.status_cases`` to print the two status code tables of docs/.
 """
 
 import json
@@ -22,7 +22,7 @@ from tests.api.fake_authenticator import TrustingAuthenticator, authorization_fo
 from tests.api.server import HttpResult, RunningServer
 
 StatusAndProblem = tuple[int, str]
-"""Status and problem; the second is empty if there is none."""
+"""The problem name is empty for a response that is not an error."""
 Trigger = Callable[[RunningServer, pytest.MonkeyPatch], StatusAndProblem]
 
 
@@ -52,7 +52,7 @@ def after(first: tuple[str, str, bytes | None], then: Trigger) -> Trigger:
 
 
 def after_idempotent_increment(then: Trigger) -> Trigger:
-    """After an add whose name is ``a``."""
+    """Run ``then`` after an increment with the idempotency key ``a``."""
 
     def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
         server.call("POST", "/v1/kv/cause-named?add=1", None, {"Idempotency-Key": "a"})
@@ -97,7 +97,7 @@ def with_patch(name: str, value: object, then: Trigger) -> Trigger:
 
 
 def with_accounts(then: Trigger) -> Trigger:
-    """With accounts, of which one may read keys that begin with ``a``."""
+    """Run ``then`` with authentication enabled."""
     return with_node_attribute("guard", TrustingAuthenticator(), then)
 
 
@@ -515,7 +515,7 @@ CAUSES = [
     ),
     Cause(507, "disk-full", "The node is out of disk space.", rejected_write(RejectReason.DISK_FULL)),
 ]
-"""Those that an application meets: docs/HTTP.md."""
+"""The statuses of application endpoints, listed in docs/HTTP.md."""
 
 OPERATORS_CAUSES = [
     Cause(303, "", "`/` redirects to the [web UI](BROWSER.md) at `/ui`.", request("GET", "/")),
@@ -574,7 +574,7 @@ OPERATORS_CAUSES = [
         with_patch("kvgossip.api.admin.backup.BACKUPS_MAX", 0, request("GET", "/v1/backup")),
     ),
 ]
-"""Those of paths for operators alone: docs/OPERATORS-API.md."""
+"""The statuses specific to operator endpoints, listed in docs/OPERATORS-API.md."""
 
 
 def table(causes: list[Cause]) -> str:

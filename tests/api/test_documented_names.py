@@ -21,7 +21,7 @@ NAMES = sorted({name for page in PAGES for name in DOTTED.findall(page.read_text
 
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
-    """Run once only: how requests are answered does not matter here."""
+    """Run only once, because the request path is irrelevant here."""
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -1,6 +1,6 @@
-"""The short path: what it takes, that it answers like the long one, and the state of a connection meanwhile.
+"""The fast path: eligibility, connection state, read batching and error isolation.
 
-That the answers are equal is held by ``two_paths.py``; and every other test of the API runs on both paths.
+``fast_path_fuzzing.py`` checks that its responses equal the router's. Most other API tests run on both paths.
 """
 
 import asyncio
@@ -40,11 +40,11 @@ LAST = b"GET /livez HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n"
 
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
-    """Only the short path is under test here."""
+    """Test only the fast path."""
 
 
 class BlockableDisk:
-    """A disk that can be held."""
+    """Blocks store writes while ``unblocked`` is cleared."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.unblocked = threading.Event()
@@ -67,7 +67,7 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockableDisk]:
 
 @pytest.fixture
 def fast_responses(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The methods of the requests that took the short path."""
+    """The status lines of the responses that the fast path has sent."""
     taken: list[str] = []
     respond = connection.Connection.send_fast_response
 
@@ -86,7 +86,7 @@ def test_fast_path_matches_router_on_random_streams() -> None:
     assert counts["plain_with_accounts"] > counts["answers"] / 64
 
 
-# -- a connection meanwhile
+# -- connection state
 
 
 def test_connection_returns_to_fast_path_after_routed_request(fast_responses: list[str]) -> None:
@@ -199,11 +199,11 @@ def test_client_that_does_not_read_gets_no_more_responses(
         server.put("/v1/kv/big", b"x" * (1 << 20))
         with connected(server) as sock:
             for count in range(1, 50):
-                sock.sendall(GET % b"big")  # alone, like a client that waits for each answer
+                sock.sendall(GET % b"big")  # one at a time, without pipelining
                 wait_until(lambda c=count: len(fast_responses) == c or server.api.connection_count == 0)
                 if server.api.connection_count == 0:
                     break
-    assert 0 < fast_responses.count("HTTP/1.1 200 OK") <= 8  # what the sockets hold
+    assert 0 < fast_responses.count("HTTP/1.1 200 OK") <= 8  # the capacity of the socket buffers
 
 
 def test_disconnect_during_pending_put_leaks_no_connection(disk: BlockableDisk) -> None:
@@ -220,11 +220,11 @@ def test_disconnect_during_pending_put_leaks_no_connection(disk: BlockableDisk) 
         wait_until(lambda: server.get("/v1/kv/a").status == 200)
 
 
-# -- the GETs of one turn of the loop
+# -- batched reads
 
 
 class SimultaneousClients:
-    """Connections without a network. Each asks for a key in the same turn of the loop."""
+    """In-memory connections that each request a key in the same event loop iteration."""
 
     def __init__(self, node: Node, count: int) -> None:
         self.connections = Connections(node)
@@ -234,7 +234,7 @@ class SimultaneousClients:
             opened.connection_made(transport)
 
     async def request(self, request: bytes, *, disconnecting: Sequence[int] = ()) -> list[bytes]:
-        """The answer to each. Those ``leaving`` are lost in the same turn, before they are answered."""
+        """Return the output of each connection. Those in ``disconnecting`` close before their response."""
         for number, opened in enumerate(self.opened):
             opened.data_received(request % (b"k%d" % number))
         for number in disconnecting:
@@ -392,7 +392,7 @@ def test_requests_are_counted_on_either_path(fast_responses: list[str]) -> None:
 
 
 def connected(server: RunningServer) -> socket.socket:
-    """A connection that has had an answer."""
+    """Open a connection, and complete one request on it."""
     sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
     assert round_trip(sock, b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n").endswith(b"ok\n")
     return sock

@@ -1,4 +1,4 @@
-"""Whatever changes many keys or members at once leaves one log line with the account and the count."""
+"""Each bulk change to keys or members logs one line with the account and the count."""
 
 import json
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ COMMON_FIELDS = ("ts", "level", "event", "node", "cluster")
 
 @contextmanager
 def capture_log(event: str) -> Iterator[tuple[RunningServer, list[dict[str, object]]]]:
-    """A node with accounts, and a list that has the fields of each such event once the block has ended."""
+    """Yield a node with accounts, and a list that receives its ``event`` log lines on exit."""
     log, events = StringIO(), []
     with serving(trusting_node(log_to=log)) as server:
         for name in ("app/a", "app/b", "other"):

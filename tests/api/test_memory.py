@@ -45,7 +45,7 @@ def tracing_without_gc() -> Iterator[None]:
 
 
 def connect(server: RunningServer, target: str, accept: str = "*/*") -> socket.socket:
-    """Send a GET from a client whose kernel takes little for it."""
+    """Send a GET from a client with a small receive buffer."""
     client = socket.socket()
     client.settimeout(TIMEOUT_S)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)

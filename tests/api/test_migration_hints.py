@@ -1,4 +1,4 @@
-"""Habits from Consul and etcd: what is harmless is accepted, and everything else is told our way."""
+"""Consul and etcd requests are either accepted or rejected with the kvgossip equivalent."""
 
 from urllib.parse import urlencode
 

@@ -1,4 +1,4 @@
-"""The node answers as ``/openapi.json`` says: with no other path, status, header or body."""
+"""The node conforms to ``/openapi.json`` in its paths, statuses, headers and bodies."""
 
 from typing import cast
 
@@ -16,7 +16,7 @@ EXAMPLES = 8
 
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
-    """Run once only: it takes long, and nearly all of its requests take the long path anyway."""
+    """Run only once: fuzzing is slow, and nearly all its requests go to the router anyway."""
 
 
 @pytest.mark.long
@@ -26,7 +26,7 @@ def test_generated_requests_get_documented_responses() -> None:
     with serving(memory_node(allow_faults=True)) as server:
         counts = fuzz(f"http://127.0.0.1:{server.port}", examples=EXAMPLES, rng_seed=RNG_SEED)
     documented = {f"{route.method} {route.path}" for route in ROUTES}
-    assert documented - {operation for operation, _ in counts} <= {"GET /openapi.json"}  # asked for before
+    assert documented - {operation for operation, _ in counts} <= {"GET /openapi.json"}  # fetched beforehand
     assert {200, 201, 204, 400, 404} <= {status for _, status in counts}
 
 

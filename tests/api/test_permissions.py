@@ -1,4 +1,4 @@
-"""What an account may not do is refused and changes nothing, and what it may not see is not there."""
+"""Unauthorized requests are rejected without side effects, and reveal nothing about the data."""
 
 import json
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ ALL_BUT = {
     Action.OBSERVE: "write",
     Action.OPERATE: "write,observe",
 }
-"""All rights but one, and those that include it."""
+"""For each action, all permissions that do not imply it."""
 Operations = dict[str, dict[str, dict[str, list[dict[str, list[str]]]]]]
 PATHS = document(ROUTES)["paths"]
 OPERATIONS = [
@@ -135,7 +135,7 @@ def test_every_endpoint_rejects_missing_permission_without_side_effects(
 def test_every_endpoint_accepts_its_documented_permission(
     request_path_mode: None, method: str, path: str, security: list[dict[str, list[str]]]
 ) -> None:
-    """So what was refused above was refused for want of the right."""
+    """This proves that the rejections above were caused by the missing permission."""
     with serving(trusting_node(allow_faults=True)) as server:
         target, body = request_of(server, method, path)
         populate(server)
@@ -143,7 +143,7 @@ def test_every_endpoint_accepts_its_documented_permission(
         if path == "/v1/rewinds":
             needed = "write any/"
         if path.endswith(("events", "on-join", "on-alive", "on-dead", "on-change")):
-            method = "HEAD"  # the other one does not end
+            method = "HEAD"  # a GET would stream forever
         assert request_as(server, needed, method, target, body).status not in (400, 401, 403, 421)
 
 
@@ -274,7 +274,7 @@ def test_prefix_delete_needs_permission_for_entire_prefix(server: RunningServer)
         response = request_as(server, "read,write wide/a/", "DELETE", f"/v1/kv?prefix={prefix}")
         assert (response.status, response.json()["detail"]) == (403, f"write {prefix}")
     response = request_as(server, "write wide/a/", "DELETE", "/v1/kv?prefix=")
-    assert (response.status, response.problem) == (400, "bad-parameter")  # as for everybody
+    assert (response.status, response.problem) == (400, "bad-parameter")  # as for any account
     response = request_as(server, "write wide/a/", "DELETE", "/v1/kv?prefix=wide/a/")
     assert (response.status, response.json()["deleted"]) == (200, 1)
     assert request_as(server, EVERYTHING, "GET", "/v1/kv?prefix=wide/&count").json() == {"count": 1}

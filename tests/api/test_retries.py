@@ -1,8 +1,8 @@
-"""Nothing is counted twice or lost, although answers are lost, links are cut and nodes are killed.
+"""Retried updates count exactly once despite lost responses, partitions and crashes.
 
-docs/TYPES.md says where a repeat may go: a named ``add`` to the node that was asked first, and a named amount
-anywhere. One test shows the case in which a repeat counts again. The last one has a judge who knows which
-adds of a set each remove had seen.
+docs/TYPES.md says where a retry may go: an increment with an idempotency key to the same node, and an amount
+stored in its own map field to any node. One test shows when a retry does count twice. The last test checks
+the add-wins set against a model that tracks which adds each remove had observed.
 """
 
 import json
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.long
 
 WRITES_PER_CLIENT = 1_000
 RESPONSE_LOSS_RATE = 0.1
-"""Requests whose answer is not waited for."""
+"""The fraction of requests whose response is discarded."""
 Target = Callable[[int, int], str]
 
 
@@ -45,7 +45,7 @@ def knows_all(node: NodeProcess) -> bool:
 
 
 def wait_for(cluster: LocalCluster, target: str, expected: object) -> None:
-    """Until every node answers the same."""
+    """Wait until every node returns ``expected``."""
     until(
         lambda: [request(node, "GET", target)[1] for node in cluster.nodes] == [expected] * 3,
         f"{target}: {expected}",
@@ -64,7 +64,7 @@ def request(node: NodeProcess, method: str, target: str, body: bytes | None = No
 
 
 def send_until_done(nodes: list[NodeProcess], rng: Random, method: str, target: str, **headers: str) -> None:
-    """Ask a random one of ``nodes`` until an answer comes. Some answers are lost, and so are some nodes."""
+    """Retry on a random one of ``nodes`` until a successful response arrives."""
     while True:
         host, _, port = rng.choice(nodes).api.partition(":")
         connection = HTTPConnection(host, int(port), timeout=5)
@@ -73,13 +73,13 @@ def send_until_done(nodes: list[NodeProcess], rng: Random, method: str, target: 
             if rng.random() >= RESPONSE_LOSS_RATE and connection.getresponse().status in (200, 201, 204):
                 return
         except (OSError, HTTPException):
-            time.sleep(0.02)  # the node is dead or starts
+            time.sleep(0.02)  # the node is down or restarting
         finally:
             connection.close()
 
 
 def inject_faults(cluster: LocalCluster, finished: threading.Event) -> None:
-    """Cut one node off, kill another one, and begin again with the next."""
+    """Repeatedly isolate one node and crash another, rotating through the cluster."""
     for round_number in count():
         isolated, killed = cluster.nodes[round_number % 3], cluster.nodes[(round_number + 1) % 3]
         others = [node.peer for node in cluster.nodes if node is not isolated]
@@ -95,7 +95,7 @@ def inject_faults(cluster: LocalCluster, finished: threading.Event) -> None:
 
 
 def write_under_faults(cluster: LocalCluster, write: Callable[[int, int, Random], None]) -> None:
-    """``EACH`` writes of three clients, each with its number and that of the client."""
+    """Run three clients that call ``write(client, number, rng)`` while faults are injected."""
 
     def work(client: int) -> None:
         rng = Random(client)
@@ -155,14 +155,14 @@ def isolate(cluster: LocalCluster, node: NodeProcess) -> None:
 def update_while_isolated(
     cluster: LocalCluster, client: int, round_number: int, seen: Adds, removed: Adds
 ) -> None:
-    """Add and remove members at a node that hears of nobody, as random as can be. It is killed once."""
+    """Add and remove random members on an isolated node. One node per round also crashes."""
     node, rng = cluster.nodes[client], Random(f"{client} {round_number}")
     for number in range(WRITES_PER_CLIENT // ROUNDS):
         if number == 50 and client == round_number % 3:
             node.kill()
             node.start()
             node.wait_ready()
-            isolate(cluster, node)  # the others have not heard it meanwhile
+            isolate(cluster, node)  # the peers' rules kept it isolated during the restart
         member = f"p{rng.randrange(MEMBER_COUNT)}"
         is_add = rng.random() < 0.5
         send_until_done([node], rng, "PUT" if is_add else "DELETE", f"/v1/set/people?member={member}")

@@ -1,4 +1,4 @@
-"""Who loses a right loses the streams that use it, and sees that they are not complete."""
+"""Revoking a permission aborts the requests that use it, in a way that clients can detect."""
 
 import socket
 import time
@@ -16,12 +16,12 @@ from tests.security.accounts import token, write_accounts
 
 LAST_CHUNK = b"0\r\n\r\n"
 LARGE_VALUE_COUNT = 24
-"""Values of 1 MiB: more than fits into the sockets between a node and a client that does not read."""
+"""Enough values of 1 MiB to overflow the socket buffers."""
 
 
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
-    """Run once only: no stream takes the short path."""
+    """Run only once, because streams never take the fast path."""
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def start_request(server: RunningServer, permissions: str, head: str, body: byte
 
 
 def revoke(server: RunningServer, line: str) -> None:
-    """Take a right away from everybody."""
+    """Revoke a permission from all accounts."""
     authenticator = server.node.guard
     assert isinstance(authenticator, TrustingAuthenticator)
     server.api._acceptor.get_loop().call_soon_threadsafe(authenticator.revoke, Permission.parse(line))

@@ -1,4 +1,4 @@
-"""What the router and a handler cost each kind of read, counted in calls as in ``http/test_cost.py``."""
+"""Function call budgets for reads through the router, counted as in ``http/test_cost.py``."""
 
 import asyncio
 from pathlib import Path
@@ -25,7 +25,7 @@ CALLS_MAX = {
     "mv": 149,
     "mv with its context": 149,
 }
-"""About 5 % above what it takes."""
+"""Each budget is about 5% above the actual count."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -46,7 +46,7 @@ class FakeRequest(dict):
 
 
 def handle_synchronously(router: Router, request: FakeRequest) -> BufferedResponse:
-    """The answer, which no request here has to wait for."""
+    """Run the router without an event loop. The request must not need to wait."""
     try:
         router.handle(request).send(None)
     except StopIteration as stop:

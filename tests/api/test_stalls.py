@@ -1,4 +1,4 @@
-"""Expensive requests are worked off in bounded steps. ``python -m bench endpoints`` measures their time."""
+"""Expensive requests run in bounded steps. ``python -m bench endpoints`` measures their duration."""
 
 import json
 from collections.abc import Sequence
@@ -17,7 +17,7 @@ LARGE = b"x" * (1 << 20)
 
 @pytest.fixture
 def prefetch_sizes(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many rows each call for staging has read."""
+    """The number of rows in each prefetch of the group commit."""
     counts: list[int] = []
     read_ahead = GroupCommit.prefetch
 

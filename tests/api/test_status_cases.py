@@ -1,4 +1,4 @@
-"""Two pages list every status by its cause, and each cause has that status."""
+"""The status code tables in the docs are complete, and each listed cause produces its status."""
 
 import re
 from collections.abc import Iterator

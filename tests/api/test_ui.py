@@ -1,4 +1,4 @@
-"""The pages of a node as a browser gets them; ``tests/clients/pages`` looks at them in one."""
+"""The web UI as served over HTTP. ``tests/clients/pages`` tests it in a browser."""
 
 import re
 from base64 import b64encode
@@ -12,7 +12,7 @@ from tests.api.server import RunningServer, memory_node, serving
 
 ASSETS = sorted(path for path in ASSET_DIRECTORY.iterdir() if path.suffix in (".html", ".css", ".js"))
 SVG_NAMESPACE = "http://www.w3.org/2000/svg"
-"""The name of a kind of element, which no browser asks for."""
+"""An XML namespace, which browsers never fetch."""
 
 
 def test_root_redirects_to_ui(server: RunningServer) -> None:

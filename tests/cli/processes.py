@@ -1,4 +1,4 @@
-"""Commands as real processes, which always end with their test."""
+"""Runs commands as real processes that never outlive their test."""
 
 import os
 import signal

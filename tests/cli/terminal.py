@@ -1,4 +1,4 @@
-"""A command on a terminal of its own, as a person sees it."""
+"""Runs a command on a pseudo-terminal."""
 
 import os
 import pty
@@ -11,7 +11,7 @@ from tests.cli.processes import ROOT, TIMEOUT_S
 
 
 def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = None) -> tuple[int, bytes]:
-    """The exit code, and all that the terminal showed, with ``typed``."""
+    """Type ``typed``, and return the exit code and all terminal output, including the echo."""
     terminal, child_end = pty.openpty()
     try:
         process = subprocess.Popen(
@@ -31,9 +31,9 @@ def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = Non
 
 
 def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[int, bytes]:
-    """The same for a command that asks: each answer is typed once its question is shown.
+    """Like ``on_terminal``, but type each answer once its prompt appears.
 
-    The command has no other terminal, so it cannot ask the person who runs the tests.
+    The command runs in a new session, so it cannot prompt on the terminal of the test run.
     """
     terminal, child_end = pty.openpty()
     process = subprocess.Popen(
@@ -68,5 +68,5 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
 def _read(terminal: int) -> bytes:
     try:
         return os.read(terminal, 65_536)
-    except OSError:  # Linux says so when the last process has closed the other side
+    except OSError:  # Linux reports EIO once the last process has closed the other end
         return b""

@@ -1,4 +1,4 @@
-"""One-shot commands: what they print and how they end."""
+"""The output and exit codes of one-shot commands."""
 
 import io
 import re
@@ -49,7 +49,7 @@ def test_content_type_is_inferred_from_the_file_name(run: Run, server: RunningSe
 def test_configuration_files_are_text_on_every_host(
     run: Run, server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    """Also on one whose own table calls shell scripts programs."""
+    """This holds even if the system's MIME table has other types for them."""
     monkeypatch.setattr("mimetypes.types_map", {".sh": "application/x-sh", ".conf": "application/x-mine"})
     (tmp_path / name).write_text("a=ü")
     assert run("put", "cli/put-text", tmp_path / name) == run("load", tmp_path, "cli/text") == ExitCode.OK
@@ -331,7 +331,7 @@ def test_an_interrupt_while_a_command_is_loaded_ends_it_quietly(monkeypatch: pyt
 
 
 MODULES_MAX = 100
-"""Beyond those of an interpreter that has parsed arguments; each costs a fraction of a millisecond."""
+"""The limit on modules beyond those that argparse loads. Each costs a fraction of a millisecond."""
 
 
 @pytest.mark.sampled(1)

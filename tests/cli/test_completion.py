@@ -1,4 +1,4 @@
-"""``kvgossip completion``: run in bash, it offers what the parsers know."""
+"""The bash completion script offers every command, flag and value, when run in a real bash."""
 
 import shutil
 import subprocess
@@ -20,7 +20,7 @@ def script(capfd: pytest.CaptureFixture[str]) -> str:
 
 
 def complete(script: str, *argv: str, directory: Path | None = None) -> set[str]:
-    """What bash offers for the last of ``words``."""
+    """Return bash's completions for the last word."""
     run = (
         f'{script}\nCOMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _kvgossip; printf "%s\\n" "${{COMPREPLY[@]}}"'
     )

@@ -1,4 +1,4 @@
-"""``kvgossip completion fish``: run in fish, it offers what the parsers know."""
+"""The fish completion script offers every command, flag and value, when run in a real fish."""
 
 import shutil
 import subprocess
@@ -25,7 +25,7 @@ def script(capfd: pytest.CaptureFixture[str]) -> str:
 
 
 def complete(script: str, home: Path, *lines: str, directory: Path | None = None) -> list[dict[str, str]]:
-    """What fish offers at the end of each line, with what it says of it."""
+    """Return fish's completions for each line, with their descriptions."""
     queries = "".join(f"complete -C {line!r}; echo ---\n" for line in lines)
     result = subprocess.run(
         ["fish", "--no-config", "-c", f"{script}\n{queries}"],

@@ -1,4 +1,4 @@
-"""``kvgossip demo``: it proves its point on real files, and leaves nothing behind, however it ends."""
+"""``kvgossip demo`` verifies its data, and cleans up however it ends."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What people do wrong in their first hour with a cluster, and what real nodes and commands say to it."""
+"""Common setup mistakes, and the diagnostics that real nodes and commands give for them."""
 
 import json
 import socket
@@ -127,7 +127,7 @@ def test_mismatched_secrets_are_reported_without_advising_forget(
 
 
 def run_until_output(capfd: Captured, expected: str, *argv: str) -> tuple[int, str]:
-    """What a command says as soon as ``told`` is part of it."""
+    """Repeat a command until its output contains ``expected``, and return that result."""
     responses: list[tuple[int, str]] = []
 
     def has_expected_output() -> bool:

@@ -1,4 +1,4 @@
-"""The clusters of ``kvgossip demo`` and the benchmarks: what they take from the shell that starts them."""
+"""``LocalCluster``: which environment variables its nodes inherit, and how ports are allocated."""
 
 from http.client import HTTPConnection
 
@@ -29,6 +29,6 @@ def test_settings_of_the_users_own_nodes_do_not_reach_a_local_cluster(
 
 
 def test_free_addresses_are_not_handed_out_twice() -> None:
-    """Whoever asks twice would else start two servers at one address."""
+    """Otherwise, two calls could start two servers on the same port."""
     chosen = [address for _ in range(300) for address in free_addresses(2)]
     assert len(set(chosen)) == len(chosen)

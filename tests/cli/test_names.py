@@ -1,4 +1,4 @@
-"""Names of keys: raw for other programs, with escapes that mean one name only for people."""
+"""Key names are printed raw to pipes, and with reversible escapes on a terminal."""
 
 import os
 import subprocess
@@ -24,7 +24,7 @@ def populated_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]
 
 
 def shell(script: str, **env: str) -> str:
-    """What a script prints; ``kvgossip`` is this one."""
+    """Run a bash script in which ``kvgossip`` is this checkout, and return its stdout."""
     function = f'kvgossip() {{ "{sys.executable}" -m kvgossip "$@"; }}\n'
     return subprocess.run(
         ["bash", "-c", function + script],

@@ -1,4 +1,4 @@
-"""``--url`` with several nodes: what goes on to the next one, and what never does."""
+"""Failover between the URLs of ``--url``: which requests are retried on the next node."""
 
 import json
 import socket
@@ -24,7 +24,7 @@ UNREACHABLE_URL = "http://127.0.0.1:1"
 
 
 class StubServer(ThreadingHTTPServer):
-    """Something that answers every request in the same way, and remembers what it was asked."""
+    """An HTTP server that handles every request with one function, and records the requests."""
 
     daemon_threads = True
 
@@ -38,7 +38,7 @@ class StubServer(ThreadingHTTPServer):
         return f"http://127.0.0.1:{self.server_address[1]}"
 
     def handle_error(self, *_: object) -> None:
-        """Say nothing: a client that hangs up is what some tests are about."""
+        """Stay silent, because some tests disconnect on purpose."""
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -149,7 +149,7 @@ def test_write_on_a_broken_keep_alive_connection_does_not_fail_over(server: Runn
         first = stack.enter_context(stub_server(respond_with(204)))
         client = Client(f"{first.url},{url_of(server)}")
         client.request("PUT", "/v1/kv/several/kept", body=b"x")
-        first.server_close()  # only connections that are open go on
+        first.server_close()  # existing connections stay open
         first.respond = hang_up
         with pytest.raises(CommandError):
             client.request("PUT", "/v1/kv/several/kept", body=b"x")
@@ -179,7 +179,7 @@ def test_errors_mention_unknown_outcomes_and_untried_urls(
 
 @pytest.mark.parametrize(("method", "count"), [("GET", 3), ("PUT", 2), ("DELETE", 2)])
 def test_only_reads_are_retried_on_a_broken_keep_alive_connection(method: str, count: int) -> None:
-    """A second write could replace what somebody else has written since the first one."""
+    """A retried write could overwrite another client's write made after the first attempt."""
     with stub_server(respond_with(204)) as node:
         client = Client(node.url)
         client.request(method, "/v1/kv/a")
@@ -214,7 +214,7 @@ def test_idle_connection_closed_by_the_node_is_reopened_before_sending() -> None
 
 
 def wait_for_close(client: Client) -> None:
-    """Until the kernel knows that the other side has closed the connection."""
+    """Wait until the kernel has seen the server close the connection."""
     ((connection,),) = client.pool._idle.values()
     assert select([connection._transport._socket], [], [], 10)[0]
 
@@ -322,7 +322,7 @@ def test_connect_timeout_is_shorter_if_another_node_is_available(
     monkeypatch.setattr("kvgossip.client.http.failover.FAILOVER_TIMEOUT_S", 0.05)
     with (
         socket.create_server(("127.0.0.1", 0), backlog=0) as full,
-        socket.create_connection(full.getsockname()),  # takes the only place in its queue
+        socket.create_connection(full.getsockname()),  # fills the accept queue
     ):
         urls = f"http://127.0.0.1:{full.getsockname()[1]},{url_of(server)}"
         started_s = time.monotonic()

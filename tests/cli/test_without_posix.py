@@ -1,4 +1,4 @@
-"""What happens on Windows, as far as Linux can show it: the modules and signals of POSIX are hidden."""
+"""Approximates Windows by hiding the POSIX modules and signals."""
 
 import os
 import subprocess

@@ -1,1 +1,1 @@
-"""The client for Python."""
+"""Tests of the Python client."""

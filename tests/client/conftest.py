@@ -1,4 +1,4 @@
-"""Both clients by one name: what is awaited of ``AsyncClient`` is called here as of ``Client``."""
+"""Fixtures that run each test with both ``Client`` and ``AsyncClient``, through one blocking interface."""
 
 import asyncio
 import inspect
@@ -14,7 +14,7 @@ TIMEOUT_S = 30.0
 
 
 class BlockingAdapter:
-    """An object of ``asyncio`` whose methods wait for their results."""
+    """Wraps an ``asyncio`` object, so that its methods block until their results are ready."""
 
     def __init__(self, inner, loop):
         self.inner = inner
@@ -73,7 +73,7 @@ def loop():
 
 @pytest.fixture(params=["Client", "AsyncClient"])
 def connect(request, loop):
-    """Makes a client of either kind."""
+    """A factory for clients of the parametrized class, which are closed after the test."""
     clients = []
 
     def connect(*args, **kwargs):

@@ -1,4 +1,4 @@
-"""The law of a mirror: behind ``present``, the changes that it told add up to what the node holds."""
+"""After a ``present`` event, replaying the changes that a tracker reported gives the node's state."""
 
 import json
 from random import Random
@@ -23,7 +23,7 @@ def put(key, value, **extra):
 
 
 def feed(tracker, *events):
-    """The changes of some lines, as (key, value)."""
+    """Feed events to a tracker, and return the resulting changes as (key, value)."""
     lines = [json.dumps(event).encode() + b"\n" for event in events]
     return [(key, entry and entry.value) for line in lines for key, entry in tracker.handle_line(line)]
 
@@ -111,7 +111,7 @@ def test_a_truncated_line_is_ignored_and_a_malformed_event_is_an_error(line):
 
 @pytest.mark.parametrize("seed", range(50))
 def test_replaying_the_changes_gives_the_nodes_state(seed):
-    """A node that begins anew at any time, a connection that breaks, and keys that change all the while."""
+    """Keys change continuously, while the node resets the watch and the connection breaks at random."""
     random = Random(seed)
     stored: dict[str, str] = {}
     reported: dict[str, str] = {}
@@ -149,7 +149,7 @@ def test_replaying_the_changes_gives_the_nodes_state(seed):
             for key in sorted(stored):
                 deliver(put(key, stored[key]))
                 if random.random() < 0.1:
-                    break  # the connection
+                    break  # the connection breaks
             else:
                 deliver({"event": "present", "token": "t"})
                 assert reported == stored

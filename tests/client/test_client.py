@@ -1,4 +1,4 @@
-"""What the clients do at a real node. Every test runs with ``Client`` and with ``AsyncClient``."""
+"""Client behavior against a real node. Every test runs with ``Client`` and with ``AsyncClient``."""
 
 import asyncio
 import inspect
@@ -140,14 +140,14 @@ def test_siblings_are_kept_until_a_write_with_their_context(kv):
 
 @pytest.fixture
 def dedicated_node():
-    """A node that no other test uses, for one that gives it a member."""
+    """A separate node, for a test that changes the cluster's membership."""
     with serving(memory_node()) as server:
         yield server
 
 
 @pytest.mark.long
 def test_read_your_writes_holds_on_every_node(connect, dedicated_node):
-    """Also by another client that is given the session, as the processes of a web application do."""
+    """The session passes between clients, as it does between the processes of a web application."""
     peer = dedicated_node.node.replica.members(dedicated_node.node.now())[0].member.peer
     with serving(memory_node("other", seeds=(peer,))) as other:
         until(lambda: other.node.is_ready and other.node.has_joined, "it has joined")

@@ -1,4 +1,4 @@
-"""Counters, sets and maps of both clients: docs/TYPES.md says what the nodes make of them."""
+"""Counters, sets and maps through both clients. docs/TYPES.md describes their semantics."""
 
 import asyncio
 

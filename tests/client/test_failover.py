@@ -1,4 +1,4 @@
-"""Whom a client asks next, without any node: the outcomes are given."""
+"""The failover and session state machines, driven by scripted outcomes instead of real nodes."""
 
 import json
 
@@ -37,7 +37,7 @@ def make_node_order(count=3):
 
 
 def run_attempts(attempts, *outcomes):
-    """Whom it asks, and how it ends: with an answer, or an error."""
+    """Feed outcomes to a failover generator. Return the hosts it tried, and its response or error."""
     tried, remaining = [], list(outcomes)
     try:
         attempt = next(attempts)

@@ -1,4 +1,4 @@
-"""``follow`` and ``watch``: always up to date, also while no node answers."""
+"""``follow`` and ``watch`` deliver every change, and survive outages and forks."""
 
 import json
 import os
@@ -75,8 +75,8 @@ def test_a_follower_survives_an_outage_and_starts_from_a_snapshot(connect, tmp_p
 
 
 def test_a_snapshot_is_brought_up_to_date_by_another_node(connect, tmp_path, monkeypatch):
-    """It begins with what has changed since; or anew, if the node knows nothing of what the copy has."""
-    monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)  # until it gives up to hear of that
+    """The watch resumes from the saved token, or is reset if the node lacks the token's writes."""
+    monkeypatch.setattr(cursor, "CATCH_UP_MS_MAX", 100)  # how long the node waits for those writes
     saved = tmp_path / "flags.json"
     with serving(memory_node()) as server:
         kv = connect(url_of(server))

@@ -38,7 +38,7 @@ def kv(request, server, loop):
 
 @pytest.fixture
 def p(kv):
-    """A prefix of this test alone, with history."""
+    """A unique prefix for this test, with history enabled."""
     prefix = f"{uuid4().hex} ü+/"
     kv.history.enable(prefix, keep=timedelta(days=1))
     return prefix

@@ -1,4 +1,4 @@
-"""URLs with a proxy behind them: https, a path, a user and a password, which nobody sees."""
+"""Node URLs that point to a proxy: HTTPS, path prefixes, and credentials that are never printed."""
 
 import shutil
 import ssl
@@ -16,7 +16,7 @@ from tests.cli.test_several_nodes import respond_with, stub_server
 
 Captured = pytest.CaptureFixture[str]
 BASIC = "Basic b3BzOnNlY3JldC8="
-"""``ops:secret/``, as RFC 7617 has it."""
+"""``ops:secret/``, encoded as in RFC 7617."""
 
 
 def test_each_part_of_a_url_is_found() -> None:

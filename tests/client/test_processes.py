@@ -1,6 +1,6 @@
-"""Forks that Python is not told of, signal handlers, and platforms without ``select.poll``.
+"""Forks that bypass Python's hooks, signal handlers, and platforms without ``select.poll``.
 
-``tests/clients/servers`` has the same under real servers.
+``tests/clients/servers`` covers the same behavior under real application servers.
 """
 
 import subprocess

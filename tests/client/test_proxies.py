@@ -1,4 +1,4 @@
-"""A misbehaving proxy in front of one node costs no read, gives no wrong value, and ends no watch."""
+"""A misbehaving proxy in front of one node never fails a read, returns a wrong value, or ends a watch."""
 
 import gzip
 import json

@@ -192,7 +192,7 @@ def split(rng, data):
 
 
 class Llhttp:
-    """What the parser of Node.js makes of a valid response."""
+    """Parses a valid response with llhttp, the parser of Node.js, as a reference."""
 
     def __init__(self, data):
         self.fields, self.body = {}, b""

@@ -5,7 +5,7 @@ from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.values import decode, encode
 
 DEEP = b"[" * 100_000
-"""More than the parser of Python takes."""
+"""Nested more deeply than Python's JSON parser allows."""
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The bytes that the clients send, and what they make of servers that break the rules of HTTP."""
+"""The bytes that the clients send, and how they handle servers that violate HTTP."""
 
 import asyncio
 from enum import Enum

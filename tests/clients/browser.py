@@ -1,6 +1,6 @@
-"""Debian's chromium without a window, and pages for it that say what they could do with a node.
+"""Headless Chromium, and test pages that report which requests to a node succeeded.
 
-The browser reaches this machine alone: it resolves no name but those that a test gives it.
+The browser can reach only this host, because it resolves only the names that a test configures.
 """
 
 import json
@@ -17,7 +17,7 @@ from typing import Any
 
 TIMEOUT_S = 60
 NETWORK_CHANGED = '"net_error":-21'
-"""What chromium logs when it ends a request because an interface of the machine came or went."""
+"""The error that Chromium logs when it aborts a request because a network interface changed."""
 VISITS_MAX = 10
 FLAGS = (
     *("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run"),
@@ -35,13 +35,13 @@ const ask = async (url, options) => {
 };
 (async () => fetch('/said', {method: 'POST', body: JSON.stringify(await (async () => { SCRIPT })())}))();
 </script>"""
-"""``ask`` gives the status and the text of an answer, or 0 if the browser does not let the page see it."""
+"""``ask`` returns the status and text of a response, or status 0 if the browser hides it from the page."""
 
 
 class Site(ThreadingHTTPServer):
-    """A web site with one page. What it does not have itself, it gets from ``behind``, under its own name.
+    """A one-page web site that proxies all other paths to ``upstream_port``, under its own host name.
 
-    That is what a page sees that lets its name point to a node once it is loaded (DNS rebinding).
+    This simulates DNS rebinding, in which a loaded page points its own host name at a node.
     """
 
     daemon_threads = True
@@ -100,7 +100,7 @@ def site(*, upstream_port: int | None = None) -> Iterator[Site]:
 
 
 def trust(home: Path, authority: Path) -> None:
-    """Let a browser with this home directory trust an authority, as its settings do."""
+    """Add a CA to the certificate store of a browser with this home directory."""
     store = home / ".pki" / "nssdb"
     store.mkdir(parents=True)
     for arguments in (
@@ -111,9 +111,9 @@ def trust(home: Path, authority: Path) -> None:
 
 
 def visit(home: Path, test_site: Site, script: str, *, name: str = "localhost") -> Any:
-    """Open the page of ``visited`` by ``name``, and return what ``script`` returns there.
+    """Open the page of ``test_site`` under the host ``name``, and return the result of ``script``.
 
-    Other tests make and remove network interfaces. A visit that this disturbs is made again.
+    Other tests create and remove network interfaces. A visit that this disturbs is retried.
     """
     test_site.script = script
     for _ in range(VISITS_MAX):

@@ -1,4 +1,4 @@
-"""The programs that people use with a node: curl, nginx, Node.js, requests. ``need("curl")`` names one."""
+"""Tests with third-party clients: curl, nginx, Node.js and requests. ``need("curl")`` requires one."""
 
 from tests.faults.conftest import make_cluster
 

@@ -25,7 +25,7 @@ TIMEOUT_S = 900
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """A virtual environment in ``folder``."""
+    """A virtual environment in ``directory``."""
 
     directory: Path
 
@@ -59,7 +59,7 @@ class Environment:
     def unpack_source(self, package: str, *directories: str) -> Path:
         """Download the source distribution of an installed package, and return the root of its files.
 
-        Only ``folders`` (such as ``tests/cache``) are unpacked.
+        Only ``directories`` (such as ``tests/cache``) are unpacked.
         """
         downloads = self.directory / "sources" / package
         requirement = f"{package}=={self.version(package)}"
@@ -67,7 +67,7 @@ class Environment:
         (archive,) = downloads.glob("*.tar.gz")
         prefixes = tuple(f"{directory}/" for directory in directories)
         with tarfile.open(archive) as opened:
-            # Where Python has it (3.11.4), the filter refuses names that lead out of the folder.
+            # From Python 3.11.4 on, this filter rejects paths that escape the directory.
             opened.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
             members = [member for member in opened if member.name.partition("/")[2].startswith(prefixes)]
             opened.extractall(downloads, members)
@@ -75,7 +75,7 @@ class Environment:
 
 
 def build_environment(directory: Path, *requirements: str, pip_options: Sequence[str] = ()) -> Environment:
-    """Create a virtual environment in ``folder`` with ``requirements`` and this checkout on its path.
+    """Create a virtual environment in ``directory`` with ``requirements`` and this checkout on its path.
 
     ``pip_options`` are passed to ``pip install``. A package that is compiled for one interpreter, such as
     uWSGI, needs ``["--no-cache-dir"]``.

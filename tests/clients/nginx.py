@@ -1,4 +1,4 @@
-"""nginx with the configuration of docs/PROXY.md, in a folder of its own, on loopback."""
+"""Runs nginx on loopback in a temporary directory, with the configuration from docs/PROXY.md."""
 
 import re
 import subprocess
@@ -17,8 +17,9 @@ STOP_TIMEOUT_S = 10.0
 SITE, TLS_TO_NODES, READS, ONLY_KEYS = re.findall(
     r"^```nginx\n(.*?)^```", read("docs/PROXY.md"), re.MULTILINE | re.DOTALL
 )
-"""The configuration, the lines for nodes that have TLS, the nodes for reads with a session, and the line that
-lets clients reach keys only."""
+"""The snippets of that page: the site, TLS to the nodes, the upstream for session reads, and the rule that
+restricts clients to the data endpoints.
+"""
 
 MAIN = """
 daemon off; master_process off; pid {folder}/pid; error_log {folder}/error.log;
@@ -35,7 +36,7 @@ http {{
 
 @contextmanager
 def proxy(directory: Path, nodes: Sequence[str], *, site: str = SITE) -> Iterator[str]:
-    """Run nginx before ``nodes``, of which there are at most three. Yields its URL, without a password."""
+    """Run nginx in front of up to three nodes. Yield its URL, without credentials."""
     [address] = free_addresses(1)
     for number in (1, 2, 3):
         name = f"server n{number}.example:7700"
@@ -72,7 +73,7 @@ def proxy(directory: Path, nodes: Sequence[str], *, site: str = SITE) -> Iterato
 
 
 def make_certificate(directory: Path) -> None:
-    """For 127.0.0.1, signed by itself."""
+    """Create a self-signed certificate for 127.0.0.1."""
     names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
     files = ["-keyout", directory / "kvgossip.key", "-out", directory / "kvgossip.crt"]
     command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]

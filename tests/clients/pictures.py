@@ -1,4 +1,4 @@
-"""Makes the pictures of docs/BROWSER.md anew.
+"""Regenerates the screenshots in docs/BROWSER.md.
 
 python -m tests.clients.pictures
 """

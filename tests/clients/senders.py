@@ -1,4 +1,4 @@
-"""One way to send a request with each client, so that all of them can be given the same tasks."""
+"""Adapters that give every HTTP client the same interface, so that one test can run with all of them."""
 
 import asyncio
 import json
@@ -34,10 +34,10 @@ fetch(url, {method, headers, body: sent}).then(async answer => {
 class ClientResponse:
     status: int
     headers: dict[str, str]
-    """By their names in lower case."""
+    """Keyed by lowercase header name."""
     body: bytes
     is_ok: bool
-    """What the client itself takes for success."""
+    """Whether the client itself treats the response as a success."""
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -45,7 +45,7 @@ class ClientResponse:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where requests go. ``user`` and ``certificate`` are those of a proxy."""
+    """The destination of requests. ``user`` and ``certificate`` are for a proxy."""
 
     url: str
     user: tuple[str, str] | None = None
@@ -53,11 +53,11 @@ class Target:
 
 
 Send = Callable[[Target, str, str, dict[str, str], bytes | None], ClientResponse]
-"""Method, path, headers, body."""
+"""Takes the target, method, path, headers and body."""
 
 
 def basic(user: tuple[str, str]) -> str:
-    """The header ``Authorization``."""
+    """Return the value of the ``Authorization`` header for Basic authentication."""
     return "Basic " + b64encode(":".join(user).encode()).decode()
 
 
@@ -79,7 +79,7 @@ def send_with_curl(
     )
     assert result.returncode in (0, 22), result.stderr
     head, _, value = result.stdout.partition(b"\r\n\r\n")
-    while head.startswith(b"HTTP/1.1 100"):  # curl asks before it sends much
+    while head.startswith(b"HTTP/1.1 100"):  # curl sends Expect: 100-continue before a large body
         head, _, value = value.partition(b"\r\n\r\n")
     status, *lines = head.decode().split("\r\n")
     received: dict[str, str] = {}
@@ -109,7 +109,7 @@ def send_with_requests(
 def send_with_fetch(
     target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
 ) -> ClientResponse:
-    """Of Node.js, which reads the certificate from a variable."""
+    """Use the ``fetch`` of Node.js, which takes the certificate from an environment variable."""
     need("node")
     if target.user:
         headers = {**headers, "Authorization": basic(target.user)}
@@ -132,7 +132,6 @@ def send_with_fetch(
 def send_with_client(
     target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
 ) -> ClientResponse:
-    """The client for Python."""
     node_order, credentials = resolve_settings(target.url, None, target.certificate)
     connection = Connection(node_order.first, TIMEOUT_S, credentials)
     try:

@@ -1,7 +1,7 @@
-"""A tab of Debian's chromium that a test drives: it runs scripts in a page, and notes what went wrong there.
+"""Drives a Chromium tab: runs scripts in a page, and records the page's errors.
 
-Source: Chromium, "Chrome DevTools Protocol". With ``--remote-debugging-pipe`` the browser reads messages from
-file descriptor 3 and writes them to 4, each JSON with a zero byte behind it.
+Source: Chromium, "Chrome DevTools Protocol". With ``--remote-debugging-pipe``, the browser reads
+NUL-terminated JSON messages from file descriptor 3, and writes them to 4.
 """
 
 import json
@@ -20,11 +20,11 @@ POLL_S = 0.03
 
 
 class PageError(AssertionError):
-    """A script failed in the page. It may work a moment later, when the page is there."""
+    """A script failed in the page. It may succeed once the page has loaded."""
 
 
 class Tab:
-    """``errors`` has what a page complained of: exceptions, refused scripts, failed requests."""
+    """A browser tab. ``errors`` collects the page's exceptions, blocked scripts and failed requests."""
 
     def __init__(self, to_browser: int, from_browser: int) -> None:
         self._to, self._from = to_browser, from_browser
@@ -66,14 +66,14 @@ class Tab:
         self.until("document.readyState === 'complete' && location.href !== 'about:blank'")
 
     def run(self, script: str) -> Any:
-        """What ``script`` gives, or its promise."""
+        """Evaluate ``script`` and return its value, awaiting it if it is a promise."""
         result = self.call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         if "exceptionDetails" in result:
             raise PageError(result["exceptionDetails"])
         return result["result"].get("value")
 
     def until(self, script: str, timeout_s: float = TIMEOUT_S) -> Any:
-        """Wait until ``script`` gives something that is true, such as an element."""
+        """Wait until ``script`` evaluates to a truthy value, such as an element."""
         deadline_s = time.monotonic() + timeout_s
         expression = f"(() => {{ const found = {script}; return found instanceof Node || found; }})()"
         reason: object = "it gives nothing that is true"
@@ -88,7 +88,7 @@ class Tab:
         raise AssertionError(f"{script}: {reason}\n{self.text()}\n{self.errors}")
 
     def text(self) -> str:
-        """What the page shows."""
+        """Return the visible text of the page."""
         return str(self.run("document.body.innerText"))
 
     def shows(self, text: str) -> None:
@@ -96,7 +96,7 @@ class Tab:
         self.until(f"document.body.innerText.includes({json.dumps(text)})")
 
     def click(self, label: str, within: str = "document") -> None:
-        """Click on the button or link that is called ``label``, once it is there and works."""
+        """Click the button or link with this label, once it is visible and enabled."""
         is_match = f"one.textContent.trim() === {json.dumps(label)} && !one.disabled && one.checkVisibility()"
         found = f"[...{within}.querySelectorAll('button, a, summary')].find((one) => {is_match})"
         self.until(f"(() => {{ const one = {found}; one?.click(); return !!one; }})()")

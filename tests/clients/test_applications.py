@@ -1,4 +1,4 @@
-"""The web applications of docs/PYTHON.md, as they stand there, while one of three nodes is killed."""
+"""Runs the web applications from docs/PYTHON.md verbatim, while one of three nodes is killed."""
 
 import json
 import os
@@ -76,7 +76,7 @@ def test_fastapi_stores_a_cart_once_and_obeys_a_flag(make_cluster: MakeCluster, 
 
         assert [put(urls[0], "ada"), put(urls[0], "ada")] == [200, 409]
         cluster.nodes[0].process.kill()
-        cluster.nodes[0].process.wait()  # what is sent to a node that dies may have been done
+        cluster.nodes[0].process.wait()  # a write sent to a dying node has an unknown outcome
         assert [put(url, f"bob-{number}") for number, url in enumerate(urls)] == [200, 200]
         survivor = cluster.nodes[2]
         until(

@@ -1,4 +1,4 @@
-"""Connections and the rules of HTTP, as curl, Node.js and nginx meet them."""
+"""Connection handling and HTTP conformance, tested with curl, Node.js and nginx."""
 
 import socket
 import subprocess
@@ -141,7 +141,7 @@ def test_a_half_closed_node_js_socket_receives_the_complete_response(server: Run
 
 @contextmanager
 def behind_nginx(server: RunningServer, directory: Path) -> Iterator[int]:
-    """The port of an nginx that asks by HTTP/1.0 and buffers answers, as it does by default."""
+    """Yield the port of an nginx with its defaults: HTTP/1.0 to the upstream, and buffered responses."""
     need("nginx")
     with bind(Endpoint("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]

@@ -1,4 +1,4 @@
-"""What people do every day with a key-value store, by curl, by requests and by Node's fetch."""
+"""Basic key-value operations with curl, requests, Node.js fetch and the Python clients."""
 
 import asyncio
 import json
@@ -36,7 +36,7 @@ def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture(params=SENDERS)
 def client(request: pytest.FixtureRequest) -> tuple[str, Send]:
-    """Its name, which begins the keys of a test, and the way it sends."""
+    """The client's name, which prefixes the test's keys, and its send function."""
     return request.param, SENDERS[request.param]
 
 
@@ -89,7 +89,7 @@ def test_the_keys_below_a_prefix_are_listed(target: Target, client: tuple[str, S
 
 
 def test_siblings_are_read_and_resolved(target: Target, client: tuple[str, Send]) -> None:
-    """Only fetch does not take 300 for success, as docs/PROXY.md says."""
+    """Only fetch treats status 300 as a failure, as documented in docs/PROXY.md."""
     name, send = client
     path = f"/v1/mv/{name}/cart"
     for value in (b"milk", b"eggs"):

@@ -1,4 +1,4 @@
-"""Many keys at once, batches from files, and habits of other stores, with curl and requests."""
+"""Prefix operations, batches from files, and hints for users of other stores, with curl and requests."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""docs/PROXY.md: its configuration of nginx does what the page says, before real nodes on loopback."""
+"""The nginx configuration from docs/PROXY.md behaves as documented, in front of real nodes on loopback."""
 
 import json
 import re
@@ -41,7 +41,7 @@ def server() -> Iterator[RunningServer]:
 
 @contextmanager
 def through_nginx(directory: Path, *nodes: str, site: str = SITE) -> Iterator[Call]:
-    """Calls by curl through nginx: method, path, body, and headers by name."""
+    """Yield a function that sends a request through nginx with curl. Its keywords become headers."""
     with proxy(directory, nodes, site=site) as url:
         target = Target(url, (USER, PASSWORD), directory / "kvgossip.crt")
 
@@ -59,7 +59,7 @@ def address_of(server: RunningServer) -> str:
 
 @contextmanager
 def crashing_upstream() -> Iterator[tuple[str, list[bytes]]]:
-    """A node that dies when a request has come. Yields its address and the first line of each request."""
+    """A fake node that disconnects on each request. Yields its address and the request lines it received."""
     seen: list[bytes] = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
@@ -140,7 +140,7 @@ def test_check_and_set_works_although_gzip_is_on_elsewhere(server: RunningServer
 
 
 def test_a_node_that_is_behind_a_session_stays_available_to_other_clients(tmp_path: Path) -> None:
-    """Two nodes that never meet: each lacks what the other one has."""
+    """The two nodes never connect, so each is missing the other's writes."""
     spread = SITE.replace(" backup;", ";")
     reads = f"{READS}{spread}".replace("proxy_pass http://kvgossip;", "proxy_pass http://kvgossip_reads;", 1)
     with serving(memory_node("one")) as one, serving(memory_node("two")) as two:

@@ -1,6 +1,6 @@
-"""A node with TLS and accounts, and the clients that people have.
+"""Common HTTP clients against a node with TLS and accounts.
 
-Its certificate and its accounts are those that the documentation says how to make.
+The certificate and the accounts are created with the commands from the documentation.
 """
 
 import json
@@ -33,7 +33,7 @@ class SecuredNode:
     server: RunningServer
     authority: Path
     token: str
-    """Of an account that may read ``flags/`` and write ``app/``."""
+    """The token of an account that may read ``flags/`` and write ``app/``."""
     page: Site
     """The one page that ``--allow-origin`` names."""
 
@@ -168,7 +168,7 @@ def test_a_health_check_of_the_image_needs_neither_a_token_nor_an_authority(
 
 @pytest.fixture(scope="module")
 def home(node: SecuredNode, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The home directory of somebody whose browser trusts the authority."""
+    """A home directory whose browser profile trusts the CA."""
     need("chromium", "certutil")
     home = tmp_path_factory.mktemp("home")
     trust(home, node.authority)
@@ -210,7 +210,7 @@ def test_another_page_neither_reads_nor_writes_with_the_same_token(node: Secured
 
 
 def test_dns_rebinding_cannot_read_from_a_node(node: SecuredNode, home: Path) -> None:
-    """A node that changes over to TLS still answers without, and this one has no accounts."""
+    """A node that is migrating to TLS still accepts plaintext, and this one has no accounts."""
     tls = node.authority.parent
     settings = Settings(
         listen="127.0.0.1:0",

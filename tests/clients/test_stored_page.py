@@ -1,6 +1,6 @@
-"""A stored value in a browser: text is shown, and a page with a script runs none.
+"""A browser displays a stored value, but does not run scripts in it (stored XSS).
 
-Whoever opens a page may do more than whoever wrote it.
+The user who opens a value may have more permissions than its author.
 """
 
 import subprocess
@@ -37,7 +37,7 @@ def node() -> Iterator[RunningServer]:
 
 
 def render_in_browser(node: RunningServer, key: str, home: Path) -> str:
-    """The page that a browser makes of a value."""
+    """Return the DOM that the browser builds from a value."""
     return subprocess.run(
         [
             *("chromium", *FLAGS, f"--user-data-dir={home}", "--virtual-time-budget=3000", "--dump-dom"),

@@ -1,4 +1,6 @@
-"""A web application in two processes, each at a node of its own, and a browser that asks them in turns."""
+"""Runs a web application in two processes that prefer different nodes, and alternates requests between
+them.
+"""
 
 import os
 import subprocess
@@ -31,9 +33,9 @@ def workers(
     path: str,
     variables: Sequence[Mapping[str, str]] = (),
 ) -> Iterator[list[str]]:
-    """The URLs of two processes. ``command`` has the words after ``python`` for a port.
+    """Start two workers and yield their URLs. ``command`` returns the Python arguments for a port.
 
-    ``variables``: additional environment variables for each process.
+    ``variables`` holds additional environment variables for each process.
     """
     nodes = [node.url for node in cluster.nodes]
     with ExitStack() as stack:
@@ -62,11 +64,11 @@ def workers(
 
 
 def click(urls: Sequence[str], cluster: LocalCluster, *, path: str = "/") -> list[str]:
-    """What a browser is shown that asks in turns. Midway a node is killed."""
+    """Alternate requests between the workers, and return the bodies. A node is killed halfway through."""
     pages = []
     with requests.Session() as browser:
         for number in range(CLICKS):
-            if number == CLICKS // 2:  # the other node has just shown all that this one took
+            if number == CLICKS // 2:  # the last response proved that this node's writes were replicated
                 cluster.nodes[number % 2].process.kill()
             response = browser.get(urls[number % 2] + path, timeout=TIMEOUT_S)
             assert response.status_code == 200, response.text[-2_000:]

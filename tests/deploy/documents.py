@@ -1,4 +1,4 @@
-"""What the tests of the deployment files share: YAML as plain values, and settings as a node reads them."""
+"""Helpers for the deployment tests: typed access to YAML, and settings as a node would parse them."""
 
 from collections.abc import Mapping
 from dataclasses import fields
@@ -48,7 +48,7 @@ def at(value: Yaml, *path: str | int) -> Yaml:
 
 
 def settings_of(environment: Mapping[str, str], *arguments: str) -> Settings:
-    """What ``kvgossip serve`` makes of an environment. Raises ``CommandError`` or ``SettingsError``."""
+    """Parse ``environment`` as ``kvgossip serve`` does. Raises ``CommandError`` or ``SettingsError``."""
     parsed = build_parser("serve").parse_args(["serve", *arguments])
     configure(parsed, environment)
     names = {field.name for field in fields(Settings)}

@@ -1,4 +1,4 @@
-"""The metrics of a real node, and what an expression of Prometheus asks for: one is held to the other."""
+"""Checks PromQL expressions against the metrics that a real node exports."""
 
 import re
 import time
@@ -16,7 +16,7 @@ SUFFIXES = {
     "histogram": ("_bucket", "_count", "_sum"),
     "info": ("_info",),
 }
-"""What a series is called, by the type of its metric."""
+"""The suffixes of series names, by metric type."""
 BUILTIN_SERIES = {
     "up": {"job", "instance"},
     "ALERTS": {"alertname", "alertstate", "severity", "instance", "job"},
@@ -24,7 +24,7 @@ BUILTIN_SERIES = {
 SCRAPED = {"job", "instance"}
 """Labels that Prometheus adds to every series."""
 ON_DISK = {"kvgossip_disk_free_bytes": set[str](), "kvgossip_garbage_bytes": set[str]()}
-"""What a node without a data directory does not tell."""
+"""Series that only a node with a data directory exports."""
 
 
 class Selector(NamedTuple):
@@ -36,14 +36,14 @@ class Selector(NamedTuple):
 
 
 def series_of_a_node() -> dict[str, set[str]]:
-    """The name of every series that a node tells, with its labels."""
+    """Return the name and labels of every series that a node exports."""
     with redis_port() as port:
         server = port.http
         port.connect().pipeline("PING", "GET")  # one command and one error
         server.put("/v1/kv/a", b"1")
         text = server.get("/metrics").body.decode()
         deadline_s = time.monotonic() + 20
-        while "kvgossip_keys" not in text:  # until the first walk has ended
+        while "kvgossip_keys" not in text:  # until the scrubber's first pass ends
             assert time.monotonic() < deadline_s
             text = server.get("/metrics").body.decode()
     found = dict(ON_DISK)
@@ -75,7 +75,7 @@ def selectors(expression: str) -> list[Selector]:
 
 
 def grouped_labels(expression: str) -> Iterator[str]:
-    """What an expression groups or joins by."""
+    """Yield the labels by which an expression groups or joins."""
     for listed in re.findall(r"\b(?:by|on)\s*\(([^)]*)\)", expression):
         yield from (label.strip() for label in listed.split(",") if label.strip())
 

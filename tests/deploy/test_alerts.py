@@ -1,4 +1,4 @@
-"""docker/observability: Prometheus takes its files, and each alert reads what a node tells, and fires."""
+"""docker/observability: the Prometheus files are valid, and each alert uses real metrics and can fire."""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""docker/observability/grafana: the dashboard is whole and reads what a node tells. Grafana is not run."""
+"""Static checks that the Grafana dashboard is complete and uses only metrics that a node exports."""
 
 import json
 from typing import cast
@@ -44,7 +44,7 @@ def targets() -> list[dict[str, Yaml]]:
 
 
 def expression(target: dict[str, Yaml]) -> str:
-    """As Grafana sends it, with its variables replaced."""
+    """Return the target's query with Grafana's variables substituted."""
     text = str(target["expr"]).replace("$__rate_interval", "20s").replace("$instance", ".*")
     assert "$" not in text
     return text

@@ -1,4 +1,4 @@
-"""docker/k8s: what a cluster would be told is valid, and agrees with itself and with the node's own code."""
+"""The manifests in docker/k8s are valid, self-consistent and consistent with the node's code."""
 
 import copy
 import re
@@ -25,7 +25,7 @@ from tests.docs.markdown import read
 K8S = DOCKER / "k8s"
 DIRECTORIES = (K8S / "base", K8S / "overlays" / "example")
 VERSIONS = ("1.30", "1.37")
-"""The oldest Kubernetes that knows all that is used (the pause of preStop), and a new one."""
+"""The oldest Kubernetes version that supports the preStop sleep action, and a recent one."""
 STOP_S_MAX = 10
 """How long an orderly stop may take."""
 DNS_CACHE_S = 30
@@ -56,7 +56,7 @@ def service(name: str) -> Yaml:
 
 
 def environment(directory_index: int = 0) -> dict[str, str]:
-    """As the pod ``kvgossip-2`` in the namespace ``kvgossip`` would see it."""
+    """Return the environment of the pod ``kvgossip-2`` in the namespace ``kvgossip``."""
     fields = {"metadata.name": "kvgossip-2", "metadata.namespace": "kvgossip"}
     spec = at(statefulset(directory_index), "spec", "template", "spec", "containers", 0, "env")
     found: dict[str, str] = {}
@@ -326,7 +326,7 @@ def test_a_client_accepts_the_certificate_at_the_address_that_members_shows(sour
 
 
 def accepts(host: str, names: list[str]) -> bool:
-    """True if a client that asks for ``host`` takes a certificate for ``names``."""
+    """Return True if a client connecting to ``host`` accepts a certificate for ``names``."""
     authority = CA()
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
     authority.issue_cert(*names).configure_cert(server)

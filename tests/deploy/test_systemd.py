@@ -23,7 +23,7 @@ EXPOSURE_MAX = 20
 
 
 def directives() -> dict[str, list[str]]:
-    """The values of each name, in order, of all sections."""
+    """Return the values of each directive, in order, across all sections."""
     found: dict[str, list[str]] = defaultdict(list)
     for line in UNIT.read_text().splitlines():
         name, separator, value = line.partition("=")
@@ -38,7 +38,7 @@ def directive(name: str) -> str:
 
 
 def environment() -> dict[str, str]:
-    """As the process gets it, with the example file in its place."""
+    """Return the service's environment, with the example environment file installed."""
     file = [
         line for line in (DIRECTORY / "kvgossip.env").read_text().splitlines() if not line.startswith("#")
     ]
@@ -46,7 +46,7 @@ def environment() -> dict[str, str]:
 
 
 def installed(directory: Path, text: str) -> Path:
-    """The unit with a program that exists, because systemd looks for it."""
+    """Write the unit with a stub executable, because systemd checks that it exists."""
     program = directory / "kvgossip"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)

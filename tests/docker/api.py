@@ -1,4 +1,4 @@
-"""Requests to one node in its container, by the port that it publishes."""
+"""An HTTP client for the published port of one node's container."""
 
 import json
 from email.message import Message
@@ -10,7 +10,7 @@ TIMEOUT_S = 10.0
 
 
 class NoResponse(Exception):
-    """The node did not answer: nobody knows whether a write took effect."""
+    """The node did not respond, so the outcome of a write is unknown."""
 
 
 class Reply(NamedTuple):
@@ -25,7 +25,7 @@ class Reply(NamedTuple):
 
 
 class Api:
-    """One connection a request: a container that was started again is reached at once."""
+    """Opens one connection per request, so that it reaches a restarted container immediately."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -37,7 +37,7 @@ class Api:
     def request(
         self, method: str, target: str, *, body: bytes | None = None, headers: dict[str, str] | None = None
     ) -> Reply:
-        """Raises ``NoAnswer``."""
+        """Raises ``NoResponse``."""
         connection = HTTPConnection("127.0.0.1", self._port, timeout=TIMEOUT_S)
         try:
             connection.request(method, target, body=body, headers=headers or {})
@@ -63,7 +63,7 @@ class Api:
         return self.request("GET", _target(key, kind))
 
     def value(self, key: str) -> str | None:
-        """Of a ``kv`` key; None if it has none here."""
+        """Return the value of a ``kv`` key, or None if it is absent on this node."""
         reply = self.get(key)
         assert reply.status in (200, 404), reply
         return reply.body.decode() if reply.status == 200 else None
@@ -74,13 +74,13 @@ class Api:
         return reply.json()
 
     def members(self) -> list[dict[str, object]]:
-        """As this node sees them. A replica that was wiped is there beside the new one of that name."""
+        """Return this node's member list. A wiped replica is listed alongside its successor."""
         members = self.request("GET", "/v1/cluster/members").json()["members"]
         assert isinstance(members, list)
         return members
 
     def names(self, state: str) -> list[str]:
-        """Of the members in this state."""
+        """Return the names of the members in ``state``."""
         return sorted(str(member["name"]) for member in self.members() if member["state"] == state)
 
     def is_ready(self) -> bool:

@@ -1,4 +1,4 @@
-"""The cluster of docker/compose.yaml under a project of its own, and what is waited for in it."""
+"""Runs the cluster of docker/compose.yaml as a separate Compose project, and waits for its states."""
 
 import os
 import time
@@ -20,7 +20,7 @@ _POLL_S = 0.05
 def wait_until(
     condition: Callable[[], bool], description: str, timeout_s: float = WAIT_S, *, poll_s: float = _POLL_S
 ) -> float:
-    """Poll until ``claim`` holds; a node that does not answer makes it false. Returns the seconds it took."""
+    """Poll until ``condition`` is true, treating no response as false. Return the elapsed seconds."""
     started_s = time.monotonic()
     while True:
         try:
@@ -41,12 +41,12 @@ def is_converged(apis: Sequence[Api]) -> bool:
 
 
 def is_formed_and_converged(apis: Sequence[Api]) -> bool:
-    """True if all know each other as alive, and hold the same."""
+    """Return True if all nodes see each other as alive and have the same data."""
     return all(len(api.names("alive")) == len(apis) for api in apis) and is_converged(apis)
 
 
 class Cluster:
-    """Five nodes, ``n1`` to ``n5``, and as many of the service ``node`` as are asked for."""
+    """Five nodes, ``n1`` to ``n5``, and any number of replicas of the service ``node``."""
 
     def __init__(
         self,
@@ -56,12 +56,12 @@ class Cluster:
         override: Path | None = None,
         is_secure: bool = False,
     ) -> None:
-        """``override``: one more file for Compose, which goes on top. ``is_secure``: as users get it."""
+        """``override`` is an extra Compose file. ``is_secure`` keeps the default secret, TLS and accounts."""
         pid = os.getpid()
         self.variant = (
             "" if is_secure else "compose.open.yaml" if secret_file is None else "compose.secret.yaml"
         )
-        """The file that takes something away from ``compose.yaml``, if one does."""
+        """The Compose file that disables security features, if any."""
         self._override = override
         self.project = f"{PROJECT_PREFIX}{pid}"
         self._ports, self.redis_ports = _free_ports(), _free_ports()
@@ -87,11 +87,11 @@ class Cluster:
         return run(*command, *files, *arguments, env=self.environment)
 
     def up(self, *services: str) -> None:
-        """The five, or those named. Returns when their containers run, not when they answer."""
+        """Start ``services``, or all five nodes. This does not wait until they are ready."""
         self.compose("up", "-d", "--no-build", "--no-recreate", *services)
 
     def up_count(self, count: int) -> dict[str, Api]:
-        """The first so many of the five and of ``node``, by the names that ``partition.sh`` has."""
+        """Start ``count`` nodes, and return their clients under the names that ``partition.sh`` uses."""
         named, extra = list(NODES[:count]), max(0, count - len(NODES))
         if extra:
             self.scale(extra)
@@ -102,21 +102,21 @@ class Cluster:
         return dict(zip(names, apis, strict=True))
 
     def scale(self, count: int) -> None:
-        """So many nodes of the service ``node``, beside the five."""
+        """Run ``count`` replicas of the service ``node``, in addition to the five."""
         self.compose(
             "--profile", "scale", "up", "-d", "--no-build", "--no-recreate", "--scale", f"node={count}"
         )
 
     def down(self) -> None:
-        """Containers, networks and volumes."""
+        """Remove the containers, networks and volumes."""
         self.compose("--profile", "scale", "--profile", "chaos", "down", "--volumes", "--timeout", "1")
 
     def containers(self, service: str) -> list[str]:
-        """Those that run."""
+        """Return the IDs of the running containers of ``service``."""
         return self.compose("--profile", "scale", "ps", "-q", service).split()
 
     def container(self, name: str) -> str:
-        """Running or not."""
+        """Return the container ID of a node, whether or not it is running."""
         (found,) = run(
             "docker",
             *("ps", "--all", "--quiet", "--no-trunc"),
@@ -132,7 +132,7 @@ class Cluster:
         return {name: self.api(name) for name in NODES}
 
     def extra_apis(self) -> list[Api]:
-        """Of the nodes of the service ``node``, whose ports the system chose."""
+        """Return clients for the replicas of the service ``node``, which have ephemeral ports."""
         return [Api(_published_port(container)) for container in self.containers("node")]
 
     def partition(self, *arguments: str) -> str:
@@ -143,7 +143,7 @@ class Cluster:
             wait_until(self.api(name).is_ready, f"{name} is ready")
 
     def wait_converged(self, *, extra: int = 0) -> float:
-        """Until all nodes know each other as alive and hold the same."""
+        """Wait until all nodes see each other as alive and have the same data."""
         apis = [*self.apis().values(), *(self.extra_apis() if extra else ())]
         return wait_until(
             lambda: is_formed_and_converged(apis), f"{len(apis)} nodes are one cluster and hold the same"
@@ -155,12 +155,12 @@ class Cluster:
             wait_until(partial(_has_name, api, name, state), f"{other} sees that {name} is {state}")
 
     def wait_healthy(self, name: str) -> None:
-        """By the health check of its container."""
+        """Wait until the container's health check passes."""
         command = ("docker", "inspect", "--format", "{{.State.Health.Status}}", self.container(name))
         wait_until(lambda: run(*command).strip() == "healthy", f"{name} is healthy")
 
     def recover(self) -> None:
-        """What a test begins with, whatever the one before it left: all run, agree, and none is cut off."""
+        """Undo the previous test's faults: start all nodes, heal partitions, and wait for convergence."""
         self.up()
         for name in NODES:
             run("docker", "start", self.container(name))

@@ -1,4 +1,4 @@
-"""One image and one cluster for all tests; each test finds it whole."""
+"""One image and one cluster for all tests. The cluster is restored to health before each test."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""The Docker engine of this machine: found or loudly missed, and the image that the tests run."""
+"""Locates the Docker engine and Compose, runs their commands, and builds the image under test."""
 
 import json
 import os
@@ -21,7 +21,7 @@ BUILD_TIMEOUT_S = 600.0
 
 
 def cannot_run(reason: str) -> NoReturn:
-    """End a test that this machine cannot run: loudly, and where ``CI=true`` it counts as a failure."""
+    """Skip the test with a warning, or fail it if ``CI=true``."""
     if os.environ.get("CI") == "true":
         pytest.fail(f"the tests on Docker cannot run here: {reason}")
     warnings.warn(f"THE TESTS ON DOCKER DID NOT RUN: {reason}", stacklevel=3)
@@ -29,7 +29,7 @@ def cannot_run(reason: str) -> NoReturn:
 
 
 def need_engine() -> None:
-    """Go on only where an engine answers, Compose is installed, and rules can be set in its containers."""
+    """Require a running engine, Compose, and the ability to set iptables rules in containers."""
     if shutil.which("docker") is None:
         cannot_run("docker is not installed")
     result = subprocess.run(
@@ -90,7 +90,7 @@ def attempt(
 
 
 def inspect(name: str) -> dict[str, object]:
-    """Of an image, a container, a volume or a network."""
+    """Return the output of ``docker inspect`` for an image, container, volume or network."""
     found = json.loads(run("docker", "inspect", name))
     assert isinstance(found, list)
     document = found[0]
@@ -99,7 +99,7 @@ def inspect(name: str) -> dict[str, object]:
 
 
 def remove_stale_projects(prefix: str) -> None:
-    """Remove what killed runs have left: projects named ``prefix`` and the id of a process that is gone."""
+    """Remove the leftovers of killed test runs: projects named ``prefix`` plus the PID of a dead process."""
     label = "com.docker.compose.project"
     for kind, removal in (
         ("container", ("rm", "--force", "--volumes")),
@@ -123,7 +123,7 @@ def image_bytes(image: str) -> int:
 
 
 def memory_mib(container: str) -> float:
-    """What ``docker stats`` says that the container uses."""
+    """Return the container's memory usage according to ``docker stats``."""
     output = run("docker", "stats", "--no-stream", "--format", "{{.MemUsage}}", container)
     used = re.match(r"([0-9.]+)([KMG]i?B)", output)
     assert used is not None, output
@@ -131,7 +131,7 @@ def memory_mib(container: str) -> float:
 
 
 def build_image() -> str:
-    """Build it without any registry of images. The base is kept from one run to the next."""
+    """Build the image without a registry. The base image is cached between runs."""
     run(DOCKER / "build.sh", "--no-registry", env={"TAG": IMAGE}, timeout_s=BUILD_TIMEOUT_S)
     return IMAGE
 

@@ -1,4 +1,4 @@
-"""Writers that go on while nodes are killed, stopped and cut off, and remember what was acknowledged."""
+"""Writers that keep running during kills, restarts and partitions, and record acknowledged writes."""
 
 import threading
 import time
@@ -11,25 +11,25 @@ from tests.docker.cluster import wait_until
 
 WRITERS = 4
 _RETRY_S = 5.0
-"""How long a client goes on to ask one node after the other before a request counts as an error."""
+"""How long a client keeps trying other nodes before the request counts as an error."""
 
 
 @dataclass(slots=True)
 class Load:
-    """``acknowledged``: the last value of each key that a node said it has. Each key has one writer."""
+    """The results of a load. ``acknowledged`` has the last value of each key, which has a single writer."""
 
     acknowledged: dict[str, str] = field(default_factory=dict)
     writes: int = 0
-    """Acknowledged ones, for those who wait for some."""
+    """The number of acknowledged writes."""
     retried: int = 0
-    """Requests that the first node did not answer, or refused, and another one took."""
+    """The number of requests that failed on the first node and succeeded on another."""
     errors: list[str] = field(default_factory=list)
     unknown: dict[str, set[str]] = field(default_factory=dict)
-    """Values whose writes went without an answer: they may have taken effect."""
+    """Values whose writes got no response, and may have taken effect."""
     stop: threading.Event = field(default_factory=threading.Event)
 
     def wait_writes(self, more: int) -> None:
-        """Until so many more are acknowledged."""
+        """Wait until ``more`` additional writes are acknowledged."""
         count = self.writes + more
         wait_until(lambda: self.writes >= count, f"{more} more writes are acknowledged")
 
@@ -41,7 +41,7 @@ class Load:
 
 @contextmanager
 def load(apis: Sequence[Api], prefix: str, *, retries: bool = True) -> Iterator[Load]:
-    """Write while the block runs, through each node in turn. ``retries``: ask another one after a failure."""
+    """Write to the nodes in turn while the block runs. With ``retries``, fail over to another node."""
     state = Load()
     threads = [
         threading.Thread(

@@ -1,4 +1,4 @@
-"""What cannot work is said in one clear line, with exit code 2 or 1; what may still come is waited for."""
+"""Invalid configuration fails with a one-line message, while an unreachable seed is retried."""
 
 import json
 import os
@@ -107,7 +107,7 @@ def _log(container: str) -> str:
 
 
 def _only_line(stderr: str) -> str:
-    """Of words for people; the log's lines of JSON are beside it."""
+    """Return the only human-readable line, ignoring the JSON log."""
     lines = [line for line in stderr.splitlines() if not line.startswith("{")]
     assert len(lines) == 1, stderr
     assert lines[0].startswith("kvgossip: ")

@@ -86,7 +86,7 @@ def test_any_number_of_further_nodes_join_by_the_name_of_the_service(cluster: Cl
 
 
 def test_nodes_that_share_a_secret_are_a_cluster_of_their_own(image: str, tmp_path: Path) -> None:
-    """One without the secret, that calls itself the same and is on their network, is refused."""
+    """A node with the same cluster name and network, but without the secret, is rejected."""
     (tmp_path / "secret").write_text("sixteen bytes or more")
     with_secret = Cluster(image, secret_file=tmp_path / "secret")
     network = f"{with_secret.project}_peers"

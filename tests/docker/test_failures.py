@@ -12,13 +12,13 @@ WRITES = 300
 
 
 def test_a_killed_container_comes_back_with_all_it_had_acknowledged(cluster: Cluster) -> None:
-    """All writes go to n2 while it is cut off, so nobody else can have given back what it lost."""
+    """All writes go to n2 while it is partitioned, so no peer can restore data that it lost."""
     victim = cluster.container("n2")
     cluster.partition("cut", "n2")
     with load([cluster.api("n2")], "killed", retries=False) as written:
         written.wait_writes(WRITES)
         run("docker", "kill", victim)
-    assert written.errors  # those that it did not live to answer
+    assert written.errors  # the requests in flight at the kill
     cluster.partition("heal")
     assert all(cluster.api("n1").value(key) is None for key in written.acknowledged)
     run("docker", "start", victim)
@@ -63,7 +63,7 @@ def test_a_container_without_its_volume_is_a_new_replica_and_reuses_no_dot(clust
 
 
 def test_a_rolling_restart_under_load_costs_no_client_an_error(cluster: Cluster) -> None:
-    """A request that one node does not take is taken by another one."""
+    """Clients retry a failed request on another node."""
     apis = cluster.apis()
     with load(list(apis.values()), "rolling") as written:
         for name in NODES:
@@ -73,7 +73,7 @@ def test_a_rolling_restart_under_load_costs_no_client_an_error(cluster: Cluster)
             run("docker", "start", container)
             cluster.wait_ready(name)
     assert not written.errors
-    assert written.retried  # or no client met a node that was away
+    assert written.retried  # proves that clients hit a stopped node
     cluster.wait_converged()
     _read_all(cluster, written, *NODES)
 

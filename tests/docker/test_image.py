@@ -1,4 +1,4 @@
-"""The image: small, without rights, read-only, and orderly when it ends."""
+"""The image is small, runs unprivileged on a read-only root file system, and shuts down gracefully."""
 
 import re
 import time

@@ -1,4 +1,4 @@
-"""Cuts on the network of the peers: both sides serve, each a cluster, and after a heal they are one."""
+"""Partitions of the peer network: both sides stay available, and converge after healing."""
 
 import base64
 import json
@@ -72,7 +72,7 @@ def test_both_sides_of_a_partition_serve_and_converge_after_healing(cluster: Clu
 
 
 def test_one_way_partition_does_not_stop_replication(cluster: Cluster) -> None:
-    """n2 does not hear n1: no connection between the two holds, and all goes by way of the others."""
+    """n2 drops packets from n1, so they cannot connect, and their writes travel through other nodes."""
     cluster.partition("cut", "--one-way", "n1", "n2")
     for number in range(20):
         cluster.api("n1").put(f"one-way/{number}", "to n2")
@@ -133,7 +133,7 @@ def test_invalid_partition_command_fails_and_changes_nothing(
 
 
 def _wait_partition_detected(cluster: Cluster) -> None:
-    """Until each node misses all of the other side, so that the cut is a cut."""
+    """Wait until each node has declared all nodes on the other side down."""
     for side, others in ((LEFT, RIGHT), (RIGHT, LEFT)):
         for name in others:
             cluster.wait_state(name, "down", seen_by=side)

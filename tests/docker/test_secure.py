@@ -22,7 +22,7 @@ NODES = ("n1", "n2", "n3")
 
 @pytest.fixture(scope="module")
 def secure(image: str) -> Iterator[Cluster]:
-    """Three nodes that had none of it when they got their first value."""
+    """Three nodes that stored a value before security was enabled."""
     cluster = Cluster(image, is_secure=True)
     try:
         cluster.variant = "compose.open.yaml"
@@ -43,7 +43,7 @@ def curl(secure: Cluster, tmp_path: Path) -> "Curl":
 
 
 class Curl:
-    """curl on this machine, with what the page reads out of the cluster."""
+    """Runs curl on the host with the cluster's CA certificate and token, as the documentation does."""
 
     def __init__(self, cluster: Cluster, authority: Path) -> None:
         authority.write_text(_exec(cluster, "n1", "cat /etc/kvgossip/ca.pem"))
@@ -52,7 +52,7 @@ class Curl:
         self.token = _exec(cluster, "n1", "cat /etc/kvgossip/token").strip()
 
     def __call__(self, node: str, path: str, *options: str, token: str | None = None) -> tuple[int, str]:
-        """The status and the body of an answer."""
+        """Return the status and body of the response."""
         bearer = self.token if token is None else token
         output = run(
             *(

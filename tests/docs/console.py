@@ -1,8 +1,8 @@
-"""Runs the ``console`` blocks of a Markdown page in one shell, and compares what they print, loosely.
+"""Runs the ``console`` blocks of a Markdown page in one shell, and checks their output.
 
-A line that begins with ``$`` is a command. The lines below it, up to the next command, must be in its output
-in this order, anything between them; in such a line ``…`` stands for anything. A command is run again until
-its output fits or the time is up, so nothing sleeps.
+A line that starts with ``$`` is a command. The lines below it must appear in its output in order, possibly
+with other lines in between, and ``…`` is a wildcard. A command is retried until its output matches or it
+times out, so no test needs to sleep.
 """
 
 import os
@@ -20,7 +20,7 @@ from typing import Self
 
 TIMEOUT_S = 60.0
 COMMAND_TIMEOUT_S = 60.0
-"""A command that is not over by then is ended, with its shell: a test says so, and does not hang."""
+"""A command that takes longer is killed together with its shell, so that the test cannot hang."""
 
 _BLOCK = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
@@ -54,12 +54,12 @@ def _pattern(line: str) -> re.Pattern[str]:
 
 
 class Shell:
-    """One bash, whose variables and jobs last. Leaving it ends all that it started."""
+    """A persistent bash session. Leaving the context kills all of its processes."""
 
     def __init__(
         self, directory: Path, environment: dict[str, str], command_prefix: Sequence[str] = ()
     ) -> None:
-        """``within``: the beginning of a command that runs bash elsewhere."""
+        """``command_prefix`` wraps bash, for example to run it in another namespace."""
         self._process = subprocess.Popen(
             [*command_prefix, "bash", "--norc"],
             stdin=subprocess.PIPE,
@@ -82,7 +82,7 @@ class Shell:
         self._process.communicate()
 
     def run(self, command: str) -> str:
-        """What a command prints, on either stream."""
+        """Run a command, and return its combined stdout and stderr."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._count += 1
@@ -107,7 +107,7 @@ class Shell:
             os.killpg(self._process.pid, signal.SIGKILL)
 
     def perform(self, step: ConsoleStep) -> None:
-        """Run a command until its output fits; one that shows none must succeed, so that nothing is lost."""
+        """Retry a command until its output matches. One without expected output must exit with status 0."""
         command = step.command if step.expected else f"{step.command}\necho status $?"
         expected = step.expected or ("status 0",)
         deadline_s = time.monotonic() + TIMEOUT_S

@@ -1,4 +1,4 @@
-"""What the tests of the documentation read out of a Markdown page: tables, headings, links."""
+"""Extracts sections, code blocks, tables and links from Markdown for the documentation tests."""
 
 import re
 from pathlib import Path

@@ -51,9 +51,10 @@ def shell(directory: Path, settings: dict[str, str]) -> Shell:
 def run_section(
     page: str, title: str, directory: Path, *, start_node: bool, override_default_ports: bool = False
 ) -> None:
-    """Run every console line below a heading; ``is_served``: with a node of its own at the first port.
+    """Run every console line below a heading. ``start_node`` first starts a node on the first port.
 
-    ``moves_defaults``: for a page that starts a node without flags, whose default ports may be taken.
+    ``override_default_ports`` is for a page that starts a node without flags, whose default ports may be
+    taken.
     """
     run_page(
         section(page, title), directory, start_node=start_node, override_default_ports=override_default_ports
@@ -68,7 +69,7 @@ def run_page(
     override_default_ports: bool = False,
     file: str = "",
 ) -> None:
-    """Run every console line of ``text``. ``file``: the name under which its first other block is saved."""
+    """Run every console line of ``text``. If ``file`` is given, save the first nginx block there."""
     *lines, api, peer = on_free_ports(text + "\n127.0.0.1:7700\n127.0.0.1:7701").splitlines()
     if file:
         (directory / file).write_text(re.findall(r"^```nginx\n(.*?)^```", "\n".join(lines), re.M | re.S)[0])

@@ -20,7 +20,7 @@ NAME = "docs/SETTINGS.md"
 TUNING_NAME = "docs/TUNING.md"
 NON_SETTING_FLAGS = {"help", "config", "print_config"}
 VERSIONS = {name for name in vars(config) if name.endswith(("_VERSION", "FEATURES", "_SINCE"))}
-"""What nodes tell each other of themselves, and no limit."""
+"""Version and feature constants, which are not limits."""
 CLIENT_LIMITS = {
     *("KEY_BYTES_MAX", "VALUE_BYTES_MAX", "CONTENT_TYPE_BYTES_MAX", "SIBLINGS_MAX", "ENTRY_BYTES_MAX"),
 }
@@ -36,7 +36,7 @@ OPERATOR_SETTINGS = (
 GENERATED_MARKER = (
     "<!-- The rest of this page is generated from docstrings: python -m tests.docs.settings_page -->\n"
 )
-"""Each page is written by hand up to here."""
+"""Everything after this marker is generated."""
 
 FLAGS = """
 ## Flags
@@ -73,7 +73,7 @@ class Documented(NamedTuple):
 
 
 def documented(module: ModuleType, owner: str | None = None) -> list[Documented]:
-    """The attributes of a module, or of one of its classes. ``text`` is Markdown, a line each paragraph."""
+    """Return the attributes of a module or of its class ``owner``, with their docstrings as Markdown."""
     source = inspect.getsource(module)
     tree = ast.parse(source)
     classes = {node.name: node.body for node in tree.body if isinstance(node, ast.ClassDef)}
@@ -98,7 +98,7 @@ def as_markdown(docstring: str) -> str:
 
 
 def format_value(name: str, value: object) -> str:
-    """A value with the unit that the end of its name tells."""
+    """Format a value with the unit that its name indicates."""
     match value:
         case bool():
             return f"`{str(value).lower()}`"
@@ -126,7 +126,7 @@ def row(*cells: str) -> str:
 
 
 def flags() -> Iterator[str]:
-    """The default is what ``--help`` says."""
+    """Yield the table of flags, taking the defaults from ``--help``."""
     serve = dict(commands_of(build_parser()))["serve",]
     texts = {found.name: found.text for found in documented(settings, "Settings")}
     texts["profile"] = as_markdown(Profile.__doc__ or "")
@@ -139,7 +139,7 @@ def flags() -> Iterator[str]:
         help_text, _, default = str(action.help).rstrip(")").partition(" (default: ")
         if action.dest in OPERATOR_SETTINGS:
             text = f"Sets the tuning setting [`{action.dest}`](#tuning)."
-        else:  # an invitation is no setting of a node: it is used once
+        else:  # an invitation is used once, so it has no field in Settings
             text = texts.get(action.dest) or f"{help_text[0].upper()}{help_text[1:]}."
         value = "" if action.nargs == 0 else f" {'|'.join(action.choices or ()) or action.metavar}"
         default = default or ("off" if action.nargs == 0 else "none")

@@ -1,4 +1,4 @@
-"""docs/SECURITY.md is true of accounts: its example runs, and its file can be read."""
+"""The accounts example in docs/SECURITY.md runs, and its accounts file is valid."""
 
 from pathlib import Path
 

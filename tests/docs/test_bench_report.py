@@ -1,4 +1,4 @@
-"""The tables of all pages are what ``bench/results`` says, and a result says where it comes from."""
+"""The documentation's tables match ``bench/results``, and each result records its provenance."""
 
 import json
 import sys
@@ -105,7 +105,7 @@ USE = {"PGO_PROF_USE_FLAG": "-fprofile-use -fprofile-correction"}
 @pytest.mark.parametrize(
     ("build", "expected"),
     [
-        (PLAIN | USE, False),  # pyenv, as it comes
+        (PLAIN | USE, False),  # pyenv's default
         (PLAIN | USE | {"CONFIG_ARGS": "'--enable-optimizations' '--with-lto'"}, True),  # the image python:3
         (PLAIN | USE | {"PY_CFLAGS_NODIST": "-std=c11 -fprofile-use"}, True),  # make profile-opt
         (PLAIN | {"PGO_PROF_USE_FLAG": ""}, True),  # Debian 12 and 13

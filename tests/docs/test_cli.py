@@ -1,4 +1,4 @@
-"""docs/CLI.md lists every command and exit code, and the commands of all pages are such that exist."""
+"""docs/CLI.md lists every command and exit code, and all pages use only valid commands."""
 
 import argparse
 import re
@@ -18,11 +18,11 @@ PAGE = read("docs/CLI.md")
 PAGES = ["README.md", *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/*.md"))]
 _REDIRECTION = re.compile(r"\s\d?>\s*\S+")
 _TAKES_A_NAME = ("-n", "-u", "--name", "-sf")
-"""Options of kubectl, journalctl, docker and ln. A ``kvgossip`` behind them is no command."""
+"""Options of kubectl, journalctl, docker and ln, after which ``kvgossip`` is an argument."""
 
 
 def commands(parser: argparse.ArgumentParser, path: str = "") -> Iterator[tuple[str, str]]:
-    """Every command as it is called, such as ``set KEY TEXT``, and what the list of commands says of it."""
+    """Yield each command's usage, such as ``set KEY TEXT``, and its help text."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             texts = {choice.dest: str(choice.help) for choice in action._choices_actions}

@@ -1,4 +1,4 @@
-"""The documentation is true where a machine can tell: faults name tests that exist, links lead somewhere."""
+"""Mechanical checks of the documentation: cited tests and files exist, and links resolve."""
 
 import ast
 import re
@@ -91,7 +91,7 @@ def is_call_of_skip(node: ast.expr) -> bool:
 
 
 def is_unconditional(mark: ast.expr) -> bool:
-    """True for ``skip``, and for ``xfail`` without a condition; of a list of marks, if one of them is."""
+    """Return True for ``skip``, for ``xfail`` without a condition, or for a list that contains either."""
     if isinstance(mark, ast.List | ast.Tuple):
         return any(is_unconditional(item) for item in mark.elts)
     name = ast.unparse(mark.func if isinstance(mark, ast.Call) else mark)
@@ -102,7 +102,7 @@ def is_unconditional(mark: ast.expr) -> bool:
 
 
 def marks_of(module: ast.Module) -> list[ast.expr]:
-    """What a file assigns to ``pytestmark``."""
+    """Return the expressions that a module assigns to ``pytestmark``."""
     return [
         node.value
         for node in module.body

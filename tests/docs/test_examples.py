@@ -1,4 +1,4 @@
-"""The pages of docs/examples as they stand. ``tests/clients/test_examples.py`` has those with nginx."""
+"""Runs the pages of docs/examples verbatim. Those with nginx are in ``tests/clients/test_examples.py``."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The pages of experiments and of membership are what the results beside them say."""
+"""The generated pages on experiments and membership match their saved results."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""docs/HISTORY.md is true: its console lines are run against a real node."""
+"""Runs the console examples of docs/HISTORY.md against a real node, and checks its tables."""
 
 import pytest
 

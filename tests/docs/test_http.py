@@ -1,4 +1,4 @@
-"""docs/HTTP.md and docs/OPERATORS-API.md are true: their console lines are run against a real node."""
+"""Runs the examples of docs/HTTP.md and docs/OPERATORS-API.md against a real node."""
 
 import os
 import subprocess

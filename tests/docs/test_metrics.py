@@ -20,7 +20,7 @@ LABELS_ALLOWED |= {"path", "method", "status", "result", "port"}
 
 
 def scrape_all(server: RunningServer) -> str:
-    """Once the first walk through the entries has ended, and its numbers are there."""
+    """Scrape once the first background scan has finished and published its metrics."""
     deadline_s = time.monotonic() + 20
     while "kvgossip_keys" not in (text := scrape(server)):
         assert time.monotonic() < deadline_s
@@ -79,7 +79,7 @@ def test_names_have_the_prefix_and_base_units_and_no_label_can_hold_a_key() -> N
     ],
 )
 def test_exposition_format_follows_the_accept_header(accept: str | None, content_type: str) -> None:
-    """Metricbeat refuses a later one than it has asked for."""
+    """Metricbeat rejects a newer format than it requested."""
     with serving(memory_node()) as server:
         response = server.call("GET", "/metrics", headers={"Accept": accept} if accept else {})
     assert response.headers["content-type"].startswith(content_type)

@@ -1,4 +1,4 @@
-"""docs/PROTOCOL.md names what the code has: every message with its number, and only settings that exist."""
+"""docs/PROTOCOL.md lists every message with its type number, and mentions only existing settings."""
 
 import re
 from dataclasses import fields

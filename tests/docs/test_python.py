@@ -1,4 +1,4 @@
-"""docs/PYTHON.md as it stands. ``tests/clients/test_applications.py`` runs its web applications."""
+"""Runs the examples of docs/PYTHON.md. ``tests/clients/test_applications.py`` runs its web applications."""
 
 import inspect
 
@@ -30,7 +30,7 @@ PRINTED = {
     "OpenFeature": ["True"],
     "Retrying writes": [],
 }
-"""What the examples of each section print against a single empty node, in the order of the page."""
+"""The expected output of each section against a single empty node, in page order."""
 
 
 def program(title):

@@ -1,4 +1,4 @@
-"""docs/TYPES.md is true: its examples are run against a real node, and its limits are those of the code."""
+"""Runs the examples of docs/TYPES.md against a real node, and checks its limits against the code."""
 
 from pathlib import Path
 

@@ -1,1 +1,1 @@
-"""A node inside an application."""
+"""Tests of the embedded node, ``kvgossip.Node``."""

@@ -1,4 +1,4 @@
-"""Closing an embedded node hands its writes over, or says how many it could not."""
+"""Closing an embedded node hands off its writes, or reports how many were not replicated."""
 
 import asyncio
 import json
@@ -13,7 +13,7 @@ from tests.runtime.peers import until
 
 
 async def count_visits(node_count: int, *, concurrency: int) -> int:
-    """What a node that stays has counted when ``node_count`` others have each added 1 and closed."""
+    """Return the counter on a long-lived node after ``node_count`` others have each added 1 and closed."""
     [seed] = free_addresses(1)
     slots = asyncio.Semaphore(concurrency)
 

@@ -38,7 +38,7 @@ def test_an_embedded_node_supports_the_client_api():
 
 @pytest.mark.long
 def test_embedded_nodes_discover_each_other_through_the_default_ports():
-    """Whoever comes first has it, and the others find that one. It may go, and another one take its place."""
+    """The first node binds the first port. After it stops, a new node can take over that port."""
 
     async def main():
         async with Node(node="a", seeds="127.0.0.1") as first, Node(node="b", seeds="127.0.0.1") as second:

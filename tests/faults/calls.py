@@ -1,4 +1,4 @@
-"""HTTP calls for the rows of the fault matrix, and a load that remembers which writes were acknowledged."""
+"""HTTP helpers for the fault tests, and a write load that records which writes were acknowledged."""
 
 import json
 import time
@@ -32,7 +32,7 @@ class Response:
 
 
 class Client:
-    """One kept connection to one node. Raises ``OSError`` or ``HTTPException`` if the node is not there."""
+    """A keep-alive connection to a node. Raises ``OSError`` or ``HTTPException`` if it is down."""
 
     def __init__(self, node: NodeProcess, timeout_s: float = CALL_TIMEOUT_S) -> None:
         self._connection = HTTPConnection(node.api, timeout=timeout_s)
@@ -77,7 +77,7 @@ def get(node: NodeProcess, key: str) -> Response:
 
 
 def put_mv(node: NodeProcess, key: str, value: str) -> Response:
-    """Write an ``mv`` value without a context, so that it stands beside whatever is there."""
+    """Write an ``mv`` value without a context, so that it becomes a sibling of any existing value."""
     return call(node, "PUT", f"/v1/mv/{quote(key)}", value.encode())
 
 
@@ -98,7 +98,7 @@ def status(node: NodeProcess) -> dict[str, Any]:
 
 
 def members(node: NodeProcess) -> dict[str, dict[str, Any]]:
-    """What a node says of the members, by name."""
+    """Return a node's member list, keyed by name."""
     return {member["name"]: member for member in _json(node, "/v1/cluster/members")["members"]}
 
 
@@ -115,7 +115,7 @@ def _json(node: NodeProcess, target: str) -> Any:
 def until(
     condition: Callable[[], object], description: str, timeout_s: float = 20.0, *, pause_s: float = 0.05
 ) -> float:
-    """Wait until ``claim`` is true. Returns the seconds that it took."""
+    """Wait until ``condition()`` is true, and return the elapsed seconds."""
     started_s = time.monotonic()
     while not condition():
         assert time.monotonic() < started_s + timeout_s, f"after {timeout_s:.0f} s still not: {description}"

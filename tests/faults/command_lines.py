@@ -1,4 +1,4 @@
-"""Command lines as a person types them on a machine, in its own folder. No shell reads them."""
+"""Runs ``kvgossip`` command lines on a virtual host, as a user would type them but without a shell."""
 
 import shlex
 import signal
@@ -15,7 +15,7 @@ COMMAND_TIMEOUT_S = 90.0
 
 @dataclass(slots=True)
 class BackgroundCommand:
-    """A command that goes on. What it prints is in ``log``."""
+    """A running command, whose output goes to ``log``."""
 
     process: subprocess.Popen[bytes]
     log: Path
@@ -41,7 +41,7 @@ class BackgroundCommand:
 
 
 def run(machine: Machine, line: str) -> subprocess.CompletedProcess[str]:
-    """Run a line to its end."""
+    """Run a command line to completion."""
     return subprocess.run(
         _argv(machine, line),
         cwd=machine.directory,
@@ -53,7 +53,7 @@ def run(machine: Machine, line: str) -> subprocess.CompletedProcess[str]:
 
 
 def start(machine: Machine, line: str, *, under: Sequence[str] = ()) -> BackgroundCommand:
-    """Start a line that goes on, perhaps under another program. It is killed at the end of the test."""
+    """Start a command in the background, optionally ``under`` a wrapper. It is killed after the test."""
     machine.kill()
     log = machine.directory / f"{len(list(machine.directory.glob('*.log')))}.log"
     with log.open("wb") as output:

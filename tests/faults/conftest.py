@@ -1,4 +1,4 @@
-"""Faults on real processes: what a row of the fault matrix needs, and clusters that leave nothing behind."""
+"""Fixtures and prerequisite checks for the fault tests on real processes (see tests/FAULTS.md)."""
 
 import os
 import shutil
@@ -15,7 +15,7 @@ MakeCluster = Callable[..., LocalCluster]
 
 
 def cannot_run(reason: str) -> NoReturn:
-    """Skip a row that this machine cannot run, with a warning. With ``CI=true`` it fails."""
+    """Skip a test that this machine cannot run, with a warning. With ``CI=true``, fail instead."""
     if os.environ.get("CI") == "true":
         pytest.fail(f"this row cannot run here: {reason}")
     warnings.warn(f"A ROW OF THE FAULT MATRIX DID NOT RUN: {reason}", stacklevel=3)
@@ -23,7 +23,7 @@ def cannot_run(reason: str) -> NoReturn:
 
 
 def need(*programs: str, root: bool = False) -> None:
-    """Go on only if the programs are installed and, if asked, this is root."""
+    """Skip the test unless the programs are installed and, if ``root`` is set, it runs as root."""
     for program in programs:
         if shutil.which(program) is None:
             cannot_run(f"{program} is not installed")

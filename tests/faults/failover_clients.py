@@ -1,4 +1,4 @@
-"""Clients that go on with another node, as behind a load balancer, and count each request that fails."""
+"""Clients that fail over between nodes, as behind a load balancer, and record failed requests."""
 
 from collections.abc import Sequence
 from http.client import HTTPException
@@ -10,20 +10,20 @@ from tests.faults.calls import ACKNOWLEDGED, Client, Response, until
 from tests.releases.visible_state import siblings
 
 TRIES_MAX = 200
-"""How often a client tries one request, each time at any of the nodes."""
+"""The maximum number of attempts per request, each on a random node."""
 TRY_PAUSE_S = 0.02
 
 
 class FailoverLoad:
-    """Writes ``kv`` keys, and changes ``mv`` keys with the context of their last read.
+    """Writes ``kv`` keys, and updates ``mv`` keys with the context of their last read.
 
-    A client goes on with another node on a refused connection and on 503. Anything else but success has
-    ``failed``. Like all HTTP libraries, it sends a request again if a kept connection was closed before it.
+    A client fails over on a refused connection or a 503. Any other error is recorded in ``failed``. Like
+    common HTTP libraries, it retries a request if a keep-alive connection turns out to be closed.
     """
 
     def __init__(self, nodes: Sequence[NodeProcess], *, threads: int = 3, pause_s: float = 0.03) -> None:
         self.acknowledged: dict[str, str] = {}
-        """By path: the last value."""
+        """The last acknowledged value of each path."""
         self.failed: list[str] = []
         self.failover_count = 0
         """Tries that ended with a refused connection or a 503."""
@@ -49,9 +49,9 @@ class FailoverLoad:
         until(lambda: len(self.acknowledged) >= expected, f"{count} more writes")
 
     def lost_at(self, node: NodeProcess) -> list[str]:
-        """The paths whose last value ``node`` does not show.
+        """Return the paths whose last acknowledged value is missing on ``node``.
 
-        An earlier value may stand beside it: the client may have read at a node that did not have that yet.
+        An earlier value may remain as a sibling, because the client may have read from a node that lacked it.
         """
         client, lost = Client(node), []
         for path, value in self.acknowledged.items():
@@ -70,7 +70,7 @@ class FailoverLoad:
             self._write(random, connections, f"/v1/kv/roaming-{worker}-{number}", f"value {number}", None)
             read = self._request(random, connections, "GET", mv_path)
             if read is not None:
-                # Sent twice, it would leave two values. So it gets a connection of its own.
+                # A retry would create two siblings, so this write uses a fresh connection.
                 fresh: dict[str, Client] = {}
                 self._write(random, fresh, mv_path, f"value {number}", read.headers.get("kv-context"))
                 _close(fresh)
@@ -95,7 +95,7 @@ class FailoverLoad:
         body: bytes | None = None,
         headers: dict[str, str] | None = None,
     ) -> Response | None:
-        """The first answer of any node. ``kept``: connections by node, which stay open."""
+        """Try random nodes until one responds. ``connections`` caches one connection per node."""
         for _ in range(TRIES_MAX):
             node = random.choice(self._nodes)
             client = connections.pop(node.name, None)

@@ -1,15 +1,15 @@
-"""A peer that holds the secret and sends lies to one running node, for a given time.
+"""Fuzzes the peer protocol of one running node, as a peer that knows the cluster secret.
 
     python -m tests.faults.frame_fuzzing --seconds 1200             what ``make fuzz-frames`` runs
     python -m tests.faults.frame_fuzzing --rng-seed 7 --examples 1  replays a failure
 
-An *example* is one connection: a true handshake, some frames drawn by hypothesis (``hostile_frames.py``), and
-some that were sent before. Then comes an honest question, whose answer shows that the node has read them all.
-Some connections end with data that is not a WebSocket frame, and some replay an earlier handshake. Meanwhile:
+An *example* is one connection: a valid handshake, frames that Hypothesis generates (``hostile_frames.py``),
+and some replayed frames. A valid request follows, whose response proves that the node has read them all. Some
+connections end with an invalid WebSocket frame, and some replay an earlier handshake. Throughout:
 
-* a client reads all the time, and each answer comes within ``READ_S_MAX`` and is right;
-* the Merkle root changes only if a well-formed entry was sent;
-* nothing fails inside the node, and its memory grows by ``GROWN_BYTES_MAX`` at most.
+* A client reads continuously, and gets each correct response within ``READ_S_MAX``.
+* The Merkle root changes only if a well-formed entry was sent.
+* The node has no internal errors, and its memory grows by at most ``GROWN_BYTES_MAX``.
 """
 
 import argparse
@@ -53,7 +53,7 @@ _examples = st.lists(
 
 
 class Reader:
-    """An honest client that reads all the time."""
+    """A well-behaved client that reads continuously."""
 
     def __init__(self, node: NodeProcess) -> None:
         self.count = 0
@@ -90,7 +90,7 @@ class Reader:
 
 
 class FrameFuzzer:
-    """Sends lies to one node, and checks how it reacts."""
+    """Sends generated frames to one node, and checks how it reacts."""
 
     def __init__(self, node: NodeProcess, rng: Random) -> None:
         self.sent: Counter[str] = Counter()
@@ -159,14 +159,14 @@ class FrameFuzzer:
         self.sent["replayed handshake"] += 1
 
     def _settled_root(self) -> int:
-        """The root once everything sent so far is committed, which an honest write waits for."""
+        """Return the Merkle root after a write, which waits until all earlier entries are committed."""
         assert put(self._node, "settled", f"{self.sent.total()}").status in (201, 204)
         with closing(authenticated_peer(self._node)) as peer:
             return request_root(peer)
 
 
 def fuzz(node: NodeProcess, *, seconds: float, examples: int, rng_seed: int) -> FrameFuzzer:
-    """Send lies for ``seconds``, or ``examples`` of them if that is less. Raises on the first violation."""
+    """Fuzz for ``seconds`` or ``examples``, whichever ends first. Raises on the first violation."""
     for key, value in BASELINE.items():
         assert put(node, key, value).status == 201
     rng = Random(rng_seed)

@@ -1,6 +1,7 @@
-"""What a lying peer that holds the secret may send: frames by kind, and what each may change.
+"""Hypothesis strategies for the frames that a faulty peer with the cluster secret might send.
 
-Invented members have few ids, and addresses on loopback, because a node dials the members that it hears of.
+Generated members use few IDs and only loopback addresses, because a node dials every member that it learns
+of.
 """
 
 from collections.abc import Callable
@@ -143,7 +144,7 @@ FRAMES: dict[str, st.SearchStrategy[bytes]] = {
 
 
 def decoded(frame: bytes) -> m.Message | None:
-    """The message in a frame; None if there is none, so that the node will refuse it."""
+    """Return the message in a frame, or None if the node will reject the frame."""
     try:
         return codec.decode(frame)
     except RemoteError:
@@ -197,7 +198,7 @@ def authenticated_peer(node: NodeProcess) -> RawPeer:
 
 
 def request_root(peer: RawPeer) -> int:
-    """Ask the node for its root. It answers after it has read everything that was sent before."""
+    """Request the Merkle root. The node responds only after reading everything sent before."""
     peer.send(codec.encode(m.RootAsk(99)))
     while True:
         received = codec.decode(peer.receive())

@@ -1,4 +1,4 @@
-"""Watches the memory of a node while a fuzzer works on it: at the start, in between, at most, at the end."""
+"""Tracks the initial, peak and final memory use of a node during fuzzing."""
 
 import time
 
@@ -9,7 +9,7 @@ _MB = 1 << 20
 
 
 class MemoryWatch:
-    """The resident memory of a node. Call ``look`` often: it prints a line once a minute."""
+    """The resident memory of a node. Call ``sample`` often; it prints one line per minute."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node

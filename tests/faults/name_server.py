@@ -1,4 +1,4 @@
-"""A name server for nodes in network namespaces. Of hosts that it was not told of it says nothing at all."""
+"""A DNS server for nodes in network namespaces. It ignores queries for unlisted hosts."""
 
 import socket
 from collections.abc import Iterator, Mapping
@@ -13,13 +13,13 @@ _TYPE_A = b"\x00\x01"
 _NO_ERROR = b"\x81\x80"  # a response, and recursion is available
 _NO_SUCH_NAME = b"\x81\x83"
 UNKNOWN = ""
-"""The address of a host of which it says that there is none."""
+"""Use this as a host's address to make the server respond with NXDOMAIN."""
 _POLL_S = 0.1
 
 
 @contextmanager
 def name_server(net: Network, hosts: Mapping[str, str]) -> Iterator[None]:
-    """Answer the nodes that start within the block. ``hosts`` may change meanwhile."""
+    """Serve DNS to the nodes that start within the block. ``hosts`` may change meanwhile."""
     stopped = Event()
     with ExitStack() as cleanup, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
         listener.bind((net.host, _PORT))
@@ -48,7 +48,7 @@ def _serve(listener: socket.socket, hosts: Mapping[str, str], stopped: Event) ->
 
 
 def _build_response(question: bytes, hosts: Mapping[str, str]) -> bytes | None:
-    """The answer of RFC 1035 to one question for an address; None for a host that is not known."""
+    """Return the RFC 1035 response to an address query, or None for an unlisted host."""
     labels, at = [], _HEADER_BYTES
     while length := question[at]:
         labels.append(question[at + 1 : at + 1 + length].decode())

@@ -1,4 +1,4 @@
-"""Network namespaces for rows of the fault matrix; see ``bench/harness/namespaces.py``."""
+"""Network namespaces for the fault tests. See ``bench/harness/namespaces.py``."""
 
 import subprocess
 from collections.abc import Iterator

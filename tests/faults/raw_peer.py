@@ -1,4 +1,4 @@
-"""A peer that is not a node: it makes a right or a wrong handshake, and then sends any bytes."""
+"""A fake peer that performs a valid or invalid handshake, and then sends arbitrary bytes."""
 
 import socket
 from base64 import b64encode
@@ -16,7 +16,7 @@ from kvgossip.runtime.transport.tls_negotiation import TlsMode
 TIMEOUT_S = 5.0
 BINARY, TEXT, CONTINUATION, PING = 2, 1, 0, 9
 UNUSED_ADDRESS = Address("127.0.0.1:9")
-"""An address where nobody listens, because the node may try to dial this peer."""
+"""An address without a listener, because the node may try to dial this peer."""
 
 
 def cluster_secret(node: NodeProcess) -> ClusterSecret:
@@ -46,7 +46,7 @@ class RawPeer:
         assert head.startswith(b"HTTP/1.1 101 "), head
 
     def shake_hands(self, secret: ClusterSecret, sent: list[bytes] | None = None) -> None:
-        """Raises ``HandshakeError`` if the node refuses. ``said`` collects the frames that were sent."""
+        """Raises ``HandshakeError`` if the node rejects the handshake. ``sent`` collects our frames."""
         nonce = (TlsMode.PLAIN.value + urandom(NONCE_BYTES))[:NONCE_BYTES]
         introduction = PeerHello(secret.cluster, UNUSED_ADDRESS, urandom(INSTANCE_BYTES), nonce)
         handshake = Handshake(introduction, secret.handshake_key, is_dialer=True)
@@ -92,7 +92,7 @@ class RawPeer:
                 self.send(data, opcode=10)
 
     def is_closed(self, timeout_s: float) -> bool:
-        """True if the node hangs up in time, whatever it says before."""
+        """Return True if the node closes the connection in time. Frames before that are discarded."""
         self._raw.settimeout(timeout_s)
         try:
             while True:

@@ -1,7 +1,7 @@
-"""strace: the system calls of a node, in order, and faults injected into them.
+"""Uses strace to record the system calls of a node, and to inject faults into them.
 
-With ``-D`` the tracer is not the parent of the node, so the process that a test starts, signals and measures
-is the node itself.
+With ``-D``, the tracer is not the node's parent, so the process that a test starts, signals and measures is
+the node itself.
 """
 
 import re
@@ -21,7 +21,7 @@ _CALL = re.compile(r"(\w+)\((\d+)<(.*?)>[,)]?(.*)", re.DOTALL)
 
 
 def need_strace() -> None:
-    """Go on only if strace is there and may trace what it starts."""
+    """Skip the test unless strace is installed and permitted to trace."""
     need("strace")
     probe = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, text=True)
     if probe.returncode != 0:
@@ -37,7 +37,7 @@ def traced(output: Path) -> list[str]:
 
 
 def injected(fault: str) -> list[str]:
-    """The prefix of a command that gets a fault into its system calls, such as ``write:error=EIO``."""
+    """Return a command prefix that injects a system call fault, such as ``write:error=EIO``."""
     calls = fault.partition(":")[0]
     return ["strace", "-D", "-f", "-o", "/dev/null", "-e", f"trace={calls}", "-e", f"inject={fault}"]
 
@@ -58,13 +58,13 @@ def injecting(node: NodeProcess, fault: str) -> Iterator[None]:
         assert "attached" in line, f"strace could not attach: {line}"
         yield
     finally:
-        tracer.terminate()  # it lets go of the node
+        tracer.terminate()  # detaches from the node
         tracer.communicate(timeout=10)
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One system call. ``began`` and ``ended`` are line numbers of the trace: the order of events."""
+    """One system call. ``started`` and ``ended`` are line numbers in the trace, which order events."""
 
     name: str
     fd: int

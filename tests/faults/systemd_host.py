@@ -1,8 +1,8 @@
-"""A machine with systemd on which commands run: namespaces of its own, over the files of this one.
+"""Boots systemd in a container that is built from namespaces and an overlay of the host's files.
 
-What it writes is gone with it, since its root is an overlay in memory. It shares the network of this machine
-only for commands that ask for it, such as ``pip install``. It ends when its first process does, and takes its
-processes and mounts along.
+The overlay is in memory, so nothing that the container writes outlives it. It uses the host's network only
+for commands that request it, such as ``pip install``. When its init process ends, so do all its processes and
+mounts.
 """
 
 import os
@@ -75,13 +75,13 @@ exec env -i container=kvgossip PATH="$PATH" sh -c '
 
 @dataclass(frozen=True, slots=True)
 class SystemdHost:
-    """A machine that has booted. ``first`` is the id of its first process, as this machine sees it."""
+    """A booted container. ``init_pid`` is the PID of its init process on the host."""
 
     name: str
     init_pid: int
 
     def command(self, command: str, *, directory: str = "/root", is_online: bool = False) -> list[str]:
-        """What runs a command of bash there, as root. ``is_online``: with the network of this machine."""
+        """Return the argv that runs a bash command as root. ``is_online`` uses the host's network."""
         namespaces = ["--mount", "--pid", "--uts", "--ipc", "--cgroup", *(() if is_online else ("--net",))]
         names = [name for name in os.environ if is_online and name.startswith("PIP_")]
         pip_variables = [f"{name}={os.environ[name]}" for name in names]
@@ -101,7 +101,7 @@ class SystemdHost:
     def run(
         self, command: str, *, directory: str = "/root", is_online: bool = False
     ) -> subprocess.CompletedProcess[str]:
-        """Run such a command to its end."""
+        """Run a bash command in the container to completion."""
         return subprocess.run(
             self.command(command, directory=directory, is_online=is_online),
             stdin=subprocess.DEVNULL,
@@ -150,7 +150,7 @@ def booted(name: str) -> Iterator[SystemdHost]:
     try:
         yield _wait_booted(name, outer, directory / "console")
     finally:
-        outer.kill()  # its child is the first process: the kernel ends that one, and so all others
+        outer.kill()  # kills the init process, and with it the whole container
         outer.wait()
         until(lambda: not (group / "cgroup.events").read_text().startswith("populated 1"), "all have ended")
         for path in sorted(group.rglob("*/"), reverse=True):
@@ -180,7 +180,7 @@ def connect(machines: Sequence[SystemdHost]) -> None:
 
 
 def _control_groups() -> Path:
-    """Where this machine has version 2 of control groups."""
+    """Return the mount point of cgroup v2."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     mount_points = [mount_point for _, mount_point, kind, *_ in mounts if kind == "cgroup2"]
     if not mount_points:
@@ -196,7 +196,7 @@ def _wait_booted(name: str, outer: subprocess.Popen[bytes], console: Path) -> Sy
             machines.extend(SystemdHost(name, int(child)) for child in children)
         return bool(machines) and machines[0].run("systemctl is-system-running").stdout.strip() in (
             "running",
-            "degraded",  # some unit of the machine below cannot run there
+            "degraded",  # some of the host's units cannot run in the container
         )
 
     machines: list[SystemdHost] = []

@@ -1,4 +1,4 @@
-"""Slow and hostile clients on raw sockets: answered or closed in time, and memory stays bounded."""
+"""Slow and malformed HTTP clients get a response or are disconnected in time, with bounded memory."""
 
 import re
 import socket
@@ -19,7 +19,6 @@ CLOSED_S = 15.0
 MEMORY_BYTES_MAX = 64 << 20
 IDLE_CONNECTIONS = 2_000
 CONNECTIONS_PER_KIND = 20
-"""Connections of each kind at a time."""
 END_S = 25.0
 
 HEAD = b"PUT /v1/kv/hostile HTTP/1.1\r\nHost: n\r\n"
@@ -31,7 +30,10 @@ def connect(node: NodeProcess) -> socket.socket:
 
 
 class BadClient(NamedTuple):
-    """``first`` is sent, then ``then`` again and again. The first of ``answers`` begins with ``answer``."""
+    """Sends ``first``, and then ``then`` repeatedly.
+
+    It expects ``response_count`` responses, of which the first starts with ``response``.
+    """
 
     first: bytes
     then: bytes
@@ -69,7 +71,7 @@ Closure = tuple[float, bytes]
 
 
 def run_until_closed(node: NodeProcess, client: BadClient) -> Closure:
-    """The seconds until the node closed the connection, and what it answered."""
+    """Return the seconds until the node closed the connection, and the bytes that it sent."""
     started_s = time.monotonic()
     received = bytearray()
     with connect(node) as raw, suppress(ConnectionError):
@@ -102,7 +104,7 @@ def node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> NodeProc
 
 
 class NodeMonitor:
-    """Watches how fast an honest read is answered, and how much the memory of the node grows."""
+    """Tracks the latency of a normal read, and the node's memory growth."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
@@ -118,7 +120,7 @@ class NodeMonitor:
 
 
 def test_bad_clients_get_a_response_or_are_closed_in_time_with_bounded_memory(node: NodeProcess) -> None:
-    """All kinds at once, each from ``STRANGERS`` connections."""
+    """All kinds run at once, each on ``CONNECTIONS_PER_KIND`` connections."""
     monitor = NodeMonitor(node)
     closures: dict[str, list[Closure]] = {kind: [] for kind in BAD_CLIENTS}
 
@@ -153,7 +155,7 @@ def test_two_thousand_idle_connections_are_closed_in_time_and_memory_is_bounded(
     monitor = NodeMonitor(node)
     with ExitStack() as stack:
         sockets = [stack.enter_context(connect(node)) for _ in range(IDLE_CONNECTIONS)]
-        for number, raw in enumerate(sockets):  # half of them say something first
+        for number, raw in enumerate(sockets):  # half of them send a partial request
             with suppress(ConnectionError):
                 if number % 2:
                     raw.sendall(b"GET /livez HTTP/1.1\r\nHo")

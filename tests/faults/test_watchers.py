@@ -1,6 +1,6 @@
-"""Clients that follow keys end with exactly what the store holds, whatever happens to its nodes.
+"""Watch clients end with exactly the store's contents, despite partitions and crashes.
 
-Each holds what it was shown, and goes to another node at random, when its node is killed, and for no reason.
+Each client builds a view from its events. It switches nodes when its node is killed, and also at random.
 """
 
 import json

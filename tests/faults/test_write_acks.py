@@ -1,4 +1,4 @@
-"""Data directories that were restored, copied or wiped: a dot still names one write, and nothing is lost."""
+"""Restoring, cloning or wiping a data directory neither reuses a dot nor loses a write."""
 
 import shutil
 from functools import partial
@@ -43,7 +43,7 @@ def restart(node: NodeProcess) -> None:
 
 @pytest.mark.parametrize("is_isolated", [False, True], ids=["among-others", "cut-off"])
 def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_isolated: bool) -> None:
-    """What the node writes before it meets another one covers nothing that it has not seen."""
+    """Writes that the restored node makes before it reaches a peer must not cover unseen values."""
     cluster = make_cluster(2)
     first, second = cluster.nodes
     cluster.start()
@@ -58,7 +58,7 @@ def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_isolated:
     settle(cluster, written)
     first.kill()
     if is_isolated:
-        second.kill()  # nobody is there to notify it that it is a copy
+        second.kill()  # so that no peer can tell the first node that it is a copy
     shutil.rmtree(first.data_dir)
     shutil.copytree(backup, first.data_dir)
     restart(first)

@@ -1,7 +1,7 @@
-"""Machines of their own for nodes: each with a host name, a hosts file, and the same short command line.
+"""Virtual hosts for nodes, each with its own host name, hosts file and addresses.
 
-A machine is a network namespace on a bridge, with IPv4 and IPv6. Behind *address translation* each has a
-router of its own. Needs root and iproute2.
+A host is a network namespace on a bridge, with IPv4 and IPv6. With NAT, each one also has its own router.
+This needs root and iproute2.
 """
 
 import json
@@ -20,7 +20,7 @@ from tests.faults.conftest import cannot_run, need
 
 _HOST_NAME = "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execvp(sys.argv[2], sys.argv[2:])"
 HOME_NAT = ("192.168.1.10",) * 3
-"""Behind routers as people buy them, machines have equal addresses."""
+"""Behind consumer routers, different machines often have the same private address."""
 CLOUD_NAT = ("10.1.0.10", "10.2.0.10", "10.3.0.10")
 
 
@@ -32,7 +32,7 @@ class Machine:
     host_name: str
     directory: Path
     address: str
-    """Where the others reach it."""
+    """The address at which other machines reach this one."""
     address_v6: str
     program: Sequence[str] = (sys.executable, "-m", "kvgossip")
     environment: Mapping[str, str] = field(default_factory=_environment)
@@ -71,7 +71,7 @@ class Machine:
         )
 
     def events(self, name: str) -> list[dict[str, str]]:
-        """What the log of the node has of this event."""
+        """Return the node's log events with this name."""
         lines = (self.directory / "log").read_text().splitlines()
         events = [json.loads(line) for line in lines if line.startswith("{")]
         return [event for event in events if event["event"] == name]
@@ -81,9 +81,10 @@ class Machine:
 def machines(
     directory: Path, host_names: Sequence[str], *, hosts: str = "", inside: Sequence[str] = ()
 ) -> Iterator[list[Machine]]:
-    """``hosts``: the hosts file of each, in which ``{0}`` is the address of the first one, and ``{me}`` the
-    name of the machine itself. ``inside``: their addresses behind address translation. What runs on them is
-    killed when the block ends.
+    """Create a machine for each host name. Their processes are killed when the block ends.
+
+    ``hosts`` is a template for the hosts file, in which ``{0}`` is the first machine's address and ``{me}``
+    the local host name. If ``inside`` is given, the machines are behind NAT with those private addresses.
     """
     need("ip", "unshare", *(("iptables",) if inside else ()), root=True)
     suffix = os.getpid() % 10_000
@@ -105,7 +106,7 @@ def machines(
 
 
 def converged(virtual_hosts: Sequence[Machine]) -> None:
-    """Wait until each node says that all hold the same."""
+    """Wait until ``kvgossip check`` reports convergence on every machine."""
     expected = f"converged: all {len(virtual_hosts)} nodes hold the same data"
     expected_of_release = f"converged: all {len(virtual_hosts)} members hold the same"
     for machine in virtual_hosts:
@@ -115,7 +116,7 @@ def converged(virtual_hosts: Sequence[Machine]) -> None:
             assert machine.process.poll() is None, (machine.directory / "log").read_text()[-1_000:]
             return not {expected, expected_of_release}.isdisjoint(machine.run("check").stdout.splitlines())
 
-        until(agrees, expected, 60, pause_s=0.3)  # each look is a process of its own
+        until(agrees, expected, 60, pause_s=0.3)  # each poll starts a process
 
 
 def _connect(
@@ -146,7 +147,7 @@ def _connect(
 
 
 def _set_up_nat(router: str, inner: str, address: str, private: str) -> None:
-    """Let ``router`` pass on what comes to port 7701 of ``address``, from outside only."""
+    """Make ``router`` forward external connections to port 7701 of ``address``."""
     _run(f"ip link add eth1 netns {router} type veth peer name eth0 netns {inner}")
     gateway = private.rpartition(".")[0] + ".1"
     for name, device, ip in ((router, "eth1", gateway), (inner, "eth0", private)):

@@ -66,7 +66,7 @@ def test_scaling_up_and_down_loses_no_acknowledged_write(cluster: Cluster) -> No
 def test_a_pod_that_lost_its_volume_hides_no_key_and_accepts_no_default(
     cluster: Cluster, do_all_restart: bool
 ) -> None:
-    """When all restart, DNS leads the empty pod only to addresses that nobody has any more."""
+    """When all pods restart, DNS gives the empty pod only stale addresses."""
     cluster.kvgossip("kvgossip-0", "set --copies all setting real")
     old_replicas = replica_ids(cluster)
     with application(cluster, "default", "setting") as responses:

@@ -1,4 +1,4 @@
-"""Strategies for values. The alphabets are small, so that ties, shared dots and overlaps are common."""
+"""Hypothesis strategies for the model. Small alphabets make ties, shared dots and overlaps common."""
 
 from dataclasses import replace
 
@@ -34,7 +34,7 @@ LAWS = settings(max_examples=examples(300), deadline=None, print_blob=True)
 """A failure prints the smallest example and the decorator that replays it."""
 
 COLLECTION_EXPIRY = "END_ROW"
-"""Stands beside the kinds: the row of a set or map as a whole."""
+"""A pseudo-kind for the expiry row of a set or map."""
 KEYS: dict[Kind | str, Key] = {
     **{kind: make_key(kind, b"k") for kind in Kind},
     **{kind: make_element_key(make_collection_key(kind, b"k"), b"e") for kind in COLLECTIONS},
@@ -52,7 +52,7 @@ untouched_entries = st.builds(LwwRegister, dots, stamps, maybe_values, st.none()
 
 @st.composite
 def kv_entries(draw: st.DrawFn) -> LwwRegister:
-    """As it was written, or with a touch."""
+    """Draw an LWW register, with or without a touch."""
     entry = draw(untouched_entries)
     if entry.value is None or not draw(st.booleans()):
         return entry
@@ -69,7 +69,7 @@ version_vectors = st.builds(
 
 @st.composite
 def mv_entries(draw: st.DrawFn) -> MvRegister:
-    """Any cover, and siblings at any of the dots of its vector."""
+    """Draw any version vector, with siblings at any dots of its gap-free part."""
     version_vector = draw(version_vectors)
     covered = [Dot(replica, i) for replica, last in version_vector.vector for i in range(1, last + 1)]
     sibling_dots = draw(st.lists(st.sampled_from(covered), unique=True, max_size=4)) if covered else []
@@ -136,7 +136,7 @@ member_rows = st.builds(
     member_claims,
     st.sampled_from([0, 1, (1 << 48) - 1]),
 )
-"""As a disk has them: of what comes and goes nothing is kept."""
+"""Members as persisted, without their volatile fields."""
 
 
 @st.composite

@@ -1,4 +1,4 @@
-"""Mass: halving and adding lose nothing, what cannot be mass is refused, and what is read from it."""
+"""Push-sum mass: conservation, validation, and the estimates derived from it."""
 
 from dataclasses import replace
 from math import inf, nan
@@ -20,7 +20,7 @@ initial_masses = st.builds(
 
 
 def blend(masses: list[Mass], halvings: list[int]) -> Mass:
-    """As a node would hold it after some rounds."""
+    """Mix masses as several gossip rounds would."""
     total = NO_MASS
     for mass, count in zip(masses, halvings, strict=False):
         for _ in range(count):
@@ -94,7 +94,7 @@ def estimate(mass: Mass, *seen: Mass, member_count: int = 4, changed_count: int 
 
 
 def test_an_estimate_is_read_from_the_ratios() -> None:
-    """A half of the weight and two nodes' mass: four nodes."""
+    """A count of 2 at a weight of 0.5 means four nodes."""
     result = estimate(BLEND).aggregate("keys", 1_500)
     assert (result.count, result.sum, result.average, result.minimum, result.maximum) == (4, 16, 4, 3, 5)
     assert (result.metric, result.error, result.epoch, result.age_ms) == ("keys", 0, 7, 500)

@@ -1,4 +1,4 @@
-"""A secret file as people save it: what was typed counts, and the old reading goes on to work."""
+"""Secret files with a byte-order mark or in UTF-16 are normalized, without invalidating stored data."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a member says of itself and what is said of its life merge like data; those of peers are checked."""
+"""Merging, encoding and validation of member records and claims."""
 
 from dataclasses import replace
 
@@ -80,7 +80,7 @@ def test_member_with_a_health_problem_is_unfit() -> None:
     assert not replace(MEMBER, troubles=("clock-wrong",)).is_fit
 
 
-# -- standings -----------------------------------------------------------------------------------------------
+# -- claims ----------------------------------------------------------------------------------------------
 
 
 @LAWS
@@ -97,7 +97,7 @@ def test_claim_merge_is_a_join_that_returns_self_if_unchanged(
 @LAWS
 @given(member_claims)
 def test_refutation_outranks_the_claim_within_the_same_generation(claimed: MemberClaim) -> None:
-    """Also *down*, *left* and *forgotten*: it is the member itself that speaks."""
+    """This includes *down*, *left* and *forgotten*, because only the member itself can refute."""
     refuted = claimed.refuted()
     assert refuted.outranks(claimed)
     assert claimed.merge(refuted) is refuted
@@ -120,7 +120,7 @@ def test_refutation_outranks_the_claim_within_the_same_generation(claimed: Membe
     ids=str,
 )
 def test_precedence_row_by_row(old: MemberClaim, new: MemberClaim) -> None:
-    """Within an incarnation the worse state wins, then the higher incarnation, then the later start."""
+    """Claims are ranked by generation, then incarnation, then state."""
     assert new.outranks(old)
     assert not old.outranks(new)
 
@@ -211,7 +211,7 @@ def test_record_out_of_bounds_is_rejected(change: dict[str, object]) -> None:
 
 
 def test_longest_health_problems_fit_alongside_the_longest_valid_tags() -> None:
-    """A node in trouble must be able to say so, or all others would refuse what it says of itself."""
+    """Otherwise peers would reject the record of a node as soon as it reports a problem."""
     count = max(n for n in range(64) if _is_valid(replace(MEMBER, tags=_tags_of(n))))
     assert 0 < count < 63
     health_problems = ("t" * HEALTH_PROBLEM_CHARS_MAX,) * HEALTH_PROBLEMS_MAX

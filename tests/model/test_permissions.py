@@ -1,4 +1,4 @@
-"""Rights: their lines, and what each of them reaches."""
+"""The syntax of permissions, and what each one allows."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""A version names the writes that it has overtaken, and no others."""
+"""A version lists exactly the in-flight writes that it has superseded."""
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
@@ -31,7 +31,7 @@ def test_chain_of_versions_lists_all_predecessors():
 
 
 def test_version_with_an_earlier_timestamp_supersedes_nothing():
-    """A node that has lost the row writes without knowing of it."""
+    """This happens when a node writes to a row that it has lost."""
     assert superseded_dots_of(kv(2, stamp=1)).superseding(superseded_dots_of(kv(1, stamp=9))).superseded == ()
 
 

@@ -1,4 +1,4 @@
-"""Replicas driven by hand: a disk that commits, a network that delivers and a clock that moves when told."""
+"""A test harness that drives replicas manually: the test controls the disk, network and clock."""
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
@@ -32,7 +32,7 @@ def mv(name: str) -> Key:
 
 
 class ManualReplica:
-    """One replica, and what it asked for and was not given yet."""
+    """One replica with an in-memory store, and the effects that have not been performed yet."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class ManualReplica:
         zone: str = "",
         ms: int = 0,
     ) -> None:
-        """``node``: what people call it, if not ``name``."""
+        """``name`` is the host name, and also the node name unless ``display_name`` is given."""
         self.address = Address(f"{name}:1")
         self.store = MemoryStore(SECRET.digest_seed) if store is None else store
         self.tuning = tuning
@@ -60,7 +60,7 @@ class ManualReplica:
         self.commits: list[Batch] = []
         self.sends: list[Send] = []
         self.results: dict[Ticket, Result | RowError] = {}
-        """Of a write that was begun alone, what became of it."""
+        """The results by ticket. The outcome of a single write is unwrapped from its ``WriteOutcomes``."""
         self._single_write_tickets: set[Ticket] = set()
         self.events: list[Event] = []
         self.arrivals: list[Arrived] = []
@@ -91,6 +91,7 @@ class ManualReplica:
         return Now(self.ms, self.wall_ms + self.ms)
 
     def pump(self) -> None:
+        """Move the replica's new effects into ``commits``, ``sends``, ``results`` and ``events``."""
         for effect in self.replica.take_effects():
             match effect:
                 case Commit(batch):
@@ -107,7 +108,7 @@ class ManualReplica:
                     self.arrivals.append(arrived)
 
     def commit(self) -> None:
-        """The disk performs every batch, until none is asked for."""
+        """Perform commits until none is pending."""
         while self.commits:
             batch = self.commits.pop(0)
             self.store.write(batch)
@@ -121,13 +122,14 @@ class ManualReplica:
         return self.begin(Write(key, None, **kwargs))  # type: ignore[arg-type]
 
     def begin(self, write: Write) -> Ticket:
+        """Submit a write without committing it."""
         ticket = self.replica.write([write], self.now)
         self._single_write_tickets.add(ticket)
         self.pump()
         return ticket
 
     def write(self, key: Key, body: bytes | None, **kwargs: object) -> Written:
-        """A durable put, or with None a delete."""
+        """PUT ``body``, or DELETE if it is None, and commit."""
         ticket = self.delete(key, **kwargs) if body is None else self.put(key, body, **kwargs)
         self.commit()
         result = self.results[ticket]
@@ -142,7 +144,7 @@ class ManualReplica:
         self.pump()
 
     def meet(self, other: "ManualReplica") -> None:
-        """Both have said Hello."""
+        """Complete the Hello handshake in both directions."""
         for receiver, sender in ((self, other), (other, self)):
             receiver_id, cluster = (
                 receiver.replica._local_member.replica_info(),
@@ -164,7 +166,7 @@ class ManualReplica:
             receiver.take_messages()
 
     def advance(self, ms: int) -> None:
-        """Let time pass, timer by timer."""
+        """Advance the clock by ``ms``, firing each timer at its deadline."""
         end = self.ms + ms
         while (due := self.replica.next_deadline_ms()) is not None and due <= end:
             self.ms = max(self.ms, due)
@@ -173,7 +175,7 @@ class ManualReplica:
         self.ms = end
 
     def idle_ms(self) -> int:
-        """For how long it has nothing to do; at least a millisecond."""
+        """Return the time until the replica has work, but at least 1 ms."""
         due_ms = self.replica.next_deadline_ms()
         if self.commits or self.sends or due_ms is None:
             return 1
@@ -184,7 +186,7 @@ class ManualReplica:
         return [codec.decode(send.data) for send in taken]
 
     def bodies(self, key: Key) -> list[bytes]:
-        """What a read sees, in order of dot."""
+        """Return the live values of ``key``, ordered by dot."""
         entry = self.replica.get(key)
         if entry is None:
             return []
@@ -197,7 +199,7 @@ class ManualReplica:
     def crash_and_restart(
         self, *, start: int, wall_ms: int | None = None, seeds: Iterable[str] = ()
     ) -> "ManualReplica":
-        """The same directory, started anew; what was not written is gone."""
+        """Return a new replica on the same data directory. Uncommitted writes are lost."""
         name = self.address.split(":")[0]
         wall_ms = self.wall_ms + self.ms if wall_ms is None else wall_ms
         store = self.store.reopen()
@@ -211,9 +213,10 @@ def run(
     drops: Callable[[Send], bool] = lambda send: False,
     partitioned: Collection[ManualReplica] = (),
 ) -> int:
-    """Let all run for ``ms``: a millisecond for a frame, none for a commit. Returns the bytes sent.
+    """Run the nodes for ``ms`` and return the bytes sent. A frame takes 1 ms, and a commit no time.
 
-    Between those in ``cut`` there are no links.
+    Frames for which ``drops`` returns True are lost, and the nodes in ``partitioned`` cannot reach each
+    other.
     """
     by_address = {node.address: node for node in nodes}
     sent_bytes = 0
@@ -235,7 +238,7 @@ def run(
 
 
 def as_release_0_1_0(store: MemoryStore) -> MemoryStore:
-    """What ``store`` would be if release 0.1.0 had written it: without dues, and with its records alone."""
+    """Return ``store`` as release 0.1.0 would have written it: without a GC index or newer metadata."""
     old = store.reopen()
     old._gc_deadlines.clear()
     old._gc_index.clear()

@@ -1,4 +1,4 @@
-"""Replicas driven by hand, with links that have a bandwidth and a delay, and the runtime's send queues."""
+"""Connects manual replicas by links with limited bandwidth, latency and the real send queues."""
 
 from collections import Counter, deque
 from collections.abc import Callable
@@ -18,7 +18,7 @@ class _Direction:
 
 
 class SlowLinks:
-    """A link between every two of ``hands``. Entries and chunk bytes are counted by their receiver."""
+    """A full mesh of links between ``nodes``. Entries and bytes are counted per receiver."""
 
     def __init__(
         self, nodes: list[ManualReplica], *, mbit: float, round_trip_ms: int = 150, step_ms: int = 10
@@ -38,10 +38,10 @@ class SlowLinks:
         self.chunk_bytes: Counter[Address] = Counter()
         self.frame_bytes: Counter[Address] = Counter()
         self.queued_ms_max = 0.0
-        """The longest that the frames handed to one direction have needed to leave."""
+        """The longest queueing delay so far, in any direction."""
 
     def run_until(self, condition: Callable[[], bool], ms_max: int) -> int:
-        """Returns how long it took."""
+        """Run until ``condition`` holds, and return the elapsed milliseconds."""
         for ms in range(0, ms_max, self._step_ms):
             if condition():
                 return ms

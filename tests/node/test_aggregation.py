@@ -1,4 +1,4 @@
-"""Aggregates between whole nodes: own numbers go in, every node answers, and idling stays cheap."""
+"""Cluster-wide aggregates: every node contributes, every node has the result, and idling is cheap."""
 
 import pytest
 
@@ -11,7 +11,7 @@ NODES = 5
 
 @pytest.fixture(scope="module")
 def nodes() -> list[ManualReplica]:
-    """Five nodes that have met, with a value of each number at hand, half a minute after their start."""
+    """Five nodes with distinct load measurements, 30 seconds after startup."""
     nodes = [ManualReplica(f"n{i}", seeds=["n1"] if i > 1 else []) for i in range(1, NODES + 1)]
     for number, node in enumerate(nodes, 1):
         node.replica.handle_vitals(Vitals(100 * number, 1_000 * number, 10 * number), node.now)
@@ -43,7 +43,7 @@ def test_every_node_estimates_the_cluster_wide_metrics(nodes: list[ManualReplica
 
 
 def test_keys_are_read_when_the_epoch_begins(nodes: list[ManualReplica]) -> None:
-    """All five had come everywhere by then, though no vitals were measured since."""
+    """All five keys had replicated by then, although no measurements were reported afterward."""
     estimate = nodes[0].replica.aggregate("keys", nodes[0].now)
     assert estimate is not None
     assert (estimate.minimum, estimate.maximum) == (NODES, NODES)

@@ -1,4 +1,4 @@
-"""The machines of a replica: none is left out of what concerns it, and idle ones are not asked."""
+"""The component registry calls every hook that a component has, and does not poll idle components."""
 
 from collections.abc import Callable
 
@@ -10,7 +10,7 @@ from tests.node.manual_replica import ManualReplica, kv
 
 
 def components_with(node: ManualReplica, method: str) -> list[object]:
-    """All objects below ``Components`` that have a certain method, also those that only their owner knows."""
+    """Return all objects reachable from ``Components`` that have ``method``, including nested ones."""
     found: dict[int, object] = {}
 
     def visit(component: object) -> None:
@@ -36,7 +36,7 @@ CALLS: dict[str, Callable[[ManualReplica], object]] = {
 
 @pytest.mark.parametrize("name", CALLS)
 def test_every_component_hook_is_called(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever adds a machine, and forgets it in the roster, reads its name here."""
+    """A new component that is missing from the registry is named in this test's failure."""
     node = ManualReplica()
     components = components_with(node, name)
     called: set[int] = set()
@@ -68,7 +68,7 @@ def test_every_reacting_component_is_registered() -> None:
 
 
 class FakeComponent:
-    """A machine that counts how often it is asked."""
+    """A component that counts how often its deadline is polled."""
 
     def __init__(self, deadline_ms: int | None = None, *, has_work: bool = False) -> None:
         self.deadline_ms = deadline_ms

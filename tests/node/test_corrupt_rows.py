@@ -1,4 +1,4 @@
-"""A row that cannot be read costs what it would have been part of, and nothing else stops."""
+"""A corrupt row fails only the operations that need it."""
 
 from collections.abc import Sequence
 
@@ -20,7 +20,7 @@ from tests.node.manual_replica import SECRET, ManualReplica, kv, mv, run
 
 
 class CorruptingStore(MemoryStore):
-    """Rows of some keys rot as soon as they are published."""
+    """A store that corrupts the rows in ``keys_to_corrupt`` as soon as they are published."""
 
     def __init__(self) -> None:
         super().__init__(SECRET.digest_seed)

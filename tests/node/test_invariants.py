@@ -1,4 +1,4 @@
-"""Each invariant of a machine catches something: a state that is broken by hand is found, and named."""
+"""Each invariant check detects a deliberately corrupted state, and fails with its own message."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -31,7 +31,7 @@ UNSEEN = NodeClock().with_dots([Dot(R9, 9)])
 
 
 def busy_node() -> ManualReplica:
-    """One of two members, with rows, a watch, a round, and a client that waits for copies."""
+    """Return one of two nodes, with rows, a watch, a GC round and a pending acknowledgment query."""
     nodes = node, other = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run(list(nodes), 1_200)
     node.write(kv("a"), b"1")
@@ -46,14 +46,14 @@ def busy_node() -> ManualReplica:
 
 
 def set_fields(owner: object, **fields: object) -> None:
-    """Set fields of a machine."""
+    """Overwrite existing attributes of a component."""
     for name, value in fields.items():
         assert hasattr(owner, name), name
         setattr(owner, name, value)
 
 
 def fetching_jobs(*transfer_ids: tuple[object, int]) -> list[MergeJob]:
-    """One that waits for large entries."""
+    """Return a list with one merge job that is waiting for the given large entries."""
     return [MergeJob(UNKNOWN_PEER, RumorOrigin(1), bytearray(1), fetching=dict.fromkeys(transfer_ids, 0))]  # type: ignore[arg-type]
 
 
@@ -66,7 +66,7 @@ def only_peer(m: Components) -> ReplicaId:
 
 
 VIOLATIONS: dict[str, Callable[[Components], object]] = {
-    # -- what is written
+    # -- write path
     "goes by a wrong count": lambda m: set_fields(m.group_commit._open_batch, bytes_count=1),
     "digests of another seed": lambda m: set_fields(m.group_commit, seed=5),
     "under the kept id exactly if": lambda m: set_fields(m.group_commit.writer, is_proven=False),
@@ -78,7 +78,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         set_fields(m.group_commit, _in_flight=m.group_commit._open_batch),
     ),
     "would take itself for another one": lambda m: m.store._meta.pop("replica"),  # type: ignore[attr-defined]
-    # -- what is forgotten
+    # -- garbage collection
     "not seen all of": lambda m: set_fields(m.horizon_state, effective=GcHorizon(3, UNSEEN)),
     "behind an earlier frontier": lambda m: set_fields(
         m.horizon_state, effective=GcHorizon(3), heard=GcHorizon(2)
@@ -111,7 +111,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "for an answer that could be sent": lambda m: set_fields(
         m.gc_coordinator.agreement, _round=None, _latest=(8, UNKNOWN_PEER), _draft=NodeClock()
     ),
-    # -- what comes from peers
+    # -- replication
     "with whom this node doubts": lambda m: m.merger._peers_to_sync.append(UNKNOWN_PEER),
     "a job waits for nothing": lambda m: set_fields(m.merger, _fetching=fetching_jobs()),
     "that is not being fetched": lambda m: set_fields(m.merger, _fetching=fetching_jobs((kv("c"), 1))),

@@ -1,4 +1,4 @@
-"""A tree that drifted from its rows is noticed by the recount, told, and mended on the disk."""
+"""The scrubber detects a Merkle tree that does not match its rows, logs it, and repairs it on disk."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ PASS_MS = 20_000
 
 
 def corrupt_tree(store: MemoryStore, key: Key, *, is_new: bool) -> None:
-    """Write a row again with a wrong account of what it replaces, as a bug of ours would."""
+    """Rewrite a row with a wrong previous digest, as a bug in the write path would."""
     data = store.get(key)
     assert data is not None
     digest = entry_digest(SEED, key, data)

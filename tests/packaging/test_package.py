@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[2]
 NOT_PACKED = {".ci/run", ".gitignore"}
 MADE_BY_THE_BUILD = re.compile(r"PKG-INFO|setup\.cfg|kvgossip\.egg-info/.*")
 ENVIRONMENT = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-"""Without the checkout: what is imported is what was installed."""
+"""Omits ``PYTHONPATH``, so that imports use the installed package and not the checkout."""
 
 
 def run(*command: object, cwd: Path | None = None) -> str:

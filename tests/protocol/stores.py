@@ -1,8 +1,8 @@
-"""Two stores and a wire between them: both sides of the exchange, with nothing of a node around them.
+"""A harness for anti-entropy: two stores and a simulated link, without the rest of a node.
 
-Frames go through the codec. A merge is what the replica's is: ``merge_entries``, committed at once, dots
-taken into the clock with it. ``Wire`` delivers frames in order, or as a test wants, and moves the time when
-nothing is under way.
+Frames go through the real codec. Entries are merged with ``merge_entries``, as in a replica, and are
+committed immediately together with their dots. ``Wire`` delivers frames in order unless a test injects
+faults, and advances the time when nothing is in transit.
 """
 
 from collections import Counter, deque
@@ -37,7 +37,7 @@ def true_hash(key: Key) -> int:
 
 
 class ExchangePeer:
-    """One store, its committed clock, the exchange that it asks for and those that it answers."""
+    """A store and its committed node clock, which can both initiate and respond to exchanges."""
 
     def __init__(
         self,
@@ -242,7 +242,7 @@ Drops = Callable[[messages.Message], bool]
 
 
 class Wire:
-    """What two sides send each other, counted."""
+    """Carries and counts the frames between two peers, optionally dropping or reordering them."""
 
     def __init__(
         self,
@@ -274,7 +274,7 @@ class Wire:
 
     @property
     def comparison_bytes(self) -> int:
-        """All that was sent but for the entries themselves."""
+        """The bytes sent, excluding the entries themselves."""
         return self.bytes_sent - self.entry_bytes
 
     def collect(self) -> None:
@@ -306,7 +306,7 @@ class Wire:
         return True
 
     def run(self, exchange: Exchange, *, steps_max: int = 100_000) -> ExchangePhase:
-        """Until the exchange is over and all frames have arrived."""
+        """Run until the exchange has finished and all frames have arrived."""
         for _ in range(steps_max):
             if self.step():
                 continue
@@ -321,7 +321,7 @@ class Wire:
 def exchange_once(
     a: ExchangePeer, b: ExchangePeer, *, session: int = 1, drops: Drops = lambda message: False
 ) -> Wire:
-    """``a`` asks, without faults unless they are given; the exchange has ended."""
+    """Run one exchange that ``a`` initiates, losing only the messages that ``drops`` selects."""
     wire = Wire(a, b, drops=drops)
     wire.run(a.open(b, session=session, salt=1000 + session))
     return wire

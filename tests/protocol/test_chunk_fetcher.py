@@ -1,4 +1,4 @@
-"""Large entries in chunks, by hand."""
+"""Unit tests of chunked transfers: the fetcher and the server."""
 
 from functools import partial
 
@@ -26,14 +26,14 @@ OFFER = Offer(KEY, entry_digest(SEED, KEY, DATA), len(DATA), ())
 
 
 class FetcherDriver:
-    """A node that fetches; chunks are cut from ``DATA``."""
+    """A ``ChunkFetcher`` and its outbox."""
 
     def __init__(self, tuning: Tuning | None = None) -> None:
         self.outbox = Outbox()
         self.fetcher = ChunkFetcher(tuning or Tuning(), partial(entry_digest, SEED), self.outbox)
 
     def take_requests(self) -> list[tuple[Address, int]]:
-        """(whom, offset) of everything asked since the last call."""
+        """Return the (peer, offset) of each request sent since the last call."""
         self.fetcher.check_invariants()
         sent = self.outbox.take()
         return [(to, request.offset) for to, request in sent if isinstance(request, ChunkAsk)]
@@ -284,17 +284,17 @@ def test_empty_and_oversized_offers_are_rejected() -> None:
 
 
 def test_tiny_offers_count_against_the_memory_limit() -> None:
-    """Or a hostile peer could begin transfers without end."""
+    """Otherwise a hostile peer could start an unlimited number of transfers."""
     driver = FetcherDriver(with_tuning(transfer_bytes_max=10 * CHUNK_BYTES))
     accepted = [driver.fetcher.begin(Offer(KEY, digest, 1, ()), A, 0) for digest in range(100)]
     assert accepted.count(True) == 10
 
 
-# -- the other side ------------------------------------------------------------------------------------------
+# -- the server
 
 
 class ServerDriver:
-    """A node that serves; counts how often it reads the entry."""
+    """A ``ChunkServer`` that counts how often it reads the entry."""
 
     def __init__(self, data: bytes | None = DATA) -> None:
         self.data = data

@@ -1,4 +1,4 @@
-"""The median rule: who is wrong about the time, when nobody can say, and how long a vote holds."""
+"""Clock skew correction: the median vote, how long it stays in effect, clock jumps and restart hints."""
 
 import pytest
 
@@ -12,7 +12,7 @@ TRUE_TIME_MS = 1_700_000_000_000
 
 
 class Host:
-    """A node's two clocks and what it makes of those of others. The right time passes when told."""
+    """A node's wall clock, monotonic clock and ``ClockOffsets``, on manually advanced time."""
 
     def __init__(self, skew_ms: int = 0, *, hint_ms: int = 0) -> None:
         self.elapsed_ms = 0
@@ -25,12 +25,12 @@ class Host:
 
     @property
     def error_ms(self) -> int:
-        """How far the time that the node goes by is ahead of the right one."""
+        """How far the node's corrected time is ahead of the true time."""
         corrected_ms = self.offsets.corrected_ms(wall_ms=self.wall_ms, monotonic_ms=self.elapsed_ms)
         return corrected_ms - TRUE_TIME_MS - self.elapsed_ms
 
     def sample_peers(self, *skew_ms: int) -> int:
-        """A second later there are others whose clocks are so wrong. Returns the correction."""
+        """Advance one second, sample peers with the given skews, and return the resulting correction."""
         self.elapsed_ms += 1_000
         for number, peer_skew_ms in enumerate(skew_ms, start=1):
             peer_wall_ms = TRUE_TIME_MS + self.elapsed_ms + peer_skew_ms
@@ -52,10 +52,10 @@ class Host:
     ("offsets_ms", "correction_ms"),
     [
         ((), 0),
-        ((DAY_MS,), 0),  # two nodes: neither can say who is wrong
+        ((DAY_MS,), 0),  # two clocks cannot show which is wrong
         ((DAY_MS, DAY_MS), DAY_MS),
         ((DAY_MS, 0), 0),  # one of three is wrong, and it is not this one
-        ((-DAY_MS, -DAY_MS + 100, -DAY_MS + 200), -DAY_MS + 200),  # of four the one nearer to ours
+        ((-DAY_MS, -DAY_MS + 100, -DAY_MS + 200), -DAY_MS + 200),  # even count: the closer median
         ((4_900, 4_950), 0),  # within the limit
         ((5_001, 5_001), 5_001),
         ((DAY_MS, -DAY_MS), 0),
@@ -72,11 +72,11 @@ def test_the_median_of_all_offsets_corrects_from_three_nodes_on(
     [
         (((0, 0), (0,)), 0),  # one of two others has gone
         (((0, 0), ()), 0),  # both have
-        (((0, 0), (DAY_MS,)), 0),  # the one that is left is wrong by itself
-        (((0, 0), (HOUR_MS,)), 0),  # it is as wrong as this one: two are no vote
-        (((0, 0), (900,), (200,), ()), 200),  # it agrees but for what its message was under way
+        (((0, 0), (DAY_MS,)), 0),  # the remaining peer is skewed
+        (((0, 0), (HOUR_MS,)), 0),  # equally skewed, but two clocks cannot vote
+        (((0, 0), (900,), (200,), ()), 200),  # it agrees, apart from network delay
         (((0, 0), (HOUR_MS, HOUR_MS)), HOUR_MS),  # three say otherwise
-        (((0, 0, 0, HOUR_MS), (0, 0, HOUR_MS)), 0),  # two against two: half of all is not most
+        (((0, 0, 0, HOUR_MS), (0, 0, HOUR_MS)), 0),  # two against two is no majority
         (((HOUR_MS, 0, 0), (0, 0, HOUR_MS), (0, HOUR_MS, HOUR_MS)), HOUR_MS),
         (((0,), ()), HOUR_MS),  # there never was a vote
     ],
@@ -120,7 +120,7 @@ def test_jump_of_a_confirmed_clock_is_corrected_immediately(
 
 @pytest.mark.parametrize("count", [1, 2, 3])
 def test_simultaneous_jumps_are_accepted_once_peers_are_sampled(count: int) -> None:
-    """As when their machines were frozen, or had all been wrong since they were booted."""
+    """This happens if all hosts were suspended, or were all wrong since boot."""
     host = Host()
     host.sample_peers(0, 0)
     host.skew_ms = HOUR_MS
@@ -145,7 +145,7 @@ def test_two_clocks_that_are_set_one_after_the_other_are_both_believed() -> None
 
 
 def test_jump_of_an_unconfirmed_clock_is_accepted() -> None:
-    """As when a time server is reached after the boot, or an operator sets the clock of a lone node."""
+    """This happens when NTP first syncs after boot, or an operator sets the clock of a single node."""
     for peer_skews in ((), (0,), (0, 0)):
         host = Host()
         host.sample_peers(*peer_skews)
@@ -176,13 +176,13 @@ def test_a_correction_ends_at_half_the_limit_so_that_it_does_not_flicker() -> No
 @pytest.mark.parametrize(
     ("skew_ms", "peer_skews", "error_ms"),
     [
-        (HOUR_MS, (), HOUR_MS),  # alone: the own clock
+        (HOUR_MS, (), HOUR_MS),  # alone, the node uses its own clock
         (HOUR_MS, (0,), 0),  # the other agrees with the hint
         (HOUR_MS, (100,), 100),
         (0, (0,), 0),  # the clock was repaired
         (0, (), 0),
         (HOUR_MS, (DAY_MS,), HOUR_MS),  # the other agrees with neither
-        (HOUR_MS, (DAY_MS, DAY_MS), DAY_MS),  # a vote asks for no hint
+        (HOUR_MS, (DAY_MS, DAY_MS), DAY_MS),  # a vote overrides the hint
         (HOUR_MS, (HOUR_MS, 0), HOUR_MS),
     ],
 )

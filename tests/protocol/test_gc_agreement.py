@@ -1,4 +1,4 @@
-"""The agreement on a frontier: it speaks for every member, or it does not come."""
+"""GC horizon agreement: a horizon is agreed only if it is safe for every member."""
 
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -67,7 +67,7 @@ def start_round(members: list[Participant], number: int = 2) -> Participant:
 
 
 def deliver(members: list[Participant], *, lost: set[str] = frozenset()) -> int:  # type: ignore[assignment]
-    """Until nobody says anything more. Returns how many messages there were."""
+    """Deliver messages until none are left, and return how many were sent."""
     by_address, count = {member.address: member for member in members}, 0
     while sent := [(member, *item) for member in members for item in member.outbox.take()]:
         for member, to, message in sent:
@@ -168,7 +168,7 @@ def test_member_joining_during_the_round_aborts_it() -> None:
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(50))
 def test_later_horizon_includes_the_earlier_one_with_concurrent_leaders(seed: int) -> None:
-    """Links are slow and lose messages, each keeps its order, and all members write and read meanwhile."""
+    """Links are slow, lossy and ordered, and all members keep writing and syncing."""
     rng = Random(seed)
     members = make_members(*[()] * 3)
     by_address = {member.address: member for member in members}

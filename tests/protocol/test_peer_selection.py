@@ -60,7 +60,7 @@ def test_only_eligible_peers_are_chosen_and_uniformly() -> None:
 
 
 class _CountingSequence(Sequence[int]):
-    """A hundred thousand numbers, and how many of them were looked at."""
+    """A sequence of 100,000 numbers that counts its accesses."""
 
     access_count = 0
 

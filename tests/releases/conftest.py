@@ -1,4 +1,4 @@
-"""Releases, built once a run for all workers."""
+"""Fixtures for earlier releases, which are built once per test run and shared by all workers."""
 
 import os
 from pathlib import Path

@@ -1,10 +1,10 @@
-"""What clients wrote and nodes answered, and which values a reader may therefore see.
+"""An oracle that derives the permitted results of a read from the history of client writes.
 
-A ``kv`` key has the value of the write with the greatest stamp. An ``mv`` key has every value that no later
-write had been shown: a write remembers the values that its client had read with the context that it sent.
+A ``kv`` key has the value of the write with the highest timestamp. An ``mv`` key has every value that no
+later write observed. Each write records the values that its client had read with the context that it sent.
 
-A write without an answer may have been stored or not. So a reader may see it, and may miss what its client
-had been shown, but neither is required.
+An unacknowledged write may or may not have been stored. A reader is allowed, but not required, to see it and
+to miss the values that it observed.
 """
 
 from collections.abc import Iterable, Set
@@ -22,13 +22,13 @@ class Write:
     key: str
     value: str | None
     stamp: Stamp | None
-    """None if there was no answer, or one that leaves the outcome open."""
+    """None if the outcome of the write is unknown."""
     observed: frozenset[str] = frozenset()
-    """Of an ``mv`` key: the values that the client had read with the context that it sent."""
+    """For an ``mv`` key, the values that the client had read with the context that it sent."""
 
 
 def find_violation(writes: Iterable[Write], seen: Set[str]) -> str | None:
-    """What is wrong with the values that a reader sees of one key, after all the writes to it."""
+    """Describe how the values ``seen`` contradict the writes to one key, or return None if they do not."""
     written = list(writes)
     if written[0].kind == "kv":
         allowed = _allowed_lww_results(written)
@@ -43,7 +43,7 @@ def find_violation(writes: Iterable[Write], seen: Set[str]) -> str | None:
 
 
 def _allowed_lww_results(writes: list[Write]) -> list[set[str]]:
-    """What a reader may see of a ``kv`` key: one of these."""
+    """Return every permitted result of reading a ``kv`` key."""
     last = max((write.stamp for write in writes if write.stamp), default=None)
     allowed = [write for write in writes if write.stamp in (last, None)]
     values = [set() if write.value is None else {write.value} for write in allowed]

@@ -1,8 +1,8 @@
-"""Clients that write to all nodes of a cluster while some of them are stopped and started.
+"""Clients that write to all nodes of a cluster while some of them are restarted.
 
-A client sends each request to a random node, as behind a load balancer, so contexts travel between versions.
-If it meets a stopped node, it goes on with another. It only uses contexts from reads: the context in the
-answer to a write may cover values that the client never saw.
+Each request goes to a random node, as behind a load balancer, so contexts travel between versions. A client
+that hits a stopped node continues with another. It uses only contexts from reads, because the context in a
+write response may cover values that the client never saw.
 """
 
 from collections import defaultdict
@@ -29,16 +29,16 @@ JSON = {"Accept": "application/json"}
 
 
 class LoadClient:
-    """One client. Each value that it writes begins with a word of its own."""
+    """One client. Each value that it writes starts with a unique word."""
 
     def __init__(self, name: str) -> None:
         self.writes: list[Write] = []
         self.rejected: list[str] = []
-        """Answers that clients of a healthy cluster do not get."""
+        """Error responses that a healthy cluster must not return."""
         self._name = name
         self._random = Random(name)
         self._reads: dict[str, tuple[str, frozenset[str]]] = {}
-        """By ``mv`` key: a context that has not been used, and the values that came with it."""
+        """For each ``mv`` key, an unused context and the values that were read with it."""
         self._connections: dict[str, Client] = {}
 
     def work(self, nodes: Sequence[NodeProcess], stopped: Event) -> None:
@@ -149,7 +149,7 @@ class Load:
             self._clients[0].resolve(nodes[number % len(nodes)], str(number))
 
     def check_no_loss(self, node: NodeProcess) -> None:
-        """Assert that a node shows what was written, and nothing that was replaced."""
+        """Assert that a node has every acknowledged write, and no superseded value."""
         rejected = [response for client in self._clients for response in client.rejected]
         assert not rejected, f"{len(rejected)} requests were refused: {rejected[:5]}"
         written: dict[tuple[str, str], list[Write]] = defaultdict(list)
@@ -174,7 +174,7 @@ class Load:
 
 
 def path_of(kind: str, key: str) -> str:
-    """The path of a key of the load, which the data of the release does not have."""
+    """Return the URL path of a load key. Its prefix keeps it apart from the release's data."""
     return target(kind, f"load/{key}")
 
 

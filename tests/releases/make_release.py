@@ -1,13 +1,13 @@
-"""Write the folder of a release: its source, and data directories with all that users may have in theirs.
+"""Generates the fixtures of a release: its source, and data directories with every kind of data.
 
     python -m tests.releases.make_release 0.4.0
 
-The processes that write the data run the code of the release. Two directories are kept: ``stopped`` is of a
-node that stopped in order, ``killed`` of one that did not, so its last writes are in its log alone. A third
-node wrote too, left and was forgotten. Some deleted keys are forgotten already.
+The data is written by the release's own code. Two directories are kept: ``stopped`` is from a graceful
+shutdown, and ``killed`` from a crash, so its last writes are only in the WAL. A third node also wrote, then
+left and was forgotten. Some tombstones have already been garbage collected.
 
-The directories remember each other's address, and a node that opens one dials it. So the nodes listen for
-peers on loopback addresses of their own, where nobody else does (on Linux all of 127.0.0.0/8 is loopback).
+The directories store each other's peer address, which a node dials when it opens one. The nodes therefore use
+otherwise unused loopback addresses (on Linux, all of 127.0.0.0/8 is loopback).
 """
 
 import gzip
@@ -50,19 +50,19 @@ from tests.releases.visible_state import (
 PEER_PORT = 17_701
 TEN_YEARS_S = 315_360_000
 SOON_S = 120
-"""Long enough to write the data. Usually it is over when a test reads them; readers look at the clock."""
+"""A TTL that outlasts the generation. It has usually expired when a test runs, so tests check the clock."""
 ODD_KEYS = (" ", ".", "..", "a//b/", "%2F", "?a=b&c#d", "\x00", "line\nbreak", "ключ", "🗝", "k" * 1_022 + "é")
 """The last one has 1,024 bytes."""
 
 
 @dataclass(slots=True)
 class Writer:
-    """Writes to any node, and remembers which keys there are and which contexts were handed out."""
+    """Writes to any node, and records the keys and the causal contexts that it received."""
 
     keys: dict[tuple[str, str], None] = field(default_factory=dict)
     contexts: dict[str, SavedContext] = field(default_factory=dict)
     targets: list[str] = field(default_factory=list)
-    """What reads the counters, sets, maps, renewed values and history."""
+    """The request targets that read the counters, sets, maps, touched values and history."""
 
     def write(
         self,
@@ -87,7 +87,7 @@ class Writer:
         self.keys[kind, key] = None
 
     def read_context(self, node: NodeProcess, key: str) -> str:
-        """The context that a reader of an ``mv`` key gets now."""
+        """Read an ``mv`` key, and record and return its context."""
         client = Client(node)
         response = client.call("GET", target("mv", key), headers={"Accept": "application/json"})
         client.close()
@@ -96,7 +96,7 @@ class Writer:
         return self.contexts[key].context
 
     def capture(self, node: NodeProcess) -> Directory:
-        """What a reader sees of a node now."""
+        """Capture the state that a client currently sees on ``node``."""
         client = Client(node)
         rows = [read_row(client, kind, key) for kind, key in self.keys]
         readings = tuple(take_reading(client, target) for target in self.targets)
@@ -124,7 +124,7 @@ def restart(cluster: MixedCluster, code: Code) -> None:
 
 
 def write_collected(writer: Writer, nodes: list[NodeProcess]) -> None:
-    """Keys that were deleted so long ago that no node has a trace of them."""
+    """Write and delete keys, and wait until their tombstones are collected."""
     # Nodes of 0.3.0 may not become ready if a new cluster restarts with all of its rows garbage-collected.
     writer.write(nodes[0], "kv", "first", b"kept")
     for node in nodes:
@@ -199,7 +199,7 @@ def send(node: NodeProcess, method: str, target: str, body: bytes | None = None)
 
 
 def write_counters(writer: Writer, cluster: MixedCluster) -> None:
-    """Every node has a share in them, also the one that is forgotten later."""
+    """Write counters with a shard from every node, including the one that is forgotten later."""
     one, two, three = cluster.nodes
     names = ("all", "deleted", "deleted and added", "reset", "expires", "expired")
     paths = {name: target("kv", f"counter/{name}") for name in names}
@@ -322,7 +322,7 @@ def write_last_types(writer: Writer, node: NodeProcess) -> None:
 
 
 def write_last(writer: Writer, node: NodeProcess) -> None:
-    """What only the log of the killed node has."""
+    """Make the writes that exist only in the WAL of the killed node."""
     writer.write(node, "kv", "last", b"in the log")
     writer.write(node, "kv", "many/1", b"overwritten in the log")
     writer.write(node, "kv", "many/2", None)
@@ -350,11 +350,11 @@ def write_data(release: Release, directory: Path) -> Contents:
         with patch.dict(os.environ, {GC_INTERVAL_VARIABLE: "500"}):
             restart(cluster, code)
             write_collected(writer, cluster.nodes)
-        restart(cluster, code)  # what is deleted from now on must still be there at the end
+        restart(cluster, code)  # later tombstones must not be collected
         if release.has_history:
             write_history(writer, cluster, code)
         write_kv(writer, cluster.nodes)
-        cluster.stop(killed)  # in order, so that it has files beside its log
+        cluster.stop(killed)  # gracefully, so that it has SST files too
         cluster.start(killed, code, redis_flags() if release.has_redis_port else ())
         cluster.wait_converged()
         if release.has_redis_port:

@@ -1,4 +1,4 @@
-"""Nodes of several versions in one cluster: processes that end with the test, whatever happens."""
+"""Mixed-version clusters of node processes, which are always killed at the end of a test."""
 
 import subprocess
 import sys
@@ -10,18 +10,18 @@ from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresse
 from tests.faults.calls import call, status, until
 
 DEADLINE_S = 60.0
-"""For everything that a test waits for. It is long, because a busy machine is slow."""
+"""The timeout of every wait. It is generous, because CI machines can be slow."""
 GC_INTERVAL_VARIABLE = f"{TUNING_PREFIX}FRONTIER_INTERVAL_MS"
-"""The variable that says how soon deleted keys are forgotten."""
+"""The environment variable that sets the interval of tombstone GC."""
 ERROR_COUNTERS = ("frames_refused", "entries_refused", "internal_errors")
-"""Counters that stay 0 while versions understand each other."""
+"""Counters that stay at 0 as long as the versions are compatible."""
 ERROR_EVENTS = ("frame-refused", "entry-refused", "internal-error", "member-record-garbled", "copy-found")
-"""Events that no log may have."""
+"""Events that must not appear in any log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """One version of the program, by the folder that holds its package."""
+    """One version of the program, identified by the directory that contains its package."""
 
     directory: Path
 
@@ -66,7 +66,7 @@ class MixedCluster:
         return node
 
     def start(self, node: NodeProcess, code: Code, flags: Sequence[str] = ()) -> None:
-        """Start a node, as ``code``. It does not serve yet."""
+        """Start a node with the version ``code``, without waiting until it is ready."""
         seeds = ",".join(other.peer for other in self.nodes if other is not node)
         node.command = [
             *code.python("-m", "kvgossip", "serve"),
@@ -78,18 +78,18 @@ class MixedCluster:
         node.start()
 
     def stop(self, node: NodeProcess) -> None:
-        """Stop a node in order, after ``check_untroubled``."""
+        """Check a node for errors, and stop it gracefully."""
         check_no_errors([node])
         assert node.stop() == 0, f"{node.name} did not stop in order; see {node.log}"
 
     def wait_converged(self) -> None:
-        """Wait until all nodes serve, know each other's present start, and each says that all agree."""
+        """Wait until all nodes are ready, know each other's current generation, and report convergence."""
         for node in self.nodes:
             node.wait_ready(DEADLINE_S)
         try:
             wait_until(lambda: know_each_other(self.nodes), "all nodes know each other")
             wait_until(lambda: all(reports_converged(node) for node in self.nodes), "all nodes agree")
-        finally:  # what was refused explains why they do not
+        finally:  # a rejected message would explain a timeout
             check_no_errors(self.nodes)
 
     def __enter__(self) -> "MixedCluster":
@@ -104,19 +104,18 @@ class MixedCluster:
 
 
 def wait_until(condition: Callable[[], object], description: str) -> None:
-    """Wait until ``claim`` is true. Raises ``AssertionError`` if that takes too long."""
+    """Wait until ``condition`` is true. Raises ``AssertionError`` on a timeout."""
     until(condition, description, DEADLINE_S)
 
 
 def wait_tombstones_collected(nodes: Sequence[NodeProcess]) -> None:
-    """Wait until no node has a trace of a deleted key."""
     wait_until(
         lambda: not any(status(node)["retirement"]["waiting"] for node in nodes), "deleted keys are forgotten"
     )
 
 
 def know_each_other(nodes: Sequence[NodeProcess]) -> bool:
-    """True if each node shows exactly these nodes as alive, in their present starts."""
+    """Return True if every node sees exactly these nodes as alive, in their current generations."""
     views = [alive(node) for node in nodes]
     starts = {node.name: view[node.name] for node, view in zip(nodes, views, strict=True)}
     return all(view == starts for view in views)
@@ -137,7 +136,7 @@ def reports_converged(node: NodeProcess) -> bool:
 
 
 def check_no_errors(nodes: Iterable[NodeProcess]) -> None:
-    """Assert that no node has refused anything that another one sent, or met a bug."""
+    """Assert that no node has rejected a peer's message or hit an internal error."""
     for node in nodes:
         counters = status(node)["counters"]
         nonzero = {name: counters[name] for name in ERROR_COUNTERS if counters.get(name)}
@@ -147,6 +146,6 @@ def check_no_errors(nodes: Iterable[NodeProcess]) -> None:
 
 
 def error_lines(node: NodeProcess) -> list[str]:
-    """The lines of its log that have one of the ``COMPLAINTS``."""
+    """Return the node's log lines that contain one of the ``ERROR_EVENTS``."""
     lines = node.log.read_text().splitlines()
     return [line for line in lines if any(f'"{event}"' in line for event in ERROR_EVENTS)]

@@ -1,22 +1,22 @@
-"""The releases that users run, kept here so that later versions are held to them.
+"""The published releases, against which the current code is tested for compatibility.
 
-A folder beside this file is a release:
+Each release has a directory next to this file:
 
-    source.tar.gz   its package, as ``git archive`` packs it: a clone may have no history to build it from
-    data.tar.gz     data directories that its processes wrote, and the secret of their cluster
-    data.json       what a reader of these directories must see
+    source.tar.gz   its package from ``git archive``, because a clone may lack the history
+    data.tar.gz     data directories that it wrote, and their cluster secret
+    data.json       the expected contents of those directories
     pickles.json    objects that its Python client pickled
 
-``test_data_directory.py`` opens the directories of each release with the present code. The other tests run
-the releases in ``COMPATIBLE`` beside the present code. Older nodes are refused (``test_refused.py``).
+``test_data_directory.py`` opens each release's directories with the current code. The other tests run the
+``COMPATIBLE`` releases in one cluster with the current code. Older nodes are rejected (``test_refused.py``).
 
-To add a release, say 0.5.0, add it to ``RELEASES`` with its commit and let its own code write its folder:
+To add a release such as 0.5.0, add it to ``RELEASES`` with its commit, and generate its directory:
 
     python -m tests.releases.make_release 0.5.0
 
-Then add the Python names that are new in it to ``contract/names.txt``.
+Then add its new Python names to ``contract/names.txt``.
 
-The present code is that of this checkout. With ``NEW_CODE=/another/checkout`` the tests run that one instead.
+The current code is this checkout, unless ``NEW_CODE=/another/checkout`` is set.
 """
 
 import os

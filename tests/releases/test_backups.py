@@ -1,4 +1,4 @@
-"""The present commands work at nodes of earlier releases, which do not know all of their requests."""
+"""The current backup commands work against older nodes, which do not support all of their requests."""
 
 from pathlib import Path
 

@@ -80,9 +80,9 @@ def test_an_old_cluster_that_was_stopped_starts_as_this_release(old: Release, tm
 
 
 def check_rows(node: NodeProcess, rows: Iterable[VisibleRow], *, allow_gc: bool = False) -> None:
-    """Assert that a node shows these rows, each by itself and in its listings.
+    """Assert that a node returns these rows, both individually and in listings.
 
-    ``may_forget``: it need not know any more that a key was deleted.
+    With ``allow_gc``, tombstones may have been garbage collected.
     """
     now_ms = time.time_ns() // 1_000_000
     expected = [row.at(now_ms) for row in rows]
@@ -139,7 +139,7 @@ def restore_lost_write(node: NodeProcess) -> VisibleRow:
 
 
 def check_tokens(node: NodeProcess, directory: Directory) -> None:
-    """Assert that a client of the release goes on where it was, with its session and with its watch."""
+    """Assert that a session token and a watch token issued by the release still work."""
     assert directory.session
     assert directory.watch_token
     client = Client(node)

@@ -1,4 +1,4 @@
-"""The judge of the rolling upgrade finds what is lost and what came back."""
+"""The oracle of the rolling upgrade test detects lost and resurrected values."""
 
 import pytest
 
@@ -36,7 +36,7 @@ def mv(value: str | None, *observed: str, is_acknowledged: bool = True) -> Write
 def test_a_reader_may_see_the_right_values_only(
     writes: list[Write], allowed: list[str], forbidden: list[str]
 ) -> None:
-    """Each letter of a text is a value."""
+    """Each letter of a string stands for one value."""
     for seen in allowed:
         assert find_violation(writes, set(seen)) is None, seen
     for seen in forbidden:

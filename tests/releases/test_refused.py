@@ -1,4 +1,4 @@
-"""Nodes of releases before 0.3.0 are refused: both sides log why, and keep what they have."""
+"""Nodes older than 0.3.0 are rejected. Both sides log the reason and keep their data."""
 
 from pathlib import Path
 
@@ -15,7 +15,6 @@ pytestmark = pytest.mark.long
 
 
 def rejection_lines(node: NodeProcess, event: str = "peer-refused") -> list[str]:
-    """The lines of its log that say why."""
     lines = node.log.read_text().splitlines()
     return [line for line in lines if RELEASE_IS_OUTDATED in line and f'"{event}"' in line]
 
@@ -48,7 +47,7 @@ def test_old_and_current_nodes_reject_each_other_and_keep_serving(
 
 
 def test_leftover_0_2_0_member_does_not_harm_a_current_node(shared: Path, tmp_path: Path) -> None:
-    """Somebody upgrades to this release before the last node runs 0.3.0."""
+    """An operator starts this release before the last node has been upgraded to 0.3.0."""
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("early", tmp_path, tmp_path / "secret") as cluster:
         old = cluster.add("old", SECOND.build(shared))

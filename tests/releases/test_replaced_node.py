@@ -1,4 +1,4 @@
-"""A node loses its disk again and again: each predecessor goes by itself, also beside nodes of a release."""
+"""When a node repeatedly loses its disk, its old identities are removed, even in a mixed cluster."""
 
 import shutil
 from pathlib import Path

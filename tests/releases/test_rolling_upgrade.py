@@ -22,7 +22,7 @@ WRITES_PER_PHASE = 25
 def test_a_rolling_upgrade_under_load_loses_nothing(
     compatible: Release, released: Code, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Meanwhile the nodes forget deleted keys."""
+    """Tombstone GC runs during the upgrade."""
     monkeypatch.setenv(GC_INTERVAL_VARIABLE, "2000")
     unpack(compatible.data, tmp_path)
     contents = compatible.read_contents()
@@ -92,7 +92,7 @@ def test_nodes_can_be_downgraded_and_upgraded_again(released: Code, tmp_path: Pa
 
 @pytest.mark.parametrize("initiator", ["old", "new"])
 def test_returning_old_node_catches_up_from_a_new_one(released: Code, tmp_path: Path, initiator: str) -> None:
-    """It has no rows when it comes back. The node with the lesser address asks for the exchange."""
+    """It has no rows when it returns. The node with the lower address initiates the exchange."""
     (tmp_path / "secret").write_text("a secret for this test")
     lesser, greater = sorted(free_addresses(2))
     load = Load()

@@ -1,4 +1,4 @@
-"""What one version hands to a client works at a node of the other: sessions, watches, contexts."""
+"""Session tokens, watch tokens and causal contexts work across versions."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A list of secrets beside nodes of a release that were given one."""
+"""A node in the middle of a secret rotation works with older nodes that have a single secret."""
 
 from pathlib import Path
 

@@ -25,7 +25,7 @@ SHARED_COUNTERS = {
 
 
 class ReadResult(NamedTuple):
-    """What a GET of a record shows. ``value`` is None if it does not exist."""
+    """The result of a GET. ``value`` is None if the record does not exist."""
 
     value: bytes | None
     expires_ms: str | None = None

@@ -1,7 +1,7 @@
-"""What a reader sees of a node's keys over HTTP, and files that remember it.
+"""The state of a node as clients see it over HTTP, and its representation in ``data.json``.
 
-A file may be read at any later time. So a value that expires is remembered with the time when it does, and
-``Row.at`` returns what is left of a row at a given time. The longest time to live is ten years.
+That file may be read years later, so values are saved with their expiry times, and ``VisibleRow.at`` returns
+what remains at a given time. The longest TTL is ten years.
 """
 
 from base64 import b64decode
@@ -20,7 +20,7 @@ KINDS = ("kv", "mv")
 
 @dataclass(frozen=True, slots=True, order=True)
 class VisibleValue:
-    """A value: of a ``kv`` key the only one, of an ``mv`` key one of its siblings."""
+    """The value of a ``kv`` key, or one sibling of an ``mv`` key."""
 
     dot: str
     type: str
@@ -50,13 +50,13 @@ class VisibleRow:
         return replace(self, values=values, etag=etag, status=(404, 200, 300)[min(len(values), 2)])
 
     def after_gc(self) -> "VisibleRow":
-        """A deleted row as it is once every member has forgotten it."""
+        """Return this row as it appears once its tombstone has been collected."""
         return replace(self, etag="", is_deleted=False) if self.status == 404 else self
 
 
 @dataclass(frozen=True, slots=True)
 class SavedContext:
-    """A context that a GET of an ``mv`` key gave a client, and the dots of the values that it saw then."""
+    """A causal context from a GET of an ``mv`` key, and the dots of the values returned with it."""
 
     key: str
     context: str
@@ -77,7 +77,7 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class Directory:
-    """What a reader must see of one data directory."""
+    """The expected contents of one data directory. ``handed`` lists the contexts issued to clients."""
 
     root: str
     entries: int
@@ -85,22 +85,22 @@ class Directory:
     rows: tuple[VisibleRow, ...]
     handed: tuple[SavedContext, ...]
     session: str | None = None
-    """A ``Kv-Session`` whose client has read all there is; None from release 0.1.0, which has no sessions."""
+    """A ``Kv-Session`` token that has observed every write. None for release 0.1.0, which has no sessions."""
     watch_token: str | None = None
-    """The token of a watch of all ``kv`` keys that was shown all there is; None from release 0.1.0, too."""
+    """The token of a caught-up watch on all ``kv`` keys. None for release 0.1.0."""
     readings: tuple[Reading, ...] = ()
     """From release 0.3.0 on. Their TTLs have either passed already, or last ten years."""
 
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """What a reader must see of the data directories of a release, by the names of their folders."""
+    """The expected contents of a release's data directories, by name."""
 
     cluster: str
     directories: Mapping[str, Directory]
 
     def to_json(self) -> str:
-        """A row a line, so that a difference can be read."""
+        """Encode with one row per line, for readable diffs."""
         text = msgspec.json.encode(self).decode()
         return text.replace('{"kind"', '\n{"kind"').replace('{"target"', '\n{"target"') + "\n"
 

@@ -1,4 +1,4 @@
-"""A node with a Redis port in a thread of its own, and a client that shows replies as they are sent."""
+"""A node with a Redis port in its own thread, and a minimal client that preserves the reply types."""
 
 import asyncio
 import socket
@@ -32,7 +32,7 @@ def encode(*words):
 
 
 class Client:
-    """A call takes a line of words, and further arguments."""
+    """Call it with a space-separated command, and optionally further arguments."""
 
     def __init__(self, sock):
         self.sock, self.file = sock, sock.makefile("rb")

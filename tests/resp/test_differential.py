@@ -50,7 +50,7 @@ def reference(tmp_path_factory):
 
 
 def random_commands(rng):
-    """A relative TTL is read back as whether there is one, and then replaced by one that can be compared."""
+    """Generate a command. A relative TTL is checked for presence, and then replaced by an absolute one."""
     is_timed = rng.random() < 0.04
     words = [rng.choice(OPERANDS.get(word, (word,))) for word in rng.choice(TIMED if is_timed else TEMPLATES)]
     if words == ["dbsize"]:  # Redis counts an expired key until something reads it

@@ -32,7 +32,7 @@ PIECES = (
 
 
 def parse(chunks, parser=None):
-    """All commands and errors. Sometimes the parser gets several chunks before it is asked."""
+    """Return all commands and errors. Several chunks are sometimes fed before the parser is polled."""
     parser, found = parser or CommandParser(), []
     with suppress(ProtocolError):
         for index, chunk in enumerate([*chunks, b""]):

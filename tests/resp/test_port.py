@@ -1,4 +1,4 @@
-"""The Redis port: accounts, TLS, limits, time-outs and the stop."""
+"""The Redis port: accounts, TLS, limits, timeouts and shutdown."""
 
 import asyncio
 import re

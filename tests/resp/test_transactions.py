@@ -1,4 +1,4 @@
-"""Pipelines and transactions: what shares a commit, and what clients are told if that commit fails."""
+"""Pipelines and transactions: which commands share a commit, and the replies if that commit fails."""
 
 import threading
 

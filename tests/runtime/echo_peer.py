@@ -1,4 +1,4 @@
-"""One transport in a process of its own: prints its address, then sends back what it gets."""
+"""A transport in a separate process, which prints its address and echoes every frame."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Whole nodes in one process, on loopback, with their log in a string."""
+"""Test support: complete nodes that run in this process, on loopback, with captured logs."""
 
 import io
 import json
@@ -23,7 +23,7 @@ PRODUCTION_TUNING = Tuning()
 
 
 class LoopbackNode(Node):
-    """A node on ports that the system chose, that remembers what it logged."""
+    """A node on ephemeral ports, whose log is captured in ``lines``."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class LoopbackNode(Node):
         return self.replica.get(kv(name))
 
     def logged(self) -> list[str]:
-        """Names of events, after the log was closed."""
+        """Close the log, and return the names of its events."""
         self.log.close()
         return [json.loads(line)["event"] for line in self.lines.getvalue().splitlines()]
 
@@ -93,7 +93,7 @@ def kv(name: str) -> Key:
 
 
 def partition(*sides: Sequence[Node]) -> None:
-    """Let no frame pass between nodes of different sides; one side heals everything."""
+    """Drop all frames between nodes on different sides. Passing a single side heals the partition."""
     for side in sides:
         others = [peer_of(node) for other in sides if other is not side for node in other]
         for node in side:
@@ -112,7 +112,7 @@ async def start_nodes(stack: AsyncExitStack, *nodes: LoopbackNode) -> None:
 
 
 async def start_cluster(stack: AsyncExitStack, count: int) -> list[LoopbackNode]:
-    """Nodes that all know the first one, and have found each other."""
+    """Start nodes with the first as their seed, and wait until all see each other as alive."""
     nodes = [LoopbackNode("n1")]
     await start_nodes(stack, nodes[0])
     for index in range(2, count + 1):
@@ -124,7 +124,7 @@ async def start_cluster(stack: AsyncExitStack, count: int) -> list[LoopbackNode]
 
 
 async def pair_on_disk(stack: AsyncExitStack, directory: Path) -> tuple[LoopbackNode, LoopbackNode]:
-    """Two nodes that know each other. The second keeps its data in ``directory``; the test stops it."""
+    """Start two connected nodes. The second stores data in ``directory``, and the caller stops it."""
     first = LoopbackNode("n1")
     await start_nodes(stack, first)
     second = LoopbackNode("n2", seeds=(first.peer,), data_dir=directory)

@@ -1,7 +1,7 @@
-"""Run in a network namespace of its own: ``unshare -rn sh -c 'ip link set lo up; python -m ...'``.
+"""Run in a separate network namespace: ``unshare -rn sh -c 'ip link set lo up; python -m ...'``.
 
-Cuts the loopback of that namespace with a packet filter, as a firewall that drops would, and narrows it with
-a token bucket. Prints ``ok`` if links behaved.
+Partitions the namespace's loopback interface with a packet filter, then limits its bandwidth with a token
+bucket. Prints ``ok`` if the links behave correctly.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ async def check_link_is_aborted_and_redialed_after_a_partition() -> None:
             timeout_s=3,
         )
         loop = asyncio.get_running_loop()
-        end_s = loop.time() + 2  # long enough for TCP's own pauses to have doubled a few times
+        end_s = loop.time() + 2  # long enough for TCP's backoff to double a few times
         while loop.time() < end_s:
             first.send(second, b"lost")
             await asyncio.sleep(0.1)

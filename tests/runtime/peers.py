@@ -1,4 +1,4 @@
-"""Transports on loopback with handlers that write down what they are called with."""
+"""Test support: transports on loopback whose handlers record their calls."""
 
 import asyncio
 import time
@@ -23,7 +23,7 @@ from kvgossip.security.tls.contexts import PortTls
 
 
 async def until(condition: Callable[[], bool], *, timeout_s: float = 8.0) -> None:
-    """Wait for ``claim`` to hold, and fail if it does not in time."""
+    """Wait until ``condition`` holds, and fail the test on timeout."""
     deadline_s = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < deadline_s, "it did not come true in time"
@@ -31,7 +31,7 @@ async def until(condition: Callable[[], bool], *, timeout_s: float = 8.0) -> Non
 
 
 class LoopbackPeer:
-    """One transport and what its handlers heard. Use it as a context manager."""
+    """A transport and the frames and events that it has received. Use it as a context manager."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class LoopbackPeer:
 
 
 def run_with_two(scenario: Callable[[LoopbackPeer, LoopbackPeer], Coroutine[None, None, None]]) -> None:
-    """Run ``talk`` between two transports that have no link yet."""
+    """Run ``scenario`` with two transports that have no link yet."""
 
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer() as second:
@@ -105,7 +105,7 @@ def run_with_two(scenario: Callable[[LoopbackPeer, LoopbackPeer], Coroutine[None
 
 
 def hang_dials(peer: LoopbackPeer) -> None:
-    """Its tries to open links get no answer from now on."""
+    """Make all further dials of ``peer`` hang."""
 
     async def connect(address: Address) -> PeerSocket:
         await asyncio.Event().wait()

@@ -1,4 +1,4 @@
-"""The chores of an idle process wake it together."""
+"""Tests that periodic tasks share their wakeups."""
 
 from random import Random
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""The engine: writes share commits, no commit is too large, and a loop that was held reads before it acts."""
+"""Tests the engine: group commit, bounded commit sizes, and recovery from loop stalls."""
 
 import asyncio
 import io
@@ -33,7 +33,7 @@ from tests.runtime.peers import until
 
 
 class StubReplica:
-    """What the engine needs of a replica, with one deadline; it writes down what comes in which order."""
+    """A minimal replica with one deadline, which records the order of its inputs."""
 
     clock_correction_ms = 0
     is_incomplete = False
@@ -64,7 +64,7 @@ class StubReplica:
     [
         (0.02, 3 * STALL_THRESHOLD_S, ["late", "frame", "timer"]),
         (0.02, 0.0, ["timer"]),
-        (-1_000.0, 0.0, ["timer"]),  # what was due long ago when it was planned is not late
+        (-1_000.0, 0.0, ["timer"]),  # a deadline that had already passed is not a stall
     ],
 )
 def test_frames_received_during_a_stall_are_handled_before_the_timer(
@@ -74,7 +74,7 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
     stall_s: float,
     calls: list[str],
 ) -> None:
-    if not stall_s:  # a busy machine must not look like a held loop
+    if not stall_s:  # a busy host must not look like a stall
         monkeypatch.setattr(engine, "STALL_THRESHOLD_S", 10.0)
 
     async def main() -> None:
@@ -91,8 +91,8 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
         )
         local, remote = socket.socketpair()
 
-        def read() -> None:  # a WebSocket's reader is woken by what the loop has read, one turn later
-            time.sleep(0.02)  # it is not alone
+        def read() -> None:  # like a WebSocket, delivers one loop iteration after the read
+            time.sleep(0.02)  # simulates other work
             engine._loop.call_soon(engine.receive, Address("peer"), local.recv(100))
 
         with local, remote:
@@ -143,7 +143,7 @@ def test_no_input_reaches_the_replica_while_the_store_is_closed(monkeypatch: pyt
 
 
 def commit_sizes(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many rows each commit from now on has."""
+    """Return a list that receives the row count of every further commit."""
     sizes: list[int] = []
     write = node._store.write
 
@@ -210,7 +210,7 @@ def test_closed_loop_clients_converge_on_shared_commits(
 
 
 def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or each would take so long that the next write has come, and a steady flow would wait for the limit."""
+    """Staging would lengthen each iteration, so that steady load always waited the maximum delay."""
     monkeypatch.setattr(commit_delay, "DELAY_S_MAX", 60.0)
 
     async def main() -> None:
@@ -237,7 +237,7 @@ def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPat
 
 
 def test_burst_of_writes_is_split_across_commits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or the end of one commit holds the loop for as long as all of them take."""
+    """Completing a single huge commit would stall the loop."""
 
     async def main() -> None:
         async with AsyncExitStack() as stack:

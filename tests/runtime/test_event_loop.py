@@ -1,4 +1,4 @@
-"""The garbage collector leaves out what a start made, and pauses only for large commits."""
+"""Tests that Python's garbage collector skips startup objects, and pauses for large commits."""
 
 import gc
 

@@ -1,4 +1,4 @@
-"""A node that is stopped says farewell on real connections; one that is killed does not."""
+"""Tests the graceful leave of nodes over real connections."""
 
 import asyncio
 from contextlib import AsyncExitStack

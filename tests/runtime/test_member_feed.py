@@ -1,4 +1,4 @@
-"""Streams of events and hooks: each gets its kinds in order, and none can harm the others."""
+"""Tests that subscriptions and hooks get their events in order, isolated from each other."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Members on real nodes: who comes back, who finds whom, and who is not let in."""
+"""Tests membership on real nodes: rejoining, discovery through seeds, and rejection."""
 
 import time
 from contextlib import AsyncExitStack
@@ -17,7 +17,7 @@ from tests.runtime.nodes import PRODUCTION_TUNING, LoopbackNode, pair_on_disk, s
 from tests.runtime.peers import until
 
 REJOIN_TIMEOUT_S = 2.0
-"""Who was restarted is alive everywhere by then."""
+"""All members must see a restarted node as alive within this time."""
 
 
 def states(node: LoopbackNode) -> dict[str, str]:
@@ -30,7 +30,7 @@ def health_problems_of_n2(node: LoopbackNode) -> tuple[str, ...]:
 
 
 def all_alive(*nodes: LoopbackNode) -> bool:
-    """All of ``nodes`` know each other, at the addresses where they are."""
+    """Return True if all ``nodes`` see exactly each other as alive, at their current addresses."""
     expected = {(node.settings.node, node.peer) for node in nodes}
     return all(
         {(s.member.name, s.member.peer) for s in node.replica.members(node.now()) if s.state == "alive"}
@@ -104,7 +104,7 @@ def test_two_groups_merge_through_a_seed_that_starts_late() -> None:
             )
             await start_nodes(stack, second, fourth)
             await until(lambda: all_alive(first, second) and all_alive(third, fourth))
-            seed = LoopbackNode("seed", peer_listen=bridge)  # it knows nobody
+            seed = LoopbackNode("seed", peer_listen=bridge)  # has no seeds itself
             await start_nodes(stack, seed)
             await until(lambda: all_alive(first, second, third, fourth, seed), timeout_s=10)
 
@@ -197,9 +197,8 @@ def test_stall_and_shutdown_are_gossiped_to_peers(monkeypatch: pytest.MonkeyPatc
             second._resource_meter = resource_usage.ResourceMeter(None, lambda: stalls)
             second._require_engine().handle_vitals(second._resource_meter.read())
             await until(lambda: health_problems_of_n2(first) == ())
-            await until(
-                lambda: not first._require_engine()._is_pump_scheduled
-            )  # hooks get a change a turn after the table
+            # hooks run one iteration after the table update
+            await until(lambda: not first._require_engine()._is_pump_scheduled)
             reported: list[tuple[str, ...]] = []
             first.on_member(MemberEventKind.CHANGE, lambda event: reported.append(event.member.troubles))
             stalls = 1
@@ -215,7 +214,7 @@ def test_stall_and_shutdown_are_gossiped_to_peers(monkeypatch: pytest.MonkeyPatc
 
 
 def test_peer_selection_uses_system_randomness() -> None:
-    """The randomness of a node in production is the system's: nothing that it did shows what comes next."""
+    """``SystemRandom`` has no state from which future choices could be predicted."""
     node = LoopbackNode("n1")
     with pytest.raises(NotImplementedError):
         node._rng.getstate()

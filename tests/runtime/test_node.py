@@ -1,4 +1,4 @@
-"""Whole nodes: they start alone, find each other, converge, and keep what they acknowledged."""
+"""Tests complete nodes: startup, convergence, durability and shutdown."""
 
 import asyncio
 import threading
@@ -151,7 +151,7 @@ def test_a_node_whose_log_lost_records_writes_under_a_new_id(tmp_path: Path) -> 
             assert restarted.replica.writer != first.dot.writer
             assert restarted.read("a") is not None
             await restarted.stop()
-        assert "log-lost" not in restarted.logged()  # it was told at the first start, and is over
+        assert "log-lost" not in restarted.logged()  # logged only on the first restart
 
     run(main())
 
@@ -279,7 +279,7 @@ def test_port_in_use_raises_a_one_line_error() -> None:
 
 @pytest.mark.long
 def test_restarted_node_reuses_its_counter_shard(tmp_path: Path) -> None:
-    """Each further part costs 48 bytes in each number, for good."""
+    """Each additional shard permanently adds 48 bytes to a counter."""
 
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Links over a network that is really cut, where this machine allows a namespace for it."""
+"""Tests links under a real network partition, if this host allows network namespaces."""
 
 import shutil
 import subprocess

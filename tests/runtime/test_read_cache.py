@@ -9,7 +9,7 @@ from kvgossip.store.interface import RowChange
 
 
 def read(cache: ReadCache, key: bytes, size: int = 100, request: bytes = b"") -> bool:
-    """Do what a front end does. True for a hit."""
+    """Read through the cache as a front end does. Return True for a hit."""
     cached = cache.find(request + key)
     if cached is not None:
         cached.is_used = True

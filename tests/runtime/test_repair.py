@@ -1,4 +1,4 @@
-"""A flipped bit on the disk of one of two nodes: named, never served wrong, repaired from the peer."""
+"""Tests that a flipped bit on disk is reported, never served, and repaired from a peer."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -33,7 +33,7 @@ def flip_bit_in_sst(directory: Path, seed: int) -> None:
 
 
 def read_all(node: LoopbackNode) -> tuple[set[int], set[int]]:
-    """The numbers of keys that are served, all of them rightly, and of those that are refused by name."""
+    """Return the indexes of the keys that read correctly, and of those reported as corrupt."""
     readable, corrupt = set(), set()
     for index in range(ROWS):
         try:

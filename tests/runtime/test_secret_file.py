@@ -1,4 +1,4 @@
-"""Secret files as people save them: one secret, or a list of which the first is used."""
+"""Tests parsing secret files, both single secrets and lists, in various encodings."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Settings work alone by default, and say in one line what cannot be used."""
+"""Tests the defaults of ``Settings``, and its one-line validation errors."""
 
 import socket
 from contextlib import closing

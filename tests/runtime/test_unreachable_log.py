@@ -1,4 +1,4 @@
-"""An address that is expected not to answer is logged as INFO, and every other one as a warning."""
+"""Tests that an expected connection failure is logged as INFO, and any other as a warning."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -34,7 +34,7 @@ def member_in_state(state: str) -> MemberStatus:
 
 @dataclass
 class FakeJoinTracker:
-    """What a node knows about ``ADDRESS``."""
+    """A node's knowledge about ``ADDRESS``."""
 
     members: list[MemberStatus] = field(default_factory=list)
     seed: str | None = None
@@ -49,7 +49,7 @@ class FakeJoinTracker:
 
 
 def logged(tracker: FakeJoinTracker, *, later: FakeJoinTracker | Event | None = None) -> list[str]:
-    """The events after a failure. ``later``: what the node learns, or what happens, just after it."""
+    """Return the events logged for a failure. ``later`` is a state or event that follows it."""
 
     async def main() -> list[str]:
         events: list[Event] = []

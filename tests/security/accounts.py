@@ -1,4 +1,4 @@
-"""Files of accounts for tests. Their passwords have hashes that take no time."""
+"""Test support: accounts files whose password hashes are cheap to verify."""
 
 from base64 import b64encode
 from pathlib import Path
@@ -7,12 +7,12 @@ from kvgossip.security.auth.password_hash import PasswordHash, token_hash
 
 
 def password(text: str) -> str:
-    """The line of a password."""
+    """Return the accounts file line for a password."""
     return f"password {PasswordHash.from_password(text, log_n=1, r=1, p=1)}"
 
 
 def token(text: str) -> str:
-    """The line of a token."""
+    """Return the accounts file line for a token."""
     return f"token {token_hash(text)}"
 
 
@@ -24,5 +24,5 @@ def write_accounts(path: Path, **accounts: list[str]) -> Path:
 
 
 def basic(name: str, secret: str, encoding: str = "utf-8") -> str:
-    """The header of a name with a password or a token."""
+    """Return a Basic ``Authorization`` header for a name and its password or token."""
     return f"Basic {b64encode(f'{name}:{secret}'.encode(encoding)).decode()}"

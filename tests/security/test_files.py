@@ -1,4 +1,4 @@
-"""A file is replaced as a whole or not at all, and a new one is for its owner alone."""
+"""Tests that files are replaced atomically, with the correct owner and mode."""
 
 import os
 import stat

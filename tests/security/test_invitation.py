@@ -1,4 +1,4 @@
-"""Laws of invitations: texts and files go there and back, garbage is refused, and no message has the key."""
+"""Tests the encoding and the states of invitations, and that no message leaks the key."""
 
 import pytest
 from hypothesis import given

@@ -27,7 +27,7 @@ NAMES = (b"a/1", b"a/2", b"b/1")
 
 
 class RevokingAuthenticator(TrustingAuthenticator):
-    """Its accounts lose a permission that was taken."""
+    """Grants no permissions while any permission is revoked."""
 
     def authenticate_cached(self, authorization, client_ip):
         return None if self.revoked else super().authenticate_cached(authorization, client_ip)

@@ -1,4 +1,4 @@
-"""Hand-made histories: what clients saw and what disks hold, given step by step to one checker."""
+"""Builds scripted histories of client operations and disk contents, to test a single checker."""
 
 from collections.abc import Iterable
 
@@ -32,7 +32,7 @@ def kv(write_dot: Dot, stamp: int, body: bytes | None) -> LwwRegister:
 
 
 def mv(seen: Iterable[Dot], *siblings: tuple[Dot, bytes | None]) -> MvRegister:
-    """Siblings have the stamps of their counters."""
+    """Return a multi-value register in which each sibling's timestamp equals its dot's counter."""
     return MvRegister(
         VersionVector.up_to(seen),
         tuple(Sibling(d, Stamp(d.counter), None if body is None else Value(body)) for d, body in siblings),
@@ -56,7 +56,7 @@ class ScriptedHistory:
         self.oracle = DiskOracle()
         self.now_us = 0
         self.replicas: dict[int, ReplicaId] = {}
-        """The ids of nodes that do not end with their number as replica id."""
+        """Overrides the final replica ID of a node, which is its number by default."""
         for number in (1, 2, 3):
             self.oracle.add_node(f"n{number}")
             self.oracle.record_writer(ReplicaId(number), f"n{number}")
@@ -72,7 +72,7 @@ class ScriptedHistory:
         before: Entry | None = None,
         observed: Iterable[bytes] = (),
     ) -> ClientWrite:
-        """``shown``: the values that the client had been shown when it got ``context``."""
+        """Invoke a write. ``observed`` contains the values that the client had read with ``context``."""
         operation = ClientWrite(
             node=f"n{node}",
             key=key,
@@ -133,7 +133,7 @@ class ScriptedHistory:
         return operation
 
     def settle(self, *nodes: int) -> None:
-        """End the run: the given nodes answer what their disks hold."""
+        """End the run, with the disk contents of the given nodes as their final states."""
         states = []
         for node in nodes:
             disk = self.oracle.disks[f"n{node}"]

@@ -1,4 +1,4 @@
-"""Every checker passes a good history and fails a bad one: hand-made, a few steps each."""
+"""Each checker accepts valid histories and rejects invalid ones, in short scripted scenarios."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -206,7 +206,7 @@ def test_an_mv_value_that_comes_back_after_its_vector_entry_was_dropped_is_a_res
 
 
 def test_node_that_knows_a_delete_only_from_a_context_may_still_return_the_value() -> None:
-    """The client was shown the delete elsewhere, and never the value."""
+    """The client read the delete on another node, and never read the value."""
     script = ScriptedHistory(NoResurrection)
     script.write(1, MV, b"a", mv([A1], (A1, b"a")))
     script.write(1, MV, None, mv([A2], (A2, None)), context=seen(A1))
@@ -239,7 +239,7 @@ def test_write_may_replace_values_that_its_client_observed() -> None:
 
 
 def test_a_context_alone_replaces_nothing() -> None:
-    """A value that the context covers is lost if the client was never shown it."""
+    """A value that the context covers is a lost update if the client never observed it."""
     script = ScriptedHistory(NoUnseenLoss)
     script.write(1, MV, b"a", mv([A1], (A1, b"a")))
     script.write(1, MV, b"b", mv([A2], (A1, b"a"), (A2, b"b")))
@@ -567,7 +567,7 @@ def test_rejecting_a_matching_etag_is_a_violation() -> None:
 
 
 def test_etag_that_arrived_after_the_request_may_be_rejected() -> None:
-    """The refusal waits for a batch, and a merge brings the version into the same batch."""
+    """The rejection waits for a batch, and a merge adds the required version to that batch."""
     script = ScriptedHistory(PreconditionsHold)
     script.write(1, KV, b"a", kv(A1, 10, b"a"))
     script.write(2, KV, b"b", kv(B1, 11, b"b"))
@@ -579,7 +579,7 @@ def test_etag_that_arrived_after_the_request_may_be_rejected() -> None:
 
 def test_create_only_write_that_replaced_a_value_is_a_violation() -> None:
     script = ScriptedHistory(PreconditionsHold)
-    with expect_violation("PreconditionsHold"):  # ``Story.ack`` answers that nothing was created
+    with expect_violation("PreconditionsHold"):  # ``ack`` reports created=False
         script.ack(conditional(script, b"b", Condition(if_none_match=("*",))), A1, 10)
 
 
@@ -728,7 +728,7 @@ def test_caught_up_watcher_matches_its_node() -> None:
             checker.on_watch_caught_up("w", {KV: entry}, rows)
 
 
-# -- sessions and copies
+# -- sessions and write acknowledgments
 
 
 def session_read(
@@ -749,7 +749,7 @@ def test_reading_an_older_entry_violates_monotonic_reads() -> None:
 
 
 def test_reading_a_removed_value_again_violates_monotonic_reads() -> None:
-    """Also if the delete was forgotten, and if another client would be right to find the value new."""
+    """This holds even after tombstone GC, when another client could accept the value as new."""
     old, new = kv(A1, 10, b"a"), kv(B1, 20, b"b")
     for replacement in (None, kv(A2, 15, None), new):
         checker = ScriptedHistory(MonotonicReads).checker

@@ -13,7 +13,7 @@ from kvgossip.store.memory import MemoryStore
 
 
 class DiskHarness:
-    """A disk, and what became of its commits."""
+    """A simulated disk that records the outcomes of its commits."""
 
     def __init__(self, seed: int = 1) -> None:
         self.scheduler = Scheduler()

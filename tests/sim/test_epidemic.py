@@ -1,7 +1,7 @@
-"""The variants of rumor mongering, told apart by residue and traffic among 1,000 nodes.
+"""Compares the variants of rumor mongering by residue and traffic, on 1,000 nodes.
 
-The push figures are those of Demers et al. 1987, Table 1 (feedback, counter) and Table 2 (blind, coin). Runs
-vary by chance, so each figure is a mean over a few seeds, with a tolerance.
+The expected values for push come from Demers et al. 1987, Table 1 (feedback, counter) and Table 2 (blind,
+coin). Runs are random, so each result is a mean over a few seeds, compared with a tolerance.
 """
 
 from dataclasses import replace
@@ -29,7 +29,7 @@ class Means(NamedTuple):
 
 @cache
 def spread(tuning: Tuning) -> Means:
-    """The means over the seeds. ``Epidemic(1_000, tuning, seed, news=...).run()`` replays one."""
+    """Return the mean results over ``SEEDS``."""
     runs = [Epidemic(NODES, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run() for seed in SEEDS]
     return Means(
         residue=mean(run.residue for run in runs),

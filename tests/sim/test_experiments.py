@@ -75,7 +75,7 @@ def test_the_pulls_of_one_cycle_count_once() -> None:
 
 
 def test_full_replicas_match_the_simplified_model() -> None:
-    """The simplified model and whole replicas agree within three standard errors."""
+    """The two must agree within three standard errors."""
     task = Task(setting(30, 2, DEFAULT_RUMOR_K), range(30))
     full, simplified = (
         full_replicas.run_task(task),

@@ -1,4 +1,4 @@
-"""Seeds that once broke a promise which no smaller test reproduces."""
+"""Regression seeds for violations that no smaller test reproduces. Docstrings describe the bugs."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from kvgossip.sim.run import Case, run_case, run_seed
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [206, 208])
 def test_nodes_that_join_together_do_not_consider_each_other_complete(seed: int) -> None:
-    """An empty node had known another one as whole, from when there was no data."""
+    """An empty node remembered a peer as complete from a time when there was no data."""
     assert run_seed(seed).violation is None
 
 
@@ -26,25 +26,25 @@ def test_new_node_and_its_seeds_do_not_swap_cluster_identities() -> None:
 
 @pytest.mark.long
 def test_node_with_only_counters_and_collections_is_a_valid_bootstrap_source() -> None:
-    """The checker took it for empty, and demanded the key of a node that had only just joined."""
+    """The checker considered it empty, and required a key of a node that had only just joined."""
     assert run_seed(1219).violation is None
 
 
 @pytest.mark.long
 def test_delete_that_observed_an_increment_also_observed_the_writers_earlier_ones() -> None:
-    """They were in the sum that its node showed, and not in its clock yet."""
+    """They were included in the node's total, but not yet in its node clock."""
     assert run_seed(1767).violation is None
 
 
 @pytest.mark.long
 def test_nodes_partitioned_during_bootstrap_reject_the_clusters_sessions() -> None:
-    """They agreed on a frontier among themselves, whose later number passed for that of the cluster."""
+    """They agreed on their own GC horizon, whose higher number was mistaken for the cluster's."""
     assert run_case(Case(1024, windows=(21,), clients=(4,))).violation is None
 
 
 @pytest.mark.long
 def test_a_session_ends_at_a_cluster_that_was_founded_on_wiped_disks() -> None:
-    """A session is valid in one cluster only: the frontiers of two clusters cannot be compared."""
+    """A session is valid in only one cluster, because GC horizons of two clusters are incomparable."""
     assert run_case(Case(634, windows=(10, 21, 23, 24))).violation is None
 
 
@@ -56,7 +56,7 @@ def test_checkers_allow_a_tombstone_recreated_after_gc() -> None:
 
 @pytest.mark.long
 def test_watchers_are_checked_only_after_reading_the_last_write() -> None:
-    """One had not read since the last write in steady state, and still counted as up to date."""
+    """A watcher had not polled since the last steady-state write, but counted as caught up."""
     assert run_seed(266).violation is None
 
 
@@ -68,17 +68,17 @@ def test_bootstrap_consults_every_node_that_brings_its_own_writes() -> None:
 
 @pytest.mark.long
 def test_node_that_joined_one_of_two_clusters_is_a_valid_bootstrap_source() -> None:
-    """The checker took it for a stranger, although it was a member with a complete copy."""
+    """The checker considered it foreign, although it was a member with a complete copy."""
     assert run_seed(1213).violation is None
 
 
 @pytest.mark.long
 def test_a_returning_node_stays_behind_if_the_removal_of_its_deleted_values_is_not_committed() -> None:
-    """It took over its peer's clock all the same, and then handed the values out as live ones."""
+    """It adopted its peer's clock anyway, and then replicated the deleted values as live ones."""
     assert run_seed(1733).violation is None
 
 
 @pytest.mark.long
 def test_returning_node_stays_behind_until_its_peer_has_checked_all_its_entries() -> None:
-    """A large entry changed during its transfer, so a deleted sibling in it was never judged."""
+    """A large entry changed during its transfer, so a deleted sibling in it was never checked."""
     assert run_seed(1734).violation is None

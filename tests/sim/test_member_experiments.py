@@ -1,4 +1,4 @@
-"""Membership alone: each experiment keeps its promises at a small size; ``sim members`` runs large ones."""
+"""Runs each membership experiment at a small size. ``kvgossip sim members`` runs large ones."""
 
 import pytest
 

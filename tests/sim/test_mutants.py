@@ -1,4 +1,4 @@
-"""The simulator finds faults: each mutant still fits the code, and one is run until it is caught."""
+"""Mutation testing: every mutant still applies to the source, and the runner reports correctly."""
 
 from dataclasses import replace
 from pathlib import Path

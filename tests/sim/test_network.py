@@ -16,7 +16,7 @@ A, B, C = Address("a:1"), Address("b:1"), Address("c:1")
 
 
 class NetworkHarness:
-    """A network that keeps what it delivers."""
+    """A simulated network that records the frames that it delivers."""
 
     def __init__(self) -> None:
         self.scheduler = Scheduler()
@@ -93,7 +93,7 @@ def test_queue_of_a_throttled_link_drains_when_the_fault_ends() -> None:
 
 
 def two_zones() -> NetworkHarness:
-    """A and B are in one zone, and C in another. The line takes a second for 1,000 bytes."""
+    """A and B are in one zone, and C in another. The WAN link carries 1,000 bytes per second."""
     harness = NetworkHarness()
     harness.network.zones = {A: "a", B: "a", C: "c"}
     harness.network.wan_link = WanLink(delay_us=100 * MS, bytes_per_s=1_000)

@@ -53,7 +53,7 @@ def test_core_is_connected_and_running_and_all_other_nodes_are_unreachable(seed:
 
 
 def test_core_that_does_not_converge_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All links within the core are cut here, which a siege never does by itself."""
+    """The test blocks all links within the core, which ``PartialHeal`` itself never does."""
     begin = PartialHeal.begin
 
     def begin_and_partition(self: PartialHeal) -> None:

@@ -88,7 +88,7 @@ def test_recording_ends_healed_and_converged(recording: Recording) -> None:
 
 
 def test_blocked_links_coincide_with_partition_faults(recording: Recording) -> None:
-    """In this seed only partitions cut links, so every cut must fall into one."""
+    """In this seed, partitions are the only fault that blocks links."""
     blocked_times = [time for time, links in recording.cuts if links]
     partitions = [(begin, end) for kind, begin, end in recording.faults if kind == "partition"]
     sample_interval = 500

@@ -1,4 +1,4 @@
-"""Named cases in the simulator: clocks that are wrong and directories that are copied, one at a time."""
+"""Scripted simulations of wrong clocks and copied data directories, one fault at a time."""
 
 from collections.abc import Callable
 
@@ -40,7 +40,7 @@ class World:
 
     @property
     def true_ms(self) -> int:
-        """What a correct wall clock shows."""
+        """The true wall-clock time."""
         return EPOCH_MS + self.cluster.scheduler.now_us // MS
 
     def write(self, node: SimNode, key: Key) -> Written:
@@ -66,7 +66,7 @@ class World:
         return NetworkFaults(self.cluster, lambda: False).isolate(node, Fault.ISOLATE)
 
     def settle(self) -> None:
-        """Let a minute pass, then let every checker judge."""
+        """Run for a minute, then run the final checks."""
         self.advance_s(60)
         states = self.cluster.states()
         for checker in self.cluster.checkers:
@@ -148,7 +148,7 @@ def test_wiped_directory_loses_only_unreplicated_writes() -> None:
 def write_on_isolated_copy(
     world: World, make_copy: Callable[[SimNode], SimNode]
 ) -> tuple[SimNode, list[bytes]]:
-    """Let a copy write while it is cut off. Returns the copy, and what a node holds of the key at the end."""
+    """Write on an isolated copy of a node. Return the copy and the key's final values."""
     copy = make_copy(world.cluster.nodes[2])
     heal = world.isolate(copy)
     world.advance_s(1)

@@ -1,4 +1,4 @@
-"""Simulated time: events in order, and clocks that are wrong in their own ways."""
+"""Tests for the event scheduler and the simulated clocks."""
 
 from functools import partial
 

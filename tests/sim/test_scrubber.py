@@ -1,4 +1,4 @@
-"""Every seed runs the recount, and a tree that drifts from its rows is a violation there."""
+"""Every seed runs the scrubber, and fails if a Merkle tree diverges from its rows."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Whole clusters with faults: 28 seeds, each a run of its own; ``kvgossip sim check`` runs more."""
+"""Full cluster simulations with faults, for 28 seeds. ``kvgossip sim check`` runs more."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""A seed that fails becomes a small part of it that fails in the same way, with the command that shows it."""
+"""Shrinking reduces a failing seed to a small case with the same violation."""
 
 from dataclasses import fields, replace
 

@@ -1,4 +1,4 @@
-"""The figures of a sweep of seeds, and the page that is made from them."""
+"""Tests for the totals of a seed sweep, and the page that is generated from them."""
 
 import json
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Disks that an operator replaces: what may be lost with them, and what may not."""
+"""Tests which acknowledged writes may be lost when an operator replaces a disk."""
 
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
 from kvgossip.sim.world.history import WriteOutcome

@@ -1,4 +1,4 @@
-"""The stores that must keep the contract, each with a disk that crashes; and a log that a crash left."""
+"""Fixtures: each store implementation with a simulated crash, and a crash image with a known WAL."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +18,7 @@ class MemoryDisk:
         return MemoryStore(SEED)
 
     def crash(self, store: Store, *, digest_seed: int = SEED) -> Store:
-        """What a node finds that starts after a crash."""
+        """Return the store as a restart after a crash would find it."""
         assert isinstance(store, MemoryStore)
         return store.reopen(digest_seed)
 
@@ -34,7 +34,7 @@ class RocksDisk:
         return self._open(self._directory / "0", SEED)
 
     def crash(self, store: Store, *, digest_seed: int = SEED) -> Store:
-        """The files are copied while the store is open: nothing was flushed for the new one."""
+        """Copy the files while the store is open, without a flush, and open the copy."""
         count = len(self._opened)
         image = take_image(self._directory / f"{count - 1}", self._directory / f"{count}")
         return self._open(image, digest_seed)
@@ -65,7 +65,7 @@ def store(disk: Disk) -> Store:
 
 @pytest.fixture
 def crash_image(tmp_path: Path) -> tuple[Path, list[int]]:
-    """A directory in use, whose log holds five batches; where the log ended after each."""
+    """A copy of a live directory whose WAL has five batches, and the end offset of each."""
     directory = tmp_path / "live"
     store = RocksStore(directory, SEED)
     ends = []

@@ -1,11 +1,11 @@
-"""A directory as a crash leaves it: copied while its database is open."""
+"""Crash images: copies of a data directory taken while its database is open."""
 
 from pathlib import Path
 from shutil import Error, copytree, rmtree
 
 
 def take_image(directory: Path, image: Path) -> Path:
-    """Copy again if RocksDB made or removed files in the background meanwhile: a crash has one moment."""
+    """Copy ``directory``. Retry if RocksDB changes files meanwhile, because a crash is instantaneous."""
     for _ in range(100):
         before = _names_and_sizes(directory)
         try:

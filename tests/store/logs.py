@@ -1,4 +1,4 @@
-"""The log of a ``RocksStore``: where it is, how to damage it, and what the next start must find."""
+"""Helpers that corrupt the WAL of a ``RocksStore`` and check what the next start finds."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -14,7 +14,7 @@ def log_of(directory: Path) -> Path:
 
 
 def check_has_batches(store: RocksStore, batch_count: int) -> None:
-    """Assert that the store has the first batches of the fixture ``logged``, and no others."""
+    """Assert that the store has exactly the first ``batch_count`` batches of ``crash_image``."""
     rows = store.scan(Key(b""), None, rows_max=99, bytes_max=1 << 30)
     assert [row.key[1:] for row in rows] == [b"%d" % i for i in range(batch_count)]
     assert store.get_meta("clock") == b"%d" % (batch_count - 1)
@@ -22,7 +22,7 @@ def check_has_batches(store: RocksStore, batch_count: int) -> None:
 
 
 def damaged(image: Path, damage: Callable[[bytearray], None]) -> Path:
-    """``image``, after ``damage`` has changed the bytes of its log."""
+    """Apply ``damage`` to the WAL in ``image``, and return ``image``."""
     log = log_of(image)
     content = bytearray(log.read_bytes())
     damage(content)
@@ -31,7 +31,7 @@ def damaged(image: Path, damage: Callable[[bytearray], None]) -> Path:
 
 
 def set_synced_size(image: Path, size: int | None) -> None:
-    """Let ``image`` know how much of its log had been synced; None if a power loss took that note."""
+    """Record the synced length of the WAL. None deletes the marker, as a power loss might."""
     if size is None:
         (image / SYNCED).unlink()
     else:

@@ -19,7 +19,7 @@ def key(name: str) -> Key:
 
 
 def value(body: bytes) -> bytes:
-    """An entry with this value: a store that computes its records anew reads it."""
+    """Encode a valid entry, for tests in which the store decodes rows to rebuild its indexes."""
     return encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Stamp(1), Value(body)))
 
 

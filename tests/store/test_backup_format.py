@@ -1,6 +1,7 @@
-"""The bytes of a backup: every change of them is noticed, and those of the first version stay readable.
+"""The backup format detects every modification, and its first version stays readable.
 
-python -m tests.store.test_backup_format      writes the golden file. Only for a new format, under a new name.
+``python -m tests.store.test_backup_format`` writes the golden file. Use it only for a new format, under a new
+name.
 """
 
 import io
@@ -71,7 +72,7 @@ def read(data: bytes) -> tuple[BackupReader, list[BackupRow]]:
 
 
 def test_a_backup_of_the_first_version_is_read() -> None:
-    """If this fails, the backups that people have are lost. Change the reader, not the file."""
+    """If this fails, existing backups have become unreadable. Change the reader, not the file."""
     reader, rows = read(GOLDEN.read_bytes())
     assert reader.about == ABOUT
     assert {key: entry for key, _, entry in rows} == ENTRIES
@@ -101,7 +102,7 @@ def test_backup_with_one_changed_bit_is_rejected() -> None:
 
 def test_a_damaged_length_is_noticed_before_that_many_bytes_are_read() -> None:
     damaged = bytearray(make_backup())
-    damaged[len(SIGNATURE) + 2] ^= 1  # behind the format and the kind of the first part: 16 MiB more
+    damaged[len(SIGNATURE) + 2] ^= 1  # adds 16 MiB to the length of the first block
     source, read_sizes = io.BytesIO(damaged), []
 
     def read(count: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Rows that are removed for good, and the index by which a store finds what may be forgotten."""
+"""Permanent removal of rows, and the GC deadline index."""
 
 from random import Random
 

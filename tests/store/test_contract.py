@@ -1,4 +1,4 @@
-"""What every store promises. One suite for all of them."""
+"""The contract of ``Store``, run against every implementation."""
 
 from random import Random
 
@@ -145,7 +145,7 @@ def test_a_scan_resumes_by_position(store: Store) -> None:
 
 
 def put_colliding_rows(store: Store) -> list[HashRow]:
-    """Rows with ties of hash, at the ends of the range too."""
+    """Commit rows whose key hashes collide, including at both ends of the hash space."""
     rows = [
         HashRow(hash_, key(f"{hash_ % 97}-{i}"), hash_ ^ i, STAMP_ZERO)
         for hash_ in (0, 1, 5, 1 << 63, HASH_MAX - 1, HASH_MAX)

@@ -41,7 +41,7 @@ def test_tree_matches_its_rows_while_it_grows(store: Store, rng_seed: int) -> No
 def test_rows_that_come_in_order_of_hash_are_counted_in_their_own_leaves(
     store: Store, monkeypatch: pytest.MonkeyPatch, rows_per_leaf: int
 ) -> None:
-    """Neighbours are added up before they reach the tree, also in leaves that the same batch splits."""
+    """Adjacent changes are summed before they reach the tree, even in leaves that the batch splits."""
     monkeypatch.setattr(merkle_tree, "ROWS_PER_LEAF", rows_per_leaf)
     rng = Random(4)
     for _ in range(6):
@@ -66,7 +66,7 @@ def test_fingerprints_equal_a_naive_sum_at_all_depths(store: Store) -> None:
 @pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
 def test_may_contain_has_no_false_negatives(store: Store) -> None:
-    """Nobody looks there for rows, so it must never be wrong."""
+    """Scans skip the ranges that it reports as empty."""
     rng = Random(3)
     fill(store, rng, row_count=700)
     tree = store.tree

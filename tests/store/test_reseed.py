@@ -1,4 +1,4 @@
-"""Another digest seed: all hashes, digests and the tree are made anew, and stay so."""
+"""Changing the digest seed durably rebuilds all hashes, digests and the Merkle tree."""
 
 from kvgossip.store.interface import Batch, Store
 from tests.store.conftest import Disk

@@ -97,7 +97,7 @@ def records_of(members: st.SearchStrategy[Member]) -> st.SearchStrategy[m.Record
 
 
 def member_messages_of(records: st.SearchStrategy[m.Record]) -> dict[type, st.SearchStrategy[m.Message]]:
-    """Of those that carry records."""
+    """Return strategies for the messages that carry member records."""
     return {
         m.MemberAck: st.builds(
             m.MemberAck,

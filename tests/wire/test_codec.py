@@ -1,4 +1,4 @@
-"""The codec: what is encoded is decoded, and whatever else comes is refused at a bounded cost."""
+"""The codec round-trips every message, and rejects any other input at a bounded cost."""
 
 import tracemalloc
 from collections.abc import Callable
@@ -23,7 +23,7 @@ from tests.wire.strategies import MESSAGES, member_updates, messages
 VERSION = bytes([WIRE_VERSION])
 KEY = Key(b"\x01k")
 HOSTILE_FRAME_COST_BYTES = 32 << 20
-"""What a frame of 1 MiB may cost for the moment of its decoding, the frame itself aside."""
+"""The peak memory allowed for decoding a 1 MiB frame, excluding the frame itself."""
 
 FEW_EXAMPLES = settings(LAWS, max_examples=examples(50))
 types = pytest.mark.parametrize("message_type", list(MESSAGES), ids=lambda cls: cls.__name__)
@@ -44,7 +44,7 @@ def number_of(message: m.Message) -> int:
 
 
 def raw_fields(message: m.Message) -> list[Any]:
-    """The fields of a message as msgpack holds them, the empty ones at its end too."""
+    """Return a message's fields as msgpack values, including empty trailing ones."""
     fields: list[Any] = msgpack.unpackb(msgpack.packb(codec.all_fields(message)))
     return fields
 
@@ -76,7 +76,7 @@ def test_message_round_trips(message_type: type, data: st.DataObject) -> None:
     | mutated(mutated(messages.map(codec.encode)))
 )
 def test_decoding_is_total(raw: bytes) -> None:
-    """A message or an ``EncodingError``; what is a message is one for its encoder, too."""
+    """Any input yields an ``EncodingError`` or a message that round-trips."""
     try:
         message = codec.decode(raw)
     except EncodingError:
@@ -217,7 +217,7 @@ def test_an_integer_is_exactly_an_integer_in_its_range(value: object) -> None:
 
 
 def member_update(**changes: object) -> list[Any]:
-    """A ``MemberNews`` of one record that would be accepted, but for ``changes``."""
+    """Return the fields of a valid ``MemberNews`` with one record, modified by ``changes``."""
     fields: dict[str, object] = {
         "replica": 1,
         "generation": 1,
@@ -351,7 +351,7 @@ def test_any_field_replaced_by_anything_is_rejected_or_of_its_type(data: st.Data
 
 
 def test_members_in_one_message_are_bounded() -> None:
-    """Each may cost a message to whom it names."""
+    """Each record can trigger a message to its member."""
     member = Member(ReplicaId(1), Generation(1), 1, "n", Address("a:1"), "a:1", "0")
     record = m.Record(member, MemberClaim(Generation(1)))
     most = m.MemberAck2((record,) * codec.MEMBER_ITEMS_MAX, ())
@@ -365,7 +365,7 @@ def test_members_in_one_message_are_bounded() -> None:
             codec.decode(codec.encode(many))
 
 
-# -- news behind a message ---------------------------------------------------------------------------------
+# -- piggybacked membership updates ----------------------------------------------------------------------
 
 
 @pytest.mark.long
@@ -444,7 +444,7 @@ BOMBS: dict[str, bytes] = {
 
 
 def peak_memory(decode: Callable[[], object]) -> int:
-    """The most that was allocated at any moment."""
+    """Return the peak number of bytes allocated during the call."""
     tracemalloc.start()
     try:
         decode()
@@ -468,7 +468,7 @@ def test_a_hostile_frame_costs_a_bounded_amount_of_memory(name: str) -> None:
 
 
 def test_small_frame_with_large_declared_lengths_is_cheap() -> None:
-    """msgpack alone makes room for every array that is claimed: 3 KB would cost 76 MiB."""
+    """Plain msgpack preallocates every declared array, so 3 KB would cost 76 MiB."""
     raw = VERSION + array(MANY) * 1_000
 
     def decode() -> None:

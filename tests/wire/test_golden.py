@@ -1,4 +1,4 @@
-"""Bytes on the wire, held still: nodes of two versions talk. Changing one means raising the wire version."""
+"""Golden bytes for every message, on which mixed-version clusters rely. A change needs a new version."""
 
 import pytest
 

@@ -1,1 +1,1 @@
-"""What people who run nodes ask for: members, status, metrics, backups."""
+"""Administrative endpoints: membership, status, metrics, backups and fault injection."""

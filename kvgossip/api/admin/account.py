@@ -1,4 +1,4 @@
-"""``/v1/account``: who asks, and what they may do."""
+"""``/v1/account``: the caller's account name and permissions."""
 
 from kvgossip.api.access import permit_of
 from kvgossip.api.http.request import Request
@@ -7,7 +7,7 @@ from kvgossip.runtime.node import Node
 
 
 async def get(node: Node, request: Request) -> BufferedResponse:
-    """``name`` is null on a node without accounts, where everybody may do everything."""
+    """On a node without accounts, ``name`` is null and the caller has all permissions."""
     permit = permit_of(request)
     return json_response(
         {

@@ -1,4 +1,4 @@
-"""``/v1/cluster/aggregate?metric=``: a number over all nodes, as this node has estimated it."""
+"""``/v1/cluster/aggregate?metric=``: this node's estimate of a cluster-wide metric."""
 
 from dataclasses import asdict
 
@@ -13,7 +13,7 @@ PARAMETERS = ("metric",)
 
 
 async def get(node: Node, request: Request, query: Query) -> BufferedResponse:
-    """Answer with the last epoch that has ended here, without asking other nodes."""
+    """Return the result of the last completed aggregation epoch, without contacting other nodes."""
     metric = query.get("metric")
     if metric not in METRICS:
         raise ProblemError(Problem.BAD_PARAMETER, f"metric must be one of {', '.join(METRICS)}")

@@ -1,11 +1,11 @@
-"""``/v1/backup``: all that the node holds at one moment, as a stream (``store/backup_format.py``).
+"""``/v1/backup``: streams a point-in-time snapshot of the node (``store/backup_format.py``).
 
-The node goes on meanwhile: each part takes about a millisecond, and other requests have their turn after it.
-The client sets the pace. A snapshot keeps space, so a client that stops reading, or reads too slowly, loses
-the connection.
+The node keeps serving: each part takes about a millisecond to produce, and the handler then yields to other
+requests. The client sets the pace. An open snapshot pins disk space, so a client that stops reading or reads
+too slowly is disconnected.
 
-An answer has begun before it is known that it can be completed. If it cannot, its last part says why, and the
-connection is closed without the end that HTTP demands. So both the client and the file show it.
+A backup can fail after the response has started. Its last part then gives the reason, and the connection is
+closed without the final HTTP chunk, so the failure is visible both to the client and in the file.
 """
 
 import asyncio
@@ -25,12 +25,15 @@ from kvgossip.service.access import Permit
 from kvgossip.service.caller import check_ready
 
 BACKUPS_MAX = 2
-"""Each may keep as much space on the disk as the data takes."""
+"""Limit on concurrent backups, each of which can pin as much disk space as the data itself."""
 GRACE_S = 60.0
-"""How long a client may take beyond the time that its bytes take at the least rate."""
+"""Time allowed in addition to the transfer time at the minimum rate."""
 WRITE_BYTES = 64 << 10
-"""The most that is written at a time. A part is as long as its longest row, and the connection is closed if
-the client does not take what was written in time."""
+"""Maximum size of one write.
+
+A part can be as large as its largest row, and the connection is closed if the client does not read each write
+in time.
+"""
 MEDIA_TYPE = "application/octet-stream"
 ALLOW_PARTIAL = "allow-partial"
 
@@ -56,7 +59,7 @@ async def get(node: Node, request: Request, query: Query) -> Response:
         return stream
     try:
         async with node.backups.take(partial_because=partial_reason) as backup:
-            first_part = backup.next_chunk()  # if this fails, the answer can still be a problem
+            first_part = backup.next_chunk()  # a failure here can still be sent as an error response
             assert first_part is not None
             await stream.prepare(request)
             await _send_parts(
@@ -82,7 +85,7 @@ async def _send_parts(
     *,
     is_partial: bool,
 ) -> None:
-    """Send all parts, or some and then the reason why there are no more."""
+    """Stream the backup. If it fails, end the stream with a part that gives the reason."""
     part: bytes | None = first_part
     loop = asyncio.get_running_loop()
     deadline_s, sent_bytes = loop.time() + GRACE_S, 0

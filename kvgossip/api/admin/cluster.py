@@ -1,12 +1,12 @@
-"""``/v1/cluster/``: which members this node knows, whether all agree, and what an operator can do about it.
+"""``/v1/cluster/``: membership, the convergence check, and cluster administration.
 
-GET  members           every member that is not forgotten, as this node sees it
-GET  check             the roots of all members, and whether they are equal
-POST forget/{node}     make all nodes forget a member that is gone, by name or replica id
-POST join/{node}       make the cluster of another node and this one's one
+GET  members           this node's view of all members, except forgotten ones
+GET  check             the Merkle roots of all members, and whether they are equal
+POST forget/{node}     remove a member that is down or has left, by name or replica ID
+POST join/{node}       merge this node's cluster with another node's cluster
 POST declare-complete  accept this node's incomplete copy as complete
-POST leave             this node leaves, as on SIGTERM
-PUT  tags              other tags for this node, until its next start
+POST leave             leave the cluster gracefully, as on SIGTERM
+PUT  tags              replace this node's tags until it restarts
 """
 
 import json
@@ -39,9 +39,9 @@ async def members(node: Node, request: Request) -> BufferedResponse:
 
 
 async def check(node: Node, request: Request) -> BufferedResponse:
-    """Ask all members for their roots. The answer is 200 whether they agree or not.
+    """Compare the Merkle roots of all members. The status is 200 even if they differ.
 
-    A node that has seeds and has reached nobody cannot know, so it never counts as converged.
+    A node that has seeds but has not reached any peer never reports convergence.
     """
     result = await node.check()
     now = node.now()
@@ -58,9 +58,8 @@ async def check(node: Node, request: Request) -> BufferedResponse:
         silent_ms = uptime_ms if status.heard_ms_ago is None else status.heard_ms_ago
         link_problem = links.get(member.peer, NO_LINK).last_error
         if root.root is None and has_remote_hosts and is_loopback_address(member.peer):
-            link_problem = self_address_reason(
-                member.peer
-            )  # a link under that address may be another member's
+            # a link to that address may lead to another member
+            link_problem = self_address_reason(member.peer)
         return _root_json(root, member.troubles, link_problem, 0 if root.root else silent_ms)
 
     members_json: list[Json] = [describe(root) for root in result.members]
@@ -76,9 +75,9 @@ async def check(node: Node, request: Request) -> BufferedResponse:
 
 
 async def forget(node: Node, request: Request, name: str) -> BufferedResponse:
-    """Forget the members with this name or replica id that are gone.
+    """Remove all members with this name or replica ID that are down or have left.
 
-    Several may have one name: if the directory of a node was wiped, its old replica is still a member.
+    Members can share a name: after a node's data directory is wiped, its old replica remains a member.
     """
     check_ready(node)
     matches = [
@@ -108,7 +107,7 @@ async def forget(node: Node, request: Request, name: str) -> BufferedResponse:
 
 
 async def join(node: Node, request: Request, address: str) -> BufferedResponse:
-    """Accepted: the two clusters become one as soon as the node at that peer address answers."""
+    """Return 202. The clusters merge as soon as the node at the peer ``address`` responds."""
     check_ready(node)
     try:
         endpoint = Endpoint.parse_seed(address)
@@ -119,7 +118,7 @@ async def join(node: Node, request: Request, address: str) -> BufferedResponse:
 
 
 async def declare_complete(node: Node, request: Request) -> BufferedResponse:
-    """Accept the local copy as complete. A node that is still copying is not ready, and so refuses this."""
+    """Accept the local copy as complete. A bootstrapping node is not ready, and rejects this."""
     check_ready(node)
     was_incomplete = node.replica.is_incomplete
     if (rejection := await node.declare_complete()) is not None:

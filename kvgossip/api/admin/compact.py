@@ -1,7 +1,7 @@
-"""``/v1/compact``: give the space of deleted and overwritten values on this node back to its disk.
+"""``/v1/compact``: reclaims the disk space of deleted and overwritten values on this node.
 
-POST begins a compaction and answers at once, because a large one takes minutes. GET shows whether it has
-ended, and what it has freed.
+POST starts a compaction and returns immediately, because a large one takes minutes. GET reports whether it
+has finished and how much space it freed.
 """
 
 from kvgossip.api.http.request import Request

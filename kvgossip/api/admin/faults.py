@@ -1,11 +1,11 @@
-"""``/v1/faults``: cut this node off from peers, silently. Only in a node started with ``--allow-faults``.
+"""``/v1/faults``: injects network partitions by dropping frames. Requires ``--allow-faults``.
 
     POST {"drop_to": ["n2"], "drop_from": ["n2", "127.0.0.1:7711"], "for_s": 60}    replaces the rules
-    GET                                                        shows them and what they dropped
-    GET ?after=17                                              and how later writes came to this node
-    DELETE                                                     heals everything
+    GET              returns the rules and the number of dropped frames
+    GET ?after=17    also reports how each write after arrival 17 reached this node
+    DELETE           heals all partitions
 
-A peer is named by its node name or by the address that it advertises to peers.
+A peer is identified by its node name or its advertised peer address.
 """
 
 import json
@@ -91,7 +91,7 @@ def _rules_json(injector: Laboratory) -> dict[str, Json]:
 
 
 def _state_json(node: Node) -> dict[str, Json]:
-    """What a laboratory asks each node for, in one answer."""
+    """Return the replication state that a fault experiment polls, to save it a second request."""
     status, tuning = node.replica.status(), node.settings.tuning
     return {
         "node": status.name,
@@ -153,7 +153,7 @@ def _addresses_by_name(node: Node) -> dict[str, list[Address]]:
 
 
 def _resolve(names: list[str], by_name: dict[str, list[Address]]) -> list[Address]:
-    """The addresses of ``names``. An unknown name is refused: a fault that hits no node tests nothing."""
+    """Resolve peer names to addresses. Reject unknown names, whose rules would have no effect."""
     addresses: list[Address] = []
     for name in names:
         if name in by_name:

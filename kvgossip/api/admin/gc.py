@@ -1,4 +1,4 @@
-"""``/v1/cluster/retirement``: which deleted keys still take space, since when, and who holds them up."""
+"""``/v1/cluster/retirement``: the size and age of the tombstone GC backlog, and who blocks it."""
 
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
@@ -18,7 +18,7 @@ def gc_status_json(node: Node) -> dict[str, Json]:
     wall_ms = node.replica.wall_ms(now)
     blockers: list[Json] = [_blocker_json(peer) for peer in status.blocked_by]
     return {
-        "has_begun": True,  # nodes of release 0.2.0 may have to wait, and programs look at both
+        "has_begun": True,  # clients read this and begins_in_ms, as 0.2.0 nodes may delay GC
         "begins_in_ms": None,
         "waiting": status.tombstone_count,
         "oldest_ms_ago": None if status.oldest_ms is None else max(wall_ms - status.oldest_ms, 0),

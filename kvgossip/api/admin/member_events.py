@@ -1,12 +1,11 @@
-"""``/v1/cluster/events`` and ``/gossip/on-…``: what happens among the members, as server-sent events.
+"""``/v1/cluster/events`` and ``/gossip/on-…``: membership changes as server-sent events.
 
     event: down
     data: {"kind": "down", "name": "n2", …}
 
-A stream begins with a comment, so that the client knows at once that it is connected, and sends further ones
-while nothing happens. Events are not repeated: a client that was away reads ``/v1/cluster/members`` once it
-is connected again. The last event is ``end``, with the reason: the node stops, the client did not keep up, or
-its account has lost the right to see this.
+A stream starts with a comment to confirm the connection, and sends further comments as heartbeats. Events are
+not replayed, so a client should read ``/v1/cluster/members`` after reconnecting. The last event, ``end``,
+gives the reason: the node is stopping, the client fell behind, or its permission was revoked.
 
 Source: WHATWG HTML, "Server-sent events".
 """
@@ -25,12 +24,12 @@ from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready
 
 KEEP_ALIVE_S = 15.0
-"""Below the time-out of the usual proxies, and of the command line."""
+"""Heartbeat interval, shorter than the timeouts of common proxies and of the CLI."""
 _HEARTBEAT = b": nothing new\n\n"
 
 
 class EventStream:
-    """The handler of one path: a stream of the events of some kinds."""
+    """A request handler that streams membership events of the given kinds."""
 
     def __init__(self, *kinds: MemberEventKind) -> None:
         self._kinds = frozenset(kinds)
@@ -74,7 +73,7 @@ class EventStream:
 
 
 def _encode(kind: str, document: Json) -> bytes:
-    """One event. Its JSON is one line: line breaks occur only in strings, where they are escaped."""
+    """Encode one event. The data fits on one line, because JSON escapes line breaks in strings."""
     return f"event: {kind}\ndata: {json.dumps(document)}\n\n".encode()
 
 

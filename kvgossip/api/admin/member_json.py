@@ -1,4 +1,4 @@
-"""The JSON of a member, the same in listings, samples and events."""
+"""JSON representations of cluster members, membership events and this node's join status."""
 
 from kvgossip.api.http.response import Json
 from kvgossip.model.aggregate import METRICS
@@ -17,9 +17,9 @@ NO_LINK = LinkState()
 def status_json(
     status: MemberStatus, link_round_trip_s: float | None = None, link: LinkState = NO_LINK
 ) -> dict[str, Json]:
-    """What a member says about itself, and what this node knows about it.
+    """Combine a member's published metadata with this node's observations of it.
 
-    ``link_round_trip_s`` is the round trip of the open link to it, as the kernel measured it.
+    ``link_round_trip_s`` is the kernel's RTT measurement for the open link to the member.
     """
     return {
         **member_json(status.member),
@@ -59,7 +59,7 @@ def event_json(event: MemberEvent) -> Json:
 
 
 def member_json(member: Member) -> dict[str, Json]:
-    """What a member says about itself. If it has ``troubles``, it is alive but cannot serve: a zombie."""
+    """Return a member's published metadata. With ``troubles``, it is alive but unable to serve."""
     return {
         "name": member.name,
         "replica": format_id(member.replica),
@@ -79,12 +79,11 @@ def member_json(member: Member) -> dict[str, Json]:
     }
 
 
-# MERGED: The JSON of the seeds: what they answered, and whether this node has joined others at all.
-
-
 def join_status_json(node: Node) -> dict[str, Json]:
-    """``has_joined`` is false while there are seeds, and none takes this node in, or while most members
-    refuse it: then ``refused_because`` says why.
+    """Report whether this node has joined its cluster, and how each seed responded.
+
+    ``has_joined`` is false if the node has seeds and none has accepted it, or if most members reject it. In
+    the latter case, ``refused_because`` gives the reason.
     """
     seeds: list[Json] = [
         {"seed": status.seed, "state": status.result.state.value, "reason": status.result.reason}

@@ -1,4 +1,4 @@
-"""``/metrics``: what a node counts and measures, for Prometheus.
+"""``/metrics``: the Prometheus endpoint.
 
 Values are read from the node at each scrape; nothing is stored here. Labels are kinds, states, causes and
 peers, never keys, so the number of series is bounded by the number of members. docs/OBSERVABILITY.md lists
@@ -45,9 +45,9 @@ HEALTH_PROBLEMS = (
     *(DISK_FULL, RejectReason.DISK_FAILED.value, RejectReason.READ_ONLY.value),
     *(CLOCK_WRONG, LOOP_STALLED, STARTING, DATA_INCOMPLETE, STOPPING),
 )
-"""Those that a node may have. Each has a series, so that an alert can ask for one."""
+"""Every possible health problem. Each always has a series, so that alerts can query it."""
 ROOT_DIGITS = 12
-"""The hexadecimal digits that a float holds exactly."""
+"""The number of hexadecimal digits that a float represents exactly."""
 
 _COUNTERS = {
     "rumors_sent": "Updates sent to peers by gossip.",
@@ -90,7 +90,7 @@ _COUNTERS = {
     "compactions": "Successful compactions, whether automatic or started by `kvgossip compact`.",
     "compaction_freed_bytes": "Disk space freed by compactions.",
 }
-"""Counters of ``Node.counters`` that become metrics. Their names end in ``_total`` there."""
+"""Help texts of the exported ``Node.counters``. Their metric names get the suffix ``_total``."""
 
 
 class NodeCollector(Collector):
@@ -203,7 +203,7 @@ class NodeCollector(Collector):
         )
 
     def _resources(self) -> Iterable[Metric]:
-        with suppress(OSError):  # known on Linux only
+        with suppress(OSError):  # available only on Linux
             yield _gauge("resident_memory_bytes", "Resident memory of the process.", resident_bytes())
         data_dir = self._node.settings.data_dir
         if data_dir is not None:
@@ -283,7 +283,7 @@ class NodeCollector(Collector):
 
 
 def _failure_detector_metrics(members: list[MemberStatus]) -> Iterable[Metric]:
-    """What the failure detector has measured for the members that are alive or suspect."""
+    """Yield phi and the probe RTT for each peer that is alive or suspect."""
     live_peers = [status for status in members if status.state in LIVE_STATES and not status.is_self]
     yield _gauges(
         "peer_phi",
@@ -296,7 +296,7 @@ def _failure_detector_metrics(members: list[MemberStatus]) -> Iterable[Metric]:
 
 
 async def get(node: Node, request: Request) -> BufferedResponse:
-    """The metrics in the format that the client accepts: not every one reads the latest."""
+    """Negotiate the exposition format, because not every scraper supports the latest one."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(NodeCollector(node))
     encode, content_type = choose_encoder(",".join(request.headers.getall("Accept", [])))
@@ -316,7 +316,7 @@ def _build_info(status: ReplicaStatus) -> Metric:
 
 
 def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
-    """Payload between peers by kind of message; ``kind="exchange"`` is what anti-entropy costs."""
+    """Yield peer traffic by message kind. ``kind="exchange"`` is the cost of anti-entropy."""
     for unit in ("bytes", "messages"):
         family = CounterMetricFamily(
             f"{PREFIX}peer_{unit}",
@@ -336,7 +336,7 @@ def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
 
 
 def _writes(counts: Counter[str]) -> Metric:
-    """Has every result from the start, so that the first refusal already counts as an increase."""
+    """Export every result, even at zero, so that the first rejection registers as an increase."""
     results = ("written", *(rejection.value for rejection in RejectReason))
     return _counters(
         "writes", "Client writes by result.", "result", [(result, counts[result]) for result in results]

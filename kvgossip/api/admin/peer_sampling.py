@@ -1,7 +1,7 @@
-"""``/gossip/``: the peer sampling service over HTTP, for programs that gossip on their own.
+"""``/gossip/``: the peer sampling service, for applications that run their own gossip.
 
-``init`` gives the peers to begin with, and ``get-peer`` one random peer to talk to next, independent of
-earlier answers. The events are in ``api/admin/member_events.py``.
+``init`` returns the initial view. ``get-peer`` returns a random peer, independently of earlier samples. The
+event streams are in ``api/admin/member_events.py``.
 
 Source: Jelasity, Voulgaris, Guerraoui, Kermarrec, van Steen, "Gossip-based peer sampling" (2007), section 2.
 """
@@ -15,13 +15,13 @@ from kvgossip.service.caller import check_ready
 
 
 async def init(node: Node, request: Request) -> BufferedResponse:
-    """The members that the data directory held when this node started, as they were then, itself first."""
+    """Return the member list as it was loaded from disk at startup, with this node first."""
     check_ready(node)
     return json_response(statuses_json(node.members_at_start, {}, {}))
 
 
 async def get_peer(node: Node, request: Request) -> BufferedResponse:
-    """A random member that is alive and can serve. Each has the same chance, whatever its zone."""
+    """Return a live, healthy peer, chosen uniformly at random regardless of zone."""
     check_ready(node)
     sampled = node.replica.sample_member(node.now())
     if sampled is None:

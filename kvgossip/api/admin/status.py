@@ -1,4 +1,4 @@
-"""``/v1/status``: what this node holds and knows, as of its last commit."""
+"""``/v1/status``: the node's health, data and replication state as of its last commit."""
 
 from contextlib import suppress
 
@@ -60,7 +60,7 @@ async def get(node: Node, request: Request) -> BufferedResponse:
 
 
 def _key_count(node: Node, entry_count: int) -> int | None:
-    """The number of kv and mv keys; None if there are other entries too, so that only a scan can tell."""
+    """Count kv and mv keys. Return None if there are other entries, which would require a scan."""
     with suppress(CorruptRowError, StoreError):
         if not node.replica.scan_bytes(Key(bytes([Kind.MV + 1])), Key(b"\xff"), rows_max=1, bytes_max=1):
             return entry_count - node.replica.retirement().tombstone_count
@@ -68,7 +68,7 @@ def _key_count(node: Node, entry_count: int) -> int | None:
 
 
 def _members_json(node: Node) -> Json:
-    """The members that have not left, by state. Earlier instances of live members are listed apart."""
+    """Summarize the members that have not left. Replaced replicas are listed separately."""
     members = [status for status in node.replica.members(node.now()) if status.state != "left"]
     current = [status for status in members if status.replaced_by is None]
     return {
@@ -82,7 +82,7 @@ def _members_json(node: Node) -> Json:
 
 
 def _requests_json(node: Node) -> Json:
-    """Requests for data since the start. Monitoring is left out, so that it does not measure itself."""
+    """Count data requests since startup, excluding monitoring requests such as this one."""
     reads = writes = errors = 0
     for (path, method, status), count in node.measures.requests.items():
         if path.startswith(_DATA_PATHS):
@@ -93,12 +93,11 @@ def _requests_json(node: Node) -> Json:
 
 
 def _backup_json(taken_ms: int | None) -> Json:
-    """None if this node has taken none."""
     return None if taken_ms is None else {"taken_ms": taken_ms}
 
 
 def _deployment_json(node: Node) -> dict[str, Json]:
-    """Where the node is, and what keeps strangers out: what `kvgossip invite` must know."""
+    """Return the data directory, addresses and security settings that `kvgossip invite` needs."""
     settings = node.settings
     protections = (
         ("secret", settings.secret_file),
@@ -115,7 +114,7 @@ def _deployment_json(node: Node) -> dict[str, Json]:
 
 
 def _clock_json(clock: NodeClock) -> Json:
-    """The ranges of counters that are covered, by replica; both ends are inclusive."""
+    """Return the node clock as inclusive ranges of dot counters for each replica."""
     return {
         format_id(replica): [[first, last] for first, last in clock.ranges[replica]]
         for replica in sorted(clock.ranges)

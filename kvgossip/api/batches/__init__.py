@@ -1,1 +1,1 @@
-"""Many operations in one request, a line each."""
+"""The batch endpoint, which runs many operations in one request, encoded as JSON Lines."""

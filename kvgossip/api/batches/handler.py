@@ -1,8 +1,8 @@
-"""``POST /v1/batch``: many operations in one request, a JSON line each, answered by a line each, in order.
+"""``POST /v1/batch``: runs one operation per JSON line, and returns their results in order.
 
-A batch is not a transaction: a bad line is answered with its problem, and the others go on. Both directions
-stream through a ``service/pipeline.py``, so memory does not grow with the length of a batch, except for the
-bounded bookkeeping of an ``Idempotency-Key``.
+A batch is not a transaction: an invalid line gets an error result, and the other lines still run. Both
+directions stream through ``service/pipeline.py``, so memory does not grow with the length of a batch, except
+for the bounded bookkeeping of an ``Idempotency-Key``.
 """
 
 import asyncio
@@ -41,14 +41,15 @@ YIELD_CHECK_BYTES = 16 << 10
 """After this many lines, and before a line of this size, a batch checks whether its time slice is used up."""
 
 _ParsedLine = tuple[str | None, Key | Change | Exception, VersionVector | None]
-"""The key as the client wrote it, the operation or why there is none, and the context of a get."""
+"""The key name as sent, the operation or its parse error, and the causal context of a get."""
 
 
 async def post(caller: Caller, request: Request, _: Key, query: Query) -> Response:
     reject_encoded_body(request)
     if not request.content.is_eof():
         handle_expect_header(request)
-    caller.permit.track_key_permissions()  # before the first wait, because a permission may be revoked during any
+    # before the first await, during which a permission could be revoked
+    caller.permit.track_key_permissions()
     response, session = (
         StreamingResponse(caller.node, 200, {"Content-Type": JSON_LINES_TYPE}),
         request.get(SESSION),
@@ -69,7 +70,7 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
         reader.cancel()
         (failure,) = await asyncio.gather(reader, return_exceptions=True)
         if isinstance(failure, ProblemError | ConnectionError | asyncio.CancelledError):
-            drop_tracebacks(failure)  # that of a bug is still to be logged
+            drop_tracebacks(failure)  # an unexpected error keeps its traceback for the log
     if session is not None:
         await response.write(session.last_line())
     await response.write_eof()
@@ -77,7 +78,7 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
 
 
 async def _buffer_first_results(pipeline: Pipeline[bytes]) -> bytes:
-    """Collect the first results. If these are all, the headers can have the final session token."""
+    """Buffer the first results, so that a short batch has its final session token in the headers."""
     buffered = bytearray()
     try:
         async with asyncio.timeout(HEADER_DELAY_S):
@@ -89,16 +90,15 @@ async def _buffer_first_results(pipeline: Pipeline[bytes]) -> bytes:
 
 
 async def _submit_lines(caller: Caller, request: Request, pipeline: Pipeline[bytes]) -> None:
-    """Start one line after the other. Raises ``ProblemError`` if the body is malformed or too slow."""
+    """Feed each line to the pipeline. Raises ``ProblemError`` if the body is malformed or too slow."""
     idempotency_key, node = request.headers.get(IDEMPOTENCY_HEADER), caller.node
     idempotency, line_number = BatchIdempotency(idempotency_key) if idempotency_key else None, 0
     try:
         async for lines in read_lines(request, bytes_max=LINE_BYTES_MAX):
             for raw in lines:
                 line_number += 1
-                if not line_number % YIELD_CHECK_LINES or (
-                    raw and len(raw) > YIELD_CHECK_BYTES
-                ):  # blank and bad ones too
+                # counts invalid lines too
+                if not line_number % YIELD_CHECK_LINES or (raw and len(raw) > YIELD_CHECK_BYTES):
                     await node.streams.time_slices.take()
                 if raw != BLANK and (parsed := _parse_line(caller, idempotency, raw)) is not None:
                     await pipeline.add(
@@ -114,7 +114,7 @@ async def _submit_lines(caller: Caller, request: Request, pipeline: Pipeline[byt
 def _parse_line(
     caller: Caller, idempotency: BatchIdempotency | None, raw: bytes | None
 ) -> _ParsedLine | None:
-    """None if the line asks for nothing."""
+    """Parse and authorize a line. Return None for a session line, which is not an operation."""
     if raw is None:
         too_long = ProblemError(
             Problem.LINE_TOO_LONG,

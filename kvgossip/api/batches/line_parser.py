@@ -1,8 +1,7 @@
-"""From the bytes of a line to what it asks for; and if they ask for nothing, why.
+"""Parses the lines of a batch, and produces helpful errors for invalid ones.
 
-msgspec parses a line and checks it against the classes of ``api/batches/operation.py``, or if it has no
-``op``, against that of ``api/batches/shorthand_line.py``. If it refuses the line, ``explain`` finds out what
-is wrong with it.
+msgspec validates a line against the classes in ``api/batches/operation.py`` or, if it has no ``op``, against
+``api/batches/shorthand_line.py``. If that fails, ``diagnose_line`` determines the cause.
 """
 
 import json
@@ -50,7 +49,7 @@ _ELEMENTS_MAX = 50_000
 
 
 class _SingleValueLine(msgspec.Struct):
-    """A returned line with at most one value. Its other fields are skipped."""
+    """A shorthand line with at most one value. Its other fields are skipped."""
 
     values: tuple[msgspec.Raw] | None = None
     siblings: int | tuple[msgspec.Raw] | None = None
@@ -60,7 +59,7 @@ _decode_single = msgspec.json.Decoder(_SingleValueLine).decode
 
 
 def parse_operation(raw: bytes) -> Get | WriteOperation:
-    """Parse a line. Raises one of ``UNREADABLE``; ``explain`` then says why."""
+    """Parse a line. Raises one of ``PARSE_ERRORS``; call ``diagnose_line`` for the reason."""
     try:
         return _decode(raw)
     except msgspec.ValidationError:
@@ -70,7 +69,7 @@ def parse_operation(raw: bytes) -> Get | WriteOperation:
 
 
 def is_session_line(raw: bytes) -> bool:
-    """True for what JSON lines end with that belong to a session: it is no operation."""
+    """Return True for the trailing line of a JSON Lines response that carries the session token."""
     if _is_costly_to_parse(raw):
         return False
     try:
@@ -81,7 +80,7 @@ def is_session_line(raw: bytes) -> bool:
 
 
 def diagnose_line(raw: bytes) -> tuple[str | None, Exception]:
-    """What is wrong with a line that is not an operation, and its key if it has one."""
+    """Return the key of an invalid line, if it has one, and the error to report."""
     if _is_costly_to_parse(raw):
         return _find_name(raw), ProblemError(Problem.BAD_LINE, _diagnose_costly_line(raw))
     try:
@@ -119,7 +118,7 @@ class _KeyOnlyLine(msgspec.Struct):
 
 
 def _find_name(raw: bytes) -> str | None:
-    """The key of a line. Its other fields are skipped, which is cheap."""
+    """Extract the key of a line cheaply, by skipping its other fields."""
     try:
         return msgspec.json.decode(raw, type=_KeyOnlyLine).key
     except PARSE_ERRORS:
@@ -127,7 +126,7 @@ def _find_name(raw: bytes) -> str | None:
 
 
 def _diagnose_costly_line(raw: bytes) -> str:
-    """Why such a line is no operation, in the words of the parser that has stopped at its first fault."""
+    """Explain the failure with the error from msgspec, which stops at the first invalid element."""
     if raw.lstrip().startswith(b"["):
         return _ARRAY_HINT
     try:
@@ -139,7 +138,6 @@ def _diagnose_costly_line(raw: bytes) -> str:
 
 
 def _diagnose_invalid_json(raw: bytes) -> str:
-    """Why a line is not JSON."""
     if b"\0" in raw:
         return "the line contains zero bytes and may be UTF-16; save the file as UTF-8"
     try:
@@ -153,7 +151,7 @@ def _diagnose_invalid_json(raw: bytes) -> str:
 
 
 def _check_values(fields: Mapping[str, object]) -> None:
-    """Raise ``ProblemError`` if a line without ``op`` does not have one value."""
+    """Raise ``ProblemError`` unless a line without ``op`` has exactly one value."""
     values = fields.get("values", fields.get("siblings"))
     if isinstance(values, list) and len(values) > 1:
         raise ProblemError(
@@ -167,7 +165,7 @@ def _check_values(fields: Mapping[str, object]) -> None:
 
 
 def _check_fields(fields: Mapping[str, object]) -> None:
-    """Raises ``ProblemError`` for the first field that is wrong."""
+    """Raise ``ProblemError`` for the first invalid field."""
     operation = _OPERATIONS.get(str(fields.get("op", "put")))
     if operation is None:
         raise ProblemError(Problem.BAD_LINE, f"op must be {_OPS}")

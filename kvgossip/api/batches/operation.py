@@ -1,4 +1,4 @@
-"""What a line of a batch can ask for.
+"""The operations that a batch line can contain, and their conversion to mutations.
 
     {"op": "put", "kind": "kv", "key": "a", "value": "text", "type": "text/plain", "ttl": 60}
     {"op": "put", "kind": "mv", "key": "a", "value_base64": "AAE=", "context": "…"}
@@ -11,8 +11,8 @@
     {"op": "put", "kind": "map", "key": "site", "field": "theme", "value": "dark"}
     {"op": "touch", "kind": "map", "key": "site", "ttl": 60}
 
-``kind`` is ``kv`` if it is left out. In place of ``ttl``, ``expires_ms`` says when a value expires, as a get
-shows it. A field that would be ignored is refused.
+``kind`` defaults to ``kv``. Instead of ``ttl``, a line can give the absolute time ``expires_ms``, as returned
+by a get. Fields that would have no effect are rejected.
 """
 
 from decimal import Decimal
@@ -40,7 +40,7 @@ _KINDS: dict[str, Kind] = {"kv": Kind.KV, "mv": Kind.MV, "set": Kind.SET, "map":
 
 
 class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=False):
-    """The fields of every line. ``name`` is the key as the client wrote it."""
+    """Fields common to all operations. ``name`` is the key as the client sent it."""
 
     name: str = msgspec.field(default="", name="key")
     kind: KindName = "kv"
@@ -48,7 +48,7 @@ class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=Fals
     map_field: str | UnsetType = msgspec.field(default=UNSET, name="field")
 
     def key(self) -> Key:
-        """Raises ``ProblemError``, ``KeyNameError`` or ``LimitError``."""
+        """Build the storage key. Raises ``ProblemError``, ``KeyNameError`` or ``LimitError``."""
         kind, element_names = _KINDS[self.kind], (self.member, self.map_field)
         if element_names == (UNSET, UNSET) and kind not in ELEMENT_NOUNS:
             return make_key(kind, self.name.encode())
@@ -135,7 +135,7 @@ def checked_amount(amount: object) -> int:
 
 
 def parse_context(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -> VersionVector | None:
-    """What the client has seen of the key; None without a context. Raises ``ProblemError``."""
+    """Decode the operation's causal context, if it has one. Raises ``ProblemError``."""
     if operation.context is UNSET:
         return None
     if operation.kind != "mv":
@@ -159,7 +159,7 @@ def to_write(put: Put, key: Key, now_ms: int, context: VersionVector | None = No
     assert isinstance(body, bytes)
     if body and put.kind == "set":
         raise ProblemError(Problem.BAD_LINE, "a set member cannot have a value; use a map instead")
-    if put.expires_ms is not UNSET and put.ttl is not UNSET:  # releases accept both in an add or a touch
+    if put.expires_ms is not UNSET and put.ttl is not UNSET:  # add and touch accept both, as released
         raise ProblemError(Problem.BAD_LINE, "a put can have ttl or expires_ms, but not both")
     return validation.put(key, body, put.type, _expiry_of(put, now_ms), context)
 
@@ -172,7 +172,7 @@ def ttl_text(ttl: object) -> str:
 
 
 def checked_expiry(expires_ms: object) -> int:
-    """Raises ``ProblemError`` (400) if this is not a time."""
+    """Validate an absolute expiry time. Raises ``ProblemError`` (400)."""
     if isinstance(expires_ms, int) and not isinstance(expires_ms, bool) and 0 < expires_ms <= STAMP_MS_MAX:
         return expires_ms
     raise ProblemError(

@@ -1,4 +1,4 @@
-"""The answers to the lines of a batch: a JSON object for each way in which an operation can end."""
+"""The result lines of a batch response. Field names are JSON keys of the public API."""
 
 from collections.abc import Mapping, Sequence
 
@@ -23,7 +23,7 @@ from kvgossip.node.write_path.operations import Change, Write
 
 
 class LineResult(Struct, gc=False, kw_only=True):
-    """The fields of every answer. The last one of a batch that broke off belongs to no line."""
+    """Fields common to all results. The final error of an aborted batch has no key or line number."""
 
     name: str | UnsetType | None = msgspec.field(default=UNSET, name="key")
     line: int | UnsetType = UNSET
@@ -33,12 +33,12 @@ class LineResult(Struct, gc=False, kw_only=True):
 
 class WriteLineResult(LineResult, kw_only=True, gc=False):
     etag: str | UnsetType = UNSET
-    """A set or map as a whole has none."""
+    """Omitted for an operation on an entire set or map."""
     stamp: str
     dot: str
     context: str | UnsetType = UNSET
     number: int | UnsetType = UNSET
-    """What an add has made of the number."""
+    """The value of the counter after an increment."""
     expires_ms: int | UnsetType = UNSET
     unrecorded: bool | UnsetType = UNSET
     """The write is missing from the history of its key."""
@@ -52,7 +52,7 @@ class KvLineResult(LineResult, kw_only=True, gc=False):
     type: str
     expires_ms: int | UnsetType = UNSET
     kind: str | UnsetType = UNSET
-    """Only for an element, which is named so that the line can be sent back."""
+    """Set only for collection elements, so that the result can be resubmitted as a put."""
     member: str | UnsetType = UNSET
     map_field: str | UnsetType = msgspec.field(default=UNSET, name="field")
 
@@ -65,7 +65,7 @@ class MvLineResult(LineResult, kw_only=True, gc=False):
 
 
 class ErrorLineResult(LineResult, kw_only=True, gc=False):
-    """Has the fields that are headers in the answer to a single request."""
+    """A problem document, plus the fields that a single-key response would send as headers."""
 
     problem: Mapping[str, Json]
     context: str | UnsetType = UNSET
@@ -96,7 +96,7 @@ def write_result(secret: ClusterSecret, write: Change, outcome: Written | NoChan
 
 
 def read_result(secret: ClusterSecret, view: View, client_context: VersionVector | None) -> LineResult:
-    """Return the result of a get, for a client that ``sent`` this context. Raises ``ProblemError``."""
+    """Return the result of a get, merging in the client's causal context. Raises ``ProblemError``."""
     key, value, version_vector = view.key, view.value, view.context
     if version_vector is not None and view.size > ENTRY_BYTES_MAX:
         headers = (

@@ -1,13 +1,13 @@
-"""A line without ``op``: an answer of this API that comes back, or a put written in short.
+"""Batch lines without ``op``: abbreviated puts, or results of this API that are resubmitted.
 
     {"key": "a", "value": "text"}
     {"key": "a", "line": 1, "status": 200, "etag": …, "value_base64": "AAE=", "type": …, …}    from a get
     {"key": "a", "etag": …, "size": 4, "type": "text/plain", "value": "text"}                  from a listing
     {"key": "a", "etag": …, "siblings": 1, "values": [{"value": "text", …}], "context": …}     the same, mv
 
-So what was read can be stored again. The line is a put if it has one value. What describes the old version
-has no meaning for the new one. The context has: it belongs to its key and cluster, and the put replaces what
-it has seen. In another cluster, it is left out.
+This lets a client write back the output of a read. A line with exactly one value is a put. Metadata of the
+old version is ignored, except for the causal context: the put replaces the siblings that it covers. A context
+is valid only for its key and cluster, so the client must omit it when writing to another cluster.
 """
 
 from base64 import b64decode
@@ -31,7 +31,7 @@ class ShorthandSibling(Struct, forbid_unknown_fields=True, gc=False):
 
 
 class ShorthandLine(Struct, forbid_unknown_fields=True, gc=False):
-    """The fields of a put, those of the values of an ``mv`` key, and those without a meaning."""
+    """The fields of a put, the siblings of an ``mv`` key, and ignored metadata (typed ``Raw``)."""
 
     name: str = field(default="", name="key")
     kind: KindName | UnsetType = UNSET
@@ -44,9 +44,9 @@ class ShorthandLine(Struct, forbid_unknown_fields=True, gc=False):
     ttl: int | float | UnsetType = UNSET
     expires_ms: int | UnsetType = UNSET
     values: list[ShorthandSibling] | UnsetType = UNSET
-    """As a listing shows them."""
+    """The siblings, in the format of a listing."""
     siblings: int | list[ShorthandSibling] | UnsetType = UNSET
-    """Their number in a listing. In an answer to a get the values themselves, whose ``value`` is base64."""
+    """The sibling count in a listing. In the result of a get, the siblings with ``value`` in base64."""
     etag: Raw = Raw()
     stamp: Raw = Raw()
     dot: Raw = Raw()
@@ -85,7 +85,7 @@ def _values_of(line: ShorthandLine) -> Sequence[ShorthandLine | ShorthandSibling
 
 
 def _decode_base64_value(sibling: ShorthandSibling) -> ShorthandSibling:
-    """A value whose ``value`` is base64, as one that says so."""
+    """Move the base64-encoded ``value`` of a sibling to ``value_base64``."""
     if sibling.value is UNSET:
         return sibling
     body = b64decode(sibling.value, validate=True)

@@ -1,1 +1,1 @@
-"""``/v1/set`` and ``/v1/map``: one element, a page of them, several at once, and the names of all."""
+"""Handlers for ``/v1/set`` and ``/v1/map``: single elements, bulk updates and listings."""

@@ -1,4 +1,4 @@
-"""Several elements in one request: ``POST /v1/set/{name}``, ``PATCH /v1/map/{name}``, and DELETE of all."""
+"""Bulk updates: ``POST /v1/set/{name}``, ``PATCH /v1/map/{name}``, and deleting a collection."""
 
 import asyncio
 from collections.abc import Collection
@@ -118,7 +118,7 @@ def _first_element_name(keys: Collection[Key]) -> str:
 
 
 def _parse_members(name: str, value: Json) -> Collection[str]:
-    """The members in a list, each once."""
+    """Return the distinct members in a JSON string or array of strings."""
     if isinstance(value, str):
         return (value,)
     if not isinstance(value, list) or not all(isinstance(text, str) for text in value):

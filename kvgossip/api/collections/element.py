@@ -1,7 +1,7 @@
-"""One member of a set, or one field of a map, and the JSON that stands for its value.
+"""Handlers for a single set member or map field, and conversion between values and JSON.
 
-The element is a parameter, because names may contain slashes: in ``/v1/set/a/b/c`` nobody could tell where
-the name of the set ends.
+The element is a query parameter because names may contain slashes: in ``/v1/set/a/b/c``, the end of the set's
+name would be ambiguous.
 """
 
 import json
@@ -63,7 +63,7 @@ async def increment(caller: Caller, request: Request, collection: Key, query: Qu
 
 
 def read_json(text: bytes | str) -> Json:
-    """Raises ``ValueError`` or ``RecursionError``, also for what Python alone takes for JSON: ``NaN``."""
+    """Parse strict JSON, without ``NaN`` or infinity. Raises ``ValueError`` or ``RecursionError``."""
     document: Json = json.loads(text, parse_constant=_reject_number, parse_float=_parse_finite_float)
     return document
 
@@ -78,7 +78,7 @@ def _parse_finite_float(text: str) -> float:
 
 
 def to_json(value: Value) -> Json:
-    """A number, a text, what ``application/json`` says, or ``{"base64": "AAE="}``."""
+    """Return JSON content parsed, text as a string, and binary data as ``{"base64": "AAE="}``."""
     try:
         if value.content_type.partition(";")[0].strip().lower() == JSON_TYPE:
             return read_json(value.body)

@@ -1,7 +1,7 @@
-"""Tells from the beginning of a JSON body that it names too many elements, before the rest is parsed.
+"""Detects that a JSON body has too many elements by scanning only its beginning.
 
-A body of 1 MiB can name 200,000 elements. Whatever is not plainly too many, such as invalid JSON or a long
-run of repeated names, is left to the full parser.
+A body of 1 MiB can contain 200,000 elements. Inconclusive cases, such as invalid JSON or a long run of
+repeated names, are left to the full parser.
 """
 
 import json
@@ -31,7 +31,7 @@ def exceeds_element_limit(text: str, count_max: int, *, is_set: bool) -> bool:
 
 
 def _members(text: str) -> Iterator[str]:
-    """The texts in the lists of an object."""
+    """Yield the strings in the ``add`` and ``remove`` arrays of a JSON object."""
     position = 0
     for _ in ("add", "remove"):
         _, position = _read_string(text, position)
@@ -46,7 +46,7 @@ def _members(text: str) -> Iterator[str]:
 
 
 def _fields(text: str) -> Iterator[str]:
-    """The names in an object."""
+    """Yield the keys of a JSON object."""
     position = 0
     while True:
         name, position = _read_string(text, position)

@@ -39,7 +39,7 @@ async def get(caller: Caller, request: Request, collection: Key, query: Query) -
 
 
 async def list_collections(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
-    """The names of the sets or maps that have an element, or as JSON Lines all their elements."""
+    """List the names of non-empty sets or maps, or stream all their elements as JSON Lines."""
     caller.allows_partial = read_flag(query, "allow-partial")
     is_stream = json_lines.is_requested(request)
     scan = (ranges.scan_keys if is_stream else ranges.scan_names)(caller, kind_of(prefix), name_of(prefix))

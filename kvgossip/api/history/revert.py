@@ -1,4 +1,4 @@
-"""``POST /v1/revert/KIND/KEY`` and ``/v1/revert/KIND?prefix=``: bring back a version, or a point in time."""
+"""``POST /v1/revert/KIND/KEY`` and ``/v1/revert/KIND?prefix=``: revert to a version or a time."""
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag

@@ -66,7 +66,7 @@ async def _page_response(
     selection: versions.VersionFilter,
     cursor: str | None,
 ) -> BufferedResponse:
-    """The versions are encoded in parts, because one key may have thousands."""
+    """Encode a page, yielding to the event loop regularly because a key may have thousands of versions."""
     encoded, values_bytes = [], 0
     for index, (item_key, version) in enumerate(items, start=1):
         has_value = version.size <= INLINE_BYTES_MAX and values_bytes < PAGE_VALUES_BYTES_MAX

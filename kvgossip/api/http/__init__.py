@@ -1,1 +1,1 @@
-"""A request and an answer of HTTP. Nothing here knows a key."""
+"""HTTP building blocks that are independent of the data model: requests, responses and errors."""

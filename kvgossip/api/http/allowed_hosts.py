@@ -1,8 +1,7 @@
-"""The names by which clients may call this node (``api/http/cors.py`` says what for).
+"""The allowlist for the ``Host`` header, which prevents DNS rebinding (``api/http/cors.py``).
 
-They are: any IP address and ``localhost``, the host name of the machine, the hosts in ``listen``,
-``advertise_api``, ``allow_host`` and ``allow_origin``, and the names in the certificate of the node, where
-``*`` stands for one label.
+It allows any IP address, ``localhost``, the machine's host name, the hosts in ``listen``, ``advertise_api``,
+``allow_host`` and ``allow_origin``, and the names in the node's certificate, where ``*`` matches one label.
 """
 
 from collections.abc import Collection
@@ -16,7 +15,7 @@ _CACHE_SIZE_MAX = 256
 
 
 class AllowedHosts:
-    """The names of one node."""
+    """The host names under which clients may address a node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -33,11 +32,11 @@ class AllowedHosts:
         }
         self._certificate_names: Collection[str] = ()
         self._cache: dict[str, bool] = {}
-        """What was found of the latest values of ``Host``."""
+        """Results for recent ``Host`` values."""
 
     @property
     def is_enforced(self) -> bool:
-        """True if a request by another name is refused, although it only reads."""
+        """True if even read requests must use an allowed host name."""
         return self._node.guard is not None or self._node.settings.tls_cert is not None
 
     def allows(self, authority: str) -> bool:
@@ -68,7 +67,6 @@ class AllowedHosts:
         )
 
     def _current_certificate_names(self) -> Collection[str]:
-        """The names in the certificate that is in use now."""
         tls = self._node.client_tls
         return () if tls is None else tls.names
 

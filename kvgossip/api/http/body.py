@@ -1,8 +1,8 @@
-"""What a client sends: a body, read up to a limit and a deadline.
+"""Reads request bodies with a size limit and a deadline, and checks the related headers.
 
-A body is read no further than the limit, whatever length the client announced or did not announce. It must
-also keep moving: it has ``BODY_TIMEOUT_S``, and one second more for each ``BODY_BYTES_PER_S_MIN`` bytes that
-have come. So a slow link is served, and one that trickles is not.
+Reading stops at the limit, regardless of the declared length. The deadline is ``BODY_TIMEOUT_S``, plus one
+second for every ``BODY_BYTES_PER_S_MIN`` bytes received. This accommodates slow links, but disconnects
+clients that only trickle data.
 """
 
 import asyncio
@@ -16,14 +16,14 @@ from kvgossip.config import VALUE_BYTES_MAX
 
 BODY_TIMEOUT_S = 10.0
 BODY_BYTES_PER_S_MIN = 16 << 10
-"""A value of 1 MiB over the slowest link that we serve takes 64 s."""
+"""The minimum transfer rate, at which a value of 1 MiB takes 64 s."""
 
 
 def reject_encoded_body(request: Request) -> None:
-    """Raise ``ProblemError`` for a body that is compressed: 501 if only for the transfer, 415 otherwise.
+    """Raise ``ProblemError`` for a compressed body: 501 for a transfer coding, otherwise 415.
 
-    The connection takes chunks apart and leaves everything else as it came. It has refused a body whose last
-    coding is another than chunked, because nothing tells where that one ends.
+    The connection decodes only chunked framing. It has already rejected any body whose last transfer coding
+    is not chunked, because the length of such a body is unknown.
 
     Source: RFC 9112, section 6.1.
     """
@@ -47,7 +47,7 @@ def reject_encoded_body(request: Request) -> None:
 async def read_body(
     request: Request, *, problem: Problem, limit: str, bytes_max: int = VALUE_BYTES_MAX
 ) -> bytes:
-    """The whole body, if it has at most ``bytes_max`` bytes; otherwise ``problem`` is raised."""
+    """Read the complete body. Raises ``ProblemError``, with ``problem`` if it exceeds ``bytes_max``."""
     reject_encoded_body(request)
     _reject_content_range(request)
     too_large = partial(
@@ -98,9 +98,9 @@ async def read_body(
 
 
 def _reject_content_range(request: Request) -> None:
-    """Raise ``ProblemError`` (400) for a part of a value, which would be stored as the whole.
+    """Raise ``ProblemError`` (400) for a partial upload, which would replace the entire value.
 
-    ``curl -C`` sends one. Source: RFC 9110, section 14.5.
+    ``curl -C`` sends such requests. Source: RFC 9110, section 14.5.
     """
     if "Content-Range" in request.headers:
         raise ProblemError(
@@ -112,9 +112,9 @@ def _reject_content_range(request: Request) -> None:
 
 
 def handle_expect_header(request: Request) -> None:
-    """Send ``100 Continue`` if the client waits for it before it sends the body. Raises ``ProblemError``.
+    """Send ``100 Continue`` if the client is waiting for it. Raises ``ProblemError``.
 
-    A client of HTTP/1.0 knows no such answer, so its ``Expect`` is ignored (RFC 9110, section 10.1.1).
+    HTTP/1.0 has no interim responses, so its ``Expect`` is ignored (RFC 9110, section 10.1.1).
     """
     expectation = request.headers.get("Expect")
     if expectation is None or request.version.minor == 0:
@@ -126,8 +126,6 @@ def handle_expect_header(request: Request) -> None:
     request.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
 
-# MERGED: A hint for whoever uploads a file with ``curl -F``: the whole form is stored, boundaries included.
-
 _FORM_HINT = "the whole multipart form was stored; to store only the file, use curl -T FILE instead of -F"
 
 
@@ -136,7 +134,7 @@ def is_form(content_type: str) -> bool:
 
 
 def add_form_hint(request: Request, response: BufferedResponse) -> BufferedResponse:
-    """Return the answer to a PUT that has stored its body, with ``Kv-Hint`` if that was a form."""
+    """Add ``Kv-Hint`` if a PUT stored a multipart form (``curl -F``), boundaries included."""
     if is_form(request.headers.get("Content-Type", "")):
         response.add_headers({"Kv-Hint": _FORM_HINT})
     return response

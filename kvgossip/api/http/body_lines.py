@@ -1,7 +1,7 @@
-"""The lines of a body that may be endless: each bounded in bytes and time, none kept.
+"""Streams a request body of any length as lines, with a size limit and a deadline per line.
 
-A line has the deadline of a body (``api/http/body.py``), counted from the end of the line before it. The time
-counts only while we wait for the client, so a client that we do not read from is not late.
+Each line gets the deadline of a body (``api/http/body.py``), starting at the end of the previous line. Only
+time spent waiting for the client counts, so backpressure from the node cannot cause a timeout.
 """
 
 import asyncio
@@ -17,10 +17,10 @@ BLANK = b""
 
 
 async def read_lines(request: Request, *, bytes_max: int) -> AsyncIterator[list[bytes | None]]:
-    """The lines that have come, without line ends. One of white space alone is ``BLANK``.
+    """Yield batches of lines as they arrive, without newlines.
 
-    None stands for a line with more than ``bytes_max`` bytes. Raises ``ProblemError`` if the client is too
-    slow, or the body is garbled or UTF-16.
+    A whitespace-only line becomes ``BLANK``, and a line longer than ``bytes_max`` becomes None. Raises
+    ``ProblemError`` if the client is too slow, or the body is malformed or UTF-16.
     """
     buffer, is_too_long, is_first = bytearray(), False, True
     async for chunk in _read_chunks(request):
@@ -49,9 +49,9 @@ async def read_lines(request: Request, *, bytes_max: int) -> AsyncIterator[list[
 
 
 def _strip_bom(first_line: bytes) -> bytes:
-    """The first line without the byte-order mark that some editors put there.
+    """Remove the UTF-8 byte order mark that some editors add.
 
-    Raises ``ProblemError`` (400) if the mark is that of UTF-16, whose lines end otherwise.
+    Raises ``ProblemError`` (400) for a UTF-16 mark, because UTF-16 encodes newlines differently.
     """
     if first_line.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         raise ProblemError(

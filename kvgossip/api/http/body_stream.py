@@ -1,7 +1,7 @@
-"""The body of a request as it comes: parts, until its end or until something is wrong with it.
+"""Buffers an incoming request body between the connection and the handler, with backpressure.
 
-``api/http/body.py`` and ``api/http/body_lines.py`` read it, each with its limits. While more than
-``UNREAD_BYTES_MAX`` are unread, the node reads no further from the connection.
+``api/http/body.py`` and ``api/http/body_lines.py`` consume the stream and apply their own limits. The node
+stops reading from the socket while more than ``UNREAD_BYTES_MAX`` bytes are buffered.
 """
 
 import asyncio
@@ -9,11 +9,11 @@ from typing import Protocol
 
 UNREAD_BYTES_MAX = 128 << 10
 CHUNK_COST_BYTES_MIN = 64
-"""What a part counts at least, so that a body of tiny chunks is read in small steps too."""
+"""The minimum size charged per chunk, so that many tiny chunks also trigger backpressure."""
 
 
 class BodyError(Exception):
-    """The client has sent a body that has no end, or none that can be found."""
+    """The request body is truncated, or its framing is invalid."""
 
 
 class TruncatedBodyError(BodyError):
@@ -21,7 +21,7 @@ class TruncatedBodyError(BodyError):
 
 
 class BodySource(Protocol):
-    """Where a body comes from."""
+    """Flow control of the connection that delivers a body."""
 
     def pause_reading(self) -> None: ...
 
@@ -43,7 +43,7 @@ class BodyStream:
     )
 
     def __init__(self, source: BodySource, complete_body: bytes | None = None) -> None:
-        """``whole``: all of it, if it has come already."""
+        """Pass ``complete_body`` if the entire body has already arrived."""
         self._source = source
         self._chunks = [complete_body] if complete_body else []
         self._unread_bytes = 0
@@ -54,17 +54,17 @@ class BodyStream:
         self._waiter: asyncio.Future[None] | None = None
 
     def is_eof(self) -> bool:
-        """True if the client has sent all of it."""
+        """Return True if the entire body has arrived."""
         return self._has_ended
 
     def at_eof(self) -> bool:
-        """True if all of it was read."""
+        """Return True if the entire body has been consumed."""
         return self._has_ended and not self._chunks and self._error is None
 
     async def readany(self) -> bytes:
-        """What has come, or the next part. For one reader at a time.
+        """Return all buffered data, or wait for more. Supports one reader at a time.
 
-        Raises what ``set_exception`` was given.
+        Raises the error passed to ``set_exception``, if any.
         """
         while not (self._chunks or self._has_ended or self._error):
             self._waiter = asyncio.get_running_loop().create_future()
@@ -79,13 +79,12 @@ class BodyStream:
         return data
 
     def set_exception(self, error: Exception) -> None:
-        """Whoever reads gets ``error`` from now on."""
+        """Make pending and future reads raise ``error``."""
         self._error = error
         self._chunks.clear()
         self._wake()
 
     def feed(self, chunk: bytes) -> None:
-        """Add what has come."""
         self.fed_bytes += len(chunk)
         if self._is_discarded or self._error is not None:
             return
@@ -96,12 +95,11 @@ class BodyStream:
         self._wake()
 
     def feed_eof(self) -> None:
-        """All of it has come."""
         self._has_ended = True
         self._wake()
 
     def discard(self) -> None:
-        """Nobody reads the rest."""
+        """Discard the buffered data and the rest of the body."""
         self._is_discarded = True
         self._clear()
 

@@ -1,29 +1,29 @@
-"""Which web pages may use the API: a foreign one changes nothing, an allowed one may do everything.
+"""CORS, and protection against cross-site request forgery (CSRF) and DNS rebinding.
 
-A browser sends the requests of any page, even to a node on the user's own machine. It hides the answer from
-the page, but then a write is already done or a node has left. So a request that may change something is
-refused if its headers say that it comes from a page elsewhere:
+A browser sends requests from any page, even to a node on the user's own machine. It hides the response from
+the page, but by then a write has happened or a node has left the cluster. Requests with unsafe methods are
+therefore rejected if their headers show another origin:
 
-* ``Sec-Fetch-Site`` is set by the browser itself. ``same-origin`` passes, and so does ``none``, which means
-  that no page was involved. Browsers send this header only over TLS and to loopback.
-* Without it, ``Origin`` must name the host that the request was sent to.
-* A page can make its own name point to this machine (DNS rebinding), and then it has the same origin. So with
-  an ``Origin``, the ``Host`` must be an IP address, ``localhost``, or the host of an allowed page.
+* The browser sets ``Sec-Fetch-Site``, but only over TLS and to loopback. The accepted values are
+  ``same-origin`` and ``none``, which means that no page was involved.
+* Without that header, ``Origin`` must match the host that the request was sent to.
+* A page can become same-origin by pointing its own name at this machine (DNS rebinding). If there is an
+  ``Origin``, the ``Host`` must therefore be an IP address, ``localhost``, or the host of an allowed origin.
 
-No page can choose these headers. Programs send neither ``Sec-Fetch-Site`` nor ``Origin``, so they are never
-refused. Requests that only read are not refused either: without the headers of CORS, no foreign page sees the
-answer. But a page that rebinds its name can read, since its GET looks like that of a program.
+Pages cannot forge these headers. Non-browser clients send neither, so they always pass. Reads pass too,
+because without CORS headers another origin cannot see the response. A page that uses DNS rebinding can still
+read, since its GET looks like any other client's.
 
-So once a node has accounts or TLS, it answers only to its own names (``api/http/allowed_hosts.py``), whatever the
-request asks for. A page that comes from one of these names is then one of the node's own. ``/livez`` and
-``/readyz`` answer to any name, because load balancers make up their own. A request without a ``Host``
-(HTTP/1.0) passes too: no browser sends one.
+A node with accounts or TLS therefore requires an allowed host name on every request
+(``api/http/allowed_hosts.py``), and trusts pages served under those names. ``/livez`` and ``/readyz`` are
+exempt, because load balancers send arbitrary names. So are HTTP/1.0 requests without ``Host``, which browsers
+never send.
 
-``--allow-origin`` names the pages that may do everything. They get the headers of CORS with every answer, and
-an answer to the *preflight*, which browsers send before a request that is not simple.
+Origins listed in ``--allow-origin`` have full access. They get CORS headers on every response, and their
+preflight requests succeed.
 
 Sources: ``Sec-Fetch-Site`` at developer.mozilla.org; the rules of ``CrossOriginProtection`` in Go's net/http,
-to which we add the one about the ``Host``.
+to which we add the ``Host`` rule.
 """
 
 from collections.abc import Collection, Mapping
@@ -51,7 +51,7 @@ REQUEST_HEADERS = (
     "Kv-Session",
     "Last-Event-ID",
 )
-"""The headers that an allowed page may send, besides those that every page may."""
+"""Request headers that an allowed origin may send, in addition to the CORS-safelisted ones."""
 EXPOSED_HEADERS = (
     "ETag",
     "Kv-Context",
@@ -70,15 +70,15 @@ EXPOSED_HEADERS = (
     "WWW-Authenticate",
     "Date",
 )
-"""The headers of an answer that an allowed page may see, besides those that every page may."""
+"""Response headers that an allowed origin may read, in addition to the CORS-safelisted ones."""
 PREFLIGHT_MAX_AGE_S = 7_200
-"""How long a browser remembers the answer; some accept no more. Every request is checked all the same."""
+"""How long browsers cache a preflight; some allow no more. Every request is still checked."""
 
 _QUOTED_CHARS_MAX = 100
 
 
 def check_allowed_host(raw_target: str, headers: MultiMapping[str], allowed_hosts: AllowedHosts) -> None:
-    """Raise ``ProblemError`` (421) if the client calls this node by a name that is not one of ``names``."""
+    """Raise ``ProblemError`` (421) if the requested host is not in ``allowed_hosts``."""
     authority = split_authority(raw_target)
     requested = headers.get("Host", "") if authority is None else authority
     if requested and not allowed_hosts.allows(requested):
@@ -97,9 +97,9 @@ def check_origin(
     allowed: Collection[Origin],
     allowed_hosts: AllowedHosts | None = None,
 ) -> None:
-    """Raise ``ProblemError``: 400 for an invalid ``Host``, 403 for a change that a foreign page asks for.
+    """Raise ``ProblemError``: 400 for an invalid ``Host``, 403 for a cross-origin write.
 
-    ``names`` are those of the node, if it answers to no others.
+    Pass ``allowed_hosts`` only if the node enforces them.
     """
     check_host(headers)
     if method in SAFE_METHODS:
@@ -135,7 +135,7 @@ def check_origin(
 
 
 def cors_headers(headers: MultiMapping[str] | None, allowed: Collection[Origin]) -> Mapping[str, str]:
-    """The headers of an answer for web pages. ``headers``: of the request; None if it names no page."""
+    """Return the CORS response headers. The request's ``headers`` may be None if it has no origin."""
     if not allowed:
         return {}
     origins = headers.getall("Origin", []) if headers is not None else []
@@ -151,7 +151,7 @@ def cors_headers(headers: MultiMapping[str] | None, allowed: Collection[Origin])
 def preflight_response(
     method: str, headers: MultiMapping[str], allowed: Collection[Origin]
 ) -> BufferedResponse | None:
-    """The answer to the preflight of an allowed page; None for any other request."""
+    """Return the response to a preflight from an allowed origin, or None for any other request."""
     if method != "OPTIONS" or "Access-Control-Request-Method" not in headers:
         return None
     if not _are_allowed([_parse_origin(text) for text in headers.getall("Origin", [])], allowed):
@@ -167,13 +167,13 @@ def preflight_response(
 
 
 def _is_trusted_host(host: Host, allowed: Collection[Origin], allowed_hosts: AllowedHosts | None) -> bool:
-    """True if no foreign page can take the name of ``host``."""
+    """Return True if an untrusted page cannot use ``host`` for DNS rebinding."""
     is_known = allowed_hosts is not None and allowed_hosts.allows(host.name)
     return is_known or host.is_rebinding_safe or host.name in {origin.name for origin in allowed}
 
 
 def _parse_origin(text: str) -> Origin | None:
-    """None for ``null``, and for text that no browser sends."""
+    """Return None for ``null`` or a malformed origin."""
     try:
         return Origin.parse(text)
     except OriginError:
@@ -185,9 +185,9 @@ def _are_allowed(parsed_origins: list[Origin | None], allowed: Collection[Origin
 
 
 def _requested_host(raw_target: str, headers: MultiMapping[str]) -> Host | None:
-    """The host of the target if that is a whole URL (RFC 9112, section 3.2.2), else of ``Host``.
+    """Return the host from an absolute-form target (RFC 9112, section 3.2.2), or else from ``Host``.
 
-    None if there is none, or more than one.
+    Return None unless there is exactly one.
     """
     authority = split_authority(raw_target)
     hosts = headers.getall("Host", []) if authority is None else [authority]

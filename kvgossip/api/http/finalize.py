@@ -1,4 +1,4 @@
-"""The last step of every request: it is counted, and its answer gets the headers that all answers have."""
+"""The last step of every request: updates metrics and adds the common response headers."""
 
 from multidict import MultiMapping
 
@@ -14,10 +14,10 @@ def finalize_request(
     response: Response,
     request_headers: MultiMapping[str] | None = None,
 ) -> None:
-    """Count a request, and add the headers that depend on the node or the web page, not on what was asked.
+    """Count a request, and add the clock correction and CORS headers to its response.
 
-    ``path_label`` is the path without the key. ``request_headers`` is None if the request names no web page.
-    A stream has sent its headers by itself, these among them (``api/streaming_response.py``).
+    ``path_label`` is the path without the key. ``request_headers`` may be None if the request has no origin.
+    A streaming response has already sent these headers itself (``api/streaming_response.py``).
     """
     node.measures.requests[path_label, method, response.status] += 1
     correction_ms = node.replica.clock_correction_ms

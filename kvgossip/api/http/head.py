@@ -1,4 +1,4 @@
-"""What the headers of a request say. ``api/http_server/header_validation.py`` has the rules that they keep."""
+"""Parsed request headers. ``api/http_server/header_validation.py`` validates and builds them."""
 
 from typing import NamedTuple
 
@@ -8,8 +8,6 @@ from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 
 
 class HttpVersion(NamedTuple):
-    """A version of HTTP."""
-
     major: int
     minor: int
 
@@ -18,10 +16,7 @@ HTTP_1_1 = HttpVersion(1, 1)
 
 
 class SimpleHeaders(NamedTuple):
-    """Headers that name only who asks whom, what the client has seen, and the type of the value.
-
-    A header that is missing is empty here.
-    """
+    """The header values of a request that is eligible for the fast path. Missing ones are empty."""
 
     host: str
     content_type: str = ""
@@ -32,7 +27,7 @@ class SimpleHeaders(NamedTuple):
 
 
 class RequestHead(NamedTuple):
-    """The headers of a request, and what follows from them. Requests with the same headers share one."""
+    """Request headers and the properties derived from them, shared by requests with equal headers."""
 
     headers: CIMultiDictProxy[str]
     version: HttpVersion
@@ -41,4 +36,4 @@ class RequestHead(NamedTuple):
     has_body: bool
     keep_alive: bool
     simple: SimpleHeaders | None
-    """None if there are other headers, so that only a handler can tell what they ask for."""
+    """None if the request has headers that the fast path cannot handle."""

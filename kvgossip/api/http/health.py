@@ -1,6 +1,7 @@
-"""``/livez``: the process works. ``/readyz``: it may serve, whether or not it reaches a peer.
+"""The liveness probe ``/livez`` and the readiness probe ``/readyz``.
 
-Only a node that may lack what another one holds has to copy that first (``node/lifecycle/bootstrap.py``).
+A node can be ready without reaching any peer. Only a node that may be missing data has to bootstrap first
+(``node/lifecycle/bootstrap.py``).
 """
 
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -14,14 +15,14 @@ STALL_S_MAX = 10.0
 
 
 async def livez(node: Node, request: Request) -> BufferedResponse:
-    """503 if timers have not run for ``SILENT_S_MAX``; a loop that stands still answers nothing at all."""
+    """Return 503 if timers have not run for ``STALL_S_MAX``. A blocked event loop cannot respond at all."""
     if node.silent_s > STALL_S_MAX:
         raise ProblemError(Problem.NOT_READY, f"the event loop has been stalled for {node.silent_s:.0f} s")
     return _ok()
 
 
 async def readyz(node: Node, request: Request) -> BufferedResponse:
-    """200 if the node is ready. Further lines name what a person should look at anyway."""
+    """Return 200 if the node is ready, with a line for each warning that an operator should see."""
     check_ready(node)
     warnings = []
     correction_ms = node.replica.clock_correction_ms

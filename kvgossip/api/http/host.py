@@ -1,10 +1,10 @@
-"""Whether the value of a ``Host`` header is one: a name or an address, and perhaps a port.
+"""Validates the syntax of the ``Host`` header: a name or an address, with an optional port.
 
-A request with an invalid one is refused, because two programs on its way may read it as two different hosts.
-An empty value is valid: a client sends it when its target names no host.
+An invalid value is rejected because a proxy and the node might interpret it differently. An empty value is
+valid: clients send it when the target has no host.
 
-Sources: RFC 9112, section 3.2 (400 for an invalid ``Host``); RFC 3986, section 3.2.2 (what a host is); RFC
-6874 (the zone of an IPv6 address).
+Sources: RFC 9112, section 3.2 (400 for an invalid ``Host``); RFC 3986, section 3.2.2 (host syntax); RFC 6874
+(IPv6 zone identifiers).
 """
 
 import re
@@ -24,7 +24,7 @@ def is_valid_host(text: str) -> bool:
 
 
 def check_host(headers: MultiMapping[str]) -> None:
-    """Raise ``ProblemError`` (400) for an invalid ``Host``. The connection has refused several."""
+    """Raise ``ProblemError`` (400) for an invalid ``Host``. Duplicates were rejected during parsing."""
     text = headers.get("Host", "")
     if not is_valid_host(text):
         excerpt = text[:_QUOTED_CHARS_MAX].encode("ascii", "backslashreplace").decode()

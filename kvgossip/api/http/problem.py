@@ -1,8 +1,8 @@
-"""Errors as problem documents (RFC 9457): one table of all that can go wrong, each with its status.
+"""Error responses as problem documents (RFC 9457), and the table of all problem types.
 
-The ``type`` of a problem is ``/problems/`` and its name. It never changes, so clients can compare it as a
-string. If a limit was exceeded, ``limit`` and ``limit_value`` name it. A request that was answered with a
-problem stored nothing; the one exception is ``outcome-unknown``.
+The ``type`` of a problem is ``/problems/`` followed by its name. It never changes, so clients can compare it
+as a string. If a limit was exceeded, ``limit`` and ``limit_value`` identify it. A request that fails with a
+problem has stored nothing, except in the case of ``outcome-unknown``.
 """
 
 import json
@@ -114,7 +114,7 @@ _RETRYABLE = frozenset(
 
 
 class ProblemError(Exception):
-    """Ends a request with a problem document. ``must_close``: the request was not read to its end."""
+    """Fails a request with a problem document. Set ``must_close`` if the request was not fully read."""
 
     def __init__(
         self,
@@ -165,7 +165,7 @@ def problem_response(
 
 
 def raw_problem(problem: Problem, detail: str) -> bytes:
-    """A whole answer as bytes, for a connection that has no request yet and is closed afterwards."""
+    """Encode a complete error response for a connection that is closed before its first request."""
     body = encode_problem(problem_document(problem, detail))
     headers = {
         **SECURITY_HEADERS,

@@ -1,7 +1,7 @@
-"""The query of a request: parameters that the path knows, each at most once, percent-decoded.
+"""Parses query strings, and parameters that are flags or durations.
 
-An unknown parameter is refused rather than ignored, and the answer suggests a known one. A '+' is a space, as
-in the query of any form; in a key it is a plus (``api/http/target.py``).
+Unknown and repeated parameters are rejected rather than ignored, and the error suggests a valid name. A '+'
+means a space, as in form encoding, whereas in a key it is a literal plus (``api/http/target.py``).
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -14,7 +14,7 @@ from kvgossip.service.caller import DEFAULT_WAIT_S, parse_seconds
 Query = Mapping[str, str]
 
 _FLAGS = {"": True, "true": True, "1": True, "false": False, "0": False}
-"""Several languages write ``True`` for true."""
+"""Matched case-insensitively, because several languages format true as ``True``."""
 
 
 def parse_query(
@@ -24,9 +24,9 @@ def parse_query(
     ignored: Collection[str] = (),
     hint_for: Callable[[str], str | None] = lambda name: None,
 ) -> Query:
-    """Values by name. Raises ``ProblemError`` (400).
+    """Return the percent-decoded values by name. Raises ``ProblemError`` (400).
 
-    ``ignored`` are names that change nothing. ``advise`` may know what to send instead of an unknown one.
+    Parameters in ``ignored`` are skipped. ``hint_for`` can suggest a replacement for an unknown parameter.
     """
     parameters: dict[str, str] = {}
     for part in text.split("&") if text else ():
@@ -45,7 +45,7 @@ def parse_query(
 
 
 def read_flag(query: Query, name: str) -> bool:
-    """A parameter that is set by its name alone. Raises ``ProblemError`` (400)."""
+    """Parse a boolean parameter, which is true if it has no value. Raises ``ProblemError`` (400)."""
     if name not in query:
         return False
     flag = _FLAGS.get(query[name].lower())
@@ -75,22 +75,17 @@ def _explain_unknown(name: str, known: Collection[str], hint: str | None) -> str
     return f"{name[:100]!r} is not supported; {supported}. If the '?' is part of the key, encode it as %3F"
 
 
-# MERGED: ``max-wait``: how long a request may wait until the node can do what it asks for.
-
 MAX_WAIT_PARAMETER = "max-wait"
 WAIT_S_MAX = 60.0
 
 
 def read_max_wait(query: Query) -> float:
-    """In seconds. Raises ``ProblemError`` (400)."""
+    """Return how many seconds a request may wait for the node. Raises ``OperationError``."""
     wait_s = read_seconds(query, MAX_WAIT_PARAMETER, default=DEFAULT_WAIT_S, at_most=WAIT_S_MAX)
     assert wait_s is not None
     return wait_s
 
 
-# MERGED: Parameters that are a time: a number of seconds, or a duration such as ``1m30s``.
-
-
 def read_seconds(query: Query, name: str, *, default: float | None, at_most: float) -> float | None:
-    """``default`` if the parameter is not there. Raises ``OperationError``."""
+    """Parse a number of seconds or a duration such as ``1m30s``. Raises ``OperationError``."""
     return parse_seconds(name, query[name], at_most) if name in query else default

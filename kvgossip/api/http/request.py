@@ -1,4 +1,4 @@
-"""A request as handlers see it: its raw target, its headers, its body, and the connection that it came on."""
+"""The request object that handlers receive, and their interface to its connection."""
 
 from collections.abc import Callable
 from typing import Any, Generic, Protocol, TypeVar, cast, overload
@@ -14,7 +14,7 @@ D = TypeVar("D")
 
 
 class ClientConnection(BodySource, Protocol):
-    """The connection of a request, as far as handlers use it (``api/http_server/connection.py``)."""
+    """The part of ``api/http_server/connection.py`` that handlers use."""
 
     client: str
     """The address of the client; empty if it is not known."""
@@ -23,15 +23,15 @@ class ClientConnection(BodySource, Protocol):
 
     @property
     def is_lost(self) -> bool:
-        """True if no answer can reach the client."""
+        """True if a response can no longer reach the client."""
         ...
 
     def write(self, data: bytes) -> None:
-        """Raises ``ConnectionResetError`` if the client has gone."""
+        """Raises ``ConnectionResetError`` if the client has disconnected."""
         ...
 
     async def drain(self) -> None:
-        """Wait while the client is slow to read. Raises ``ConnectionResetError`` if it has gone."""
+        """Wait for the write buffer to drain. Raises ``ConnectionResetError`` on disconnect."""
         ...
 
     def close_on_client_eof(self) -> None: ...
@@ -49,7 +49,7 @@ class ClientConnection(BodySource, Protocol):
 
 
 class RequestKey(Generic[T]):
-    """Something that is noted with a request while it is answered. ``name`` is for people."""
+    """A typed key for per-request state. ``name`` is used only in error messages."""
 
     __slots__ = ("name",)
 
@@ -58,7 +58,7 @@ class RequestKey(Generic[T]):
 
 
 class Request:
-    """What a client asks for. Handlers may note things in it, each with a ``RequestKey``."""
+    """An HTTP request. Handlers can attach state to it by indexing it with a ``RequestKey``."""
 
     __slots__ = (
         "_attributes",
@@ -82,8 +82,11 @@ class Request:
         body: bytes | None = None,
         content: BodyStream | None = None,
     ) -> None:
-        """``key``: what the target names, if that needs no decoding. ``body``: all of it, if it came with
-        the head; otherwise it comes as ``content``."""
+        """Create a request.
+
+        ``key`` is set if the target names a key that needs no decoding. ``body`` is set if the entire body
+        arrived with the headers; otherwise it is streamed through ``content``.
+        """
         self.connection = connection
         self.method = method
         self.target = target
@@ -91,7 +94,7 @@ class Request:
         self.key = key
         self.body = body
         self.is_response_started = False
-        """True once some of the answer was sent."""
+        """True once any part of the response has been sent."""
         self._content = content
         self._attributes: dict[RequestKey[Any], object] | None = None
 

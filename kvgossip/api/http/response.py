@@ -1,8 +1,8 @@
-"""What goes back to a client: a whole answer, written to the connection in one piece.
+"""HTTP responses that are built in memory and sent in a single write.
 
-Header values come from this package alone (hexadecimal, base64, stamps, and content types that were checked
-when they were stored), so none of them has a line break. An answer whose length is not known when it begins
-is a stream (``api/streaming_response.py``).
+Header values are not escaped. They cannot contain line breaks, because they all come from this package:
+hexadecimal, base64, timestamps, and content types that were validated when stored. For responses of unknown
+length, see ``api/streaming_response.py``.
 """
 
 import json
@@ -19,19 +19,22 @@ from kvgossip.model.causality.dot import Dot
 Json = Mapping[str, "Json"] | Sequence["Json"] | str | int | float | bool | None
 
 SECURITY_HEADERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
-"""Headers of every answer. A browser shows a stored page without running its scripts: they would have the
-rights of whoever opens it."""
+"""Sent with every response, so that scripts in a stored page cannot run with the permissions of the user who
+opens it.
+"""
 NO_CACHE_HEADERS = {"Cache-Control": "no-cache"}
-"""A cache asks the node each time whether what it keeps is still right. Every answer says so, unless it says
-something else: without it, caches decide by themselves for how long they keep an answer."""
+"""The default cache policy: revalidate on every use.
+
+Without it, caches would choose a lifetime heuristically.
+"""
 _BODYLESS_STATUSES = (204, 304)
 CONNECTION_CLOSE = "Connection: close\r\n"
 
 
 class Response(ABC):
-    """What a handler returns: an ``Answer``, or a stream that it has written itself.
+    """The result of a handler: a ``BufferedResponse``, or a stream that it has already written.
 
-    ``must_close``: the connection is closed after it.
+    If ``must_close`` is set, the connection is closed after the response.
     """
 
     __slots__ = ("must_close", "status")
@@ -43,13 +46,13 @@ class Response(ABC):
 
     @abstractmethod
     async def finish(self, request: Request) -> None:
-        """Send what was not sent yet. Raises ``ConnectionResetError`` if the client has gone."""
+        """Send the rest of the response. Raises ``ConnectionResetError`` if the client has disconnected."""
 
 
 class BufferedResponse(Response):
-    """Status, headers and the whole body.
+    """A response whose entire body is in memory.
 
-    ``headers`` may also be finished header lines, which is faster: the most frequent answers have them.
+    ``headers`` may be a string of preformatted lines, which the most frequent responses use for speed.
     """
 
     __slots__ = ("_body", "_headers", "dot")
@@ -62,14 +65,14 @@ class BufferedResponse(Response):
         self._headers = headers
         self._body = body
         self.dot: Dot | None = None
-        """The write that this answer acknowledges."""
+        """The write that this response acknowledges."""
 
     def add_headers(self, headers: Mapping[str, str]) -> None:
-        """A name that is there already gets a second line."""
+        """Append headers without replacing existing ones of the same name."""
         self._headers = self._lines() + format_headers(headers)
 
     def mark_accepted(self) -> None:
-        """Make this a 202: it was begun, and is not done."""
+        """Change the status to 202 Accepted."""
         self.status = 202
 
     async def finish(self, request: Request) -> None:
@@ -81,7 +84,7 @@ class BufferedResponse(Response):
         await connection.drain()
 
     def encode(self, *, is_head: bool, connection: str) -> bytes:
-        """The whole answer as bytes. ``connection``: the lines that say whether the connection stays open."""
+        """Serialize the response. ``connection`` holds the ``Connection`` and ``Keep-Alive`` lines."""
         status, body = self.status, self._body
         lines = self._headers if type(self._headers) is str else self._lines()
         if "\nCache-Control:" not in lines:
@@ -104,7 +107,7 @@ RESPONSE_PREFIXES = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n{format_headers(SECURITY_HEADERS)}"
     for status in HTTPStatus
 }
-"""How an answer begins, by its status."""
+"""The status line and security headers for each status code."""
 _NO_CACHE_LINE = format_headers(NO_CACHE_HEADERS)
 
 
@@ -119,14 +122,14 @@ def compact_json_response(document: Json) -> BufferedResponse:
 
 
 class _DateCache:
-    """The text of the current second, made once."""
+    """The formatted date, computed at most once per second."""
 
     second = 0.0
     text = ""
 
 
 def http_date() -> str:
-    """The value of ``Date``."""
+    """Return the current value of the ``Date`` header."""
     if not 0.0 <= time() - _DateCache.second < 1.0:
         _DateCache.second = time() // 1
         _DateCache.text = formatdate(_DateCache.second, usegmt=True)

@@ -1,8 +1,8 @@
-"""The raw target of a request, split and decoded without ever normalising it.
+"""Splits and decodes the request target without normalizing it.
 
 A key is opaque bytes and never a path, so everything after ``/v1/kv/`` is the key, percent-decoded once:
-``%2F`` equals ``/``; ``%00``, ``.``, ``..``, ``//`` and a trailing ``/`` are legal and distinct. Routers and
-URL classes rewrite some of these, which is why neither is used here.
+``%2F`` equals ``/``; ``%00``, ``.``, ``..``, ``//`` and a trailing ``/`` are legal and distinct. Routing and
+URL libraries rewrite some of these, which is why neither is used here.
 
 Source: RFC 9112 section 3.2 (forms of the target), RFC 3986 section 2.1 (percent-encoding).
 """
@@ -31,13 +31,13 @@ def split_target(raw: str) -> tuple[str, str]:
 
 
 def split_authority(raw: str) -> str | None:
-    """The host of a target that is a whole URL; None if the target names none."""
+    """Return the authority of an absolute-form target, or None for any other form."""
     _, separator, rest = raw.partition("://")
     return rest.partition("/")[0] if separator and not raw.startswith("/") else None
 
 
 def decode_name(encoded: str) -> bytes:
-    """The bytes of a percent-encoded name; a '+' is a plus. Raises ``ProblemError`` (400)."""
+    """Percent-decode a key name, leaving '+' unchanged. Raises ``ProblemError`` (400)."""
     return decode_percent(encoded, Problem.BAD_KEY)
 
 

@@ -1,1 +1,1 @@
-"""The port for clients: its connections, from the first byte to the last."""
+"""The HTTP/1.1 server: connection handling and request parsing. Start with ``connection``."""

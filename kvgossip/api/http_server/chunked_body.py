@@ -1,12 +1,11 @@
-"""A body that comes in chunks, taken apart by a parser of its own.
+"""Decodes a chunked request body with a dedicated parser.
 
-The parser does not say where in its bytes a body ends. But every body in chunks ends with an empty line, so
-the bytes are cut behind each empty line, and nothing of the next request ever reaches this parser.
+httptools does not report the offset at which a body ends. Every chunked body ends with an empty line,
+however, so the input is split after each empty line, and no byte of the next request reaches this parser.
 
-A body may be followed by headers (trailers). They change nothing: a trailer must not set what the head has
-not said.
+Trailers are ignored, so that they cannot add headers to the request.
 
-Sources: RFC 9112, section 7.1 (chunks, their extensions, trailers); CVE-2024-22019 (endless extensions).
+Sources: RFC 9112, section 7.1 (chunks, extensions, trailers); CVE-2024-22019 (unbounded extensions).
 """
 
 import re
@@ -18,11 +17,13 @@ from kvgossip.api.http.body_stream import BodyError, BodyStream
 
 OVERHEAD_BYTES_MAX = 64 << 10
 OVERHEAD_PER_BYTE = 16
-"""How much may come beside a body: this much, and so much more for each of its bytes. A chunk of one byte
-takes five: its size and two line ends."""
+"""The limit on framing overhead is a fixed allowance plus this much per body byte.
+
+A one-byte chunk needs five bytes for its size and two line endings.
+"""
 _DUMMY_HEAD = b"POST / HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n\r\n"
 _EMPTY_LINE = re.compile(rb"\r\n\r\n(?<!\n\r\n\r\n)")
-"""An empty line, unless it follows another one: a body would have ended with the first."""
+"""Matches only the first of consecutive empty lines, since a body would have ended there."""
 
 
 class ChunkedDecoder:
@@ -36,10 +37,10 @@ class ChunkedDecoder:
         self._parser = HttpRequestParser(_ParserCallbacks(content))
         self._parser.feed_data(_DUMMY_HEAD)
         self.has_failed = False
-        """True once the body is garbled. Nothing can be found behind it."""
+        """True after a framing error, which makes it impossible to locate the next request."""
 
     def feed(self, data: bytes) -> bytes:
-        """Take what belongs to the body. Returns what came behind its end."""
+        """Consume body data, and return any bytes that follow the end of the body."""
         content, start = self._content, 0
         for end in _split_offsets(data):
             try:
@@ -62,8 +63,6 @@ class ChunkedDecoder:
 
 
 class _ParserCallbacks:
-    """What the parser calls."""
-
     __slots__ = ("on_body", "on_message_complete")
 
     def __init__(self, content: BodyStream) -> None:
@@ -72,9 +71,9 @@ class _ParserCallbacks:
 
 
 def _split_offsets(data: bytes) -> Iterator[int]:
-    """Where to cut: behind each empty line, and at the end.
+    """Yield the offset after each empty line, and the end of ``data``.
 
-    An empty line may have begun in earlier bytes, so the first three come one by one.
+    An empty line may have started in the previous read, so the first three bytes are fed one at a time.
     """
     yield from range(1, min(len(data), 4))
     for match in _EMPTY_LINE.finditer(data):

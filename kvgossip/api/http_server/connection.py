@@ -1,18 +1,18 @@
-"""A connection of a client: one request at a time, bounded in time and memory.
+"""An HTTP client connection, which serves one request at a time with bounded time and memory.
 
-``states.py`` has the table of its states. Each state has a deadline, and one timer serves them all: it looks
-what is due, so a state that ends in time costs no timer.
+``states.py`` lists the states and their deadlines. A single lazy timer checks all deadlines, so a state that
+ends in time needs no timer of its own.
 
-``reader.py`` finds the requests. A cached response is sent at once (``api/cached_gets.py``). Any other
-plain request is answered by the short path (``api/fast_path.py``) without a task: a PUT once the disk has
-it, a GET at the end of this turn of the event loop. All others get a task and the router.
-What a client sends meanwhile waits as bytes.
+``request_reader.py`` parses the requests. A cached response is sent immediately (``api/cached_gets.py``).
+Other simple requests take the fast path (``api/fast_path.py``), which responds to a PUT once it is durable
+and to a GET at the end of the event loop iteration. All remaining requests get a task and go to the router.
+Pipelined requests stay buffered as unparsed bytes.
 
-In every state a client must read what it is sent, within ``ANSWER_TIMEOUT_S``, or some of it if it follows
-keys. While it does not, its next request waits.
+In every state, the client must read pending output within ``WRITE_TIMEOUT_S``; on a watch stream, any
+progress suffices. Its next request is not started until it has done so.
 
-A client may close its sending side and still gets all its answers. The node closes a connection in steps
-(``closing.py``), so a request that crosses the end is not answered by a reset.
+A client that half-closes the connection still receives all its responses. The node uses a lingering close, so
+that a request that races with the close does not cause a TCP reset.
 """
 
 import asyncio
@@ -42,16 +42,16 @@ from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unrea
 from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX, HEAD_TIMEOUT_S, LINGER_S
 
 WRITE_TIMEOUT_S = 60.0
-"""The largest value over the slowest link that we serve (``api/http/body.py``)."""
+"""Roughly the transfer time of the largest value at the minimum rate (``api/http/body.py``)."""
 FIRST_REQUEST_S = 0.2
-"""How long the first request of a client may be on its way, when the node stops."""
+"""How long a stopping node waits for the first request on a new connection."""
 PIPELINED_BYTES_MAX = 64 << 10
-"""With more than this behind the request that is being answered, the node reads no further."""
+"""Reading pauses when more than this is buffered behind the current request."""
 _G = ord("G")
 
 
 class Connection(asyncio.Protocol):
-    """One connection."""
+    """The state machine of one HTTP/1.1 connection."""
 
     def __init__(self, listener: "Listener[Connection]") -> None:
         self._listener = listener
@@ -66,29 +66,29 @@ class Connection(asyncio.Protocol):
         self._reader = RequestReader(listener.head_cache)
         self._is_reading = True
         self._is_body_buffer_full = False
-        """Somebody has yet to read what has come of a body."""
+        """True while the handler is behind in consuming the request body."""
         self._has_received_eof = False
         """The client has closed its sending side."""
         self._closes_on_eof = False
         self._state = IDLE
         self.free_since_s = self._loop.time()
-        """When the last answer was sent, or the connection made, by the clock of the event loop."""
+        """Event loop time of the last response, or of the connection's creation."""
         self._is_new = True
-        """True until the first answer."""
+        """True until the first response."""
         self._deadline_s = self.free_since_s + self.idle_timeout_s
-        """When the state must have ended."""
+        """The deadline of the current state."""
         self._write_timeout = WriteTimeout()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = inf
         self._task: asyncio.Task[None] | None = None
-        """Answers a request. The event loop alone would not keep it."""
+        """The running handler. The event loop holds only a weak reference to it."""
         self._on_watch_disconnect: Callable[[], None] | None = None
         self._closing: LingeringClose | None = None
 
-    # -- what the event loop calls
+    # -- asyncio.Protocol callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # that of uvloop is no subclass
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass
         peer = transport.get_extra_info("peername")
         self.client = str(peer[0]) if peer else ""
         self._arm_timer(self._deadline_s)
@@ -143,9 +143,9 @@ class Connection(asyncio.Protocol):
             self._update_flow_control()
 
     def eof_received(self) -> bool:
-        """The client has closed its sending side. True: the connection stays open for its answers.
+        """Handle a half-close. Return True to keep the connection open for pending responses.
 
-        With TLS it ends at once: the transports of asyncio and uvloop cannot do otherwise.
+        A TLS connection closes immediately, because asyncio and uvloop do not support half-closing it.
         """
         self._has_received_eof = True
         is_tls = self._transport is None or not self._transport.can_write_eof()
@@ -158,7 +158,7 @@ class Connection(asyncio.Protocol):
         return True
 
     def pause_writing(self) -> None:
-        """The client is slow to read. A handshake of TLS may say so before there is a connection."""
+        """Start the write timeout. A TLS handshake may call this before ``connection_made``."""
         if self._transport is None:
             return
         deadline_s = self._loop.time() + WRITE_TIMEOUT_S
@@ -170,21 +170,21 @@ class Connection(asyncio.Protocol):
         if self._state is IDLE:
             self._start_next_request()
 
-    # -- what a request does with its connection
+    # -- interface for request handlers
 
     @property
     def is_lost(self) -> bool:
-        """True if no answer can reach the client."""
+        """True if a response can no longer reach the client."""
         return self._state >= CLOSING
 
     def write(self, data: bytes) -> None:
-        """Raises ``ConnectionResetError`` if the client has gone."""
+        """Raises ``ConnectionResetError`` if the client has disconnected."""
         if self._transport is None or self._state is CLOSING or self._transport.is_closing():
             raise ConnectionResetError("the client has disconnected")
         self._transport.write(data)
 
     async def drain(self) -> None:
-        """Wait while the client is slow to read. Raises ``ConnectionResetError`` if it has gone."""
+        """Wait for the write buffer to drain. Raises ``ConnectionResetError`` on disconnect."""
         while self._write_timeout.deadline_s < inf and not self.is_lost:
             await self._write_timeout.wait()
         if self.is_lost:
@@ -199,31 +199,30 @@ class Connection(asyncio.Protocol):
         self._update_flow_control()
 
     def close_on_client_eof(self) -> None:
-        """The answer never ends by itself, so it ends when the client closes its sending side.
+        """End an unbounded response when the client half-closes the connection.
 
-        If that has happened already, the client gets what is written in this turn of the loop.
+        If it already has, it still receives the data written in this event loop iteration.
         """
         self._closes_on_eof = True
         if self._has_received_eof and self._transport is not None:
             self._loop.call_soon(self._transport.close)
 
     def cancel_on_client_eof(self) -> None:
-        """End the connection when the client closes its sending side: the request must not go on for nobody.
+        """Treat a future half-close as a disconnect, so that an abandoned request stops running.
 
-        A client that did so before gets its answer.
+        A client that has already half-closed still receives its response.
         """
         self._closes_on_eof = True
 
     @property
     def watches_max(self) -> int:
-        """How many connections may watch."""
+        """The limit on concurrent watch streams."""
         return self._listener.watches_max
 
     def begin_watch(self, on_disconnect: Callable[[], None]) -> bool:
-        """The answer is a stream without an end. False if there are too many of them.
+        """Turn the response into a watch stream. Return False if the watch limit is reached.
 
-        It does not take the place of a client that asks for something, and its client may read slowly.
-        ``end`` is called when the client has gone.
+        The stream does not count toward the connection limit, and its client may read slowly.
         """
         if self.is_lost or not self._listener.on_watch_started(self):
             return False
@@ -240,14 +239,14 @@ class Connection(asyncio.Protocol):
         if self._state is STREAM:
             self._enter(RESPONDING, inf)
 
-    # -- the end
+    # -- closing
 
     def force_close(self) -> None:
-        """Close the connection in steps. What the client still sends is dropped."""
+        """Start a lingering close, which discards any further input."""
         if self.is_lost:
             return
         self._enter(CLOSING, inf)
-        self.resume_reading()  # or the end of what the client sends would never be seen
+        self.resume_reading()  # needed to detect the client's EOF
         transport = self._transport
         if transport is None or transport.is_closing():
             return
@@ -256,12 +255,12 @@ class Connection(asyncio.Protocol):
         self._write_timeout.clear()
 
     def abort(self) -> None:
-        """Drop the connection at once, with what the client has not read."""
+        """Close the connection immediately, discarding unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
     def close_if_idle(self) -> bool:
-        """Close the connection, unless a request is being answered or is coming. True if that was done."""
+        """Close the connection and return True, unless a request is in progress or arriving."""
         if self._state is not IDLE or self._has_pending_input:
             return False
         self.force_close()
@@ -269,7 +268,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def has_unsent(self) -> bool:
-        """True if the client has not read enough to make room for the rest of an answer."""
+        """True if part of a response is still in the write buffer."""
         if self._transport is None:
             return False
         if self._closing is not None:
@@ -278,11 +277,11 @@ class Connection(asyncio.Protocol):
 
     @property
     def awaits_first_request(self) -> bool:
-        """True if its client may have sent a request that is still on its way, and never got an answer."""
+        """True if the connection is so new that its first request may still be in transit."""
         is_idle = self._state in (IDLE, HEAD)
         return self._is_new and is_idle and self._loop.time() < self.free_since_s + FIRST_REQUEST_S
 
-    # -- from one state to the next
+    # -- state transitions
 
     def _enter(self, state: ConnectionState, deadline_s: float) -> None:
         assert state in TRANSITIONS[self._state], f"{state.name} behind {self._state.name}"
@@ -292,7 +291,7 @@ class Connection(asyncio.Protocol):
             self._arm_timer(deadline_s)
 
     def _start_next_request(self) -> None:
-        """Begin with the next request, if its head has come."""
+        """Dispatch the next request if its headers have arrived."""
         state, reader = self._state, self._reader
         if state is not IDLE and state is not HEAD:
             return
@@ -324,9 +323,9 @@ class Connection(asyncio.Protocol):
             self._update_flow_control()
 
     def send_fast_response(self, response: bytes, *, is_last: bool) -> None:
-        """The short path has the answer to a request. ``is_last``: the connection ends with it."""
+        """Send a response from the fast path, and close the connection if ``is_last`` is set."""
         if self._state is not RESPONDING:
-            return  # the client has gone
+            return  # the client has disconnected
         assert self._transport is not None
         try:
             self._transport.write(response)
@@ -334,31 +333,30 @@ class Connection(asyncio.Protocol):
             self._on_response_sent(is_last=is_last)
 
     def dispatch_to_router(self, request: Request) -> None:
-        """Answer a request by a task of its own."""
+        """Handle a request in a task of its own."""
         if self._state is not RESPONDING:
-            return  # the client has gone
+            return  # the client has disconnected
         coroutine = self._route_and_respond(request)
-        if sys.version_info >= (3, 12):  # it begins now, and not in the next turn of the loop
+        if sys.version_info >= (3, 12):  # an eager task saves one event loop iteration
             self._task = asyncio.Task(coroutine, loop=self._loop, eager_start=True)
         else:
             self._task = self._loop.create_task(coroutine)
 
     async def _route_and_respond(self, request: Request) -> None:
-        """Let the router answer, and send that."""
         try:
             response = await respond(self._listener, request)
             if self._listener.is_shutting_down:
                 response.force_close()
             await response.finish(request)
             is_last = response.must_close or not request.head.keep_alive
-        except ConnectionError as error:  # the client has gone, or the answer was broken off
+        except ConnectionError as error:  # the client disconnected, or the response was aborted
             drop_tracebacks(error)
             is_last = True
         if not self.is_lost:
             self._on_response_sent(is_last=is_last, request=request)
 
     def _on_response_sent(self, *, is_last: bool, request: Request | None = None) -> None:
-        """An answer was sent. ``request``: the one whose body may still be coming."""
+        """Leave the responding state. Pass ``request`` if its body may still be arriving."""
         self._is_new = self._closes_on_eof = False
         self.free_since_s = now_s = self._loop.time()
         if is_last or self._listener.is_shutting_down:
@@ -371,7 +369,7 @@ class Connection(asyncio.Protocol):
             self._await_request(now_s)
 
     def _check_discarded_body(self) -> None:
-        """Go on once the body that nobody reads has ended."""
+        """Wait for the next request once the discarded body has ended."""
         if self._has_received_eof or self._reader.has_failed:
             self.force_close()
         elif not self._reader.is_in_body:
@@ -380,14 +378,14 @@ class Connection(asyncio.Protocol):
     def _await_request(self, since_s: float) -> None:
         self._enter(IDLE, since_s + self.idle_timeout_s)
         if self._reader.buffer or self._has_received_eof:
-            self._loop.call_soon(self._start_next_request)  # later, so that other clients have their turn
+            self._loop.call_soon(self._start_next_request)  # deferred for fairness to other clients
         elif not self._is_reading:
             self._update_flow_control()
 
     def _update_flow_control(self) -> None:
-        """Read from the client, unless more than enough has come that waits for something else."""
+        """Pause reading while too much input is buffered, and resume it otherwise."""
         is_busy = self._write_timeout.deadline_s < inf or self._state in (RESPONDING, STREAM, DISCARDING)
-        is_busy |= self._state is IDLE and bool(self._reader.buffer)  # other clients have their turn first
+        is_busy |= self._state is IDLE and bool(self._reader.buffer)  # yielding to other clients
         is_reading = not (
             self._is_body_buffer_full or (is_busy and self._reader.buffered_bytes > PIPELINED_BYTES_MAX)
         )
@@ -400,24 +398,24 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _reject(self, error: ProblemError) -> None:
-        """Answer what is no request, or a connection too many. Nothing else can come on it."""
+        """Send an error and close, after an unparsable request or at the connection limit."""
         assert self._transport is not None
         self._transport.write(encode_rejection(self._listener, error))
         self.force_close()
 
     def _fail(self, error: Exception) -> None:
-        """A bug has struck before the router had the request. The client gets a response all the same."""
+        """Send an error response for an unexpected exception outside the router."""
         self._reject(problem_of(error))
 
     # -- deadlines
 
     @property
     def _has_pending_input(self) -> bool:
-        """True if something of a request has come, even if the event loop has not read it yet."""
+        """True if request bytes have arrived, including those still in the kernel's buffer."""
         return bool(self._reader.buffer) or (self._transport is not None and has_unread(self._transport))
 
     def _arm_timer(self, at_s: float) -> None:
-        """Look what is due at ``at_s``, or earlier if that was asked for."""
+        """Ensure that the timer fires no later than ``at_s``."""
         if at_s < self._timer_s:
             self._stop_timer()
             self._timer, self._timer_s = self._loop.call_at(at_s, self._on_timer), at_s
@@ -428,7 +426,7 @@ class Connection(asyncio.Protocol):
         self._timer, self._timer_s = None, inf
 
     def _on_timer(self) -> None:
-        """End what has taken too long, and look again when something else can be due."""
+        """Enforce the deadlines that have passed, and rearm the timer for the next one."""
         self._timer, self._timer_s = None, inf
         now_s = self._loop.time()
         if now_s >= self._write_timeout.deadline_s:
@@ -442,7 +440,7 @@ class Connection(asyncio.Protocol):
             self._arm_timer(min(self._deadline_s, self._write_timeout.deadline_s))
 
     def _on_write_timeout(self, now_s: float) -> None:
-        """Drop the connection, unless its client follows keys, and has read something."""
+        """Abort the connection, unless it is a watch stream whose client has made progress."""
         unsent_bytes = 0 if self._transport is None else self._transport.get_write_buffer_size()
         if self._state is STREAM and self._write_timeout.has_progressed(unsent_bytes):
             self._write_timeout.deadline_s = now_s + WRITE_TIMEOUT_S

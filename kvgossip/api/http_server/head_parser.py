@@ -1,11 +1,11 @@
-"""Reads one head: the request line and the headers, which may come in pieces.
+"""Incrementally parses a request head, which consists of the request line and the headers.
 
-httptools (the parser of Node.js) refuses a head at its first wrong byte. What it has accepted is so regular
-that it can be split at line ends and colons, which is faster than a call for each header. It sets no limits,
-so the bytes are counted here: of the target, of each line, of all lines.
+httptools (the Node.js parser) rejects a head at the first invalid byte. A head that it accepts can simply be
+split at line endings and colons, which is faster than a callback per header. It enforces no size limits, so
+this module limits the target, each line, and the total.
 
-The request line is also matched here, because the parser is laxer than RFC 9112: it takes several spaces, and
-the names of other protocols.
+The request line is checked again here, because httptools is more lenient than RFC 9112: it accepts repeated
+spaces and the names of other protocols.
 
 Sources: RFC 9112, sections 3 (the request line) and 11.2 (request smuggling).
 """
@@ -29,18 +29,17 @@ HEAD_BYTES_MAX = 2 * HEADER_BYTES_MAX
 """The request line and all headers together."""
 HEADERS_MAX = 100
 HEAD_TERMINATOR = b"\r\n\r\n"
-"""What a head ends with."""
 
 _REQUEST_LINE = re.compile(rb"([A-Z-]+) ([!-~]+)(?: HTTP/([0-9]\.[0-9]))?\r\n")
 _REQUEST_LINE_OVERHEAD_BYTES = 32
-"""What a request line has besides its target, at most."""
+"""The maximum length of a request line, excluding its target."""
 _NO_CALLBACKS = object()
-"""Who is told what the parser finds."""
+"""httptools is used only for validation, so it gets no callbacks."""
 _INVALID_REQUEST = "the request is not valid HTTP/1.1"
 
 
 class ParsedHead(NamedTuple):
-    """A whole head. Its headers begin at ``headers_at``."""
+    """A complete request head."""
 
     method: str
     target: bytes
@@ -49,7 +48,7 @@ class ParsedHead(NamedTuple):
 
 
 class HeadParser:
-    """Reads one head."""
+    """A single-use parser for one request head."""
 
     __slots__ = ("_parsed_bytes", "_parser")
 
@@ -58,14 +57,15 @@ class HeadParser:
         self._parsed_bytes = 0
 
     def parse(self, data: bytes) -> ParsedHead | None:
-        """The head, once it is whole. ``data``: all that has come of it, and nothing behind its end.
+        """Return the parsed head, or None if it is incomplete.
 
-        Raises ``ProblemError``: 400, 414, 431, 501.
+        ``data`` must hold all bytes of the head received so far, and none beyond its end. Raises
+        ``ProblemError`` (400, 414, 431 or 501).
         """
         try:
             self._parser.feed_data(data[self._parsed_bytes :])
         except HttpParserUpgrade:
-            pass  # the head is whole, and its client may have another protocol; what follows is HTTP
+            pass  # the head is complete; ignore the upgrade and continue with HTTP
         except HttpParserError as error:
             raise _to_problem(error, data) from None
         self._parsed_bytes = len(data)
@@ -83,7 +83,7 @@ class HeadParser:
 
 
 def _version_of(text: bytes | None) -> HttpVersion:
-    """A request without a version is one of HTTP/0.9."""
+    """A request line without a version means HTTP/0.9."""
     return HttpVersion(0, 9) if text is None else HttpVersion(*map(int, text.split(b".")))
 
 
@@ -95,7 +95,7 @@ def _to_problem(error: HttpParserError, data: bytes) -> ProblemError:
 
 
 def _check_size(head: bytes) -> None:
-    """Raise ``ProblemError`` (414, 431) if a head, or what has come of it, is too large."""
+    """Raise ``ProblemError`` (414 or 431) if a complete or partial head is too large."""
     if head.count(b"\r\n") > HEADERS_MAX + 2:  # the request line and the empty line have one each
         raise _too_large(f"the request has more than {HEADERS_MAX} headers")
     if len(head) <= TARGET_BYTES_MAX:
@@ -119,7 +119,7 @@ def _check_size(head: bytes) -> None:
 
 
 def _target_bytes(request_line: bytes) -> int:
-    """The length of the target, or of what has come of it."""
+    """Return the length of the target, which may be incomplete."""
     return len(request_line.partition(b" ")[2].partition(b" ")[0])
 
 

@@ -1,18 +1,18 @@
-"""The rules that the headers of a request keep, and a memory of headers that kept them.
+"""Validates request headers, and caches the parsed form of valid ones.
 
-The parser (httptools, which wraps the one of Node.js) refuses what has no clear end: two lengths, a length
-beside chunks, folded lines, single line breaks and so on. These rules are ours:
+httptools (the Node.js parser) already rejects ambiguous framing, such as two lengths, a length with chunked
+encoding, folded lines and bare line feeds. This module adds two rules:
 
-* HTTP/1.1 has one ``Host``, and no version has two. A second header of another kind that has one value is
-  refused too. Two programs on the way of a request might each believe another one.
-* The last transfer coding is ``chunked``, and HTTP/1.0 has none. Otherwise nothing tells where the body ends.
+* HTTP/1.1 requires ``Host``. Neither it nor any other single-valued header may be repeated, because a
+  proxy and the node might use different values.
+* The last transfer coding must be ``chunked``, and HTTP/1.0 allows none. Otherwise the length of the body
+  is unknown.
 
-Clients send the same headers again and again. So what was found is remembered by their bytes, and the next
-request with them needs no parser. That is sound because what follows a head depends on its headers alone:
-``api/http_server/request_reader.py`` takes the body apart in the same way, wherever the head came from.
+Clients tend to repeat the same headers, so results are cached by their raw bytes and later requests skip the
+parser. This is safe because body framing depends only on the headers: ``api/http_server/request_reader.py``
+reads the body in the same way for cached and freshly parsed heads.
 
-Sources: RFC 9112, sections 3.2 (``Host``), 6.1 and 6.3 (the length of a body), 9.3 (whether a connection
-persists).
+Sources: RFC 9112, sections 3.2 (``Host``), 6.1 and 6.3 (body length), 9.3 (persistence).
 """
 
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -28,7 +28,7 @@ from kvgossip.service.validation import checked_content_type
 CACHED_HEADS_MAX = 512
 """About 1 MB. A client that changes its headers each time gains nothing, and costs little."""
 CACHED_HEAD_BYTES_MAX = 1_024
-"""Longer headers are not remembered."""
+"""Longer header blocks are not cached."""
 AMBIGUOUS_LENGTH = (
     "the length of the body is ambiguous; send either Content-Length or Transfer-Encoding: chunked"
 )
@@ -40,7 +40,7 @@ _SINGLETON_HEADERS = frozenset(
         *("transfer-encoding", "user-agent"),
     }
 )
-"""Headers that have one value, and that a request has once."""
+"""Headers that may occur only once in a request."""
 _FAST_PATH_HEADERS = frozenset(
     {
         *("host", "connection", "content-length", "content-type", "authorization", "kv-session"),
@@ -48,11 +48,11 @@ _FAST_PATH_HEADERS = frozenset(
         *("user-agent", "accept", "accept-encoding", "accept-language"),
     }
 )
-"""Headers that a plain request may have."""
+"""The only headers allowed in a request on the fast path."""
 
 
 def parse_headers(raw: bytes, version: HttpVersion, method: str) -> RequestHead:
-    """What headers say that the parser has accepted, without the last line end.
+    """Parse a header block that httptools has accepted, given without its final line ending.
 
     Raises ``ProblemError`` (400).
     """
@@ -82,12 +82,12 @@ def parse_headers(raw: bytes, version: HttpVersion, method: str) -> RequestHead:
 
 
 class HeadCache:
-    """The headers that the clients of one node have sent lately."""
+    """Recently parsed header blocks, shared by all connections of a node."""
 
     def __init__(self) -> None:
         self._heads: dict[bytes, RequestHead] = {}
         self.find = self._heads.get
-        """The headers that have these bytes; None if they are not known."""
+        """Look up a raw header block, returning None on a miss."""
 
     def store(self, raw: bytes, head: RequestHead) -> None:
         if len(self._heads) >= CACHED_HEADS_MAX:
@@ -99,12 +99,12 @@ class HeadCache:
 
 
 def malformed(detail: str) -> ProblemError:
-    """The answer to what is no request (400). The connection ends with it."""
+    """Return a 400 error that also closes the connection."""
     return ProblemError(Problem.BAD_REQUEST, detail, must_close=True)
 
 
 def _reject_duplicates(names: list[str]) -> None:
-    """Raise ``ProblemError`` (400) if a header comes twice that has one value."""
+    """Raise ``ProblemError`` (400) if a single-valued header is repeated."""
     for name in names:
         if name in _SINGLETON_HEADERS and names.count(name) > 1:
             if name == "host":
@@ -126,9 +126,9 @@ def _keeps_alive(headers: CIMultiDictProxy[str], version: HttpVersion, method: s
 
 
 def _parse_simple_headers(fields: dict[str, str], headers: CIMultiDictProxy[str]) -> SimpleHeaders | None:
-    """None if there is a header that only a handler understands, or a value that it may refuse.
+    """Return the values for the fast path, or None if a header is unsupported there or may be invalid.
 
-    ``fields`` are the values by the lowered names, and each has come once.
+    ``fields`` maps lowercase names to values. No header may be repeated.
     """
     if not fields.keys() <= _FAST_PATH_HEADERS or "" in fields.values():
         return None

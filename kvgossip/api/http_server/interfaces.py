@@ -1,4 +1,4 @@
-"""What a connection needs of the listener that it came to (``api/connections.py``)."""
+"""Interfaces between a connection, its listener (``api/connections.py``) and the fast path."""
 
 import logging
 from collections.abc import Awaitable, Callable
@@ -14,25 +14,25 @@ from kvgossip.runtime.read_cache import CachedResponse
 from kvgossip.service.errors import BUG_DETAIL
 
 C = TypeVar("C", contravariant=True)
-"""The connections of a listener."""
+"""The connection type of a listener."""
 
 _log = logging.getLogger("kvgossip.api")
 
 
 class FastPathResponder(Protocol):
-    """The connection of a plain request. One of the two is called, once."""
+    """The callbacks of a fast-path request. Exactly one is called, exactly once."""
 
     def send_fast_response(self, response: bytes, *, is_last: bool) -> None:
-        """Send a whole answer. ``is_last``: the connection ends with it."""
+        """Send an encoded response, and close the connection if ``is_last`` is set."""
         ...
 
     def dispatch_to_router(self, request: Request) -> None:
-        """Let the request take the long path after all."""
+        """Fall back to the router."""
         ...
 
 
 class FastPathHandler(Protocol):
-    """What answers plain requests: the short path."""
+    """The fast path, as a connection sees it."""
 
     @property
     def respond_from_cache(self) -> Callable[[CachedResponse, bytes, str], bytes | None]: ...
@@ -41,7 +41,7 @@ class FastPathHandler(Protocol):
 
 
 class Listener(Protocol[C]):
-    """Its node, its limits, and who answers. It counts its connections by what they do."""
+    """Provides connections with their limits and handlers, and tracks their lifecycle."""
 
     node: Node
     head_cache: HeadCache
@@ -67,9 +67,9 @@ class Listener(Protocol[C]):
 
 
 async def respond(listener: Listener[Any], request: Request) -> Response:
-    """What the router answers; if there is a bug, a 500 that ends the connection.
+    """Call the router. An unexpected error becomes a 500 that closes the connection.
 
-    Raises ``ConnectionError`` if the client has gone, or half an answer was sent.
+    Raises ``ConnectionError`` if the client has disconnected or the response was partly sent.
     """
     try:
         return await listener.handle(request)
@@ -85,7 +85,7 @@ async def respond(listener: Listener[Any], request: Request) -> Response:
 
 
 def encode_rejection(listener: Listener[Any], error: ProblemError) -> bytes:
-    """The last answer on a connection, to what is no request."""
+    """Encode the final error response for a connection that has no valid request."""
     response = error.to_response()
     response.add_headers(cors_headers(None, listener.node.allowed_origins))
     return response.encode(is_head=False, connection=CONNECTION_CLOSE)

@@ -1,14 +1,14 @@
-"""Requests out of the bytes of one connection, one at a time.
+"""Splits the byte stream of a connection into requests, one at a time.
 
-``next`` looks at no more than one head. What came behind it waits as bytes until the connection has answered,
-so a client that sends thousands of requests at once claims no more memory than its bytes.
+``next`` parses at most one head. Later input stays unparsed until the response has been sent, so thousands of
+pipelined requests use no more memory than their raw bytes.
 
-    head      from the memory (``heads.py``), or by a parser that reads this head alone (``head_parser.py``)
-    body      counted, or taken apart by a parser that reads this body alone (``chunks.py``)
+A head comes from the cache (``header_validation.py``) or from a fresh parser (``head_parser.py``). A body is
+delimited by its length, or decoded by another fresh parser (``chunked_body.py``).
 
-So nothing that a parser has seen of one request reaches the next one. That matters if a request asks for
-another protocol, as the first one of Java's client does with ``Upgrade: h2c``. The parser then takes the body
-for bytes of that protocol. Whoever goes on with such a parser reads the body as the next request.
+Parser state therefore never carries over between requests. This matters for upgrade requests, such as the
+``Upgrade: h2c`` that Java's client sends first. httptools treats their body as data of the new protocol, and
+a reused parser would read that body as the next request.
 
 Sources: RFC 9112, sections 2.2 (empty lines before a request), 6 (bodies) and 11.2 (request smuggling).
 """
@@ -35,7 +35,7 @@ _METHODS = {method.encode(): method for method in ("GET", "HEAD", "PUT", "DELETE
 
 
 class RequestReader:
-    """The requests that come on one connection. ``heads`` is the memory of its node."""
+    """Buffers and parses the requests of one connection."""
 
     __slots__ = (
         "_content",
@@ -50,32 +50,31 @@ class RequestReader:
     def __init__(self, head_cache: HeadCache) -> None:
         self._head_cache = head_cache
         self.buffer = b""
-        """What came behind the last request and its body, from ``_at`` on. Empty if that is nothing."""
+        """Input that is unparsed from ``_offset`` onward. Empty if everything has been consumed."""
         self._offset = 0
         self._parser: HeadParser | None = None
-        """That of the next head, if half of it has come."""
+        """The parser of a partly received head."""
         self._content: BodyStream | None = None
-        """The body that is coming, in ``_chunks`` or until none of ``_left_bytes`` are left."""
+        """The body being received, delimited by either ``_decoder`` or ``_remaining_bytes``."""
         self._decoder: ChunkedDecoder | None = None
         self._remaining_bytes = 0
 
     @property
     def buffered_bytes(self) -> int:
-        """How much is ``waiting``."""
         return len(self.buffer) - self._offset
 
     @property
     def is_in_body(self) -> bool:
-        """True while some of a body is still to come."""
+        """True while a request body is incomplete."""
         return self._content is not None
 
     @property
     def has_failed(self) -> bool:
-        """True if a body is garbled, so that nothing can be found behind it."""
+        """True after a framing error, which makes it impossible to locate the next request."""
         return self._decoder is not None and self._decoder.has_failed
 
     def receive(self, data: bytes) -> None:
-        """Take what has come."""
+        """Pass incoming data to the current body, and buffer the rest."""
         content = self._content
         if content is None:
             self.buffer = self.buffer[self._offset :] + data if self.buffer else data
@@ -93,16 +92,14 @@ class RequestReader:
                 content.feed_eof()
 
     def on_eof(self, error: Exception | None = None) -> None:
-        """Nothing more will come. Whoever reads a body that is not whole gets ``error``."""
+        """Handle the end of input. Reading an incomplete body then raises ``error``."""
         if self._content is not None:
             self._content.set_exception(error or TruncatedBodyError("the client has closed its sending side"))
 
     def next(self, connection: ClientConnection) -> Request | None:
-        """The next request, once its head is whole. Its body may still be coming.
+        """Return the next request once its head is complete. Its body may still be arriving.
 
-        ``connection``: the one that it came on.
-
-        Raises ``ProblemError`` if there is none: nothing can be found behind that.
+        Raises ``ProblemError`` for invalid input, after which the connection is unusable.
         """
         data = self.buffer
         line = _COMMON_REQUEST_LINE.match(data, self._offset)
@@ -124,10 +121,10 @@ class RequestReader:
         )
 
     def _parse(self, connection: ClientConnection, line: re.Match[bytes] | None) -> Request | None:
-        """The next request, if its headers are not in the memory. ``line``: the first one, if usual."""
+        """Parse a head that is not cached. ``line`` is the match of ``_COMMON_REQUEST_LINE``, if any."""
         data = self.buffer
         if self._parser is None:
-            if data[self._offset] in b"\r\n":  # old clients send an empty line behind a body
+            if data[self._offset] in b"\r\n":  # old clients send an empty line after a body
                 first = _NO_LINE_END.search(data, self._offset)
                 if first is None:
                     self.buffer, self._offset = b"", 0
@@ -156,7 +153,7 @@ class RequestReader:
         key: Key | None,
         body_offset: int,
     ) -> Request:
-        """Make the request, and take what has come of its body."""
+        """Create the request, and consume the buffered part of its body."""
         data = self.buffer
         length = head.content_length or 0
         end = body_offset + length

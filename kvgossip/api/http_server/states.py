@@ -1,16 +1,15 @@
-"""The states of a client's connection: the deadline and the limits of each, and what may follow.
+"""The states of an HTTP connection, with their deadlines, limits and transitions.
 
-    idle       the idle time, or until another client needs the place. At most CONNECTIONS_MAX connections
-    head       half a head has come: 12 s since its first byte, or since the answer before it.
-               Limits of the target, each header, all headers, and their number
-    answer     a request is answered, and its body may still be coming: the deadline of a body
-               (``api/http/body.py``), and 60 s to read the answer. Limits of the unread body and of what
-               came behind it
-    stream     a client follows keys: 60 s without progress. At most as many as there are files for
-    dropping   the answer was sent, and the rest of a body is dropped: 1 s
-    closing    ``closing.py``. At most 100 linger
-
-A connection can be lost in any state.
+IDLE        Waiting for a request, until the idle timeout or eviction at CONNECTIONS_MAX.
+HEAD        Part of a head has arrived. The rest is due 12 s after its first byte or the previous
+            response. The target, each header, and the total size and number of headers are limited.
+RESPONDING  Handling a request. Its body has a deadline (``api/http/body.py``), and the client has
+            60 s to read the response. Buffered body data and pipelined input are limited.
+STREAM      Streaming a watch, which times out after 60 s without progress. The number of streams
+            depends on the file descriptor limit.
+DISCARDING  The response has been sent, and the rest of the body is discarded for up to 1 s.
+CLOSING     In a lingering close. At most 100 connections linger.
+LOST        The socket is closed, which can happen in any state.
 """
 
 from collections.abc import Mapping
@@ -18,8 +17,6 @@ from enum import IntEnum, auto
 
 
 class ConnectionState(IntEnum):
-    """What a connection does now."""
-
     IDLE = auto()
     HEAD = auto()
     RESPONDING = auto()
@@ -30,7 +27,7 @@ class ConnectionState(IntEnum):
 
 
 IDLE, HEAD, RESPONDING, STREAM, DISCARDING, CLOSING, LOST = ConnectionState
-"""The states by their names, which are found several times as fast as the members of a class."""
+"""Module-level aliases, which are several times faster to look up than enum members."""
 
 TRANSITIONS: Mapping[ConnectionState, frozenset[ConnectionState]] = {
     IDLE: frozenset({HEAD, RESPONDING, CLOSING, LOST}),
@@ -41,4 +38,4 @@ TRANSITIONS: Mapping[ConnectionState, frozenset[ConnectionState]] = {
     CLOSING: frozenset({LOST}),
     LOST: frozenset(),
 }
-"""What may follow each state."""
+"""The valid successors of each state."""

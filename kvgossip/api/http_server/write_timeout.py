@@ -1,4 +1,4 @@
-"""What a client was sent and has not read: all of it has a deadline, or some of it if it follows keys."""
+"""Write timeouts and send buffer limits, which protect the node from slow readers."""
 
 import asyncio
 import socket
@@ -10,48 +10,51 @@ KERNEL_UNSENT_BYTES_MAX = 16 << 10
 
 
 def limit_send_buffers(transport: asyncio.Transport) -> None:
-    """Let little wait in the buffers of a connection, because there may be thousands like it.
+    """Keep the send buffers of a watch stream small, because there may be thousands of streams.
 
-    The kernel would otherwise take megabytes for a client that does not read, and version 2 of cgroups counts
-    them against the memory limit. Data in flight is not limited, so neither is the throughput.
+    The kernel would otherwise buffer megabytes for a client that does not read, and cgroup v2 counts them
+    against the memory limit. Data in flight is not limited, so neither is the throughput.
     """
     transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
     sock = transport.get_extra_info("socket")
     if sock is not None and hasattr(socket, "TCP_NOTSENT_LOWAT"):
-        with suppress(OSError):  # the client has gone
+        with suppress(OSError):  # the client has disconnected
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
 
 
 class WriteTimeout:
-    """``until_s``: when the client must have read, by the clock of the event loop. Infinite if it has."""
+    """Tracks the deadline by which a client must drain a full write buffer.
+
+    ``deadline_s`` is in event loop time, and is infinite unless writing is paused.
+    """
 
     __slots__ = ("_drained", "_unsent_bytes", "deadline_s")
 
     def __init__(self) -> None:
         self.deadline_s = inf
         self._unsent_bytes = 0
-        """What was unread when that was last looked at."""
+        """The size of the write buffer at the last check."""
         self._drained: asyncio.Future[None] | None = None
-        """Whoever writes waits for it."""
+        """The future that blocked writers await."""
 
     def start(self, unsent_bytes: int, deadline_s: float) -> None:
-        """So much waits that nothing more may be written."""
+        """Record that the write buffer is full."""
         self._unsent_bytes, self.deadline_s = unsent_bytes, deadline_s
 
     def clear(self) -> None:
-        """The client has read enough, or is gone."""
+        """Wake blocked writers, because the buffer has drained or the client has disconnected."""
         self.deadline_s = inf
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         self._drained = None
 
     def has_progressed(self, unsent_bytes: int) -> bool:
-        """True if some of it was read since the last look."""
+        """Return True if the buffer has shrunk since the last check."""
         previous, self._unsent_bytes = self._unsent_bytes, unsent_bytes
         return unsent_bytes < previous
 
     async def wait(self) -> None:
-        """Wait for the end. There may be several who wait."""
+        """Wait until ``clear`` is called. Several tasks may wait at once."""
         if self._drained is None:
             self._drained = asyncio.get_running_loop().create_future()
         await asyncio.shield(self._drained)

@@ -1,1 +1,1 @@
-"""Reading, writing, listing and following keys."""
+"""Handlers for reading, writing, listing and watching keys."""

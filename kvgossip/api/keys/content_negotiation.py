@@ -1,9 +1,9 @@
-"""Which form of an ``mv`` key a client wants: the one value as it is, or all of them as JSON or multipart.
+"""Content negotiation for ``mv`` keys: a single raw value, or all siblings as JSON or multipart.
 
-A form that ``Accept`` names wins over one that it only covers by a wildcard, so ``application/json`` always
-gets the list, even of one value. Without ``Accept``, one value comes as it is and several as JSON.
+An explicit type in ``Accept`` beats a wildcard match, so ``application/json`` always selects the list, even
+for one value. By default, a single value is returned raw and several are returned as JSON.
 
-Source: RFC 9110, section 12.5.1. Parameters of media types other than q are ignored.
+Source: RFC 9110, section 12.5.1. Media type parameters other than q are ignored.
 """
 
 import re
@@ -20,7 +20,7 @@ _QUALITY = re.compile(r"0(\.[0-9]{0,3})?|1(\.0{0,3})?")
 
 
 class Representation(Enum):
-    """In a tie, the greatest wins."""
+    """A response format. The highest value wins a tie."""
 
     RAW = 1
     MULTIPART = 2
@@ -28,7 +28,7 @@ class Representation(Enum):
 
 
 def choose_representation(request: Request, content_types: list[str]) -> Representation:
-    """``content_types``: those of the live values. Raises ``ProblemError`` (406)."""
+    """Choose a format, given the content types of the live siblings. Raises ``ProblemError`` (406)."""
     is_single = len(content_types) == 1
     default = Representation.RAW if is_single else Representation.JSON
     lines = request.headers.getall("Accept", [])
@@ -53,9 +53,9 @@ def choose_representation(request: Request, content_types: list[str]) -> Represe
 
 
 def _score(ranges: dict[str, float], offer: str, *, is_default: bool) -> tuple[float, int]:
-    """The quality of a form, and how clearly ``Accept`` names it.
+    """Return the quality and specificity with which ``Accept`` matches ``offer``.
 
-    2: by its own type. 1: by a wildcard, and it is the default. 0: by a wildcard, or not at all.
+    Specificity is 2 for an exact match, 1 for a wildcard match of the default format, and 0 otherwise.
     """
     for media_range, specificity in (
         (offer, 2),
@@ -68,7 +68,7 @@ def _score(ranges: dict[str, float], offer: str, *, is_default: bool) -> tuple[f
 
 
 def _parse_accept(text: str) -> Iterator[tuple[str, float]]:
-    """Media ranges with their qualities; one that is malformed covers nothing."""
+    """Yield media ranges with their quality values. A malformed range matches nothing."""
     for member in text.split(","):
         media, *parameters = (part.strip().lower() for part in member.split(";"))
         quality = 1.0

@@ -1,10 +1,10 @@
-"""The ETags of the forms of an ``mv`` key, so that a cache never takes one form for another.
+"""Gives each representation of an ``mv`` key its own ETag, so that caches cannot confuse them.
 
-Without ``Accept`` one value is answered as it is, and several as JSON: this form has the version itself. Any
-other form has the version with a suffix. Two multipart answers with one ETag differ in their boundary alone.
+The default representation (raw for one value, JSON for several) uses the entry's version as its ETag. Other
+representations add a suffix. Multipart responses with equal ETags differ only in their boundary.
 
-A demand for a version (``If-Match``, and either header of a write) takes the ETag of any form. The
-``If-None-Match`` of a read names what the client has, so only that of the form that is asked for counts.
+``If-Match``, and ``If-None-Match`` on a write, accept the ETag of any representation. On a read,
+``If-None-Match`` validates a cached copy, so only the ETag of the requested representation matches.
 
 Source: RFC 9110, section 8.8.3.
 """
@@ -16,20 +16,20 @@ _SUFFIXES = {Representation.RAW: "", Representation.JSON: "-json", Representatio
 
 
 def etag_of(version: str, representation: Representation, *, is_single: bool) -> str:
-    """The ETag of a form, without quotes. ``is_single``: the key has one value."""
+    """Return the unquoted ETag of a representation. ``is_single`` means that the key has one value."""
     is_default = representation is (Representation.RAW if is_single else Representation.JSON)
     return version if is_default else version + _SUFFIXES[representation]
 
 
 def write_condition(condition: Condition) -> Condition:
-    """The condition of a write, with versions in the place of ETags."""
+    """Translate the ETags in a write's precondition to entry versions."""
     if condition is NO_CONDITION:
         return condition
     return Condition(_strip_suffixes(condition.if_match), _strip_suffixes(condition.if_none_match))
 
 
 def read_condition_for_etag(condition: Condition, version: str, tag: str) -> Condition:
-    """The condition of a read, with versions in the place of ETags. ``tag``: that of the form asked for."""
+    """Translate the ETags in a read's precondition to versions. ``tag`` is the ETag of the response."""
     if condition is NO_CONDITION:
         return condition
     cached = condition.if_none_match

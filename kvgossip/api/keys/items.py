@@ -12,7 +12,7 @@ from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.read_path.view import View
 
 ELEMENT_NOUNS = {Kind.SET: "member", Kind.MAP: "field"}
-"""What an element is called."""
+"""The JSON field and query parameter that names an element of each kind of collection."""
 TOO_LARGE_DETAIL = (
     f"the siblings of this key total more than {ENTRY_BYTES_MAX} bytes; read it with a separate GET request"
 )

@@ -1,7 +1,7 @@
-"""A whole range of keys or elements as a stream of JSON Lines, in the memory of one step of the scan.
+"""Streams a range of keys or elements as JSON Lines, keeping only one scan step in memory.
 
-A stream begins before it is known that it can be completed. If it cannot, its last line is a problem, and the
-connection is closed without the final chunk, so both the client and its file show the failure.
+A stream can fail after it has started. Its last line is then a problem document, and the connection is closed
+without the final chunk, so the failure is visible both to the client and in a saved file.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""``GET /v1/keys``: one listing of all data types, for the web UI's key browser (``service/key_browser.py``)."""
+"""``GET /v1/keys``: lists keys of all data types for the web UI (``service/key_browser.py``)."""
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
@@ -13,7 +13,7 @@ from kvgossip.service.key_browser import COUNTER, KeyFilter, browse
 PARAMETERS = ("prefix", "search", "kind", "conflicts", "separator", "separators", "limit", "cursor")
 SEPARATORS_MAX = 8
 KINDS = {**{kind.name.lower(): kind for kind in CLIENT_KINDS}, COUNTER: Kind.KV}
-"""The values of ``kind``, and where such keys are stored."""
+"""Maps each value of the ``kind`` parameter to its storage kind."""
 
 
 async def get(caller: Caller, request: Request, _: Key, query: Query) -> BufferedResponse:
@@ -37,7 +37,7 @@ async def get(caller: Caller, request: Request, _: Key, query: Query) -> Buffere
 
 
 def _read_separators(query: Query) -> tuple[bytes, ...]:
-    """The whole of ``separator``, and each character of ``separators``."""
+    """Return ``separator`` as a single separator, plus one for each character of ``separators``."""
     characters = query.get("separators", "")
     if len(characters) > SEPARATORS_MAX:
         detail = f"separators takes at most {SEPARATORS_MAX} characters, as in separators=/:"

@@ -52,7 +52,7 @@ async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Re
         return compact_json_response({"count": await ranges.count(caller, scan)})
     if is_stream:
         return await json_lines.stream(caller, request, scan, describe)
-    # Each item is encoded by itself, because a whole page of values would delay other requests.
+    # Encode items one by one, because encoding a full page at once would block other requests.
     encoded_items, cursor = await ranges.read_page(
         caller, scan, read_limit(query), lambda view: json.dumps(describe(view)), has_values=has_values
     )

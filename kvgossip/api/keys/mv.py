@@ -1,9 +1,9 @@
-"""``/v1/mv/{key}``: causal registers, whose concurrent values are all kept until a client resolves them.
+"""``/v1/mv/{key}``: multi-value registers, which keep siblings until a client resolves them.
 
-One value is answered as it is, several as a JSON list with status 300, unless the client asks for another
-form (``api/keys/content_negotiation.py``). An answer has a ``Kv-Context``: what the client has seen of the key. The client
-sends it with its next request for the key, also with a read. An answer that shows nothing (409, 412, 413) has
-the context that the client sent, if any.
+By default, a single value is returned raw, and siblings as a JSON array with status 300
+(``api/keys/content_negotiation.py``). Responses carry the causal context in ``Kv-Context``. The client sends
+it with its next request for the key, including reads. Errors that return no values (409, 412, 413) echo the
+client's context, if any.
 """
 
 from kvgossip.api.http.problem import ProblemError
@@ -27,12 +27,12 @@ from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 
 CACHE_HEADERS = {"Vary": "Accept, Kv-Context", "Cache-Control": "private, no-cache"}
-"""An answer holds what one client has seen, so a cache must not give it to another."""
+"""A response contains one client's causal context, so caches must not share it."""
 CACHED_CONTEXTS_MAX = 1_024
 CACHED_CONTEXT_CHARS_MAX = 1_024
-"""Contexts that are kept, and the length of the longest: 2 MiB with their keys, at most."""
+"""Limits of the context cache, which keep it within 2 MiB including keys."""
 _CONTEXT_CACHE: dict[tuple[bytes, Key, str], str] = {}
-"""What a client has seen that was shown a version of a key."""
+"""Encoded causal contexts by cluster secret, key and version."""
 
 
 async def get(caller: Caller, request: Request, key: Key, query: Query) -> Response:
@@ -86,7 +86,7 @@ async def delete(caller: Caller, request: Request, key: Key, query: Query) -> Bu
 
 
 def read_context(secret: ClusterSecret, request: Request, key: Key) -> VersionVector | None:
-    """What the client has seen of the key; None if it sent no context. Raises ``ContextError``."""
+    """Decode the request's causal context, if it has one. Raises ``ContextError``."""
     text = request.headers.get("Kv-Context")
     return None if text is None else decode_context(secret, key, text)
 
@@ -98,10 +98,10 @@ def context_headers(
     version: str,
     client_context: str | None,
 ) -> dict[str, str]:
-    """The context of a client that sent one, or none, and is shown ``cover``. Raises ``ContextError``.
+    """Return ``Kv-Context``: the entry's version vector joined with the client's context.
 
-    A version is read more than once, and most clients send back the context that they got with it, so the
-    contexts of the latest versions are cached.
+    Recent contexts are cached, because a version is usually read more than once and most clients send back
+    the context that came with it. Raises ``ContextError``.
     """
     if version_vector is None:
         if client_context is None:

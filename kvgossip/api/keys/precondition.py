@@ -1,9 +1,8 @@
-"""Preconditions: ``If-Match`` and ``If-None-Match``, against what this node holds.
+"""Conditional requests: ``If-Match`` and ``If-None-Match``, evaluated against local state.
 
-They are local, because another node may hold another version. So they protect a client from its own mistakes
-and from other clients of the same node, but they are not a lock. The replica checks those of writes, on its
-staged state; those of reads are checked here. An ETag names the version of an entry, whatever form is
-answered.
+Another node may have a different version, so a precondition is not a lock. It protects a client from its own
+mistakes and from other clients of the same node. The replica checks write preconditions against its staged
+state; read preconditions are checked here. Both compare entry versions, regardless of representation.
 
 Source: RFC 9110, sections 8.8.3 (ETag) and 13 (conditional requests). We deviate from it in one point:
 siblings (300) are conditional like a value (200).
@@ -35,9 +34,9 @@ def read_condition(headers: MultiMapping[str]) -> Condition:
 
 
 def is_not_modified(condition: Condition, etag: str) -> bool:
-    """True if the client has this version already, which is a 304. Raises ``ProblemError`` (412).
+    """Return True if the response should be 304. Raises ``ProblemError`` (412).
 
-    The key has a live value: without one, the answer is 404 whatever the condition.
+    The key must have a live value. Otherwise the response is 404 regardless of the condition.
     """
     if condition.holds(etag, is_live=True):
         return False
@@ -49,10 +48,10 @@ def is_not_modified(condition: Condition, etag: str) -> bool:
 
 
 def explain_failure(request: Request, view: View) -> str:
-    """Why a precondition of a request does not hold, and what to do about it.
+    """Explain why a precondition failed, and how to fix the request.
 
-    The client may have sent the very version that the key has here: a deleted key and an expired value have
-    one too, and a weak ETag differs in nothing but its prefix.
+    It can fail even though the client sent the current version: tombstones and expired values have versions
+    too, and a weak ETag differs only in its prefix.
     """
     if_match = ",".join(request.headers.getall("If-Match", ()))
     if 'W/"' in if_match:

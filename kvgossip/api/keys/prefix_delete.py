@@ -1,4 +1,4 @@
-"""``DELETE /v1/kv?prefix=`` and ``/v1/mv?prefix=``. ``node/read_path/range_delete.py`` says what is deleted."""
+"""``DELETE /v1/kv?prefix=`` and ``/v1/mv?prefix=``. See ``node/read_path/range_delete.py``."""
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query

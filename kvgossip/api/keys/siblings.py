@@ -1,6 +1,6 @@
-"""All live values of an ``mv`` key in one answer: a JSON list, or the parts of ``multipart/mixed``.
+"""Encodes the live siblings of an ``mv`` key as a JSON array or as ``multipart/mixed``.
 
-Large ones are written one at a time: merges may have gathered more of them than memory can hold twice.
+Large siblings are streamed one at a time, because merges can accumulate more data than fits in memory twice.
 """
 
 import json
@@ -19,11 +19,11 @@ from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.runtime.node import Node
 
 BUFFERED_BYTES_MAX = 64 << 10
-"""Values of so many bytes together make one answer. More of them make a stream."""
+"""The response is streamed if the siblings total more than this."""
 
 
 class StreamedSiblings(NamedTuple):
-    """An answer that is too large to be made in one piece."""
+    """A response that is too large to buffer, with a lazily encoded body."""
 
     status: int
     headers: Mapping[str, str]

@@ -1,23 +1,23 @@
-"""``watch``: a client that follows keys is shown what is there, and then every change.
+"""Watches: streams the current state of keys, followed by their changes.
 
-    GET /v1/kv?watch&prefix=flags/       all keys that begin with flags/
-    GET /v1/kv/flags/new-cart?watch      one key
-    GET /v1/kv?watch&prefix=flags/&only-new             without what is there at the beginning
-    GET /v1/kv?watch&prefix=flags/&wait=30&token=…      what is new, or an empty answer after 30 seconds
+    GET /v1/kv?watch&prefix=flags/                      all keys that start with flags/
+    GET /v1/kv/flags/new-cart?watch                     one key
+    GET /v1/kv?watch&prefix=flags/&only-new             changes only, without the initial state
+    GET /v1/kv?watch&prefix=flags/&wait=30&token=…      long poll, empty after 30 s without changes
 
-The answer is a stream: server-sent events if the client asks for them, else JSON lines. With ``wait`` it is
-one JSON document, for clients that cannot read a stream.
+The stream uses server-sent events if the client accepts them, and JSON Lines otherwise. With ``wait``, the
+response is one JSON document, for clients that cannot read streams. The events are:
 
-* ``put``, ``delete``, ``expire``, and for ``mv`` keys with several values ``conflict``: what a key holds now.
-* ``present``: the client holds what this node holds. ``mark``: the same, while nothing happens.
-* ``reset``: drop everything that came before, and why.
-* ``end``: the node stops or has become incomplete, or the account lost the right to read this.
+* ``put``, ``delete``, ``expire``, and ``conflict`` for ``mv`` siblings: the current state of a key.
+* ``present``: the client has caught up with this node. ``mark`` is a heartbeat with the same meaning.
+* ``reset``: the client must discard its state, for the reason given.
+* ``end``: the node is stopping or has become incomplete, or the read permission was revoked.
 
-Each event has a token. A client that comes back sends the last one, to any node, as ``token`` or as
-``Last-Event-ID``. It is then shown what it has not seen (``node/watches/cursor.py``). What came since the last
-mark may be shown again.
+Each event has a resume token. A client reconnects to any node with its last token, as ``token`` or
+``Last-Event-ID``, and receives the changes that it missed (``node/watches/cursor.py``). Events since the last
+``mark`` may be redelivered.
 
-A large value is encoded once, and all its watchers send the same buffer. Their steps share one time slice and
+A large value is encoded once, and all its watchers send the same buffer. All watches share one time slice and
 one memory budget (``runtime/stream_budget.py``).
 
 Source: WHATWG HTML, "Server-sent events".
@@ -55,12 +55,12 @@ from kvgossip.service.errors import OperationError
 from kvgossip.service.watch import Watcher, WatchEvent
 
 PARAMETERS = ("watch", "wait", "token", "only-new", "keys")
-"""Those that a single key takes. Many keys take a prefix, too."""
+"""The parameters of a single-key watch. A range watch also accepts ``prefix``."""
 WAIT_S_MAX = 300
 PAGE_BYTES_MAX = 4 << 20
-"""An answer to a client that waits ends once it has this many bytes."""
+"""A long-poll response ends once it reaches this size."""
 BUFFERED_PAGE_BYTES_MAX = 64 << 10
-"""A larger one is sent in chunks."""
+"""A larger long-poll response is streamed."""
 SHARED_BYTES_MIN = 4 << 10
 """The event of a smaller value is cheaper to encode than to share."""
 CHUNK_BYTES = 16 << 10
@@ -130,10 +130,9 @@ class _EventSource:
 
 
 def is_requested(query: Query, extra_parameters: Collection[str] = ()) -> bool:
-    """True if the client wants to follow keys.
+    """Return True if the query requests a watch.
 
-    ``also``: what the query may have besides. Raises ``ProblemError`` (400) for a parameter that would be
-    ignored.
+    Raises ``ProblemError`` (400) for a parameter that would be ignored, unless it is in ``extra_parameters``.
     """
     if read_flag(query, "watch"):
         unused = [name for name in query if name not in (*PARAMETERS, "prefix", "values", *extra_parameters)]
@@ -156,7 +155,7 @@ async def handle_watch(caller: Caller, request: Request, key: Key, query: Query,
 
     Raises 503 if the node is not ready or has too many watches, and ``TokenError``.
     """
-    await caller.node.streams.time_slices.take()  # after a restart, all watchers come back at once
+    await caller.node.streams.time_slices.take()  # after a restart, all watchers reconnect at once
     wait_s, keys_only = (
         read_seconds(query, "wait", default=None, at_most=WAIT_S_MAX),
         read_flag(query, "keys"),
@@ -197,11 +196,11 @@ def _open_watcher(caller: Caller, request: Request, target: WatchTarget, query: 
     except TokenError:
         if "Last-Event-ID" not in request.headers:
             raise
-        return Watcher(caller, target, must_reset=True)  # a browser would send it again and again
+        return Watcher(caller, target, must_reset=True)  # a browser would keep resending the invalid token
 
 
 async def _stream(request: Request, source: _EventSource) -> Response:
-    """Everything, until the client goes."""
+    """Stream events until the watch ends or the client disconnects."""
     is_json_lines = not accepts_event_stream(request)
     headers = {
         "Content-Type": JSON_LINES_TYPE if is_json_lines else EVENT_STREAM_TYPE,
@@ -227,7 +226,7 @@ async def _stream(request: Request, source: _EventSource) -> Response:
             events = await source.next(watch.HEARTBEAT_S)
             if events is not None:
                 await send(events)
-                events.clear()  # or an idle watch would keep its last value
+                events.clear()  # otherwise an idle watch would retain its last value
             elif watcher.end_reason is None:
                 await send([_EncodedEvent.from_fields({"event": "mark"}, watcher.heartbeat().token)])
     except (StoreError, OperationError) as error:
@@ -242,7 +241,7 @@ async def _stream(request: Request, source: _EventSource) -> Response:
 
 
 async def _long_poll(request: Request, source: _EventSource, wait_s: float) -> Response:
-    """What is new, as soon as something is. At first that is whatever is there, unless the client has it."""
+    """Respond as soon as there are updates. A first request gets the current state, unless ``only-new``."""
     deadline_s = asyncio.get_running_loop().time() + wait_s
     watcher, page = source.watcher, _LongPollResponse(source.node, request)
     has_updates = not (watcher.token or watcher.only_new)
@@ -253,7 +252,7 @@ async def _long_poll(request: Request, source: _EventSource, wait_s: float) -> R
         except (StoreError, OperationError):
             if not request.is_response_started:
                 raise
-            watcher.is_caught_up = False  # the page ends here, and the next request meets the error
+            watcher.is_caught_up = False  # end the page; the next request reports the error
             break
         if events is None:
             break
@@ -307,13 +306,13 @@ def _encode_line(event: _EncodedEvent) -> tuple[bytes, ...]:
 
 
 class _SseEncoder:
-    """Server-sent events. A client keeps the last id, so only another one is sent."""
+    """Encodes server-sent events. Clients remember the last ID, so it is sent only when it changes."""
 
     def __init__(self) -> None:
         self._token = ""
 
     def encode(self, event: _EncodedEvent) -> tuple[bytes, ...]:
-        """The JSON is one line: line breaks occur only in strings, where they are escaped."""
+        """The data fits on one line, because JSON escapes line breaks in strings."""
         token = event.token or ""
         id_ = b"" if token == self._token else b"id: %b\n" % token.encode()
         self._token = token

@@ -1,10 +1,10 @@
-"""Who has a write: ``copies`` waits until it is on several disks, and ``/v1/writes/`` tells it later.
+"""Write acknowledgments: ``copies`` waits for replicas, and ``/v1/writes/`` queries them later.
 
-    PUT /v1/kv/flags/new?copies=2          until two nodes have it; or majority, all, zone:NAME
-    GET /v1/writes/{dot}                   which members have the write that an answer called Kv-Dot
+    PUT /v1/kv/flags/new?copies=2     wait until two nodes have stored it; or majority, all, zone:NAME
+    GET /v1/writes/{dot}              list the members that have the write with this Kv-Dot
 
-A write is stored before it is waited for. So if it does not come that far in time, that is no error: the
-answer is 202, and the write goes on spreading.
+The write is stored locally before the wait starts, so a timeout is not an error. The status is then 202, and
+replication continues.
 """
 
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -29,18 +29,18 @@ def read_ack_goal(query: Query) -> AckGoal | None:
 
 
 async def wait_for_acks(node: Node, response: Response, goal: AckGoal, wait_s: float) -> None:
-    """Say in the answer to a write how many nodes have it, once ``goal`` is reached or the time is up."""
+    """Wait until ``goal`` is reached or the time is up, and add the replica count to the response."""
     if not isinstance(response, BufferedResponse) or response.dot is None:
         return
     acks = await node.find_copies(response.dot, goal=goal, wait_ms=int(wait_s * 1_000))
-    if acks.members:  # none, if the node stops meanwhile
+    if acks.members:  # empty if the node stopped during the wait
         response.add_headers({HEADER: f"{acks.count}/{len(acks.members)}"})
     if not acks.is_goal_reached:
         response.mark_accepted()
 
 
 async def get(node: Node, request: Request, name: str) -> BufferedResponse:
-    """Which members have a write, as they say now."""
+    """Query all members for whether they have a write."""
     check_ready(node)
     try:
         dot = parse_dot(name)

@@ -1,7 +1,7 @@
-"""What all writes of one key or element share: the value of a PUT, and the headers that identify a version.
+"""PUT and DELETE logic shared by keys and elements, and the headers that identify a version.
 
-``ETag`` is the version of an entry, which is the same on all nodes. ``Kv-Stamp`` and ``Kv-Dot`` are those of
-the write that is acknowledged or returned.
+``ETag`` is the version of an entry, which is the same on all nodes. ``Kv-Stamp`` and ``Kv-Dot`` identify the
+write that is acknowledged or returned.
 """
 
 from kvgossip.api.http.body import add_form_hint, read_body

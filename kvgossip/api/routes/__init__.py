@@ -1,1 +1,1 @@
-"""The table of routes: what each path of the API does, who may ask for it, and how it answers."""
+"""The route table: each endpoint's handler, permissions and responses. Start with ``route``."""

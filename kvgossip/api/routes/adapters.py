@@ -1,4 +1,4 @@
-"""Adapters between the router and the handlers: they parse the target and demand the route's permissions."""
+"""Adapters between the router and the handlers, which parse the target and check permissions."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -30,12 +30,12 @@ from kvgossip.service.service import Service
 
 MAX_STALENESS_PARAMETER = "max-staleness"
 FRESHNESS_PARAMETERS = (MAX_STALENESS_PARAMETER, max_wait.MAX_WAIT_PARAMETER)
-"""Parameters of a read that is answered once. A watch takes none of them."""
+"""Parameters of ordinary reads that do not apply to watches."""
 Handler = Callable[[Node, Request], Awaitable[Response]]
 
 
 class TargetScope(Enum):
-    """What the target of a request names, and which key its handler is given."""
+    """The kind of request target, which determines the key that the handler receives."""
 
     KEY = auto()
     COLLECTION = auto()
@@ -43,12 +43,12 @@ class TargetScope(Enum):
     PREFIX = auto()
     """The keys of a kind that start with ``prefix``. The key is the kind and the prefix."""
     NONE = auto()
-    """The handler is given an empty key, and demands the permissions itself."""
+    """The handler receives an empty key, and checks permissions itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class DataAdapter:
-    """An endpoint for keys, which runs for a ``Caller`` once the node can serve that."""
+    """Runs a data handler for a ``Caller`` once the node meets its session and staleness requirements."""
 
     handler: Callable[[Caller, Request, Key, Query], Awaitable[Response]]
     scope: TargetScope = TargetScope.NONE
@@ -81,9 +81,8 @@ class DataAdapter:
             response = await self._run(caller, request, key, query)
         except (ProblemError, OperationError) as error:
             raise self._enrich_error(problem_of(error), caller, request, key) from None
-        if reply is not None and isinstance(
-            response, BufferedResponse
-        ):  # a stream has sent its headers by itself
+        # a stream has already sent its headers
+        if reply is not None and isinstance(response, BufferedResponse):
             response.add_headers(reply.headers())
         return response
 
@@ -126,7 +125,7 @@ class DataAdapter:
         return response
 
     def _enrich_error(self, error: ProblemError, caller: Caller, request: Request, key: Key) -> ProblemError:
-        """Add the session token to an error, and to a failed precondition its cause."""
+        """Add the session token to an error, and explain a failed precondition."""
         if self.scope is TargetScope.KEY and error.problem is Problem.PRECONDITION_FAILED:
             detail = explain_failure(request, operations.read(caller, key))
             error = ProblemError(error.problem, detail, headers=error.headers)
@@ -140,7 +139,7 @@ class DataAdapter:
 
 @dataclass(frozen=True, slots=True)
 class AdminAdapter:
-    """An endpoint about the node or the cluster. The handler is given the name in the path, and the query."""
+    """Runs a node or cluster handler, passing it the decoded path parameter and the query."""
 
     handler: Callable[[Node, Request, str, Query], Awaitable[Response]]
 

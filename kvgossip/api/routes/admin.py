@@ -1,4 +1,4 @@
-"""The routes of operators: the node, its cluster, and what happens there."""
+"""Routes for monitoring and administering the node and its cluster."""
 
 from kvgossip.api.admin import (
     account,

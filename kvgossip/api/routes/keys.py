@@ -1,4 +1,4 @@
-"""The routes of applications: single keys, many keys, and batches."""
+"""Routes for single keys, key ranges and batches."""
 
 from kvgossip.api.batches import handler
 from kvgossip.api.http import query
@@ -60,7 +60,7 @@ _VALUE_BODY = ("application/octet-stream", "Bytes")
 def _range_routes(
     path: str, kind: Kind, noun: str, extra_parameters: tuple[str, ...] = ()
 ) -> tuple[Route, ...]:
-    """The routes of a path that stands for many keys."""
+    """Return the routes that list, watch and delete keys by prefix."""
     return (
         *get_and_head(
             path,

@@ -1,7 +1,7 @@
-"""``/openapi.json``: the table of routes (``api/routes/``) as OpenAPI 3.1.
+"""Generates ``/openapi.json`` (OpenAPI 3.1) from the route table.
 
-Here stands only what is the same for many routes. Schemathesis checks that a node answers with no status,
-header or body that is not written down.
+This module adds the headers and problems that many routes share. Schemathesis checks that a node never
+returns an undocumented status, header or body.
 """
 
 import json
@@ -41,12 +41,12 @@ _COMMON_PROBLEMS = (
     Problem.UNKNOWN_METHOD,
     Problem.HTTP_VERSION,
 )
-"""The problems that any request may be answered with."""
+"""Problems that any endpoint can return."""
 _AUTH_PROBLEMS = (Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST)
 _PATH_PARAMETER = re.compile(r"{(\w+)}")
 _DATA_PATH = re.compile(r"/v1/(kv|mv|set|map|keys|batch|history|revert)\b")
 _RANGE_VERBS = {"GET": "list", "HEAD": "headOfList", "DELETE": "deleteMany"}
-"""What the methods do with ``/v1/kv`` and its like."""
+"""Operation ID prefixes for range endpoints such as ``/v1/kv``."""
 
 
 def document(routes: Iterable[Route]) -> dict[str, Json]:
@@ -73,7 +73,7 @@ def encode(routes: Iterable[Route]) -> bytes:
 
 
 def operation_id(route: Route) -> str:
-    """What generated clients call it: ``getKv``, ``listKv``, ``postClusterForget``."""
+    """Return the method name for generated clients, such as ``getKv`` or ``postClusterForget``."""
     words = re.findall(r"[a-z]+", _PATH_PARAMETER.sub("", route.path.removeprefix("/v1")))
     is_range = route.path in ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map")
     method = _RANGE_VERBS[route.method] if is_range else route.method.lower()
@@ -99,7 +99,7 @@ def _operation(route: Route) -> Json:
 
 
 def _security(route: Route) -> Json:
-    """Any of the schemes, each with the rights that are needed. Without a list, nobody asks."""
+    """List the alternative security schemes with the required permissions. A public route has none."""
     if route.permissions is None:
         return []
     return [{scheme: [action.value for action in route.permissions]} for scheme in SECURITY_SCHEMES]

@@ -1,4 +1,4 @@
-"""The headers, parameters and schemas that the table of routes (``api/routes/``) names."""
+"""The OpenAPI headers, parameters and schemas that routes refer to by name."""
 
 from collections.abc import Mapping
 
@@ -254,10 +254,9 @@ _OPTIONAL_STRING = _CURSOR
 _POLICY: Json = {"anyOf": [{"$ref": "#/components/schemas/Policy"}, {"type": "null"}]}
 _NUMBER: Json = {"type": "number"}
 _OPTIONAL_NUMBER: Json = {"type": ["number", "null"]}
-"""A number that this node may not have measured."""
 _OPTIONAL_INTEGER: Json = {"type": ["integer", "null"]}
 _VALUE_FIELDS: dict[str, Json] = {"value": _STRING, "value_base64": _STRING, "expires_ms": _INTEGER}
-"""The fields of a value: one of the first two, and the third if it expires."""
+"""A value has either ``value`` or ``value_base64``, and ``expires_ms`` if it has a TTL."""
 SCHEMAS: Mapping[str, Json] = {
     "Bytes": {
         "type": "string",

@@ -1,4 +1,4 @@
-"""The problems that routes of keys have in common."""
+"""Groups of problem types that data routes declare for the OpenAPI document."""
 
 from kvgossip.api.http.problem import Problem
 

@@ -1,6 +1,6 @@
-"""What a row of the table of routes says: one method of one path, its handler, and all that it may answer.
+"""The definition of a route: one method and path, with its handler and possible responses.
 
-The router, ``/openapi.json`` and the tables of paths in docs/ read these rows. Nothing else lists paths.
+Routes are the single source for the router, ``/openapi.json`` and the endpoint tables in docs/.
 """
 
 from dataclasses import dataclass
@@ -15,16 +15,16 @@ from kvgossip.service.service import Service
 READ, WRITE, OBSERVE, OPERATE = (Action.READ,), (Action.WRITE,), (Action.OBSERVE,), (Action.OPERATE,)
 ANY_ACCOUNT: tuple[Action, ...] = ()
 PUBLIC = None
-"""For what everybody may see, under whatever name they call the node."""
+"""Marks a route that needs neither authentication nor an allowed host name."""
 
 
 class Adapter(Protocol):
-    """How a request reaches its handler (``api/routes/adapters.py``)."""
+    """Parses a request and calls its handler (``api/routes/adapters.py``)."""
 
     async def dispatch(
         self, service: Service, route: "Route", request: Request, path_suffix: str, raw_query: str
     ) -> Response:
-        """``rest`` is what follows the prefix of the path, and ``text`` the query; both as they were sent.
+        """Handle a request. ``path_suffix`` follows the route's prefix, and is still percent-encoded.
 
         Raises ``ProblemError`` or another ``KvGossipError``.
         """
@@ -33,7 +33,7 @@ class Adapter(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ResponseSpec:
-    """An answer that is not a problem. ``schema`` is None without a body, and empty for any bytes."""
+    """Documents a regular response. ``schema`` is None for no body, and empty for arbitrary bytes."""
 
     status: int
     description: str
@@ -44,28 +44,28 @@ class ResponseSpec:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Route:
-    """One method of one path. ``api/routes/openapi_components.py`` has the headers, parameters and schemas."""
+    """One endpoint. Header, parameter and schema names refer to ``openapi_components.py``."""
 
     method: str
     path: str
-    """With a name in braces where the path of a request has that of a key, a member or a write."""
+    """A path template, which may end in a parameter such as ``{key}``."""
     adapter: Adapter
     permissions: tuple[Action, ...] | None
-    """What an account needs for it: all of these, for the key or the prefix that the request names."""
+    """The account needs all of these for the requested key or prefix. None means ``PUBLIC``."""
     summary: str
     responses: tuple[ResponseSpec, ...]
     problems: tuple[Problem, ...] = ()
-    """Those that only some routes have. ``api/routes/openapi.py`` adds the others."""
+    """Route-specific problems. ``api/routes/openapi.py`` adds the common ones."""
     query: tuple[str, ...] = ()
-    """The parameters that the query may have."""
+    """The accepted query parameters."""
     headers: tuple[str, ...] = ()
-    """The headers of a request that change the answer."""
+    """The request headers that affect the response."""
     body: tuple[str, str] | None = None
     """Media type and schema of the request's body."""
 
     @property
     def prefix(self) -> str:
-        """The path without the name in braces: what metrics call it."""
+        """The path without its parameter, which is also its label in metrics."""
         return self.path.partition("{")[0]
 
 
@@ -79,7 +79,7 @@ def get_and_head(
     query: tuple[str, ...] = (),
     headers: tuple[str, ...] = (),
 ) -> tuple[Route, Route]:
-    """GET, and HEAD with the same answer but no body."""
+    """Return a GET route and the corresponding HEAD route."""
     without_body = tuple(ResponseSpec(spec.status, spec.description, spec.headers) for spec in responses)
     return (
         Route("GET", path, adapter, permissions, summary, responses, problems, query, headers),

@@ -1,7 +1,7 @@
-"""All routes, and which path a request means.
+"""The complete route table, and the lookup of request paths.
 
-The raw path decides, never a normalised one (``api/http/target.py``). A path is looked up once for each
-request: in a table if it stands for itself, else by the prefix that a name follows.
+Matching uses the raw path, never a normalized one (``api/http/target.py``). Each request needs one lookup,
+which tries an exact match and then the prefixes of parameterized paths.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,10 +23,10 @@ from kvgossip.runtime.node import Node
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """A path, or a prefix that a name follows, with the route of each method."""
+    """The routes of one path, by method."""
 
     label: str
-    """What metrics call it, without the name."""
+    """The path without its parameter, used as a metrics label."""
     routes: Mapping[str, Route]
 
 
@@ -66,11 +66,11 @@ BY_EXACT_PATH = _group_by_path(route for route in ROUTES if route.path == route.
 BY_PREFIX = _group_by_path(route for route in ROUTES if route.path != route.prefix)
 METHODS = frozenset(route.method for route in ROUTES)
 UNKNOWN_RESOURCE = Resource("other", {})
-"""For unknown paths. Clients cannot invent labels."""
+"""All unknown paths share one label, which keeps clients from creating new metric series."""
 
 
 def find_resource(path: str) -> Resource:
-    """What ``path`` means, which has no query; ``NOWHERE`` if there is nothing."""
+    """Return the resource for a path without a query string, or ``UNKNOWN_RESOURCE``."""
     resource = BY_EXACT_PATH.get(path)
     if resource is not None:
         return resource

@@ -1,4 +1,4 @@
-"""The routes of the pages for people with a browser. They hold nothing, so everybody may have them."""
+"""Routes of the web UI. The pages contain no data, so they are public."""
 
 from kvgossip.api.routes.adapters import Handler, admin_endpoint
 from kvgossip.api.routes.route import PUBLIC, ResponseSpec, Route, get_and_head

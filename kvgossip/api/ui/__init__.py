@@ -1,1 +1,1 @@
-"""The pages of a node for people with a browser."""
+"""The built-in web UI."""

@@ -1,8 +1,8 @@
-"""The web pages of a node, each one document that asks for no other file.
+"""Builds each page of the web UI as a single self-contained HTML document.
 
-Their parts stand beside this module and are put in their places once: so each is a file of its own to edit,
-and the browser needs one request. Scripts and styles are allowed by their hash. ``'self'`` would not do,
-since every stored value comes from the same origin.
+Scripts and styles are edited as separate files in this directory and inlined once, so the browser needs only
+one request. The Content Security Policy allows them by hash. ``'self'`` would be unsafe, because stored
+values are served from the same origin.
 
 Source: W3C, "Content Security Policy Level 3", sections 2.3.1 (hashes) and 6.7.3.
 """
@@ -36,9 +36,9 @@ class Document:
 
 @cache
 def build_document(name: str, *, connect_src: str, features: tuple[str, ...] = ()) -> Document:
-    """Put a page together. ``asked``: the origins that its scripts may talk to, as a policy names them.
+    """Assemble a page whose scripts may connect to the CSP sources in ``connect_src``.
 
-    ``facts`` of this node are set for its scripts: ``accounts``, ``laboratory``.
+    The node's ``features`` (``accounts``, ``laboratory``) become data attributes for the scripts to read.
     """
     text = _ASSET_TAG.sub(_inline_asset, (ASSET_DIRECTORY / name).read_text("utf-8"))
     attributes = "".join(f' data-{feature}="1"' for feature in features)

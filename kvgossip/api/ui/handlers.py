@@ -1,7 +1,6 @@
-"""``/ui`` shows the cluster and its keys, and ``/ui/lab`` how gossip works. ``/`` leads to ``/ui``.
+"""Serves the dashboard at ``/ui`` and the gossip visualization at ``/ui/lab``.
 
-Both are for everybody, since they hold nothing: what they show, they ask the API for, with the account of
-their reader.
+The pages are public because they contain no data. They fetch it from the API with the user's credentials.
 """
 
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -16,14 +15,14 @@ _REDIRECT_BODY = b"The page of this node is at /ui, and its API is described at 
 
 
 class _UnsandboxedResponse(BufferedResponse):
-    """It runs its own scripts, which no stored value may."""
+    """Omits the CSP sandbox, which prevents stored values from running scripts."""
 
     def encode(self, *, is_head: bool, connection: str) -> bytes:
         return super().encode(is_head=is_head, connection=connection).replace(_SANDBOX_LINE, b"", 1)
 
 
 async def home(node: Node, request: Request) -> BufferedResponse:
-    """The address is relative, so it is right behind a proxy that adds a prefix."""
+    """Redirect to the UI with a relative URL, which also works behind a proxy that adds a prefix."""
     return BufferedResponse(303, {"Location": "ui", "Content-Type": "text/plain"}, _REDIRECT_BODY)
 
 
@@ -34,7 +33,7 @@ async def dashboard(node: Node, request: Request) -> BufferedResponse:
 
 
 async def lab(node: Node, request: Request) -> BufferedResponse:
-    """It asks each node by itself, because in a cut nobody sees the other side."""
+    """The lab queries each node directly, because no single node sees both sides of a partition."""
     if node.laboratory is None:
         raise ProblemError(
             Problem.UNKNOWN_PATH, "the lab is available only on nodes started with --allow-faults"

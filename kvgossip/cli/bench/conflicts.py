@@ -1,4 +1,4 @@
-"""The writes that a partition cost according to the history, checked against the acknowledged writes."""
+"""Checks the lost writes that the history reports against the writes that were acknowledged."""
 
 from base64 import b64decode
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -21,7 +21,11 @@ Version = dict[str, Any]
 
 @dataclass(slots=True)
 class Conflicts:
-    """The counts and examples are the first node's. ``wrong_count`` counts a key once for all nodes."""
+    """The LWW conflicts of one run.
+
+    The counts and examples come from the first node. ``wrong_count`` counts each key with an incorrect
+    history once, however many nodes are affected.
+    """
 
     lost_count: int = 0
     lost_delete_count: int = 0

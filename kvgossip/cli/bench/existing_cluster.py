@@ -118,7 +118,7 @@ async def _clean_up(
 
 
 async def _delete_everywhere(nodes: Sequence[NodeClient], prefix: str) -> None:
-    """A node deletes only the keys that it holds, and some may not have been replicated yet."""
+    """Delete ``prefix`` on each node in turn, because some keys may not have replicated yet."""
     reachable, failure = list(nodes), None
     for _ in range(DELETE_PASSES_MAX):
         found = 0

@@ -59,7 +59,7 @@ class Cluster:
     prefix: str
     link: EmulatedLink | None = None
     history: HistoryPolicy | None = None
-    """Needed for ``Plan.reports_conflicts``. The run switches it on, and whoever made it switches it off."""
+    """Required by ``ExperimentPlan.reports_conflicts``. The run enables it; its creator disables it."""
     pids: Sequence[int] = ()
     """The process IDs of the nodes, if they are known to run on this host."""
 
@@ -76,7 +76,7 @@ class ExperimentPlan:
     """How long to keep measuring before the partition and after convergence."""
     make_value: Callable[[Random], bytes] = json_record
     samples_keys: bool = True
-    """Whether to estimate ``Outcome.missing``, which adds some reads during the heal."""
+    """Whether to estimate ``RunMeasurements.missing``, which adds some reads during the heal."""
     reports_conflicts: bool = False
     """Whether to switch history on after the load, and read from it which writes lost."""
 
@@ -98,7 +98,7 @@ class TrafficSample(NamedTuple):
 
 @dataclass(slots=True)
 class RunMeasurements:
-    """What a run measured. Times named ``at_s`` are monotonic, and durations start at the heal."""
+    """The results of one run. Times named ``at_s`` are monotonic; durations start at the heal."""
 
     workload: Workload
     sides: tuple[list[int], list[int]]
@@ -108,11 +108,11 @@ class RunMeasurements:
     converged_s: float = 0.0
     members_alive_s: float = 0.0
     sent: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """What all nodes sent from the heal to convergence, by ``bytes`` or ``messages`` and kind of message."""
+    """Traffic from the heal to convergence, keyed by unit (``bytes``, ``messages``) and message kind."""
     frame_bytes: int = 0
     """The size of those messages after compression."""
     link_bytes: int | None = None
-    """What crossed the emulated link in that time, if there is one."""
+    """The bytes that crossed the emulated link in that time, if there is a link."""
     lost_segment_count: int = 0
     host_load: HostLoad = field(default_factory=HostLoad)
     """How busy this host was from the heal to convergence."""
@@ -149,7 +149,10 @@ class RunMeasurements:
 async def run_experiment(
     cluster: Cluster, plan: ExperimentPlan, rng: Random, progress: Progress
 ) -> RunMeasurements:
-    """Raises ``CommandError``, and may then leave the cluster partitioned. Wrong keys are no error here."""
+    """Run the benchmark once. Incorrect keys are reported in the result.
+
+    Raises ``CommandError``, and may then leave the cluster partitioned.
+    """
     return await _Experiment(cluster, plan, rng, progress).run()
 
 
@@ -160,7 +163,7 @@ class _Experiment:
         self._plan = plan
         self._progress = progress
         self._workload = Workload(cluster.prefix, plan.key_count, rng, plan.make_value)
-        self._rng = Random(rng.random())  # how much is drawn from it depends on timing
+        self._rng = Random(rng.random())  # the number of draws depends on timing
         others = [index for index in range(len(cluster.nodes)) if index not in cluster.side]
         self._outcome = RunMeasurements(self._workload, (sorted(cluster.side), others))
         self._sides = [[cluster.nodes[index] for index in side] for side in self._outcome.sides]
@@ -188,7 +191,7 @@ class _Experiment:
             group.create_task(self._sample_traffic())
             await asyncio.sleep(plan.margin_s)
             outcome.partitioned_at_s = time.monotonic()
-            await run_shielded(partition.cut(self._cluster.side))  # or a rule could arrive after the cleanup
+            await run_shielded(partition.cut(self._cluster.side))  # no rule may arrive after the cleanup
             holding = group.create_task(partition.hold())
             await self._diverge(operations)
             await self._heal()
@@ -267,7 +270,7 @@ class _Experiment:
             if self._cluster.link is not None:
                 outcome.link_bytes = self._link_bytes() - link_bytes
                 outcome.lost_segment_count = self._lost_segment_count() - lost_segment_count
-            if not self._plan.margin_s:  # or the periodic samples go on
+            if not self._plan.margin_s:  # with a margin, periodic sampling continues
                 self._record_traffic(after)
 
     async def _time_membership(self) -> None:
@@ -300,7 +303,7 @@ class _Experiment:
     async def _wait_for_agreement(
         self, nodes: Sequence[NodeClient], failure: str, earlier: Sequence[NodeStatus] = ()
     ) -> list[NodeStatus]:
-        """Wait until all ``nodes`` hold what any of them held ``earlier``, or else holds now."""
+        """Wait until all ``nodes`` have every write that any of them had ``earlier`` (default: now)."""
         latest: list[NodeStatus] = []
 
         async def agree() -> bool:

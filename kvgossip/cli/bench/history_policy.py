@@ -54,7 +54,7 @@ class HistoryPolicy:
         failure = None
         for node in self._nodes if self.may_be_on else ():
             try:
-                # Another node than the first can only remove the policy once it has received it.
+                # Any node but the first can remove the policy only after it has received it.
                 if failure is None or await self._read_policy(node):
                     await self._put(node, "off")
                     self.may_be_on = False

@@ -14,7 +14,7 @@ SUFFIXES = (".png", ".svg", ".pdf")
 
 
 def check_can_plot(path: Path) -> None:
-    """Raise ``CommandError`` now for what would fail after the benchmark has run."""
+    """Raise ``CommandError`` before the benchmark runs if the plot could not be saved."""
     if path.suffix.lower() not in SUFFIXES:
         reason = f"the file name must end in one of {', '.join(SUFFIXES)}"
     elif not path.parent.is_dir():

@@ -1,4 +1,4 @@
-"""The result of a partition benchmark for people: a table, a chart and a verdict."""
+"""The human-readable report of a partition benchmark: a table, a chart and a verdict."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -17,7 +17,7 @@ ERRORS_SHOWN = 3
 
 
 def report_lines(result: BenchmarkResult, width: int | None, *, is_ascii: bool) -> Iterator[str]:
-    """``width`` is that of the terminal, or None for a file or a pipe."""
+    """Yield the report's lines. ``width`` is the terminal width, or None for a file or a pipe."""
     text_width = min(width or WIDTH_MAX, WIDTH_MAX)
     yield from wrap(describe_setup(result), text_width)
     yield ""

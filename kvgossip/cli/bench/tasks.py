@@ -59,7 +59,7 @@ async def run_shielded(work: Awaitable[None]) -> None:
 
 
 async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
-    """Like ``asyncio.gather``, but an error is raised only when none of the works is running any more."""
+    """Like ``asyncio.gather``, but wait for all awaitables to finish before raising an error."""
     results = []
     for outcome in await asyncio.gather(*awaitables, return_exceptions=True):
         if isinstance(outcome, BaseException):

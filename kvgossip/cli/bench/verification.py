@@ -14,7 +14,7 @@ from kvgossip.model.ids import Kind
 
 EXAMPLES_MAX = 5
 SAMPLE_KEYS = 200
-"""For all nodes together."""
+"""The total sample size, across all nodes."""
 
 Item = TypeVar("Item")
 
@@ -51,7 +51,7 @@ async def verify(
 
 
 class MissingSample:
-    """Estimates how much of what the nodes lacked is still missing. Reading it all would slow them down."""
+    """Estimates the share of differences not yet replicated, by sampling to keep the load low."""
 
     def __init__(self, sides: Sequence[Sequence[NodeClient]], workload: Workload, rng: Random) -> None:
         self._workload = workload

@@ -28,7 +28,7 @@ from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Kind, make_key
 
 SHARES = (("put", 0.6), ("delete", 0.1), ("put put", 0.1), ("put delete", 0.1), ("mv mv", 0.1))
-"""What happens to which share of the differing keys. Two words stand for one write on each side."""
+"""The share of differing keys for each write pattern. Two words mean one write on each side."""
 _WORDS = ("alpha", "basic", "berlin", "dark", "enterprise", "light", "mobile", "premium", "tokyo", "trial")
 
 Digests = frozenset[int]
@@ -140,7 +140,7 @@ class Workload:
         return len(self._written)
 
     def missing_on(self, side: int) -> dict[TypedKey, Entry]:
-        """What a side lacks when the partition heals: the other side's entries that survive the merge."""
+        """Return the entries that a side lacks: the other side's writes that survive the merge."""
         return {
             name: by_side[1 - side]
             for name, by_side in self._written.items()
@@ -170,7 +170,7 @@ class Workload:
         yield from sorted(name for name in {*self._written, *self.uncertain} if name.kind is Kind.MV)
 
     def expected(self, name: TypedKey) -> Digests | None:
-        """What a key must hold after the heal, or None if a failed write leaves that open."""
+        """Return a key's expected values after the heal, or None if a failed write makes them unknown."""
         if name in self.uncertain:
             return None
         if name in self._written:

@@ -1,1 +1,1 @@
-"""How a command asks a node, and reads its answer."""
+"""HTTP clients for commands, which turn failed requests into error messages and exit codes."""

@@ -1,4 +1,4 @@
-"""Operations that a command makes itself, and sends to a node as a batch."""
+"""Builds batch operations and sends them to ``/v1/batch``."""
 
 import json
 from base64 import b64encode
@@ -17,13 +17,13 @@ from kvgossip.model.ids import Key, Kind, collection_of, element_name, is_elemen
 BatchOperation = Mapping[str, object]
 
 ESCAPED_BYTES = 6
-"""What one byte may take in JSON, as in ``\\u0000``."""
+r"""The worst-case size of one byte in JSON, as in ``\\u0000``."""
 TEXT_BYTES_MAX = 1_500_000
-"""A node takes lines of 2 MiB. A value in base64 has at most 1.4 MB."""
+"""A node accepts batch lines of up to 2 MiB. A base64-encoded value needs at most 1.4 MB."""
 
 
 def send_batch(client: Client, operations: Sequence[BatchOperation]) -> Iterator[dict[str, Any]]:
-    """The answer to each operation, in order, as it comes. Raises ``CommandError``."""
+    """Yield the result of each operation in order, as it arrives. Raises ``CommandError``."""
     if not operations:
         return
     for line in client.post_stream("/v1/batch", map(encode_operation, operations)):
@@ -31,12 +31,12 @@ def send_batch(client: Client, operations: Sequence[BatchOperation]) -> Iterator
 
 
 def encode_operation(operation: BatchOperation, *, is_ascii: bool = False) -> bytes:
-    """The line of a batch. With ``is_ascii``, its characters cannot steer a terminal."""
+    """Encode one line of a batch. With ``is_ascii``, the line is safe to print on a terminal."""
     return json.dumps(operation, ensure_ascii=is_ascii).encode() + b"\n"
 
 
 def key_fields(key: Key) -> dict[str, object]:
-    """The fields that name a key, or an element of a set or map."""
+    """Return the JSON fields that identify a key, or an element of a set or map."""
     kind = kind_of(key)
     if is_element(key):
         element_field, element = "member" if kind is Kind.SET else "field", element_name(key).decode()
@@ -49,12 +49,12 @@ def key_fields(key: Key) -> dict[str, object]:
 
 
 def display_name(key: Key) -> str:
-    """The name of a key for people, and behind a tab that of the element."""
+    """Return the escaped key name, followed by a tab and the element name if there is one."""
     return "\t".join(escape_fully(str(name)) for field, name in key_fields(key).items() if field != "kind")
 
 
 def value_fields(value: Value) -> dict[str, object]:
-    """The fields of a put that give a value its body, type and expiry."""
+    """Return the JSON fields of a put for a value's body, content type and expiry."""
     fields: dict[str, object] = {**_body_fields(value.body)}
     if value.content_type:
         fields["type"] = value.content_type
@@ -64,7 +64,7 @@ def value_fields(value: Value) -> dict[str, object]:
 
 
 def _body_fields(body: bytes) -> dict[str, str]:
-    """Text as it is, unless its escapes would make the line too long."""
+    """Encode a body as text if possible, but as base64 if escaping would make the line too long."""
     fields = value_json(body)
     if len(body) * ESCAPED_BYTES > TEXT_BYTES_MAX and len(encode_operation(fields)) > TEXT_BYTES_MAX:
         return {"value_base64": b64encode(body).decode()}
@@ -72,5 +72,5 @@ def _body_fields(body: bytes) -> dict[str, str]:
 
 
 def error_from_result(result: Mapping[str, Any]) -> CommandError:
-    """Why an operation was refused."""
+    """Convert the result of a rejected operation into a ``CommandError``."""
     return CommandError(describe_problem(result["problem"]), exit_code_of(result["status"]))

@@ -1,4 +1,7 @@
-"""The client of one-shot commands: that of ``kvgossip.Client``, with errors that end a command."""
+"""The HTTP client of one-shot commands.
+
+It shares its transport with ``kvgossip.Client``, but raises ``CommandError``.
+"""
 
 import os
 from collections.abc import Callable, Iterable, Iterator
@@ -20,7 +23,7 @@ T = TypeVar("T")
 
 
 class Client:
-    """Requests to the nodes that a command may ask."""
+    """Sends a command's requests to the configured nodes, with failover."""
 
     def __init__(self, url: str | Nodes) -> None:
         """Raises ``CommandError`` if a URL cannot be used."""
@@ -31,17 +34,17 @@ class Client:
 
     @property
     def url(self) -> str:
-        """The node that answered last, for messages."""
+        """The URL of the node that responded last, for use in messages."""
         return self.pool.node_order.first.redacted
 
     def request(
         self, method: str, target: str, *, body: bytes | None = None, headers: dict[str, str] | None = None
     ) -> Reply:
-        """Raises ``CommandError`` if no answer comes."""
+        """Return the response, whatever its status. Raises ``CommandError`` if no node responds."""
         return self._send(Request(method, target, body, headers))
 
     def request_json(self, method: str, target: str) -> dict[str, Any]:
-        """The JSON of a 200. Raises ``CommandError``."""
+        """Return the JSON body of a 200 response. Raises ``CommandError`` otherwise."""
         return self.request(method, target).check(200).json()
 
     def call(self, call: Call[T]) -> T:
@@ -59,10 +62,10 @@ class Client:
         return chain.from_iterable(map(self.call, listing))
 
     def post_stream(self, target: str, parts: Iterable[bytes]) -> Iterator[bytes]:
-        """POST ``parts`` as they come, and yield the lines of a 200 as they come. Raises ``CommandError``.
+        """Stream ``parts`` in a POST, and yield the lines of the 200 response as they arrive.
 
-        The node answers while requests still come, and stops reading them if its answers are not read. So a
-        thread sends while this one reads.
+        The node responds while it is still receiving, and stops reading if its output is not consumed. A
+        second thread therefore sends while the calling thread reads. Raises ``CommandError``.
         """
         headers = {"Content-Type": "application/x-ndjson"}
         return self._stream_lines(
@@ -81,9 +84,10 @@ class Client:
                 self.pool.close()
 
     def download(self, target: str) -> Callable[[int], bytes]:
-        """GET ``target``, and return what reads the body of its 200: that many bytes, fewer at the end only.
+        """GET ``target``, and return a function that reads the body of the 200 response.
 
-        Both raise ``CommandError``.
+        The function returns fewer bytes than requested only at the end of the body. Both it and this method
+        raise ``CommandError``.
         """
         stream = self._open_stream(Request("GET", target, is_streamed=True))
 
@@ -129,5 +133,5 @@ def raw(text: str | bytes) -> RawText:
 
 
 def key_target(kind: str, key: str | bytes, **parameters: str | None) -> str:
-    """The target of a key, a set or a map. Parameters that are None are left out."""
+    """Return the request target of a key, set or map. Parameters that are None are omitted."""
     return target_of(kind, raw(key), {name: text and raw(text) for name, text in parameters.items()})

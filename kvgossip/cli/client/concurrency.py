@@ -11,7 +11,7 @@ Item = TypeVar("Item")
 async def for_all(
     items: Iterable[Item], action: Callable[[Item], Awaitable[None]], *, in_flight: int
 ) -> None:
-    """Do something for each item, ``in_flight`` at a time. Raises the first error and stops the rest."""
+    """Run ``action`` on each item, ``in_flight`` at a time. The first error cancels the rest."""
     remaining = iter(items)
 
     async def work() -> None:

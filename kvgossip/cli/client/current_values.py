@@ -1,4 +1,4 @@
-"""What a node holds now for given keys: all their values."""
+"""Reads the current values of keys from a node, including all siblings."""
 
 import json
 from base64 import b64decode
@@ -28,12 +28,12 @@ class CurrentValues(NamedTuple):
 
     values: tuple[Value, ...]
     context: str | None
-    """For an ``mv`` key: what has seen these values."""
+    """For an ``mv`` key, the causal context that covers these values."""
     etag: str | None
 
 
 def read_current_values(nodes: Nodes, keys: Sequence[Key]) -> Iterator[CurrentValues]:
-    """What the node has for each key, in order. One answer is held at a time. Raises ``CommandError``."""
+    """Yield the values of each key in order, buffering one at a time. Raises ``CommandError``."""
     results = send_batch(Client(nodes), [{"op": "get", **key_fields(key)} for key in keys])
     for key, result in zip(keys, results, strict=True):
         yield _parse_get_result(nodes, key, result)
@@ -42,10 +42,10 @@ def read_current_values(nodes: Nodes, keys: Sequence[Key]) -> Iterator[CurrentVa
 def read_range(
     nodes: Nodes, kind: Kind, prefix: str, *, allow_partial: bool = False
 ) -> Iterator[tuple[Key, CurrentValues]]:
-    """Every key that begins with ``prefix`` and has a value, in order. A page is held at a time.
+    """Yield every live key under ``prefix`` in order, buffering one page at a time.
 
-    Of sets and maps these are the elements. ``is_partial`` accepts what an incomplete node has.
-    Raises ``CommandError``.
+    For sets and maps, it yields the elements. ``allow_partial`` accepts the data of a node whose copy is
+    incomplete. Raises ``CommandError``.
     """
     options: dict[str, Any] = {"allow-partial": FLAG} if allow_partial else {}
     if kind in COLLECTIONS:
@@ -65,14 +65,14 @@ def _read_elements(
 ) -> Iterator[tuple[Key, CurrentValues]]:
     kind_name = kind.name.lower()
     if client.request("GET", prefix_target(kind_name, raw(prefix), {"limit": 1})).problem == "unknown-path":
-        return  # a node of an older release has none
+        return  # older releases have no sets or maps
     for line in client.get_stream(
         prefix_target(kind_name, raw(prefix), options), {"Accept": "application/x-ndjson"}
     ):
         item = json.loads(line)
         if "problem" in item:
             raise error_from_result(item)
-        if "key" in item:  # else it is the session
+        if "key" in item:  # the other line carries the session token
             element = str(item.get("member", item.get("field")))
             key = make_element_key(make_collection_key(kind, item["key"].encode()), element.encode())
             yield (
@@ -84,7 +84,7 @@ def _read_elements(
 
 
 def _value_of(fields: Mapping[str, Any], body: bytes) -> Value:
-    """A value with the type and expiry that an answer shows. Equal values are equal here."""
+    """Build a value from a response, normalizing its content type so that values are comparable."""
     content_type = fields.get("type", DEFAULT_CONTENT_TYPE)
     content_type = "" if content_type == DEFAULT_CONTENT_TYPE else content_type
     return Value(body, content_type, fields.get("expires_ms", 0))
@@ -94,7 +94,7 @@ def _parse_get_result(nodes: Nodes, key: Key, result: Mapping[str, Any]) -> Curr
     status, context, etag = result["status"], result.get("context"), result.get("etag")
     if status == 404:
         return CurrentValues((), context, None)
-    if status == 413:  # too large for a line
+    if status == 413:  # too large for a batch line
         target, headers = key_target("mv", name_of(key)), {"Accept": "application/json"}
         reply = Client(nodes).request("GET", target, headers=headers).check(200, 300)
         siblings, context, etag = json.loads(reply.body), reply.context, reply.headers.get("ETag")

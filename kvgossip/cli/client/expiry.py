@@ -1,4 +1,4 @@
-"""The time by which a node lets values expire, and how long a value has left there."""
+"""Computes remaining TTLs by the node's clock, which may differ from the local one."""
 
 from time import time
 
@@ -7,9 +7,10 @@ from kvgossip.cli.terminal.exit_code import CommandError
 
 
 def node_time_ms(client: Client) -> int:
-    """The time by which the node lets values expire.
+    """Return the wall-clock time that the node uses to expire values.
 
-    The node tells it in whole seconds. If the clock of this machine agrees with it, that one is finer.
+    The ``Date`` header has a resolution of one second. The local clock supplies the milliseconds if it falls
+    within that second.
     """
     from email.utils import parsedate_to_datetime  # slow to import, and few writes need it
 

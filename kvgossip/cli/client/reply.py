@@ -1,4 +1,4 @@
-"""What a command makes of an answer: an error that ends it, with the exit code that belongs to it."""
+"""Maps HTTP responses and client errors to ``CommandError`` and exit codes."""
 
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import NoNode, NotReached, Refused, RequestError, SettingError
@@ -18,30 +18,30 @@ _EXIT_CODES = {
 
 
 class Reply(request.HttpResponse):
-    """An answer as commands see it."""
+    """An HTTP response whose errors are reported as ``CommandError``."""
 
     __slots__ = ()
 
     def to_command_error(self) -> CommandError:
-        """What the node says was wrong, in one line."""
+        """Return the node's problem description as a one-line error."""
         return command_error(self.error())
 
     def check(self, *statuses: int) -> "Reply":
-        """Return this response if it has one of ``statuses``. Otherwise raise its ``refusal``."""
+        """Return this response if it has one of ``statuses``. Otherwise raise ``CommandError``."""
         if self.status not in statuses:
             raise self.to_command_error()
         return self
 
 
 def exit_code_of(status: int) -> ExitCode:
-    """The exit code of a command whose request was answered with ``status``."""
+    """Return the exit code for an HTTP status."""
     if status < 300:
         return ExitCode.OK
     return _EXIT_CODES.get(status, ExitCode.FAILURE)
 
 
 def command_error(error: RequestError, hint: str = "") -> CommandError:
-    """The same error as the end of a command, with ``more`` behind it."""
+    """Convert a client error into a ``CommandError``, appending ``hint`` to its message."""
     code = ExitCode.FAILURE
     if isinstance(error, SettingError):
         code = ExitCode.USAGE

@@ -1,1 +1,1 @@
-"""Commands for the cluster: its members, its health, and who joins and leaves."""
+"""Commands that inspect the cluster's health and manage its membership."""

@@ -1,4 +1,4 @@
-"""``kvgossip check``: do all members hold the same data? Exit code 0 if so, 5 if not."""
+"""``kvgossip check``: exit with 0 if all members store the same data, and with 5 otherwise."""
 
 import argparse
 import sys
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S = 0.2
 RECENT_MS = 120_000
-"""A member that has been silent for less may be restarting, or be hidden by a cached DNS record."""
+"""A member that went silent more recently may be restarting, or hidden by a stale DNS record."""
 _TRANSIENT_CODES = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY)
-"""Errors after which ``--wait`` asks again."""
+"""Errors after which ``--wait`` retries."""
 _LIVE_STATES = ("alive", "suspect")
 _LINK_ONLY_PROBLEMS = (REJECTED_BY_PREFIX, SELF_ADDRESS_PREFIX)
-"""How the trouble with a member begins that may be healthy, whatever this node thinks of it."""
+"""Prefixes of link problems after which a member may be healthy, even if it appears down."""
 
 
 def add_command(commands: Commands) -> None:
@@ -95,7 +95,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         for member in members:
             link_problem = member["link_trouble"]
             if rejection_reason is not None and link_problem.startswith(REJECTED_BY_PREFIX):
-                continue  # it is said already, for all of them
+                continue  # already reported once for all members
             if link_problem.startswith(_LINK_ONLY_PROBLEMS) or (
                 link_problem and member["state"] in _LIVE_STATES
             ):
@@ -112,7 +112,7 @@ def _plain_row(member: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _table_row(member: dict[str, Any]) -> tuple[str, ...]:
-    """Health and entries of a member that did not respond are unknown: what was last heard may be stale."""
+    """Format a member. Its health and entries are omitted as stale if it did not respond."""
     name, state, health = member["name"], member["state"], member_format.short_health(member)
     if member["root"] is None:
         return name, state, health if member.get("replaced_by") else "–", "–", "no response"
@@ -120,9 +120,9 @@ def _table_row(member: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _poll_until_converged(client: "Client", wait_s: float, member_count: int | None) -> dict[str, Any]:
-    """The first answer of a cluster that has converged, or the last one within ``wait_s``.
+    """Return the first report that shows convergence, or the last one within ``wait_s``.
 
-    A cluster whose size differs from ``member_count`` has not converged, whatever the node says.
+    A cluster whose size differs from ``member_count`` has not converged, whatever the node reports.
     """
     deadline_s = time.monotonic() + wait_s
     while True:
@@ -141,7 +141,7 @@ def _poll_until_converged(client: "Client", wait_s: float, member_count: int | N
 
 
 def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int | None) -> str:
-    """What the answers mean, and what an operator can do."""
+    """Summarize whether the members have converged, with advice for the operator."""
     roots = {member["root"] for member in members} - {None}
     unresponsive = [member for member in members if member["root"] is None]
     if member_count is not None and member_count != len(members):
@@ -171,7 +171,6 @@ def _describe_size_mismatch(known: int, expected: int) -> str:
 
 
 def _advice_for_unresponsive(unresponsive: Sequence[Mapping[str, Any]]) -> Iterator[str]:
-    """What to do about members that gave no answer."""
     from shlex import quote
 
     from kvgossip.cli.terminal.output import escape

@@ -1,4 +1,4 @@
-"""``kvgossip declare-complete``: accept an incomplete node's data as all that there is."""
+"""``kvgossip declare-complete``: accept a partially bootstrapped node's data as complete."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""``kvgossip events``: what happens among the members, a line each, as one node sees it."""
+"""``kvgossip events``: stream the membership events that one node observes."""
 
 import argparse
 
@@ -35,7 +35,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _print_event(event: dict[str, object], output: str) -> None:
-    """Print one event. Raises ``CommandError`` at the last one."""
+    """Print one event. Raises ``CommandError`` for the event that ends the stream."""
     from datetime import datetime
     from json import dumps
 

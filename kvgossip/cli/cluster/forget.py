@@ -1,4 +1,4 @@
-"""``kvgossip forget``: make all nodes forget members that will not come back."""
+"""``kvgossip forget``: remove members that will not return from every node's member table."""
 
 import argparse
 from typing import TYPE_CHECKING, Any
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 PATH = "/v1/cluster/forget/"
 _NO_LONGER_DOWN = (404, 409)
-"""The member was forgotten meanwhile, or has come back."""
+"""Statuses meaning that the member has been forgotten or has come back in the meantime."""
 
 
 def add_command(commands: Commands) -> None:
@@ -53,7 +53,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _forget_all_down(client: "Client") -> None:
-    """Forget them one by one, which nodes of every release understand."""
+    """Forget each down member with a separate request, which every release supports."""
     members = client.request_json("GET", "/v1/cluster/members")["members"]
     down = [member for member in members if member["state"] == "down"]
     if not down:
@@ -72,7 +72,7 @@ def _forget_all_down(client: "Client") -> None:
 
 
 def _warn_about_same_name(client: "Client", name: str) -> None:
-    """The operator may have meant a member of this name that is not down yet."""
+    """Warn if another member has this name, because the operator may have meant that one."""
     reply = client.request("GET", "/v1/cluster/members")
     for member in reply.json()["members"] if reply.status == 200 else ():
         if member["name"] == name:

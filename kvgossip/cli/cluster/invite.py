@@ -1,8 +1,7 @@
-"""``kvgossip invite``: let one more machine join the cluster of the node on this machine.
+"""``kvgossip invite``: create a single-use invitation with which another host joins the cluster.
 
-An invitation is a file in the data directory of the node (``runtime/invitations/store.py``). This
-command writes it, and asks the node whether it knows it before anybody else is told: so a line that is
-printed works.
+An invitation is a file in the local node's data directory (``runtime/invitations/store.py``). This command
+writes the file and verifies that the node finds it before printing the join command.
 """
 
 import argparse
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 LIFETIME_MS = 3_600_000
 LIFETIME_MS_MAX = 7 * 86_400_000
 EXTRA_ADDRESSES_MAX = 3
-"""How many numeric addresses an invitation names besides the one that the node advertises."""
+"""The maximum number of IP addresses in an invitation, besides the advertised address."""
 _ALL = "all"
 
 
@@ -125,14 +124,14 @@ def _data_dir_of(arguments: argparse.Namespace) -> Path:
 
 
 def _verify_with_node(inviter: Inviter, issued: "IssuedInvitation") -> None:
-    """Raise ``CommandError`` if the node does not find the invitation: then it would work for nobody."""
+    """Raise ``CommandError`` if the node cannot find the invitation, which would make it unusable."""
     from kvgossip.runtime.addresses.endpoint import Endpoint
     from kvgossip.runtime.invitations.client import connect_to_inviter
     from kvgossip.security.invitation import Invitation, InvitationError
     from kvgossip.security.tls.certificate import new_client_context
 
     if "tls-ca" in inviter.protected_by:
-        return  # it would want a certificate of this command
+        return  # the node would demand a client certificate
     host, port = Endpoint.parse(inviter.peer_listen)
     local_host = {"::": "::1", "0.0.0.0": "127.0.0.1"}.get(host, host)
     addresses = dict.fromkeys((Endpoint(local_host, port).address, Endpoint("127.0.0.1", port).address))
@@ -148,7 +147,7 @@ def _verify_with_node(inviter: Inviter, issued: "IssuedInvitation") -> None:
 
 
 def _addresses(explicit: tuple[str, ...], inviter: Inviter) -> tuple[str, ...]:
-    """Where the other machine may reach the node: what it advertises, and numeric ones for want of names."""
+    """Return the node's advertised address, with IP addresses as a fallback for name resolution."""
     from kvgossip.runtime.addresses.endpoint import Endpoint
     from kvgossip.runtime.addresses.interfaces import interface_addresses
 
@@ -169,9 +168,9 @@ def _addresses(explicit: tuple[str, ...], inviter: Inviter) -> tuple[str, ...]:
 
 
 def _outbound_addresses() -> set[str]:
-    """The addresses of this machine on its ways to other networks. Nothing is sent.
+    """Return the source addresses of this host's default routes, without sending any packets.
 
-    Those of bridges for containers are none, and lead nowhere from another machine.
+    This excludes container bridges, which other hosts cannot reach.
     """
     from contextlib import suppress
 
@@ -185,7 +184,7 @@ def _outbound_addresses() -> set[str]:
 
 
 def _print_setup_notes(inviter: Inviter, addresses: tuple[str, ...]) -> None:
-    """Say what the line alone does not bring to the other machine."""
+    """Explain what the new host needs in addition to the printed command."""
     from kvgossip.runtime.addresses.endpoint import Endpoint
 
     if all(Endpoint.parse(address).is_loopback for address in addresses):
@@ -261,7 +260,7 @@ def _revoke(store: "InvitationStore", id_: str) -> ExitCode:
 
 
 def _format_lifetime(lifetime_ms: int) -> str:
-    """A duration in words: an hour, 10 minutes."""
+    """Format a duration in words, such as "an hour" or "10 minutes"."""
     if lifetime_ms == LIFETIME_MS:
         return "an hour"
     for unit_ms, unit in ((86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")):

@@ -1,4 +1,4 @@
-"""The node that invites: what ``kvgossip invite`` must know of it, and how it gets its first secret."""
+"""Queries the inviting node for ``kvgossip invite``, and creates its first cluster secret."""
 
 import argparse
 import os
@@ -10,26 +10,26 @@ from typing import NamedTuple
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 RESTART_TIMEOUT_S = 60.0
-"""How long a node may take to restart with its first secret. That needs some two seconds."""
+"""How long a node may take to restart with its first secret. It usually takes about two seconds."""
 LEAVING_TIMEOUT_S = 5.0
-"""How long a member may take to leave that somebody has stopped a moment ago."""
+"""How long to wait for a member that was just stopped to finish leaving."""
 SECRET_BYTES = 32
 _POLL_S = 0.1
 
 
 class Inviter(NamedTuple):
-    """What the node says of itself."""
+    """The fields of the inviting node's status that an invitation depends on."""
 
     name: str
     data_dir: Path
-    """On this machine."""
+    """The path of the node's data directory on this host."""
     peer: str
     peer_listen: str
     protected_by: tuple[str, ...]
 
 
 def fetch_inviter(arguments: argparse.Namespace) -> Inviter:
-    """Raises ``CommandError``, also if the node is on another machine."""
+    """Read the node's status. Raises ``CommandError``, for example if the node is on another host."""
     from kvgossip.cli.client.client import Client
 
     status = Client(arguments.url).request_json("GET", "/v1/status")
@@ -100,7 +100,7 @@ def _other_member_names(arguments: argparse.Namespace) -> list[str]:
 
 
 def print_message(text: str) -> None:
-    """On stderr: stdout has only the line for the other machine."""
+    """Print to stderr, because stdout is reserved for the command to run on the new host."""
     from kvgossip.cli.terminal.output import escape
 
     print(escape(text), file=sys.stderr, flush=True)

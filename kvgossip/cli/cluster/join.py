@@ -1,4 +1,4 @@
-"""``kvgossip join``: make two clusters one."""
+"""``kvgossip join``: merge two clusters."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""``kvgossip leave``: make a node leave the cluster in order, and end its process."""
+"""``kvgossip leave``: make a node leave the cluster gracefully and exit."""
 
 import argparse
 from math import inf
@@ -53,10 +53,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         reply = _drain_and_leave(arguments.url, arguments.drain_s)
     response = reply.check(202).json()
     has_data_dir = response.get("has_data_dir", True)  # release 0.4.0 does not report it
-    name, count = (
-        escape(str(response["leaving"])),
-        response.get("unreplicated"),
-    )  # older releases do not count
+    name, count = escape(str(response["leaving"])), response.get("unreplicated")  # absent in older releases
     if isinstance(count, int) and count:
         print(f"{name} is leaving with {pluralize(count, 'unreplicated write')}")
         outcome = (

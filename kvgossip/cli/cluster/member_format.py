@@ -1,18 +1,18 @@
-"""The cells of a table of members, for every command that prints one."""
+"""Formats the table cells that describe a cluster member."""
 
 from typing import Any, TypeAlias
 
 from kvgossip.cli.terminal.humanize import format_duration
 
 Member: TypeAlias = dict[str, Any]
-"""As ``/v1/cluster/members`` has it."""
+"""One member in the response of ``/v1/cluster/members``."""
 
 
 CANNOT_SERVE = "cannot serve: "
 
 
 def health(member: Member) -> str:
-    """``ok``, or why the member cannot serve although it is alive. A dash if it is gone and not replaced."""
+    """Return ``ok`` or a live member's health problems; a dash if it is gone and not replaced."""
     if member.get("replaced_by"):
         return "earlier instance"
     if member["state"] not in ("alive", "suspect"):
@@ -22,12 +22,12 @@ def health(member: Member) -> str:
 
 
 def short_health(member: Member) -> str:
-    """The same without the words that every trouble has."""
+    """Like ``health``, without the "cannot serve" prefix."""
     return health(member).removeprefix(CANNOT_SERVE)
 
 
 def milliseconds(value: object) -> str:
-    """A measured time; a dash for one that was not."""
+    """Format a measured duration, or return a dash if there is no measurement."""
     return "–" if value is None else f"{value:g} ms" if isinstance(value, float) else f"{value} ms"
 
 
@@ -39,7 +39,7 @@ def last_heard(member: Member) -> str:
 
 
 def short_last_heard(member: Member) -> str:
-    """The same for people, who need no milliseconds of a day."""
+    """Like ``last_heard``, but rounded to a readable unit."""
     heard_ms = member["heard_ms_ago"]
     if member["is_self"] or not isinstance(heard_ms, int):
         return last_heard(member)
@@ -47,7 +47,7 @@ def short_last_heard(member: Member) -> str:
 
 
 def api_address(member: Member) -> str:
-    """The address for clients, or that only the other machine on which the member runs has one."""
+    """Return the client address, or "loopback only" if it works only on another host's loopback."""
     from kvgossip.runtime.addresses.endpoint import is_loopback_address
 
     address = str(member["api"])
@@ -56,8 +56,8 @@ def api_address(member: Member) -> str:
 
 
 def link_state(member: Member) -> str:
-    """Whether the node that was asked has a link to the member, and if not, why the last try failed."""
-    if member["is_linked"] is None:  # itself
+    """Describe the queried node's connection to the member, or why the last attempt failed."""
+    if member["is_linked"] is None:  # the queried node itself
         return "–"
     if not member["is_linked"]:
         return f"none: {member['link_trouble'] or 'not needed'}"

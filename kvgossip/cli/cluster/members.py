@@ -1,4 +1,4 @@
-"""``kvgossip members``: who is in the cluster, as one node sees it; once, or until interrupted."""
+"""``kvgossip members``: show one node's view of the membership, once or continuously."""
 
 import argparse
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ TableRow: TypeAlias = tuple[str, ...]
 
 WATCH_INTERVAL_S = 1.0
 HEADER = ("NODE", "STATE", "HEARD", "ZONE", "API", "HEALTH")
-"""What fits into 80 columns."""
+"""The default columns, which fit an 80-column terminal."""
 WIDE_HEADER = (
     *("NODE", "STATE", "HEARD", "HEALTH", "ZONE", "ROUND TRIP", "PHI", "KEYS", "PEER", "API", "REPLICA"),
     *("GENERATION", "INCARNATION", "SOFTWARE", "TAGS", "LINK"),
@@ -29,7 +29,7 @@ _VOLATILE_FIELDS = (
     "load",
     "root",
 )
-"""Fields that change all the time. A change of these alone does not print a table again."""
+"""Fields that change constantly. ``--watch`` does not reprint the table if only these change."""
 
 
 def add_command(commands: Commands) -> None:
@@ -74,7 +74,6 @@ def _fetch_members(client: "Client") -> dict[str, Any]:
 
 
 def _poll_members(client: "Client") -> Iterator[dict[str, Any]]:
-    """Never ends by itself."""
     from time import sleep
 
     while True:

@@ -1,4 +1,4 @@
-"""``kvgossip retirement``: which deleted keys still take space, and what holds them up."""
+"""``kvgossip retirement``: show the state of tombstone garbage collection and what blocks it."""
 
 import argparse
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.humanize import format_duration, pluralize
 
 GcStatusJson: TypeAlias = dict[str, Any]
-"""As ``/v1/cluster/retirement`` has it."""
+"""The response of ``/v1/cluster/retirement``."""
 PATH = "/v1/cluster/retirement"
 
 
@@ -46,7 +46,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def describe_gc_status(gc_status: GcStatusJson) -> Iterator[str]:
-    """What is kept, and what to do about it."""
+    """Yield lines that report the remaining tombstones, with advice for the operator."""
     if gc_status["waiting"]:
         age = format_duration(gc_status["oldest_ms_ago"])
         yield f"{pluralize(gc_status['waiting'], 'tombstone')} awaiting garbage collection (the oldest for {age})"
@@ -64,7 +64,7 @@ def describe_gc_status(gc_status: GcStatusJson) -> Iterator[str]:
 
 
 def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
-    """What an operator can do about each member that holds something up."""
+    """Yield advice for each member that blocks garbage collection."""
     from shlex import quote
 
     yield from disk_blocker_advice(gc_status)
@@ -87,7 +87,7 @@ def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
 
 
 def disk_blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
-    """What an operator has to do about members that answer, and still hold something up."""
+    """Yield advice for members that respond, but block GC because they cannot write to disk."""
     for member in gc_status["held_up_by"]:
         if member["reason"] == "disk":
             yield f"{member['name']} cannot write to its disk; free some space there, or see its log"

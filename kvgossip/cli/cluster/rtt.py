@@ -1,4 +1,4 @@
-"""``kvgossip rtt``: the round trip to every other member, as probes and as the kernel measured it."""
+"""``kvgossip rtt``: show the round-trip time to each member, measured by probes and by TCP."""
 
 import argparse
 

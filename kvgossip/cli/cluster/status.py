@@ -1,4 +1,4 @@
-"""``kvgossip status``: what one node holds and knows."""
+"""``kvgossip status``: show the health and state of one node."""
 
 import argparse
 import json
@@ -13,7 +13,7 @@ from kvgossip.errors import READ_ONLY_PREFIX
 SCAN_ENTRIES_MAX = 10_000
 """Above this many entries, keys are scanned only if the node does not know their number."""
 COUNT_TIMEOUT_S = 2.0
-"""How long such a scan may take."""
+"""The timeout for counting the keys of a node with more than ``SCAN_ENTRIES_MAX`` entries."""
 _NONE = {"[]": "none", "{}": "none", "null": "none"}
 
 
@@ -89,9 +89,9 @@ def _count_keys(arguments: argparse.Namespace, status: dict[str, Any]) -> int | 
 
 
 def _check_health_anonymously(arguments: argparse.Namespace) -> ExitCode:
-    """Judge a node by what it tells everybody, because it does not know who asks, or has another certificate.
+    """Check ``/readyz`` without credentials, after an authentication or certificate failure.
 
-    Both are faults that no restart mends: it would only take away a node that works.
+    A restart fixes neither failure, so a health check must not take a working node down for them.
     """
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import print_json, print_rows

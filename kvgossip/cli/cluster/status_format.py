@@ -1,4 +1,4 @@
-"""How a node is, in words for people: what ``kvgossip status`` shows of the answer of ``/v1/status``."""
+"""Formats the response of ``/v1/status`` for people: health, members, seeds and replication lag."""
 
 from collections.abc import Iterator
 from typing import Any, TypeAlias
@@ -7,21 +7,19 @@ from kvgossip.cli.cluster.retirement import describe_gc_status
 from kvgossip.cli.terminal.humanize import format_duration, pluralize
 from kvgossip.errors import group_by_reason
 
-# MERGED: What a node says of its seeds, for every command that shows it.
-
 Seed: TypeAlias = dict[str, str]
-"""As ``/v1/status`` has it."""
+"""One entry of the ``seeds`` list in ``/v1/status``."""
 
 
 def describe_seed(seed: Seed) -> str:
-    """The last answer of a seed."""
+    """Describe the result of the last attempt to contact a seed."""
     return f"{seed['state']}: {seed['reason']}" if seed["reason"] else seed["state"]
 
 
 def explain_not_joined(status: dict[str, Any], *, lists_seeds: bool = True) -> str | None:
-    """Why the node belongs to no cluster although it has seeds, or knows members; None if it does.
+    """Explain why a node with seeds or known members has not joined. Return None if it has.
 
-    Without ``lists_seeds``, the state of each seed is left out: the caller has shown it already.
+    Without ``lists_seeds``, the state of each seed is omitted because the caller has shown it already.
     """
     if status["has_joined"]:
         return None
@@ -57,9 +55,9 @@ HEALTH_PROBLEM_TEXTS = {
     "loop-stalled": "it is too busy to respond in time",
     "stopping": "it is stopping",
 }
-"""What a trouble means, by its name in the API. Other troubles come with a reason."""
+"""Descriptions of health problems by API name. The node supplies a reason for the others."""
 LOOPBACK_PREFIXES = ("127.", "[::1]:", "localhost:")
-"""How the addresses of nodes on this machine begin. Nobody reads along there."""
+"""Links to these addresses stay on the host, so they need no warning if unencrypted."""
 NAMES_MAX = 5
 NO_MAJORITY = (
     "automatic removal of down members is blocked, because at least half of the members are down and this"
@@ -69,14 +67,14 @@ NO_MAJORITY = (
 
 
 def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple[str, str]]:
-    """What a person wants to know, each part with its name. ``key_count``: keys with a value, if known."""
+    """Yield the summary as (label, text) rows. ``key_count`` is the number of live keys, if known."""
     yield "node", status["node"]
     yield "cluster", status["cluster"]
     yield "release", status["software"]
     yield "health", "; ".join(_health(status))
     if lag := status.get("lag"):  # a node of 0.3.0 does not report it
         yield from describe_lag(lag)
-    members = status.get("members")  # a node of 0.3.0 does not say
+    members = status.get("members")  # release 0.3.0 does not report it
     if members is not None:
         yield "members", _members(members)
         if not members["has_majority"]:
@@ -134,11 +132,11 @@ def _abbreviated_list(names: list[str]) -> str:
 
 def _health(status: StatusJson) -> Iterator[str]:
     rejection_reason = status["read_only_because"]
-    incomplete_reason = status.get("incomplete_because")  # a node of 0.2.0 does not say
+    incomplete_reason = status.get("incomplete_because")  # release 0.2.0 does not report it
     problems = [
         name for name in status["troubles"] if name in HEALTH_PROBLEM_TEXTS or rejection_reason is None
     ]
-    if incomplete_reason is not None:  # that says it better
+    if incomplete_reason is not None:  # the reason is more specific than these problems
         problems = [name for name in problems if name not in ("starting", "data-incomplete")]
     if not status["is_ready"]:
         problems = [name for name in problems if name in HEALTH_PROBLEM_TEXTS]
@@ -154,8 +152,6 @@ def _health(status: StatusJson) -> Iterator[str]:
     if incomplete_reason is not None and status["is_ready"]:
         yield f"it {incomplete_reason}"
 
-
-# MERGED: The lag of a node in words: what ``kvgossip status`` shows of the ``lag`` field of ``/v1/status``.
 
 _REASONS = {"bootstrap": "bootstrapping", "restore": "syncing after a restore"}
 _UNITS = (("GB", 1e9), ("MB", 1e6), ("kB", 1e3))

@@ -1,1 +1,1 @@
-"""Commands for counters, sets, maps and ends, one file each."""
+"""Commands for counters, sets, maps and TTLs, one per module."""

@@ -1,4 +1,4 @@
-"""``kvgossip add``: add to a number, which begins at 0."""
+"""``kvgossip add``: increment a counter. A missing key counts as 0."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""``kvgossip map-add``: add to a field of a map."""
+"""``kvgossip map-add``: increment a counter stored in a map field."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""``kvgossip map-get``: one field of a map, or all as one JSON object."""
+"""``kvgossip map-get``: print one field of a map, or all fields as a JSON object."""
 
 import argparse
 import json

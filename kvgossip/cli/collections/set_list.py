@@ -1,4 +1,4 @@
-"""``kvgossip set-list``: the members of a set, in order."""
+"""``kvgossip set-list``: list the members of a set in byte order."""
 
 import argparse
 

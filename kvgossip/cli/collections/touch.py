@@ -1,4 +1,4 @@
-"""``kvgossip touch``: move the end of a value without writing it again."""
+"""``kvgossip touch``: set or clear a TTL without rewriting the value."""
 
 import argparse
 

@@ -1,1 +1,1 @@
-"""Commands for many keys at once: exports, imports, comparisons, backups and batches."""
+"""Bulk data commands: export, import, diff, backup, restore and batch."""

@@ -1,4 +1,4 @@
-"""``kvgossip aggregate``: the sum, average, least and greatest of a number over all nodes."""
+"""``kvgossip aggregate``: show a metric's sum, average, minimum and maximum over all nodes."""
 
 import argparse
 
@@ -6,7 +6,7 @@ from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 METRICS = ("keys", "writes_per_s", "cpu_permille", "memory_bytes", "disk_free_bytes")
-"""A copy of those in ``model/aggregate.py``, which takes too long to import; a test compares them."""
+"""Duplicated from ``model/aggregate.py``, which is slow to import. A test keeps them equal."""
 
 
 def add_command(commands: Commands) -> None:

@@ -1,4 +1,4 @@
-"""``kvgossip backup``: save all that a running node holds at one moment, or check such a file."""
+"""``kvgossip backup``: save a point-in-time snapshot of a running node, or verify one."""
 
 import argparse
 import sys
@@ -67,7 +67,7 @@ def _download(client: "Client", *, allows_partial: bool) -> Callable[[int], byte
         try:
             return client.download("/v1/backup?allow-partial")
         except CommandError as error:
-            if error.status != 400:  # release 0.3.0 refuses the parameter, and can still give a whole backup
+            if error.status != 400:  # release 0.3.0 rejects the parameter, but can send a complete backup
                 raise
     return client.download("/v1/backup")
 
@@ -99,7 +99,7 @@ def _verify(name: str) -> None:
 
 
 def _save(read: Callable[[int], bytes], file: IO[bytes]) -> "BackupReader":
-    """Write all that comes to ``file``, and check that it is a whole backup. Raises ``CommandError``."""
+    """Stream the backup to ``file`` and check that it is complete. Raises ``CommandError``."""
     from kvgossip.errors import BackupError
     from kvgossip.store.backup_format import BackupReader
 

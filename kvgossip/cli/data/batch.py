@@ -1,7 +1,7 @@
-"""``kvgossip batch``: many operations over one connection, a JSON line each, answered by a line each.
+"""``kvgossip batch``: run many operations over one connection, with one JSON line each.
 
-A batch is not a transaction: a line that fails is answered with its problem, and the others go on. Both
-directions stream, so a long batch needs no more memory than a short one.
+A batch is not a transaction: a failed line gets an error result, and the remaining lines still run. Both
+directions are streamed, so memory use does not depend on the length of the batch.
 """
 
 import argparse
@@ -52,7 +52,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def with_lf_line_ends(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The parts with LF in place of CRLF and CR. No part is held back, and none is empty."""
+    """Convert CRLF and CR to LF, without delaying any chunk or yielding an empty one."""
     follows_cr = False
     for chunk in chunks:
         rest = chunk.removeprefix(b"\n") if follows_cr else chunk
@@ -62,9 +62,10 @@ def with_lf_line_ends(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _open(name: str) -> FileIO:
-    """Open without a buffer: a thread that waits for stdin would hold its lock when the process ends.
+    """Open the input unbuffered, since a thread blocked on stdin would hold the buffer lock at exit.
 
-    Of a pipe nothing is read here, since its first line may be long in coming: the node looks at its start.
+    Only a seekable file has its encoding checked here. The first line of a pipe may take a long time to
+    arrive, so the node checks it instead.
     """
     try:
         file = FileIO(0, closefd=False) if name == "-" else FileIO(name)

@@ -1,4 +1,4 @@
-"""``kvgossip diff``: which keys differ between two nodes, or between a node and an export."""
+"""``kvgossip diff``: list the keys that differ between two nodes, or a node and an export."""
 
 import argparse
 from pathlib import Path
@@ -36,7 +36,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.client.nodes.node_url import is_host_and_port
 
     def parse_source(text: str | None) -> Nodes | str:
-        """A node, or the name of a file."""
+        """Interpret an argument as a node address or a file name."""
         if text is None:
             return arguments.url  # type: ignore[no-any-return]
         if "://" in text or (is_host_and_port(text) and not Path(text).exists()):

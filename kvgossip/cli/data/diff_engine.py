@@ -1,11 +1,11 @@
-"""The work of ``kvgossip diff``: walk over two sides together, in the order of the keys.
+"""Implements ``kvgossip diff`` as a merge join over two sources that are sorted by key.
 
-Two nodes that hold the same entry have the same ETag for it, so no values are read for those. All other keys
-are looked at again some time later, with their values. By then a write has reached the other node, and two
-clusters that hold the same values count as equal. A key that has changed since the last look is looked at
-once more. At the last look it differs if one side has not changed: nothing reaches that one.
+Identical entries have the same ETag on both nodes, so their values are never read. Every other key is read
+again after a delay, with its values. The delay lets in-flight writes replicate, and comparing values lets
+separate clusters with the same data count as equal. A key that changed between two reads is rechecked. At the
+last recheck it counts as different if one side did not change, since writes are not reaching that side.
 
-A page of each side is held at a time, and the keys that wait for their second look.
+Memory holds one page per source, plus the keys that await a recheck.
 """
 
 import sys
@@ -28,14 +28,14 @@ from kvgossip.cli.terminal.output import Listing, print_note
 from kvgossip.model.ids import Key, Kind, kind_of
 
 PENDING_MAX = 10_000
-"""Keys that wait for their second look."""
+"""The maximum number of keys that await a recheck."""
 RECHECK_DELAY_S = 1.0
-"""Between two looks. News usually reach all nodes in a fraction of it."""
+"""The delay before a recheck. Updates usually reach all nodes in a fraction of this time."""
 RECHECKS_MAX = 5
 
 
 class SnapshotPair(NamedTuple):
-    """A key that differed when it was last looked at."""
+    """The state of one key in both sources, as last read."""
 
     key: Key
     a: KeySnapshot
@@ -45,7 +45,7 @@ class SnapshotPair(NamedTuple):
 def compare(
     a: Nodes | str, b: Nodes | str, *, prefix: str, kinds: Sequence[str], output: str | None
 ) -> ExitCode:
-    """Print the keys that differ. Each side is a node, or the name of an export; not both are exports."""
+    """Print the keys that differ. Each side is a node or an export file; at least one is a node."""
     selected_kinds = tuple(Kind[kind.upper()] for kind in kinds)
     has_file = isinstance(a, str) or isinstance(b, str)
     node = Client(b if isinstance(a, str) else a)
@@ -80,7 +80,7 @@ class _Comparison:
         self.same_count = 0
         self.differ_count = 0
         self.unstable_count = 0
-        """Keys that differed at each look, and changed on both sides before the last one."""
+        """Keys that differed at every read, and changed on both sides before the last one."""
 
     def run(self) -> None:
         pending: list[SnapshotPair] = []
@@ -96,7 +96,7 @@ class _Comparison:
         self._listing.close()
 
     def _resolve(self, pending: list[SnapshotPair]) -> None:
-        """Look at keys again until it is clear whether they differ, and print those that do, in order."""
+        """Recheck keys until it is clear whether they differ, and print those that do in key order."""
         differing: list[SnapshotPair] = []
         for rechecks_left in reversed(range(RECHECKS_MAX)):
             if not pending:
@@ -129,7 +129,7 @@ class _Comparison:
 def _pairs(
     a: Iterator[tuple[Key, KeySnapshot]], b: Iterator[tuple[Key, KeySnapshot]]
 ) -> Iterator[SnapshotPair]:
-    """Every key of either side, in order, with what each side has."""
+    """Yield every key of either source in order, with its state in both."""
     merged = merge(
         ((key, 0, snapshot) for key, snapshot in a),
         ((key, 1, snapshot) for key, snapshot in b),

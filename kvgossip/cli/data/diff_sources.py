@@ -1,4 +1,4 @@
-"""The two sides of a comparison: a node, or an export. Both give their keys in order."""
+"""The sources that ``kvgossip diff`` compares: a node or an export. Both yield keys in order."""
 
 import os
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,10 +21,10 @@ Content = frozenset[Value]
 
 
 class KeySnapshot(NamedTuple):
-    """What one look at one side found for a key."""
+    """The state of a key in one source at the time it was read."""
 
     version: str | None
-    """None if there is no value. That of an export never changes."""
+    """The ETag, or None if the key has no value. It is constant for an export."""
     content: Content | None
     """None if the values were not read."""
 
@@ -34,14 +34,14 @@ ABSENT = KeySnapshot(None, frozenset())
 
 class DiffSource(Protocol):
     def read(self) -> Iterator[tuple[Key, KeySnapshot]]:
-        """All keys in order."""
+        """Yield all keys in order."""
 
     def reread(self, keys: Sequence[Key], previous: Sequence[KeySnapshot]) -> Iterable[KeySnapshot]:
-        """Look at keys again, with their values. ``seen`` is what was found before."""
+        """Read ``keys`` again, including their values. ``previous`` has their earlier snapshots."""
 
 
 class NodeSource:
-    """A node. Without ``has_values``, ETags say whether two nodes hold the same."""
+    """A running node. Unless ``reads_values`` is set, the first pass reads only the ETags of registers."""
 
     def __init__(self, nodes: Nodes, prefix: str, kinds: Sequence[Kind], *, reads_values: bool) -> None:
         self._nodes = nodes
@@ -63,7 +63,7 @@ class NodeSource:
 
 
 class ExportSource:
-    """An export. Its values expire by the time of ``node``."""
+    """An export file. Its values expire according to the clock of ``node``."""
 
     def __init__(self, file: IO[bytes], name: str, prefix: str, kinds: Sequence[Kind], node: Client) -> None:
         self._file = file

@@ -1,7 +1,6 @@
-"""Keys with their values in lines of JSON: the puts of an export, or what a node answered to a get.
+"""Parses keys and values from JSON lines: exports, get results and listings with values.
 
-The items of a listing with values are read, too. A context in a line is ignored, because whoever writes the
-values reads the key first.
+A causal context in a line is ignored, because the importer reads each key before writing it.
 """
 
 import json
@@ -33,14 +32,14 @@ _decode_returned: Callable[[bytes], ShorthandLine] = Decoder(ShorthandLine).deco
 
 
 class InvalidLineError(Exception):
-    """A line has no key with a value. The message says why."""
+    """A line does not describe a key with a value. The message gives the reason."""
 
 
 def read_values(file: IO[bytes], name: str, now_ms: int) -> Iterator[KeyValues]:
-    """The keys of a file, in its order, each with the values that have not expired at ``now_ms``.
+    """Yield the keys in file order, each with the values that have not expired at ``now_ms``.
 
-    Lines of one ``mv`` key that follow each other are its siblings. Of a ``kv`` key the last one counts, as
-    in a batch. Raises ``CommandError``; a file that has passed ``check_lines`` has no wrong line.
+    Consecutive lines for one ``mv`` key are its siblings. For a ``kv`` key the last line wins, as in a batch.
+    Raises ``CommandError``. Call ``check_lines`` first to rule out invalid lines.
     """
     parsed = (read_line(line, now_ms) for line in _lines(file, name))
     for key, group in groupby(parsed, key=itemgetter(0)):
@@ -53,9 +52,9 @@ def read_values(file: IO[bytes], name: str, now_ms: int) -> Iterator[KeyValues]:
 
 
 def check_lines(file: IO[bytes], name: str) -> bool:
-    """Raise ``CommandError`` unless every line has a key with a value. Wrong ones are named on stderr.
+    """Validate every line. Report invalid ones on stderr, and then raise ``CommandError``.
 
-    True if the keys are in order, as those of an export are: then all lines of a key follow each other.
+    Return True if the keys are sorted, as in an export. All lines of a key are then consecutive.
     """
     count = invalid_count = 0
     previous_key, is_sorted = Key(b""), True
@@ -82,14 +81,14 @@ def check_lines(file: IO[bytes], name: str) -> bool:
 
 
 def _lines(file: IO[bytes], name: str) -> Iterator[TextLine]:
-    """The lines that speak of keys. What a node wrote for a session may end with another one."""
+    """Yield the lines that describe keys, skipping the session token that may end a listing."""
     for line in read_text_lines(file, name):
         if not (line.text.startswith(b'{"session"') and is_session_line(line.text)):
             yield line
 
 
 def read_line(line: TextLine, now_ms: int) -> KeyValues:
-    """The key of a line and its values; a ``ttl`` begins at ``now_ms``. Raises ``WrongLineError``."""
+    """Parse a key and its values. A ``ttl`` counts from ``now_ms``. Raises ``InvalidLineError``."""
     try:
         puts = _read_puts(line.text)
         key = puts[0].key()
@@ -101,10 +100,10 @@ def read_line(line: TextLine, now_ms: int) -> KeyValues:
 
 
 def _read_puts(text: bytes) -> Sequence[Put]:
-    """A put for each value of the line. Raises ``WrongLineError`` or one of ``UNREADABLE``."""
+    """Return a put for each value. Raises ``InvalidLineError`` or one of ``PARSE_ERRORS``."""
     try:
         operation = parse_operation(text)
-    except ValueError:  # the line of an mv key has several values, which no operation has
+    except ValueError:  # unlike an operation, the line of an mv key can have several values
         line = _decode_returned(text)
         field = "siblings" if isinstance(line.siblings, list) else "values"
         puts = [as_put(replace(line, **{field: [sibling]})) for sibling in getattr(line, field) or ()]
@@ -117,7 +116,7 @@ def _read_puts(text: bytes) -> Sequence[Put]:
 
 
 def _read_not_found(line: TextLine) -> KeyValues:
-    """Read the answer to a get that found nothing. Raises ``WrongLineError`` for every other line."""
+    """Parse the 404 result of a get. Raises ``InvalidLineError`` for any other line."""
     try:
         fields = json.loads(line.text)
         if fields["status"] == 404:

@@ -1,7 +1,7 @@
-"""``kvgossip export``: write keys with all that belongs to them, a JSON line for each value.
+"""``kvgossip export``: write each value and its metadata as a JSON line.
 
-Each line is a put of a batch. The last two bytes that were made are held back until more follows or all is
-there. So whatever ends an export early, the output ends within a line, and ``import`` and ``batch`` notice.
+Each line is a batch put. The last two bytes of output are withheld until more follows or the export is
+complete. An interrupted export therefore always ends mid-line, which ``import`` and ``batch`` detect.
 """
 
 import argparse
@@ -79,7 +79,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
                         yield encode_operation(
                             {"op": "put", **key_fields(key), **value_fields(value)}, is_ascii=is_terminal
                         )
-        # Another node may have answered, or this one may have met its cluster.
+        # Check again: the client may have failed over, or the node may have joined its cluster.
         warning_after = _check_complete(arguments.url, allows_partial=arguments.allow_partial)
         if warning_before or warning_after:
             print(
@@ -95,9 +95,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _write_lines(lines: Iterable[bytes], descriptor: int, name: str) -> None:
-    """Write whole lines. If ``lines`` raises, what was written ends within one.
+    """Write all lines. If ``lines`` raises, the output ends in the middle of a line.
 
-    No lines are written as an empty one: an empty file is what an export leaves that never began.
+    An export without keys is one blank line, to distinguish it from the empty file of a failed export.
     """
     buffer = bytearray()
     for line in lines:
@@ -109,7 +109,7 @@ def _write_lines(lines: Iterable[bytes], descriptor: int, name: str) -> None:
 
 
 def _write(data: bytes | bytearray, descriptor: int, name: str) -> None:
-    """Write without a buffer: one that is left over at the end could not report a full disk."""
+    """Write unbuffered, because a buffer that is flushed at exit could not report a full disk."""
     remaining = memoryview(data)
     try:
         while remaining:
@@ -123,9 +123,9 @@ def _write(data: bytes | bytearray, descriptor: int, name: str) -> None:
 
 
 def _check_complete(nodes: Nodes, *, allows_partial: bool) -> str:
-    """Return the node's note that it may lack data; empty if it is whole.
+    """Return the node's warning that it may lack data, or an empty string if it is complete.
 
-    Raises ``CommandError`` if the node does not serve, or if there is such a note and it is not allowed.
+    Raises ``CommandError`` if the node is not ready, or if it may lack data and ``allows_partial`` is false.
     """
     reply = Client(nodes).request("GET", "/readyz").check(200)
     warning = next(

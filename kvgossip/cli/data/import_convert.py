@@ -1,6 +1,7 @@
-"""A file as lines of an export, whichever program wrote it.
+"""Converts any supported import file into native export lines.
 
-So ``import`` has one way for all files: the same checks, and the same answers for keys that the node has.
+This gives ``import`` a single code path, with the same validation and the same handling of existing keys for
+every format.
 """
 
 import json
@@ -23,9 +24,9 @@ from kvgossip.cli.terminal.humanize import pluralize
 
 @contextmanager
 def as_export_lines(file: IO[bytes], name: str, prefix: str, options: ConflictOptions) -> Iterator[IO[bytes]]:
-    """The lines of a seekable file, with ``prefix`` before each key.
+    """Convert a seekable file to export lines, adding ``prefix`` to each key.
 
-    What another program wrote is named on stderr. Raises ``CommandError`` if it cannot be imported whole.
+    A third-party format is reported on stderr. Raises ``CommandError`` if any part cannot be imported.
     """
     parsed = _parse_foreign(file, name, options)
     if parsed is None and not prefix:
@@ -43,14 +44,14 @@ def as_export_lines(file: IO[bytes], name: str, prefix: str, options: ConflictOp
 
 
 def check_is_native(file: IO[bytes], name: str) -> None:
-    """Raise ``CommandError`` if another program wrote a seekable file."""
+    """Raise ``CommandError`` if a seekable file is in a third-party format."""
     parsed = _parse_foreign(file, name, None)
     if parsed is not None:
         raise CommandError(f"{name} is {parsed.format_name}: compare it with kvgossip import --dry-run")
 
 
 def _parse_foreign(file: IO[bytes], name: str, options: ConflictOptions | None) -> ParsedFile | None:
-    """``recognise``, for a command. Raises ``CommandError``."""
+    """Like ``parse_foreign_format``, but raises ``CommandError``."""
     try:
         return parse_foreign_format(file, name, options)
     except ImportFormatError as error:
@@ -58,7 +59,7 @@ def _parse_foreign(file: IO[bytes], name: str, options: ConflictOptions | None) 
 
 
 def _write(parsed: ParsedFile, name: str, prefix: str, lines: IO[bytes]) -> None:
-    """Write a line for each key. Raises ``CommandError`` if one of them is wrong."""
+    """Write a line for each key. Raises ``CommandError`` if any key is invalid."""
     count = invalid_count = 0
     for count, key in enumerate(parsed.keys, start=1):  # noqa: B007
         line, problem = _encode(key, prefix)
@@ -77,7 +78,7 @@ def _write(parsed: ParsedFile, name: str, prefix: str, lines: IO[bytes]) -> None
 
 
 def _encode(key: ParsedKey, prefix: str) -> tuple[bytes, str]:
-    """The line of a key, and what is wrong with it."""
+    """Return the export line of a key, and a description of the problem if it is invalid."""
     if key.problem:
         return b"", key.problem
     try:
@@ -91,7 +92,7 @@ def _encode(key: ParsedKey, prefix: str) -> tuple[bytes, str]:
 
 
 def _add_prefix(file: IO[bytes], name: str, prefix: str, lines: IO[bytes]) -> None:
-    """Write our own lines again, each with its number. What is wrong with them is found later."""
+    """Copy native lines with prefixed keys, preserving line numbers for the later validation."""
     previous_number = 0
     for line in read_text_lines(file, name):
         lines.write(b"\n" * (line.number - previous_number - 1))

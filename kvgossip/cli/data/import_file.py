@@ -1,10 +1,11 @@
-"""The work of ``kvgossip import``: write the values of a file that a node has not already.
+"""Implements ``kvgossip import`` for files: write the values that the node does not have yet.
 
-The whole file is checked before the first write. An import that was interrupted can be repeated: it goes on
-with what is missing. In ``kv`` the value of the file replaces another one.
+The entire file is validated before the first write. An interrupted import can be repeated, and then writes
+only what is missing. For a ``kv`` key, the file's value replaces the stored one.
 
-An ``mv`` key may have values on the node that the file lacks. Only the user knows whether they should stay.
-Without an answer such a key is left as it is. Where both answers come to the same, none is needed.
+An ``mv`` key may have siblings on the node that the file lacks. Only the user knows whether to keep them, so
+such a key is skipped unless ``--siblings`` is given. The flag is not needed if both choices give the same
+result.
 """
 
 import sys
@@ -47,8 +48,8 @@ def import_file(
 ) -> ExitCode:
     """Write the keys of a file, or only list in ``preview`` what would change.
 
-    ``prefix`` is put before each key. ``siblings`` is what becomes of ``mv`` values that only the node has:
-    ``keep`` or ``replace``.
+    ``prefix`` is prepended to each key. ``siblings`` says whether to ``keep`` or ``replace`` the ``mv``
+    values that only the node has.
     """
     is_dry_run = preview is not None
     label = "stdin" if name == "-" else name
@@ -83,23 +84,23 @@ def import_file(
 
 @dataclass(slots=True)
 class _Importer:
-    """What was done so far. As a text it is for people."""
+    """Imports batches of keys and counts the outcomes. ``str()`` gives a summary for the user."""
 
     nodes: Nodes
     siblings: str | None
     preview: Listing | None
     is_sorted: bool
-    """Whether no key of the file comes back after another one."""
+    """Whether the file is sorted by key, so that all lines of a key are consecutive."""
     counts: WriteCounts = field(default_factory=WriteCounts)
     unchanged_count: int = 0
     valueless_count: int = 0
     """Keys whose values have expired, or that had none when they were read."""
     conflict_count: int = 0
-    """Keys that wait for an answer."""
+    """The ``mv`` keys that were skipped because they need ``--siblings``."""
     imported_mv_keys: set[Key] = field(default_factory=set)
-    """The ``mv`` keys that have values of the file: further ones must not replace those.
+    """The ``mv`` keys that already have values from this file, which later lines must not replace.
 
-    Empty for a file in order, so that a long export takes no more memory than a short one.
+    It stays empty for a sorted file, so importing an export takes constant memory.
     """
 
     def __str__(self) -> str:
@@ -118,7 +119,7 @@ class _Importer:
         )
 
     def import_batch(self, batch: Sequence[KeyValues]) -> None:
-        """Write those keys of a part that differ. Raises ``CommandError`` if the node takes no writes."""
+        """Write the keys that differ. Raises ``CommandError`` if the node rejects writes."""
         desired = [(key, values) for key, values in batch if values]
         self.valueless_count += len(batch) - len(desired)
         current_values = read_current_values(self.nodes, [key for key, _ in desired])
@@ -129,7 +130,7 @@ class _Importer:
         apply_changes(self.nodes, [change for change in changes if change], self.counts, preview=self.preview)
 
     def _find_change(self, key: Key, values: Values, current: CurrentValues) -> KeyChange | None:
-        """What is to be written; None if that is nothing."""
+        """Return the writes that a key needs, or None if it needs none or is skipped."""
         is_mv = kind_of(key) is Kind.MV
         has_extra_siblings = is_mv and not all(
             any(v.outlives(stored) for v in values) for stored in current.values

@@ -1,4 +1,4 @@
-"""``kvgossip import``: write the keys of a file (``importing.py``) or of Redis (``redis_import/``)."""
+"""``kvgossip import``: import keys from a file (``import_file.py``) or Redis (``redis_import/``)."""
 
 import argparse
 import os

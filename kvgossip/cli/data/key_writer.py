@@ -1,7 +1,7 @@
-"""Give keys of a running node the values that they should have, as new writes.
+"""Brings keys on a running node to their desired values with ordinary client writes.
 
-First the node is asked what it has, so nothing is written that is already there. The values are then sent in
-a batch, and those that the node had no room for are sent again. An ``mv`` key gets one write for each value.
+Callers first read the current values, so unchanged keys are not rewritten. The writes are sent in batches,
+and those that the node rejects as overloaded are retried. An ``mv`` key gets one write per sibling.
 """
 
 import sys
@@ -29,25 +29,28 @@ from kvgossip.model.ids import Key
 
 BATCH_KEYS_MAX = 256
 BATCH_BYTES_MAX = 4 << 20
-"""Values that are held at a time."""
+"""Limits the total size of the values in memory at a time."""
 SIBLING_OVERHEAD_BYTES = 64
-"""More than a sibling takes in its entry beside its value and content type."""
+"""An upper bound on the encoded size of a sibling, excluding its value and content type."""
 OVERLOAD_TRIES_MAX = 10
 RETRY_DELAY_S = 1.0
 
 Values = tuple[Value, ...]
 KeyValues = tuple[Key, Values]
-"""A key and the values that it should have."""
+"""A key and its desired values."""
 
 
 @dataclass(slots=True)
 class KeyChange:
-    """What it takes to give a key its values: one operation, or one for each sibling."""
+    """The writes that give a key its desired values: one operation, or one per sibling."""
 
     key: Key
     operations: Sequence[BatchOperation]
     limit_violation: str = ""
-    """Why a client cannot write all of them; empty if it can. The first one would replace what is there."""
+    """The limit that keeps a client from writing all siblings, or an empty string.
+
+    Such a change is skipped entirely, because its first write would already replace the stored values.
+    """
 
     @property
     def op(self) -> str:
@@ -60,7 +63,7 @@ class KeyChange:
 
 @dataclass(slots=True)
 class WriteCounts:
-    """What became of the keys."""
+    """The number of keys by outcome."""
 
     put: int = 0
     delete: int = 0
@@ -68,7 +71,7 @@ class WriteCounts:
 
 
 class _WritesRejectedError(CommandError):
-    """The node takes no more writes. ``begun``: the keys of this batch that it had changed, or in part."""
+    """The node stopped accepting writes after this batch fully or partly wrote ``changed_keys``."""
 
     def __init__(self, rejection: CommandError, changed_keys: set[Key]) -> None:
         super().__init__(str(rejection), rejection.code)
@@ -76,7 +79,7 @@ class _WritesRejectedError(CommandError):
 
 
 def in_batches(items: Iterable[KeyValues]) -> Iterator[list[KeyValues]]:
-    """As many keys at a time as one batch should read and write. A key comes at most once in a part."""
+    """Group keys into batches of limited count and size. No key occurs twice in one batch."""
     batch: dict[Key, Values] = {}
     size = 0
     for key, values in items:
@@ -90,9 +93,9 @@ def in_batches(items: Iterable[KeyValues]) -> Iterator[list[KeyValues]]:
 
 
 def plan_replace(key: Key, values: Values, current: CurrentValues) -> KeyChange:
-    """Make these the only values of a key, or delete it if there are none.
+    """Plan to make ``values`` the only values of a key, or to delete the key if there are none.
 
-    They replace what was read. What somebody else writes to an ``mv`` key meanwhile stays beside them.
+    The writes replace what was read. A concurrent write to an ``mv`` key survives as a sibling.
     """
     context = {"context": current.context} if current.context else {}
     operations = [{"op": "put", **key_fields(key), **value_fields(value), **context} for value in values]
@@ -104,16 +107,16 @@ def plan_replace(key: Key, values: Values, current: CurrentValues) -> KeyChange:
 
 
 def plan_add_siblings(key: Key, values: Sequence[Value]) -> KeyChange:
-    """Put values beside those that an ``mv`` key has."""
+    """Plan to add ``values`` to the existing siblings of an ``mv`` key."""
     return KeyChange(key, [{"op": "put", **key_fields(key), **value_fields(value)} for value in values])
 
 
 def apply_changes(
     nodes: Nodes, changes: Sequence[KeyChange], counts: WriteCounts, *, preview: Listing | None
 ) -> None:
-    """Perform the changes, or only add them to ``preview``, and name the keys that could not be changed.
+    """Apply the changes, or only add them to ``preview``. Report failed keys on stderr.
 
-    Raises ``CommandError`` if the node takes no more writes.
+    Raises ``CommandError`` if the node stops accepting writes.
     """
     writable = [change for change in changes if not change.limit_violation]
     failed = {c.key: f"was not changed: {c.limit_violation}" for c in changes if c.limit_violation}
@@ -148,9 +151,9 @@ def apply_changes(
 
 
 def write_changes(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str]:
-    """Perform the changes. Returns what became of the keys that could not be changed, or only in part.
+    """Send the changes, and return an explanation for each key that was not fully written.
 
-    Raises ``_StoppedError`` if the node takes no more writes.
+    Raises ``_WritesRejectedError`` if the node stops accepting writes.
     """
     rejected: dict[Key, str] = {}
     changed_keys: set[Key] = set()
@@ -183,9 +186,10 @@ def write_changes(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str
 
 
 def _find_limit_violation(values: Values, context: str | None) -> str:
-    """Why a client cannot write these siblings to one key; empty if it can. Merges may make larger entries.
+    """Explain why a client cannot write these siblings to one key, or return an empty string.
 
-    An entry has the values and what it covers, which is shorter than the context of its key.
+    Merges can produce larger entries than clients may write. The length of ``context`` serves as an upper
+    bound for the size of the entry's version vector.
     """
     if len(values) > SIBLINGS_MAX:
         return f"it had {len(values)} values, but a client can write at most {SIBLINGS_MAX}"

@@ -1,8 +1,8 @@
-"""``kvgossip load``: put every file below a directory, several at a time.
+"""``kvgossip load``: store every file in a directory tree, with concurrent requests.
 
-A file's key is the prefix, a slash, and its path below the directory. A file that cannot be stored (too
-large, not readable, or its key too long or not UTF-8) is named and skipped, and the exit code is then 1. A
-node that cannot be reached or takes no writes ends the command.
+A file's key is the prefix, a slash, and its relative path. A file that cannot be stored (too large,
+unreadable, or with a key that is too long or not UTF-8) is reported and skipped, and the exit code is then 1.
+The command aborts if the node is unreachable or rejects writes.
 """
 
 import argparse
@@ -53,7 +53,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 @contextmanager
 def _progress(bytes_total: int) -> Iterator[Callable[[int], None]]:
-    """A progress bar on a terminal, silence elsewhere."""
+    """Yield a function that advances a progress bar. It does nothing unless stderr is a terminal."""
     if not sys.stderr.isatty():
         yield lambda size: None
         return

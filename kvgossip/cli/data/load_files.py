@@ -1,4 +1,4 @@
-"""Store many files on one node, several at a time: the work of ``kvgossip load``."""
+"""Implements ``kvgossip load``: uploads files to a node from a pool of threads."""
 
 import os
 import stat
@@ -33,7 +33,7 @@ class BulkLoad:
 
     files: Iterator[SourceFile]
     advance: Callable[[int], None]
-    """Moves the progress bar on by a number of bytes."""
+    """Advances the progress bar by a number of bytes."""
     lock: threading.Lock = field(default_factory=threading.Lock)
     loaded_count: int = 0
     loaded_bytes: int = 0
@@ -59,7 +59,7 @@ class BulkLoad:
 
 
 def find_files(directory: Path, prefix: str) -> Iterator[SourceFile]:
-    """Every regular file below ``directory``, links to files followed, in order of path."""
+    """Yield every regular file under ``directory`` in path order, following symlinks to files."""
     key_prefix = os.fsencode(prefix)
     if key_prefix and not key_prefix.endswith(b"/"):
         key_prefix += b"/"
@@ -69,7 +69,7 @@ def find_files(directory: Path, prefix: str) -> Iterator[SourceFile]:
             path = Path(parent, name)
             try:
                 status = path.stat()
-            except OSError:  # a dangling link: opening it later names it
+            except OSError:  # a dangling symlink, which is reported when it is opened
                 yield SourceFile(path, key_prefix + os.fsencode(path.relative_to(directory).as_posix()), 0)
                 continue
             if stat.S_ISREG(status.st_mode):
@@ -104,7 +104,7 @@ def _run_worker(load: BulkLoad, url: str | Nodes) -> None:
 
 
 class _SkippedError(Exception):
-    """One file was not stored; the others may be."""
+    """One file could not be stored. The load continues with the others."""
 
 
 def _put(client: Client, file: SourceFile) -> int:

@@ -1,10 +1,9 @@
-"""``kvgossip restore``: two things that "restore" can mean. The command does neither unless it is told which.
+"""``kvgossip restore``: restore from a backup in one of two modes, which the user must choose.
 
-``--into`` makes the data directory of a node that continues from the backup (``cli/data/restore_into.py``).
-(The flag is not ``--data-dir``, because that may come from the environment, as in the container.)
+``--into`` creates the data directory of a node that continues from the backup (``restore_into.py``). It is a
+separate flag because ``--data-dir`` may be set by the environment, as in the container image.
 
-``--rewind`` brings back the state of that moment, as new writes to a running cluster
-(``cli/data/rewind.py``).
+``--rewind`` rolls a running cluster back to the backup by issuing new writes (``rewind.py``).
 """
 
 import argparse

@@ -1,12 +1,12 @@
-"""``kvgossip restore --into``: the data directory of a node that continues from a backup.
+"""``kvgossip restore --into``: create a node's data directory from a backup.
 
-It starts as another replica with the clock of the backup, so the other nodes bring it up to date, and what
-was deleted meanwhile stays deleted. It is one more member of the cluster: what clients delete there is
-deleted everywhere. Whoever only wants to try a backup has to know that before. So the command first says
-which members the node will connect to, and asks if somebody sits at a terminal.
+The node starts as a new replica with the backup's node clock, so its peers bring it up to date, and keys
+deleted since the backup stay deleted. It is a full member of the original cluster: a delete on it replicates
+everywhere. That would surprise a user who only wants to test a backup, so the command first lists the members
+that the node will contact, and asks for confirmation on a terminal.
 
-With another name for its cluster, the directory is the first of a new one. The name is part of all that nodes
-prove to each other, so no node ever connects the two.
+With ``--new-cluster``, the directory starts a separate cluster. The cluster name is part of peer
+authentication, so the two clusters can never connect.
 """
 
 import sys
@@ -35,15 +35,14 @@ from kvgossip.store.rocks.files import JOINED, SECRET
 from kvgossip.store.rocks.restore import restore_directory
 
 LISTED_MEMBERS_MAX = 5
-"""How many members are named."""
 
 MetadataRecords = dict[str, bytes]
 
 
 def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confirmation: bool) -> ExitCode:
-    """Make the directory ``path`` of the backup ``name``. ``asks``: on a terminal, let a person decide.
+    """Restore the backup ``name`` into ``path``, prompting on a terminal if ``needs_confirmation``.
 
-    Raises ``CommandError``; then ``path`` is as it was.
+    Raises ``CommandError``, and then leaves ``path`` unchanged.
     """
     with opened_backup(name) as file:
         reader = BackupReader(file.read)
@@ -69,7 +68,7 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
     )
     serve = f"kvgossip serve --data-dir {quote(str(path))}"
     if new_cluster is not None:
-        (path / JOINED).unlink(missing_ok=True)  # a node was invited to another cluster here
+        (path / JOINED).unlink(missing_ok=True)  # left by an invitation to another cluster
         print(f"start the first node of the new cluster {new_cluster} with `{serve}` and your usual flags")
         return ExitCode.OK
     print(f"start the node with `{serve}` and your usual flags")
@@ -87,7 +86,7 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
 
 
 def _announce(name: str, path: Path, cluster: str, members: list[MemberRow]) -> None:
-    """Say what a node on the directory will be part of, and how to get a cluster of its own."""
+    """Explain which cluster the node will join, and how to create a separate one instead."""
     listed = [f"{row.member.name} ({row.member.peer})" for row in members[:LISTED_MEMBERS_MAX]]
     more = len(members) - len(listed)
     peers = (
@@ -105,11 +104,11 @@ def _announce(name: str, path: Path, cluster: str, members: list[MemberRow]) -> 
     )
 
 
-# -- the records of the node
+# -- metadata records
 
 
 def _new_cluster_metadata(reader: BackupReader, name: str) -> MetadataRecords:
-    """Those of the first node of a cluster called ``name``, which knows nobody."""
+    """Return the metadata for the first node of a new cluster called ``name``."""
     try:
         Settings(cluster=name)
     except SettingsError as error:
@@ -132,7 +131,7 @@ def _new_cluster_metadata(reader: BackupReader, name: str) -> MetadataRecords:
 
 
 def _member_metadata(reader: BackupReader, members: dict[str, MemberRow]) -> MetadataRecords:
-    """Those of one more member of the cluster."""
+    """Return the metadata for an additional member of the backup's cluster."""
     header = reader.about
     identity = ClusterIdentity.restored(bytes.fromhex(header.cluster_id), SystemRandom())
     return {
@@ -145,14 +144,15 @@ def _member_metadata(reader: BackupReader, members: dict[str, MemberRow]) -> Met
 
 
 def _node_metadata(reader: BackupReader) -> MetadataRecords:
-    """What a backup says of its node, but not of the members."""
+    """Return the backup's metadata records, excluding the member table."""
     return {name: data for name, data in reader.meta.items() if not name.startswith(META_MEMBERS)}
 
 
 def _members(reader: BackupReader) -> Iterator[tuple[str, MemberRow]]:
-    """The members by the names of their records. None of an old backup: some may have been forgotten since.
+    """Yield the backup's members, keyed by metadata record name.
 
-    One that was gone may be back since the backup: the node has to look for it.
+    An old backup yields none, because some may have been forgotten since. Members that were down or had left
+    are marked alive, so that the node tries to contact them in case they have returned.
     """
     header = reader.about
     if time.time() * 1_000 >= header.taken_ms + header.forget_after_ms:

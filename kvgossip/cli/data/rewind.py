@@ -1,14 +1,14 @@
-"""``kvgossip restore --rewind``: bring a running cluster back to the state of a backup, as new writes.
+"""``kvgossip restore --rewind``: roll a running cluster back to a backup by issuing new writes.
 
-Keys of the backup and of the node are walked over together, in order. A value that differs is put, and a key
-that has no value in the backup is deleted. A value that has expired meanwhile counts as none. All of that are
-ordinary writes with new stamps, so every node takes them, and a cluster that is cut off does so later.
+The keys of the backup and of the node are merge-joined in key order. A value that differs is put, and a key
+without a value in the backup is deleted. A value that has expired since counts as absent. These are ordinary
+writes with new timestamps, so every node accepts them, including partitioned nodes once they reconnect.
 
-An ``mv`` key gets all its siblings back. They replace what this command has read. A value that somebody else
-writes meanwhile stays beside them. In ``kv`` the later write wins, as always.
+An ``mv`` key gets all its siblings back. They replace the values that this command has read, and a concurrent
+write survives as another sibling. For a ``kv`` key the last write wins, as always.
 
-The whole backup is checked before the first write. At the end, also after an error or Ctrl-C, the counts are
-reported to the node, which logs them with the account.
+The entire backup is verified before the first write. At the end, even after an error or Ctrl-C, the counts
+are reported to the node, which logs them with the account name.
 """
 
 import os
@@ -58,10 +58,10 @@ def rewind(
     allow_other_cluster: bool,
     allow_partial: bool,
 ) -> ExitCode:
-    """Change all keys that begin with ``prefix``; with a ``preview``, only list what would change.
+    """Rewind all keys under ``prefix``, or only list in ``preview`` what would change.
 
-    ``may_differ``: write to another cluster than that of the backup, too. ``may_be_partial``: accept a backup
-    that was taken of a node that may have lacked data.
+    ``allow_other_cluster`` accepts a backup of a different cluster. ``allow_partial`` accepts a backup of a
+    node that may have lacked data.
     """
     counts, unchanged_count, is_dry_run = WriteCounts(), 0, preview is not None
     with opened_backup(name) as source, seekable(source) as file:
@@ -110,7 +110,7 @@ def _log_rewind(nodes: Nodes, prefix: str, counts: WriteCounts, *, is_complete: 
 
 
 def _check_partial(header: About, *, allow_partial: bool) -> None:
-    """Raise ``CommandError`` if the backup may lack keys, or only say so. A rewind deletes those keys."""
+    """Reject a partial backup, or warn if it is allowed. A rewind deletes the keys that it lacks."""
     if not header.partial_because:
         return
     message = f"{partial_backup_warning(header)}, and a rewind deletes every key that the backup lacks"
@@ -120,10 +120,10 @@ def _check_partial(header: About, *, allow_partial: bool) -> None:
 
 
 def _check_cluster(client: Client, nodes: Nodes, header: About, *, allow_other_cluster: bool) -> None:
-    """Raise ``CommandError`` if the node is of another cluster than the backup, or only say so.
+    """Reject a backup of a different cluster with ``CommandError``, or warn if it is allowed.
 
-    A rewind there deletes every key that the backup lacks, and somebody may have mistaken the URL. The name
-    counts, too: release 0.2.0 kept the identity of a directory that got another one.
+    With a mistaken URL, a rewind would delete every key that the backup lacks. The cluster name is compared
+    as well as the ID, because release 0.2.0 kept the ID when a data directory was given another cluster name.
     """
     status = client.request_json("GET", "/v1/status")
     name = status.get("cluster")
@@ -138,11 +138,11 @@ def _check_cluster(client: Client, nodes: Nodes, header: About, *, allow_other_c
     print(f"kvgossip: {message}", file=sys.stderr)
 
 
-# -- what was, and what is
+# -- comparing the backup with the node
 
 
 def _backup_keys(file: IO[bytes], prefix: bytes, kinds: Sequence[Kind], now_ms: int) -> Iterator[KeyValues]:
-    """The keys of the backup that would have a value now."""
+    """Yield the keys of the backup whose values have not expired at ``now_ms``."""
     values_of = LiveValueReader(now_ms)
     for rows in BackupReader(file.read).rows():
         for key, _, entry in rows:
@@ -160,14 +160,14 @@ def _current_keys(nodes: Nodes, kind: Kind, prefix: str) -> Iterator[Key]:
 
 
 def _union(saved: Iterator[KeyValues], current: Iterator[KeyValues]) -> Iterator[KeyValues]:
-    """Every key of either, in order, once. ``merge`` keeps the order of its arguments: the backup's wins."""
+    """Yield each key of either source once, in order. ``merge`` is stable, so the backup wins."""
     by_key = itemgetter(0)
     for _, group in groupby(merge(saved, current, key=by_key), key=by_key):
         yield next(group)
 
 
 def _find_changes(nodes: Nodes, batch: Sequence[KeyValues]) -> list[KeyChange]:
-    """Read the keys, and say what is to be done for those that differ."""
+    """Read the keys from the node, and plan the writes for those that differ."""
     current_values = read_current_values(nodes, [key for key, _ in batch])
     return [
         plan_replace(key, values, current)

@@ -1,1 +1,1 @@
-"""``kvgossip demo``: a local cluster on real files, cut in two and healed, checked value by value."""
+"""``kvgossip demo``: partition and heal a local cluster, then verify it. See ``scenario.py``."""

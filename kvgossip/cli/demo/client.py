@@ -18,18 +18,18 @@ from kvgossip.client.errors import RequestError
 from kvgossip.client.http.request import HttpResponse, Request
 
 REQUESTS_IN_FLIGHT = 32
-"""To one node, besides the requests that read its state."""
+"""The number of concurrent requests per node, excluding status polls."""
 TIMEOUT_S = 20.0
 EXIT_WAIT_S = 1.0
 """The connections of a dying process close a moment before its exit code is known."""
 
 
 class DemoError(CommandError):
-    """The demo cannot go on, or found a difference. The message is one line."""
+    """The demo cannot continue, or its verification failed. The message is one line."""
 
 
 class DemoClient(SingleNodeClient):
-    """Requests to one node. Raises ``DemoError`` if no answer comes, ``ClusterError`` if it died."""
+    """A client for one node. Raises ``DemoError`` on failure, or ``ClusterError`` if the node died."""
 
     def __init__(self, node: NodeProcess) -> None:
         nodes = Nodes(node.url)
@@ -58,7 +58,7 @@ class DemoClient(SingleNodeClient):
         return await self._poll("/readyz") is not None
 
     async def status_row(self) -> StatusRow:
-        """A line of the table; empty for a node that does not answer in time."""
+        """Return the node's row for the status table. It is empty if the node does not respond in time."""
         reply = await self._poll("/v1/status")
         if reply is None:
             return StatusRow(self.name)
@@ -72,7 +72,7 @@ class DemoClient(SingleNodeClient):
         )
 
     async def _poll(self, path: str) -> HttpResponse | None:
-        """The response if it is a 200. A node that is starting or busy may give none."""
+        """Return a 200 response, or None, as is expected while a node is starting or busy."""
         try:
             reply = await self._pool.send(Request("GET", path))
         except RequestError:

@@ -1,4 +1,4 @@
-"""``kvgossip demo``: cut and heal a cluster of five real nodes, and check every value on every node."""
+"""``kvgossip demo``: partition and heal five real nodes, and verify every value on each."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""The real input: every ``*.py`` file of the running Python's standard library."""
+"""The demo's data set: every ``*.py`` file of the running Python's standard library."""
 
 import sysconfig
 from pathlib import Path
@@ -9,7 +9,7 @@ _THIRD_PARTY_DIRECTORIES = frozenset({"site-packages", "dist-packages"})
 
 
 def find_corpus() -> tuple[dict[str, Path], list[Path]]:
-    """Files by key, which is the path below the library, and the files that no node would take."""
+    """Return the files keyed by relative path, and those that exceed the key or value limits."""
     root = Path(sysconfig.get_path("stdlib"))
     files: dict[str, Path] = {}
     skipped: list[Path] = []

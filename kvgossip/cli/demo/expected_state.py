@@ -1,7 +1,7 @@
-"""What every node must answer in the end: files read again from the disk, and the writes that came after.
+"""The state that every node must converge to: the source files, overlaid with later writes.
 
-Of the ``kv`` writes to one key, the one with the greatest stamp wins; in a tie, the greatest replica id. Both
-are in the answers to the writes, so the demo knows the result without asking any node.
+Among the ``kv`` writes to one key, the highest HLC timestamp wins, and the replica ID breaks ties. Both are
+in the responses to the writes, so the demo can compute the result without querying any node.
 """
 
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ from kvgossip.client.http.request import HttpResponse
 
 @dataclass(frozen=True, slots=True)
 class DemoWrite:
-    """A write during the cut; ``body`` is None if it deleted."""
+    """A write made during the partition. ``body`` is None for a delete."""
 
     rank: tuple[int, int, str]
     node: str
@@ -22,7 +22,7 @@ class DemoWrite:
 
 @dataclass(frozen=True, slots=True)
 class ExpectedValue:
-    """``digest`` is None if the key must be deleted. ``source`` says to people where the value is from."""
+    """The SHA-256 of a value, or None if deleted. ``source`` names its origin in error messages."""
 
     digest: str | None
     source: str
@@ -42,7 +42,7 @@ class ExpectedState:
         return sorted(self.files.keys() | self.writes.keys())
 
     def expected(self, key: str) -> ExpectedValue:
-        """Reads the file again, if that is where the value must come from."""
+        """Return the expected value. For a key that was never overwritten, this rereads its file."""
         writes = self.writes.get(key)
         if not writes:
             path = self.files[key]

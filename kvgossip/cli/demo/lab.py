@@ -1,7 +1,7 @@
-"""``kvgossip demo --lab``: twelve nodes on this machine, and the page of the laboratory.
+"""``kvgossip demo --lab``: run twelve local nodes and open the interactive lab page.
 
-A node tells one other at a time, and a writer does not tell all others itself. So there is a rumor to see:
-nodes as they are shipped have the news everywhere before it could spread.
+The gossip fanout is reduced to 1, including for a node's own writes. With the default settings, an update
+would reach every node too quickly to watch it spread.
 """
 
 import os
@@ -37,5 +37,5 @@ def run_lab() -> ExitCode:
 
 
 def _has_desktop() -> bool:
-    """Without one, Python would open a browser for terminals in this one."""
+    """Return whether there is a GUI. Without one, ``webbrowser`` would start a text-mode browser."""
     return sys.platform == "darwin" or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))

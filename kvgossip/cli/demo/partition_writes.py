@@ -1,7 +1,7 @@
-"""What is written while the cluster is cut in two: new keys, overwrites and deletes on both sides.
+"""Plans the writes during the partition: new keys, overwrites and deletes on both sides.
 
 Some keys are written on one side only, some on both, and some are overwritten on one side and deleted on the
-other, so that the order of ``kv`` writes has something to decide.
+other, so that last-write-wins has conflicts to resolve.
 """
 
 from collections.abc import Sequence
@@ -48,7 +48,7 @@ def new_key(side: PartitionSide, number: int) -> str:
 
 
 def plan_changes(keys: Sequence[str], left: PartitionSide, right: PartitionSide) -> list[PlannedWrite]:
-    """The writes during the cut. The same keys always give the same plan."""
+    """Return the writes to make during the partition. The plan is deterministic for given ``keys``."""
     shuffled = Random(1).sample(keys, len(keys))
     unused_keys = iter(shuffled)
     changes: list[PlannedWrite] = []

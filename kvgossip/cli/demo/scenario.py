@@ -1,4 +1,4 @@
-"""The acts of the demo, in order: start, load, cut, write on both sides, heal, resolve, prove."""
+"""The steps of the demo: start, load, partition, write to both sides, heal, resolve, verify."""
 
 import asyncio
 import signal
@@ -21,7 +21,7 @@ from kvgossip.runtime.event_loop import run
 NODE_COUNT = 5
 POLL_INTERVAL_S = 0.1
 WAIT_TIMEOUT_S = 120.0
-"""The longest wait for anything that the nodes do by themselves."""
+"""The longest wait for the nodes to start, discover each other or converge."""
 CART = "demo/cart"
 """The mv key that both sides write."""
 
@@ -75,7 +75,7 @@ class _Scenario:
         self._expected_state = ExpectedState(files)
 
     async def play(self) -> str:
-        """Play all acts, and return the last line. Raises ``DemoError`` or ``ClusterError``."""
+        """Run all steps, and return the closing summary. Raises ``DemoError`` or ``ClusterError``."""
         await self._start()
         await self._load()
         await self._partition()
@@ -84,7 +84,7 @@ class _Scenario:
         await self._resolve()
         return await self._verify()
 
-    # -- the acts
+    # -- steps
 
     async def _start(self) -> None:
         async def all_ready() -> bool:
@@ -213,7 +213,7 @@ class _Scenario:
             f"Verified: all {result.read_count:,} reads match the original file or the last write (SHA-256)."
         )
 
-    # -- looking at the nodes
+    # -- polling the nodes
 
     async def _refresh_table(self, *, period_s: float = 0.0) -> None:
         self._rows[:] = await asyncio.gather(*(client.status_row() for client in self._clients))
@@ -221,7 +221,7 @@ class _Scenario:
 
     @asynccontextmanager
     async def _refreshing_table(self) -> AsyncIterator[None]:
-        """Keep the table up to date while something else goes on. A slow node delays only its own row."""
+        """Keep the table up to date in the background. A slow node delays only its own row."""
 
         async def refresh_row(index: int, client: DemoClient) -> None:
             while True:
@@ -291,5 +291,5 @@ def _print_what_to_try(cluster: LocalCluster) -> None:
     ):
         print(f"  {line}")
     pids = " ".join(str(node.process.pid) for node in cluster.nodes)
-    # A node that stops in order still writes files, and rm would fail. Here nothing is to be kept.
+    # Use SIGKILL: a node that shuts down gracefully still writes files, which would make rm fail.
     print(f"To stop them and remove their files:\n  kill -9 {pids}; rm -r {quote(str(cluster.directory))}")

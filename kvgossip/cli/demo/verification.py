@@ -1,4 +1,4 @@
-"""The end of the demo: every key through every node, compared with what it must be."""
+"""The demo's last step: reads every key from every node and compares it with the expected value."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -11,7 +11,7 @@ from kvgossip.cli.demo.expected_state import ExpectedState, ExpectedValue
 
 @dataclass(slots=True)
 class VerificationResult:
-    """What was read, and the differences in order of node and key."""
+    """Read totals, and the mismatches sorted by node and key."""
 
     read_count: int = 0
     read_bytes: int = 0

@@ -1,4 +1,4 @@
-"""What the demo shows: a live table on a terminal, and plain lines anywhere else."""
+"""The demo's output: a live table on a terminal, and plain lines otherwise."""
 
 import sys
 import time
@@ -20,7 +20,7 @@ CAPTION = "Nodes with the same Merkle root hold the same data."
 
 @dataclass(frozen=True, slots=True)
 class StatusRow:
-    """One node at one moment. ``root`` is None if it did not answer."""
+    """A snapshot of one node's status. ``root`` is None if the node did not respond."""
 
     name: str
     keys: int = 0
@@ -42,10 +42,10 @@ class StatusRow:
 
 class DemoView(Protocol):
     def begin(self, title: str) -> None:
-        """The heading of the next step."""
+        """Print the heading of the next step."""
 
     def log(self, line: str) -> None:
-        """A line that stays."""
+        """Print a permanent, timestamped line."""
 
     def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
         """Show the state of the nodes. In plain lines, at most one table is printed in ``period_s``."""
@@ -58,7 +58,7 @@ def open_view() -> DemoView:
 
 
 class _Clock:
-    """Seconds since the start, which stand before every line."""
+    """Formats the elapsed time that prefixes every line."""
 
     def __init__(self) -> None:
         self._started_s = time.monotonic()
@@ -68,7 +68,7 @@ class _Clock:
 
 
 class LiveView:
-    """A table that is drawn anew at its place, below the lines that stay."""
+    """A table that is redrawn in place, below the log lines."""
 
     def __init__(self, console: Console) -> None:
         self._clock = _Clock()
@@ -79,7 +79,7 @@ class LiveView:
         self._live.console.print(Text(title, style="bold"))
 
     def log(self, line: str) -> None:
-        columns = Table.grid()  # a long line goes on below its own beginning, not below the time
+        columns = Table.grid()  # indents wrapped lines past the timestamp
         columns.add_column(no_wrap=True)
         columns.add_column(overflow="fold")
         columns.add_row(Text(self._clock.stamp(), style="dim"), Text(line))

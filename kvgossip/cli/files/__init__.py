@@ -1,1 +1,1 @@
-"""Files that commands read and write, as people save them."""
+"""File input and output for commands: text encodings, content types, backups and atomic writes."""

@@ -1,4 +1,4 @@
-"""A file that a command writes whole or not at all: until then an older one of its name stays."""
+"""Atomic output files: an existing file is replaced only once the new one is complete."""
 
 import os
 import signal
@@ -15,10 +15,10 @@ from kvgossip.store.rocks.repair_swap import sync_directory
 
 @contextmanager
 def atomic_output(name: str) -> Iterator[IO[bytes]]:
-    """The file to write. It has its name only after the block has ended without an error.
+    """Yield a temporary file, which is synced and renamed to ``name`` if the block succeeds.
 
-    Stdout (``-``), a pipe or a device is written directly. It must not be resolved: the name that a shell
-    makes for ``>(zstd)`` leads to no path.
+    Stdout (``-``), pipes and devices are written directly. Their names must not be resolved, because the name
+    that a shell substitutes for ``>(zstd)`` does not lead to a real path.
     """
     target = Path(name)
     try:
@@ -32,7 +32,7 @@ def atomic_output(name: str) -> Iterator[IO[bytes]]:
             with target.open("wb") as file:
                 yield file
             return
-        path = target.resolve()  # so that a link stays one
+        path = target.resolve()  # replace a symlink's target, not the symlink
         temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
         previous_handler = signal.signal(signal.SIGTERM, _exit_on_signal)
         try:
@@ -53,5 +53,5 @@ def atomic_output(name: str) -> Iterator[IO[bytes]]:
 
 
 def _exit_on_signal(signum: int, frame: FrameType | None) -> None:
-    """End by an exception, so that no part of a backup is left behind."""
+    """Exit by raising, so that the temporary file is removed."""
     raise SystemExit(128 + signum)

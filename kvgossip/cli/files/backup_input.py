@@ -1,4 +1,4 @@
-"""Reading a backup from a file or stdin, for the commands that take one."""
+"""Reads and verifies a backup from a file or stdin."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -24,23 +24,25 @@ from kvgossip.store.backup_format import About, BackupReader, BackupRow
 
 @dataclass(slots=True)
 class BackupSummary:
-    """What a whole backup holds."""
+    """The header of a verified backup, and counts of its contents."""
 
     header: About
     size: int = 0
     kv_count: int = 0
     mv_count: int = 0
     element_count: int = 0
-    """Of sets and maps."""
+    """The number of set members and map fields."""
     deleted_count: int = 0
     """Keys without a value: they were deleted, or had expired."""
     member_count: int = 0
     history_record_count: int = 0
-    """Of the history."""
 
 
 class LiveValueReader:
-    """The live values of the rows of a backup, which come in order: first the end of a set, then the set."""
+    """Extracts the live values of backup rows.
+
+    Call it with every row in key order, in which a collection's expiry row precedes its elements.
+    """
 
     def __init__(self, now_ms: int) -> None:
         self._now_ms = now_ms
@@ -48,7 +50,7 @@ class LiveValueReader:
         self._collection_expiry: Expiry | None = None
 
     def __call__(self, key: Key, entry: Entry) -> tuple[Value, ...]:
-        """None of an end, a receipt or a row of the history, which are nobody's values."""
+        """Return a row's live values. Expiry rows, idempotency records and history rows have none."""
         if isinstance(entry, CollectionExpiry):
             self._collection, self._collection_expiry = key, entry.expiry
         if isinstance(entry, CollectionExpiry) or kind_of(key) not in CLIENT_KINDS:
@@ -61,7 +63,7 @@ class LiveValueReader:
 
 @contextmanager
 def opened_backup(name: str) -> Iterator[IO[bytes]]:
-    """The file ``name``, or stdin for ``-``. What is wrong with it as a backup ends the command."""
+    """Open ``name``, or stdin for ``-``, converting any ``BackupError`` to ``CommandError``."""
     try:
         with open_input(name) as file:
             yield file
@@ -94,10 +96,10 @@ def verify(file: IO[bytes]) -> BackupSummary:
 
 
 def checked_rows(reader: BackupReader) -> Iterator[list[BackupRow]]:
-    """The rows, once the node's own records were read. Raises ``BackupError``.
+    """Yield the rows, checking them against the backup's node clock. Raises ``BackupError``.
 
-    Rows without the clock of their node are no backup: nobody could tell what is new in them. A clock may
-    leave out single writes, but never the latest one of a replica (``model/causality/node_clock.py``).
+    Without a matching clock, peers could not tell which of the rows are new. A clock may have gaps, but it
+    always includes each writer's latest dot (``model/causality/node_clock.py``).
     """
     clock = _read_clock(reader)
     for rows in reader.rows():
@@ -110,12 +112,12 @@ def checked_rows(reader: BackupReader) -> Iterator[list[BackupRow]]:
 
 
 def _read_clock(reader: BackupReader) -> NodeClock:
-    """The clock among the node's own records, all of which are checked. Raises ``BackupError``."""
+    """Validate the backup's metadata and return its node clock. Raises ``BackupError``."""
     try:
         for name, data in reader.meta.items():
             if name.startswith(META_MEMBERS):
                 decode_member(data)
-        return read_clock(reader.meta.get)  # a node that has never held anything has none
+        return read_clock(reader.meta.get)  # a node that never stored anything has no clock record
     except EncodingError as error:
         raise BackupError(f"the node's metadata cannot be read ({error})") from None
 
@@ -134,5 +136,4 @@ def warn_if_partial(header: About) -> None:
 
 
 def format_backup_time(header: About) -> str:
-    """When a backup was taken, for people."""
     return datetime.fromtimestamp(header.taken_ms / 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")

@@ -1,7 +1,7 @@
-"""The content type of a file, by the end of its name: the same on every machine.
+"""Infers a content type from a file extension, with the same result on every host.
 
-``mimetypes.guess_type`` also goes by the tables of the machine, and calls most configuration files binary. A
-browser would save those in place of showing them.
+``mimetypes.guess_type`` also consults system tables, and treats most configuration files as binary, which a
+browser would download instead of displaying.
 """
 
 from functools import cache
@@ -15,7 +15,7 @@ _TEXT_EXTENSIONS = frozenset(
         *("pem", "properties", "rules", "service", "sh", "sql", "tf", "tmpl", "toml", "txt", "yaml", "yml"),
     }
 )
-"""Text that has no type of its own which every browser shows."""
+"""Text formats without a specific content type that every browser displays."""
 _TEXT_FILES = frozenset({"dockerfile", "makefile"})
 _TYPE_OVERRIDES = {
     ".gz": "application/gzip",
@@ -27,7 +27,7 @@ _TYPE_OVERRIDES = {
     ".woff": "font/woff",
     ".woff2": "font/woff2",
 }
-"""What releases of Python disagree on, or do not know."""
+"""Types that are missing from Python's table or differ between Python releases."""
 
 
 def type_of_file(name: str, body: bytes) -> str | None:
@@ -43,7 +43,7 @@ def type_of_file(name: str, body: bytes) -> str | None:
 
 @cache
 def _builtin_types() -> dict[str, str]:
-    """The table that Python comes with, without those of the machine."""
+    """Return Python's built-in extension table, without the system's additions."""
     return MimeTypes().types_map[True]
 
 

@@ -1,4 +1,4 @@
-"""The file that a command reads, or stdin."""
+"""Opens a command's input, which is a file or stdin."""
 
 import sys
 from collections.abc import Iterator
@@ -14,14 +14,14 @@ COPY_BYTES = 1 << 20
 
 @contextmanager
 def open_input(name: str) -> Iterator[IO[bytes]]:
-    """The file ``name``, or stdin for ``-``. If it cannot be read, that ends the command."""
+    """Open ``name``, or stdin for ``-``. Raises ``CommandError`` if it cannot be read."""
     try:
         if name == "-":
             yield sys.stdin.buffer
         else:
             with open(name, "rb") as file:
                 yield file
-    except BrokenPipeError:  # whoever reads our output has seen enough
+    except BrokenPipeError:  # stdout was closed, which is not an input error
         raise
     except OSError as error:
         raise CommandError(f"{redact_secrets(str(error.filename or name))}: {error.strerror}") from None
@@ -34,7 +34,7 @@ def seekable(file: IO[bytes]) -> Iterator[IO[bytes]]:
         yield file
     else:
         with TemporaryFile() as copy:
-            while copy.write(file.read(COPY_BYTES)) == COPY_BYTES:  # a terminal tells its end only once
+            while copy.write(file.read(COPY_BYTES)) == COPY_BYTES:  # a terminal reports EOF only once
                 pass
             copy.seek(0)
             yield copy

@@ -1,4 +1,4 @@
-"""The text of a file as people save it: with a byte-order mark, as UTF-16, with CRLF or CR, or by gzip."""
+"""Reads text files in UTF-8 or UTF-16, with or without a BOM or gzip, and with any line ending."""
 
 from codecs import BOM_UTF8
 from collections.abc import Iterator
@@ -12,28 +12,28 @@ from kvgossip.client.nodes.text_encoding import GZIP_MAGIC
 from kvgossip.store.backup_format import COMPRESSION_MAGIC, SIGNATURE
 
 LINE_BYTES_MAX = 8 << 20
-"""The longest answer of a batch has siblings of 4 MiB in base64."""
+"""Fits the longest batch result, which has 4 MiB of siblings in base64."""
 TEXT_BYTES_MAX = 256 << 20
-"""A file that is read as a whole takes several times its size in memory."""
+"""The limit for a file that is parsed in one piece, which takes several times its size in memory."""
 
 _UTF_16 = {b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
-"""How such files begin that have a byte-order mark."""
+"""The UTF-16 byte-order marks."""
 _BLANK = b" \t\r\n"
 
 
 class TextLine(NamedTuple):
     number: int
-    """Counted from 1, with blank lines."""
+    """The line number, starting at 1 and counting blank lines."""
     text: bytes
-    """In UTF-8, without white space around it."""
+    """The line in UTF-8, stripped of surrounding whitespace."""
     has_newline: bool
-    """False for a last line without a line end: it may be cut off."""
+    """False for an unterminated last line, which may be truncated."""
 
 
 def read_text_lines(file: IO[bytes], name: str) -> Iterator[TextLine]:
-    """The lines that are not blank, from the start of a seekable file. ``name`` is for messages.
+    """Yield the non-blank lines from the start of a seekable file. ``name`` is used in messages.
 
-    Raises ``CommandError`` if it is no text.
+    Raises ``CommandError`` if the file is not text.
     """
     for number, line in enumerate(_read_pieces(file, name), start=1):
         has_newline = line.endswith((b"\n", b"\r"))
@@ -44,13 +44,13 @@ def read_text_lines(file: IO[bytes], name: str) -> Iterator[TextLine]:
 
 
 def read_first_two_lines(file: IO[bytes], name: str) -> tuple[bytes, bytes]:
-    """The first two lines that are not blank, cut at the limit of a line. Raises like the above."""
+    """Return the first two non-blank lines, truncated if too long. Raises ``CommandError``."""
     lines = filter(None, map(_trim, _read_pieces(file, name)))
     return next(lines, b""), next(lines, b"")
 
 
 def read_text(file: IO[bytes], name: str) -> str:
-    """The whole text, for formats that no line explains alone. Raises like the above."""
+    """Return the entire text, for formats that are not line-based. Raises ``CommandError``."""
     text = bytearray()
     for piece in _read_pieces(file, name):
         text += piece
@@ -63,7 +63,7 @@ def read_text(file: IO[bytes], name: str) -> str:
             raise CommandError(f"{name} is not a text file") from None
         number = len((text[: error.start] + b".").splitlines())
         raise CommandError(f"{name}: line {number} is not valid UTF-8; save the file as UTF-8") from None
-    return decoded if "\n" in decoded else decoded.replace("\r", "\n")  # the line ends of old Macs
+    return decoded if "\n" in decoded else decoded.replace("\r", "\n")  # classic Mac OS line endings
 
 
 def _trim(line: bytes) -> bytes:
@@ -71,7 +71,7 @@ def _trim(line: bytes) -> bytes:
 
 
 def _read_pieces(file: IO[bytes], name: str) -> Iterator[bytes]:
-    """The lines in UTF-8, those that are too long in pieces. Raises ``CommandError``."""
+    """Yield the lines in UTF-8, splitting those that are too long. Raises ``CommandError``."""
     number = 0
     try:
         for number, piece in enumerate(_read(file, name), start=1):  # noqa: B007
@@ -100,21 +100,21 @@ def _read(file: IO[bytes], name: str) -> Iterator[bytes]:
 
 
 def _unmarked_utf_16(head: bytes) -> str | None:
-    """The encoding of a text in UTF-16 without a mark, if it begins with an ASCII character."""
+    """Detect UTF-16 without a byte-order mark, provided that the first character is ASCII."""
     if len(head) == 2 and 0 in head and any(0 < byte < 0x80 for byte in head):
         return "utf-16-be" if head[0] == 0 else "utf-16-le"
     return None
 
 
 def _read_lines(file: IO[bytes], encoding: str, new_encoding: str) -> Iterator[bytes]:
-    """The lines with their ends, which may be LF, CRLF or CR."""
+    """Yield the lines including their terminators, which may be LF, CRLF or CR."""
     text = TextIOWrapper(file, encoding, newline="")
     try:
         while line := text.readline(LINE_BYTES_MAX):
             yield line.encode(new_encoding)
     finally:
         if not text.closed:
-            text.detach()  # else the file would be closed with it
+            text.detach()  # keep the wrapper from closing the file
 
 
 def _peek(file: IO[bytes]) -> bytes:

@@ -1,1 +1,1 @@
-"""The words and flags of commands, and where a setting comes from."""
+"""Argument parsing, and resolution of settings from flags, environment variables and files."""

@@ -17,11 +17,11 @@ Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
 
 KINDS = ("kv", "mv", "set", "map")
-"""What commands for many keys can be limited to."""
+"""The data types that bulk commands can be restricted to."""
 
 
 def add_url(parser: argparse.ArgumentParser) -> None:
-    """``--url`` and how to ask there; ``main`` makes ``Nodes`` of all, for ``Client(arguments.url)``."""
+    """Add ``--url`` and the connection flags, which ``main`` combines into ``arguments.url``."""
     is_single_node = parser.prog.rpartition(" ")[2] in SINGLE_NODE_COMMANDS
     failover_help = (
         "only the first is used" if is_single_node else "the next is tried if one does not respond"
@@ -37,7 +37,7 @@ def add_url(parser: argparse.ArgumentParser) -> None:
 
 
 def add_access(group: argparse._ArgumentGroup) -> None:
-    """The flags that say how to connect to a node."""
+    """Add the timeout, TLS and authentication flags."""
     group.add_argument(
         "--timeout",
         metavar="DURATION",
@@ -118,7 +118,7 @@ def check_context(parser: argparse.ArgumentParser, arguments: argparse.Namespace
 
 
 def comma_separated(text: str) -> tuple[str, ...]:
-    """Texts that are separated by commas."""
+    """Split at commas, stripping whitespace and dropping empty items."""
     return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
@@ -161,14 +161,14 @@ class Extend(argparse.Action):
 
 
 def positive_count(text: str) -> int:
-    """A whole number above 0. Raises ``ArgumentTypeError``."""
+    """Parse a positive integer. Raises ``ArgumentTypeError``."""
     if not (text.isascii() and text.isdigit() and int(text) > 0):
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer")
     return int(text)
 
 
 def timeout_s(text: str) -> float:
-    """Seconds."""
+    """Parse a positive duration of at most one day into seconds. Raises ``ArgumentTypeError``."""
     seconds = milliseconds(text) / 1_000
     if not 0 < seconds <= TIMEOUT_S_MAX:
         raise argparse.ArgumentTypeError(f"{text!r} must be greater than 0 and at most 1d")
@@ -176,7 +176,7 @@ def timeout_s(text: str) -> float:
 
 
 def milliseconds(text: str) -> int:
-    """A duration. Raises ``ArgumentTypeError``."""
+    """Parse a duration into milliseconds. Raises ``ArgumentTypeError``."""
     duration_ms = parse_duration_ms(text)
     if duration_ms is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 90s, 15m, 1h30m or 7d")
@@ -184,7 +184,7 @@ def milliseconds(text: str) -> int:
 
 
 def header_text(text: str) -> str:
-    """``text`` if a header can hold it. Raises ``ArgumentTypeError``."""
+    """Return ``text`` if it is a valid HTTP header value. Raises ``ArgumentTypeError``."""
     if not (text and text.isascii() and text.isprintable()):
         raise argparse.ArgumentTypeError(f"{text!r} must be non-empty printable ASCII")
     return text

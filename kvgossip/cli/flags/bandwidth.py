@@ -1,4 +1,4 @@
-"""A bandwidth as people write it: ``2Mbit``, ``1.5Mbps``, ``512kbit/s`` or ``500kB/s``."""
+"""Parses bandwidths such as ``2Mbit``, ``1.5Mbps``, ``512kbit/s`` and ``500kB/s``."""
 
 import argparse
 import re

@@ -1,22 +1,22 @@
-"""Where a setting of a command comes from: its flag, the environment, a file, or the default, in this order.
+"""Resolves each setting from its flag, the environment, a file or the default, in that order.
 
-There is one table, made from the parsers of all commands and from the fields of ``Tuning``, and one rule for
-names. A setting ``peer_listen`` is the flag ``--peer-listen``, the variable ``KVGOSSIP_PEER_LISTEN`` and the
-key ``peer_listen`` of the file. The names of settings of ``demo`` and ``sim`` contain the path of their
-command (``KVGOSSIP_SIM_CHECK_SEEDS``, ``seeds`` in ``[sim.check]``), and those of ``Tuning`` the word
-``tuning``. Only a few of ``Tuning`` have flags, and their defaults depend on the profile. A setting with
-another name than its flag has both names: ``KVGOSSIP_FORGET_AFTER=36h`` is ``--forget-after 36h``.
+The table of settings is derived from the parsers of all commands and the fields of ``Tuning``. The setting
+``peer_listen`` is the flag ``--peer-listen``, the variable ``KVGOSSIP_PEER_LISTEN`` and the file key
+``peer_listen``. Settings of ``demo`` and ``sim`` are namespaced by their command
+(``KVGOSSIP_SIM_CHECK_SEEDS``, or ``seeds`` in ``[sim.check]``), and those of ``Tuning`` by ``tuning``. Only a
+few tunables have flags, and their defaults depend on the profile. If a setting and its flag have different
+names, both work: ``KVGOSSIP_FORGET_AFTER=36h`` means ``--forget-after 36h``.
 
-Values are taken as people save them. A carriage return at the end of a variable is dropped, and ``~`` in a
-path is the home directory, wherever the path comes from.
+A trailing carriage return in a variable is dropped, and ``~`` is expanded in paths from every source. An
+empty variable counts as unset. An unknown key or variable is an error, since it is probably a typo that would
+otherwise go unnoticed.
 
-A file is read only if ``--config`` or ``KVGOSSIP_CONFIG`` names it: a directory that somebody else filled
-must not decide where values are sent. Only a node also reads what is in its own data directory since an
-invitation has made it a member. That comes before the defaults alone. An unknown key or variable is an error,
-since it is probably a typing mistake that would otherwise go unnoticed. An empty variable counts as not set.
+A file is read only if ``--config`` or ``KVGOSSIP_CONFIG`` names it, so that an untrusted working directory
+cannot decide where data is sent. In addition, a node that joined by invitation reads the settings saved in
+its data directory, which override only the defaults.
 
-This runs before every one-shot command, so it imports little. It asks for the parser of all commands only if
-a file or a variable may have a setting of another one.
+This module runs before every one-shot command, so it imports little. It builds the parsers of all commands
+only if a file or variable may contain another command's setting.
 """
 
 import argparse
@@ -37,11 +37,11 @@ from kvgossip.client.nodes.text_encoding import utf8_start_offset
 PREFIX = "KVGOSSIP_"
 CONFIG_VARIABLE = "KVGOSSIP_CONFIG"
 CHANGED_VARIABLE = "KVGOSSIP_CHANGED"
-"""What ``kvgossip watch`` gives to a command, which may call ``kvgossip`` itself."""
+"""Set by ``kvgossip watch`` for its child process, which may itself run ``kvgossip``."""
 FILE_BYTES_MAX = 1 << 20
 
 NamePath = tuple[str, ...]
-"""The words of a command, or the tables and the key in a file."""
+"""The words of a subcommand, or the table names and key of a setting in a TOML file."""
 
 _NAMESPACED_COMMANDS = ("demo", "sim")
 """Commands whose flags may mean something else elsewhere, so their settings have longer names.
@@ -54,9 +54,9 @@ _TUNING_FLAGS: dict[str, tuple[str, Callable[[str], object]]] = {
     "phi_threshold": ("--phi-threshold", float),
     "repair_bytes_per_s": ("--repair-bandwidth", bytes_per_s_or_off),
 }
-"""The tunables that operators change most: the flag, whose ``dest`` is the tunable, and how to read it."""
+"""The flag and parser of each commonly changed tunable. The flag's ``dest`` is the tunable's name."""
 _TYPOGRAPHIC_CHARS = "\u00a0\u2018\u2019\u201c\u201d\u201e"
-"""Spaces and quotation marks that look right in a file, and are none in TOML."""
+"""No-break spaces and curly quotes, which look correct but are not TOML syntax."""
 _ACCOUNT_FLAGS = (
     "read",
     "write",
@@ -92,26 +92,26 @@ COMMAND_LINE_ONLY = (
     *_BENCHMARK_FLAGS,
     *_HISTORY_FLAGS,
 )
-"""Flags that are no settings: a variable that somebody has forgotten would let every value expire."""
+"""Flags with no variable or file key. A forgotten ``KVGOSSIP_TTL`` would expire every value."""
 _NOT_SETTINGS = ("help", "version", "config", "print_config", *COMMAND_LINE_ONLY)
 
 
 class Setting(NamedTuple):
-    """One row of the table."""
+    """The definition of one setting."""
 
     path: NamePath
-    """Where it stands in the file."""
+    """Its table names and key in the TOML file."""
     flag: str | None
     parse: Callable[[str], object]
     default: object
-    """``argparse.SUPPRESS`` if the command finds the default by itself."""
+    """``argparse.SUPPRESS`` if the command computes the default itself."""
     is_switch: bool = False
     choices: tuple[str, ...] = ()
     is_required: bool = False
     is_repeatable: bool = False
     """Whether the flag collects a list. A file may then have an array in place of one value."""
     alias: tuple[NamePath, Callable[[str], object]] | None = None
-    """The place that is named after the flag, if that is another one, and how text is read there."""
+    """A second path named after the flag, with its parser, if that differs from ``path``."""
 
     @property
     def key(self) -> str:
@@ -162,7 +162,7 @@ def add_configuration(parser: argparse.ArgumentParser) -> None:
 def commands_of(
     parser: argparse.ArgumentParser, path: NamePath = ()
 ) -> Iterator[tuple[NamePath, argparse.ArgumentParser]]:
-    """Every command with the words that call it."""
+    """Yield the parser of every leaf command, with the words that select it."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for name, command in action.choices.items():
@@ -174,9 +174,9 @@ def commands_of(
 def configure(
     arguments: argparse.Namespace, environment: Mapping[str, str]
 ) -> dict[Setting, ResolvedSetting]:
-    """Set on ``arguments`` the settings that no flag gave. Raises ``CommandError``, also for an unknown name.
+    """Fill in the settings that no flag supplied, and return every setting with its source.
 
-    Returns every setting of the command with its source.
+    Raises ``CommandError`` for an invalid value or an unknown name.
     """
     settings: tuple[Setting, ...] = arguments.table
     environment = clean_environment(environment)
@@ -204,9 +204,9 @@ def configure(
 
 
 def apply_data_dir_settings(arguments: argparse.Namespace) -> dict[Setting, ResolvedSetting]:
-    """Set on ``arguments`` of ``serve`` what only its data directory says: an invitation wrote it there.
+    """Fill in unset ``serve`` settings from the files that an invitation left in the data directory.
 
-    That is the secret, and a file with the cluster and some members. Raises ``CommandError``.
+    These are the secret, the cluster name and the seeds. Raises ``CommandError``.
     """
     from kvgossip.store.rocks.files import JOINED, SECRET
 
@@ -231,7 +231,7 @@ def settings_of_node(
     environment: Mapping[str, str],
     names: Collection[str],
 ) -> dict[str, object]:
-    """Those settings of ``names`` that ``serve`` would find in the same environment and file."""
+    """Return the non-default values that ``serve`` would resolve for the settings in ``names``."""
     environment = clean_environment(environment)
     file = arguments.config or environment.get(CONFIG_VARIABLE)
     if not file and not any(name.startswith(PREFIX) for name in environment):
@@ -247,9 +247,9 @@ def settings_of_node(
 
 
 def print_config(resolved: Mapping[Setting, ResolvedSetting], defaults: Mapping[str, object]) -> None:
-    """Print the settings as a file that gives the same ones again.
+    """Print the settings as a TOML file that reproduces them.
 
-    ``defaults`` are those that the command finds by itself.
+    ``defaults`` has the defaults that the command computes itself.
     """
     table: NamePath = ()
     for setting, result in resolved.items():
@@ -264,7 +264,7 @@ def print_config(resolved: Mapping[Setting, ResolvedSetting], defaults: Mapping[
 
 
 class _PrintConfig(argparse._StoreTrueAction):
-    """A flag beside which no other argument is required."""
+    """A flag that makes all required arguments optional."""
 
     def __call__(self, parser: argparse.ArgumentParser, *rest: object, **options: object) -> None:
         super().__call__(parser, *rest, **options)  # type: ignore[arg-type]
@@ -342,17 +342,16 @@ def _resolve(
 
 
 def clean_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """The variables without what is left of a file that was saved on Windows: a mark and line ends."""
+    """Strip the byte-order mark and carriage returns that an env file saved on Windows leaves."""
     return {name.removeprefix("\ufeff"): text.rstrip("\r") for name, text in environment.items()}
 
 
 def _expand_if_path(value: object) -> object:
-    """``value``; if it is a path that begins with ``~``, the one in the home directory."""
     return _expand_home(value) if isinstance(value, Path) else value
 
 
 def _expand_home(path: Path) -> Path:
-    """No shell expands ``--data-dir=~/data`` or a variable. What exists under the very name stays in use."""
+    """Expand ``~`` unless the literal path exists. Shells do not expand ``--data-dir=~/data``."""
     return path if os.path.exists(path) else Path(os.path.expanduser(path))
 
 
@@ -425,7 +424,7 @@ def _read_file(arguments: argparse.Namespace, file: Path) -> dict[NamePath, obje
 
 
 def _typographic_hint(text: str) -> str:
-    """Name the first character that a word processor or a web page has put in place of a plain one."""
+    """Name the first typographic character, as pasted from a word processor or a web page."""
     from unicodedata import name
 
     for number, line in enumerate(text.splitlines(), start=1):
@@ -444,7 +443,7 @@ def _flatten(document: Mapping[str, object], path: NamePath = ()) -> Iterator[tu
 
 
 def _check_variables(arguments: argparse.Namespace, environment: Mapping[str, str]) -> None:
-    """Raise ``CommandError`` for a variable that is no setting of any command."""
+    """Raise ``CommandError`` for a ``KVGOSSIP_`` variable that no command knows."""
     reserved = (CONFIG_VARIABLE, TOKEN_VARIABLE, CHANGED_VARIABLE)
     command_variables = {
         candidate.variable for setting in arguments.table for candidate in setting.spellings()
@@ -480,9 +479,8 @@ def _suggest(name: str, known: set[str]) -> str:
 
     outermost_last = sorted(known, key=lambda other: (other.count("."), other), reverse=True)
     by_last_part = {other.rpartition(".")[2]: other for other in outermost_last}
-    by_unprefixed_name = {
-        other.removeprefix(PREFIX): other for other in sorted(known)
-    }  # the prefix is like itself
+    # the shared prefix would inflate the similarity
+    by_unprefixed_name = {other.removeprefix(PREFIX): other for other in sorted(known)}
     matches = [
         by_unprefixed_name[match]
         for match in get_close_matches(name.removeprefix(PREFIX), by_unprefixed_name, n=1)

@@ -46,7 +46,7 @@ class Formatter(argparse.HelpFormatter):
 
 
 def prepend_summaries(parser: argparse.ArgumentParser) -> None:
-    """Let the help of every command begin with what the list of commands says of it."""
+    """Start each command's description with its one-line summary from the command list."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for choice in action._choices_actions:

@@ -1,8 +1,8 @@
-"""The arguments of a command that takes some keys, or all that begin with a prefix.
+"""The arguments of commands that take either keys or a prefix.
 
-``--prefix app/`` and ``app/ --prefix`` mean the same, since etcdctl's users write the second. Only the
-command line can say it: a variable or a file that has a ``prefix`` for ``restore`` must not make ``delete``
-take many keys.
+``--prefix app/`` and ``app/ --prefix`` are equivalent, since etcdctl users write the latter. Prefix mode can
+be selected only on the command line: a ``prefix`` that a variable or file sets for ``restore`` must not make
+``delete`` remove many keys.
 """
 
 import argparse
@@ -12,7 +12,7 @@ from kvgossip.cli.flags.arguments import LastWins, add_mv
 from kvgossip.cli.terminal.output import print_note
 
 LOOKUPS_MAX = 3
-"""Of the keys that a command is given and does not find, at most this many are looked up as other types."""
+"""At most this many missing keys are looked up as other data types, to offer a hint."""
 
 
 def add_keys_or_prefix(parser: argparse.ArgumentParser) -> None:
@@ -51,7 +51,7 @@ def warn_of_patterns(prefixes: str | list[str] | None) -> None:
 
 
 def explain_pattern(prefix: str) -> bool:
-    """Say that wildcards are matched literally, if ``prefix`` has one. Returns whether it has."""
+    """Warn that wildcards match literally, if ``prefix`` contains one. Return whether it does."""
     start = re.split(r"[*?\[]", prefix)[0]
     if start != prefix:
         from shlex import quote

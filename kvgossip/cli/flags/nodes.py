@@ -1,4 +1,4 @@
-"""Which nodes a command may ask, how, and how long it waits: what the flags of ``add_url`` say together."""
+"""A command's connection settings: the node URLs, credentials and timeout from ``add_url``."""
 
 from collections.abc import Callable
 from functools import cached_property
@@ -12,16 +12,16 @@ TIMEOUT_S = 30.0
 SINGLE_NODE_COMMANDS = frozenset(
     {"backup", "compact", "declare-complete", "diff", "invite", "join", "leave", "restore", "rtt", "status"}
 )
-"""Commands that would mean something else at another node. They ask only the first one."""
+"""Commands whose meaning depends on the node. They use the first URL and never fail over."""
 FLAGS = SettingNames(url="--url", ca_file="--ca-file FILE", token=f"--token-file FILE or {TOKEN_VARIABLE}")
-"""What the settings of a client are called here."""
+"""The flag names that the client's error messages refer to."""
 DEFAULT_ACCESS = ClientCredentials(FLAGS)
-"""No token, and the authorities that this machine trusts."""
+"""No token, and the system's trusted CAs."""
 ANONYMOUS_ACCESS = ClientCredentials(FLAGS, skip_verification=True)
 
 
 class Nodes:
-    """What a ``Client`` is made of. Its text has no password, so it can be part of a message."""
+    """The nodes that a ``Client`` connects to. ``str()`` omits passwords, so it is safe to print."""
 
     def __init__(
         self,
@@ -32,9 +32,9 @@ class Nodes:
         access: ClientCredentials = DEFAULT_ACCESS,
         read_access: Callable[[], ClientCredentials] | None = None,
     ) -> None:
-        """``text`` is that of ``--url``. ``is_one``: only its first URL counts.
+        """``text`` is the value of ``--url``. With ``first_only``, only its first URL is used.
 
-        ``read_access`` builds ``access`` again from its files, which may have been replaced.
+        ``read_access`` rebuilds ``access`` from its files, which may have been replaced.
         """
         self.read_access = read_access
         self.timeout_s = timeout_s
@@ -44,22 +44,21 @@ class Nodes:
 
     @cached_property
     def node_order(self) -> NodeOrder:
-        """In which order they are asked: all clients of a command begin with the one that answered last.
+        """The failover order. All of a command's clients start with the node that responded last.
 
-        Raises ``SettingError`` if a URL cannot be used.
+        Raises ``SettingError`` if a URL is invalid.
         """
         return NodeOrder(self._urls()[: 1 if self._first_only else None])
 
     def with_timeout(self, timeout_s: float) -> "Nodes":
-        """The same nodes, with another time to wait for an answer."""
         return self._with(timeout_s=timeout_s)
 
     def anonymous(self) -> "Nodes":
-        """The same nodes, for what everybody may ask. It is sent without a secret, whoever answers there."""
+        """Return a copy for public endpoints, which sends no credentials and accepts any certificate."""
         return self._with(access=ANONYMOUS_ACCESS)
 
     def untried_nodes_hint(self) -> str:
-        """What to add if the only node that may be asked does not answer, although there are others."""
+        """Return a suffix for a connection error if further URLs were given but not tried."""
         if self._first_only and len(self._urls()) > 1:
             return "; this command targets a single node, so only the first URL was tried"
         return ""
@@ -67,7 +66,7 @@ class Nodes:
     def _with(self, **overrides: object) -> "Nodes":
         from copy import copy
 
-        _ = self.node_order  # shared from now on
+        _ = self.node_order  # compute it now, so that the copy shares it
         nodes = copy(self)
         vars(nodes).update(overrides)
         return nodes

@@ -1,7 +1,7 @@
-"""The words before the arguments of a command: options may come first, and a wrong command gets a suggestion.
+"""Extends argparse with options before the command, command aliases, and suggestions for typos.
 
-argparse wants ``kvgossip get --url URL KEY``. People also write ``kvgossip --url URL get KEY``, and
-``ls`` for ``list``.
+argparse expects ``kvgossip get --url URL KEY``. Users also write ``kvgossip --url URL get KEY``, and ``ls``
+for ``list``.
 """
 
 import argparse
@@ -17,13 +17,13 @@ from kvgossip.client.nodes.node_url import redact_secrets
 
 ALIASES = {"ls": "list", "rm": "delete", "del": "delete", "gc": "retirement"}
 OFFERED_ALIASES = ("gc",)
-"""Those that completion offers. The others are abbreviations, which would get in the way of the full name."""
+"""The aliases that shell completion offers. Abbreviations would obstruct the full names."""
 
 _TOP_LEVEL_OPTIONS = ("-h", "--help", "--version", "--")
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser whose errors show no password, and whose last arguments may come after options."""
+    """A parser that redacts passwords in errors, and accepts positional arguments after options."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**{"formatter_class": Formatter, **options})
@@ -33,9 +33,10 @@ class Parser(argparse.ArgumentParser):
         super().error(redact_secrets(message))
 
     def _match_arguments_partial(self, actions: Sequence[argparse.Action], pattern: str) -> list[int]:
-        """How many words each argument takes, up to the first one that must wait for later words.
+        """Defer optional positional arguments that have no value yet, while options remain.
 
-        argparse gives ``put KEY --ttl 1h FILE`` no file: it takes FILE for left out when it meets the option.
+        Otherwise argparse would treat FILE in ``put KEY --ttl 1h FILE`` as omitted once it reaches the
+        option.
         """
         counts = super()._match_arguments_partial(actions, pattern)
         while "O" in pattern and counts and not counts[-1]:  # O stands for an option
@@ -44,7 +45,7 @@ class Parser(argparse.ArgumentParser):
 
 
 def move_command_first(parser: argparse.ArgumentParser, words: Sequence[str]) -> list[str]:
-    """``words`` with the command before its options. Ends with a usage error if there is no such command."""
+    """Move the command ahead of its options. Exit with a usage error if the command is unknown."""
     options, remaining = _split_leading_options(parser, words)
     if not remaining:
         _exit_with_help(parser)
@@ -63,7 +64,7 @@ def move_command_first(parser: argparse.ArgumentParser, words: Sequence[str]) ->
 
 
 def subcommands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
-    """The commands below a parser, by their names; none if it is that of a command itself."""
+    """Return a parser's subcommands by name. A leaf command has none."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             return action.choices
@@ -71,11 +72,11 @@ def subcommands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.Argume
 
 
 def reject_unknown_arguments(arguments: argparse.Namespace, unknown: Sequence[str]) -> None:
-    """End with a usage error if the parser has left words over."""
+    """Exit with a usage error if any arguments were left unparsed."""
     from kvgossip.cli.terminal.output import escape
 
     if "names" in arguments and not any(word.startswith("-") for word in unknown):
-        arguments.names += unknown  # argparse gives a list only those words that stand together
+        arguments.names += unknown  # argparse collects only adjacent words into a list
     elif unknown:
         parser: argparse.ArgumentParser = arguments.parser
         advice = _advise_on(arguments, unknown[0].partition("=")[0])
@@ -83,7 +84,7 @@ def reject_unknown_arguments(arguments: argparse.Namespace, unknown: Sequence[st
 
 
 def _exit_with_help(parser: argparse.ArgumentParser) -> NoReturn:
-    """A missing command is a usage error, and the list of commands is the best answer to it."""
+    """List the commands and exit with a usage error, because no command was given."""
     parser.print_help(sys.stderr)
     parser.exit(ExitCode.USAGE)
 
@@ -91,9 +92,9 @@ def _exit_with_help(parser: argparse.ArgumentParser) -> NoReturn:
 def _split_leading_options(
     parser: argparse.ArgumentParser, words: Sequence[str]
 ) -> tuple[list[str], list[str]]:
-    """The options before the command with their values, and the rest.
+    """Split ``words`` into the options before the command, with their values, and the rest.
 
-    An option that has a value with some commands only has none if a command follows.
+    An option that takes a value only for some commands is assumed to have none if a command name follows it.
     """
     options: list[str] = []
     remaining = list(words)
@@ -123,7 +124,7 @@ def _split_leading_options(
 
 
 def _advise_on(arguments: argparse.Namespace, word: str) -> str:
-    """What to do about a word that the parser has left over."""
+    """Return advice for an unrecognized argument."""
     from kvgossip.cli.flags.suggestions import nearest_flag, set_command
 
     parser: argparse.ArgumentParser = arguments.parser
@@ -150,7 +151,7 @@ def completed_commands(parser: argparse.ArgumentParser) -> dict[NamePath, argpar
 
 
 def completion_words(action: argparse.Action, parser: argparse.ArgumentParser) -> list[str]:
-    """The words that an argument may be, if they are known. ``parser`` is that of all commands."""
+    """Return the known values of a positional argument. ``parser`` is the top-level parser."""
     return (
         [*subcommands_of(parser), *OFFERED_ALIASES]
         if action.metavar == "COMMAND"
@@ -159,5 +160,4 @@ def completion_words(action: argparse.Action, parser: argparse.ArgumentParser) -
 
 
 def positionals(command: argparse.ArgumentParser) -> list[argparse.Action]:
-    """The arguments of ``command`` that are no flags."""
     return [action for action in command._actions if not action.option_strings]

@@ -1,7 +1,8 @@
-"""What to suggest for an unknown command or flag.
+""" "Did you mean" suggestions for unknown commands and flags.
 
-A wrong command is usually a typo, the name that another store uses (``hgetall``), or a guess that combines a
-type with a verb (``map-delete``, ``list-sets``, ``set count``). This module is imported only after a mistake.
+An unknown command is usually a typo, another store's name for the command (``hgetall``), or a guess that
+combines a type with a verb (``map-delete``, ``list-sets``, ``set count``). This module is imported only after
+a mistake.
 """
 
 import re
@@ -59,7 +60,7 @@ OTHER_NAMES = _by_word(
         "watch": "follow monitor subscribe tail",
     }
 )
-"""What other tools call our commands."""
+"""Maps the command names of other tools to the equivalent kvgossip command."""
 
 _COPY = "To copy a key, run `kvgossip get KEY -o json | kvgossip put OTHER --from-json`."
 _NO_TRANSACTIONS = "There are no transactions; `kvgossip batch` runs many independent operations."
@@ -76,7 +77,7 @@ EXPLANATIONS = _by_word(
         ),
     }
 )
-"""What other tools have a command for, and we have none."""
+"""Explanations for commands of other tools that have no equivalent."""
 
 _NOUNS = _by_word(
     {
@@ -177,7 +178,7 @@ def set_command(verb: str) -> str | None:
 
 
 def nearest_flag(word: str, flags: Iterable[str]) -> str | None:
-    """The dashes do not count: all flags have them in common."""
+    """Return the most similar long flag, ignoring the leading dashes."""
     suggestion = _nearest(word.lstrip("-"), [flag[2:] for flag in flags if flag.startswith("--")])
     return suggestion and f"--{suggestion}"
 

@@ -1,4 +1,4 @@
-"""The client of ``history`` and ``revert``, which words a node's refusals in terms of their flags."""
+"""The client of ``history`` and ``revert``. It rewords a node's errors in terms of their flags."""
 
 import re
 from typing import TypeVar

@@ -32,7 +32,7 @@ class Differ:
             if version.source != "write":
                 yield "the previous version is not known"
             yield from self._compare(None, version)
-        # Of a kv key's two parents, the second is what increments or touches had made of the first.
+        # If a kv version has two parents, the second is the first after increments or touches.
         for parent_id in version.parents if self._kind == "mv" else version.parents[-1:]:
             parent = self._find(version.key, parent_id)
             if parent is None or parent.is_purged:

@@ -123,7 +123,7 @@ def _covering(policies: Sequence[HistoryPolicy], kind: str, name: str) -> Histor
 
 
 def _is_unknown(client: Client, kind: str, key: str) -> bool:
-    """A purge of a misspelled key succeeds, and must not make the operator think that a secret is gone."""
+    """Return whether the key has no versions, since purging a misspelled key would silently succeed."""
     try:
         return not client.call(calls.versions(kind, raw(key))).versions
     except CommandError:  # an operator need not have the permission to read the key

@@ -86,7 +86,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _confirm_and_revert(
     client: "Client", arguments: argparse.Namespace, prefix: str, to: "Moment"
 ) -> "Reverted":
-    """After a question, the revert goes to the time of its preview, however long the answer took."""
+    """Preview and confirm on a terminal. The revert uses the preview's time, despite any delay."""
     from kvgossip.cli.history.policies import describe_keys
     from kvgossip.cli.history.revert_report import print_preview, warn_of_unconfirmed
 

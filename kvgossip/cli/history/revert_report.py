@@ -1,4 +1,4 @@
-"""What ``kvgossip revert`` prints: the keys, a summary, and warnings about what the revert does not cover."""
+"""The output of ``kvgossip revert``: the keys, a summary, and warnings about uncovered data."""
 
 import sys
 from collections import Counter
@@ -23,7 +23,7 @@ _REASONS = {
 
 
 def print_report(result: Reverted, output: str, *, is_dry_run: bool, is_single: bool) -> None:
-    """The table lists all keys of a dry run, and otherwise only those that were left alone."""
+    """Print the result. A table lists all changes of a dry run, but otherwise only unreverted keys."""
     summary = _summary(result, is_dry_run=is_dry_run, is_single=is_single)
     if output == "json":
         print_json(_document(result, is_dry_run=is_dry_run))
@@ -45,7 +45,7 @@ def print_report(result: Reverted, output: str, *, is_dry_run: bool, is_single: 
 
 
 def print_preview(result: Reverted) -> None:
-    """Show what a revert would do before the question. It goes to stderr, so stdout has only the result."""
+    """Show the planned changes before the confirmation prompt. Stdout is reserved for the result."""
     lines = table_lines(*_table(result.keys[:PREVIEW_KEYS_MAX]), None)
     if len(result.keys) > PREVIEW_KEYS_MAX:
         lines.append(f"and {len(result.keys) - PREVIEW_KEYS_MAX:,} more; --dry-run lists them all")
@@ -54,7 +54,7 @@ def print_preview(result: Reverted) -> None:
 
 
 def warn_of_unconfirmed(preview: Reverted, result: Reverted) -> None:
-    """Name the keys that the revert wrote although its preview did not say so."""
+    """Warn about keys that the revert wrote although they were not in the preview."""
     confirmed = {(item.key, item.action) for item in preview.written}
     for item in result.written:
         if (item.key, item.action) not in confirmed:

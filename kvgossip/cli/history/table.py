@@ -154,7 +154,7 @@ def _is_truncated(version: Version, value_width: int) -> bool:
 
 
 def _truncated_change(version: Version, value_width: int) -> str:
-    """Only text is cut to ``room`` columns. The description of another value stays whole."""
+    """Truncate a text value to ``value_width`` columns. Other values keep their full description."""
     change = _change(version, value_width + 1)
     if not _is_truncated(version, value_width):
         return change

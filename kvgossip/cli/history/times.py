@@ -1,4 +1,4 @@
-"""Times as ``history`` prints them, which is in UTC and to the second, and as its flags read them back."""
+"""Formats times for ``history`` (UTC, to the second) and parses the times in its flags."""
 
 import re
 from time import gmtime, strftime

@@ -25,7 +25,7 @@ def text_of(version: Version) -> str | None:
 
 
 def description(version: Version) -> str:
-    """What stands in for a value that is not shown."""
+    """Return a placeholder for a value that is not displayed, such as ``(deleted)``."""
     if version.is_deleted or version.is_purged:
         return "(deleted)" if version.is_deleted else "(purged)"
     is_binary = version.body is not None and text_of(version) is None

@@ -24,7 +24,7 @@ PREVIEW_BYTES_MAX = 16 << 10
 
 
 class Query(NamedTuple):
-    """``prefix`` applies if ``key`` is None."""
+    """Selects the versions to list. ``prefix`` applies if ``key`` is None."""
 
     kind: str
     key: str | None

@@ -1,1 +1,1 @@
-"""Commands for one machine: its node, its data directory, its accounts and certificates."""
+"""Commands for the local host: running a node, and managing its data, accounts and certificates."""

@@ -1,13 +1,13 @@
-"""``kvgossip serve --invitation``: what makes an empty data directory that of a member, before the start.
+"""``kvgossip serve --invitation``: redeem an invitation into an empty data directory at startup.
 
-In this order, so that a crash at any point leaves either a directory that the same line completes, or a
-member's:
+Three files are written in this order. After a crash at any point, either the node is a member or repeating
+the same command completes the join:
 
-1. ``applicant``: a number by which the node that invites knows this directory again, if its answer was lost.
-2. ``secret``: the secret of the cluster, in the form of ``--secret-file``.
-3. ``joined.toml``: the name of the cluster and some members. From now on an invitation is ignored here.
+1. ``applicant``: a random ID by which the inviting node recognizes a retry after a lost response.
+2. ``secret``: the cluster secret, in the format of ``--secret-file``.
+3. ``joined.toml``: the cluster name and some seeds. Once it exists, invitations are ignored.
 
-The next starts read the last two (``configuration.py``), and so need no more than ``--data-dir``.
+Later starts read the last two (``cli/flags/configuration.py``), so they need only ``--data-dir``.
 """
 
 import argparse
@@ -32,9 +32,9 @@ _TEXT_BYTES_MAX = 4_096
 
 
 def accept_invitation(arguments: argparse.Namespace, settings: "Settings") -> bool:
-    """Use the invitation that is given, if there is one and the directory is no member's.
+    """Redeem the invitation, if one is given and the node is not a member yet.
 
-    ``settings``: those of the node so far. False if nothing has changed. Raises ``CommandError``.
+    ``settings`` are the node's settings so far. Return whether it joined. Raises ``CommandError``.
     """
     text, file = getattr(arguments, "invitation", None), getattr(arguments, "invitation_file", None)
     path = settings.data_dir
@@ -59,7 +59,7 @@ def accept_invitation(arguments: argparse.Namespace, settings: "Settings") -> bo
         _save_membership(path, _join(path, settings, invitation))
     except InviterUnreachableError as error:
         raise CommandError(f"cannot reach the inviting node: {error}", ExitCode.UNREACHABLE) from None
-    except LocalError as error:  # no restart mends it: the line needs another invitation
+    except LocalError as error:  # a restart cannot help: a new invitation is needed
         raise CommandError(str(error), ExitCode.USAGE) from None
     except KvGossipError as error:
         raise CommandError(str(error)) from None
@@ -69,7 +69,7 @@ def accept_invitation(arguments: argparse.Namespace, settings: "Settings") -> bo
 
 
 def _check_no_unfinished_join(path: Path | None) -> None:
-    """Raise ``CommandError`` if the directory has begun to join a cluster: alone it would be another one."""
+    """Raise ``CommandError`` after an interrupted join, which must not start a separate cluster."""
     from kvgossip.store.rocks.files import APPLICANT, JOINED
 
     if path is not None and os.path.exists(path / APPLICANT) and not os.path.exists(path / JOINED):
@@ -81,7 +81,6 @@ def _check_no_unfinished_join(path: Path | None) -> None:
 
 
 def command_line_without_invitation(words: Sequence[str]) -> str:
-    """The command line of this process without its invitation."""
 
     def remaining_words() -> Iterator[str]:
         is_value = False
@@ -94,7 +93,7 @@ def command_line_without_invitation(words: Sequence[str]) -> str:
 
 
 def _reason_to_ignore(path: Path, settings: "Settings") -> str | None:
-    """Why this node needs no invitation any more; None if it does."""
+    """Explain why this node no longer needs an invitation, or return None if it does."""
     from kvgossip.store.rocks.files import APPLICANT, JOINED
 
     if os.path.exists(path / JOINED):
@@ -105,7 +104,7 @@ def _reason_to_ignore(path: Path, settings: "Settings") -> str | None:
 
 
 def _read_text(file: Path) -> str:
-    """Raises ``CommandError``."""
+    """Read an invitation from a file, or from stdin for ``-``. Raises ``CommandError``."""
     try:
         if str(file) == "-":
             return sys.stdin.read(_TEXT_BYTES_MAX)
@@ -143,7 +142,7 @@ def _join(path: Path, settings: "Settings", invitation: "Invitation") -> "JoinCr
 
 
 def _redeem(path: Path, connection: "InvitationClient", node: str) -> "JoinCredentials":
-    """A refusal is the last word. Otherwise the answer may be lost, and this directory must ask again."""
+    """Redeem the invitation. Keep the applicant ID for a retry, unless the inviter rejects it."""
     from kvgossip.runtime.invitations.client import InviterUnreachableError
     from kvgossip.security.invitation import InvitationError
     from kvgossip.store.rocks.files import APPLICANT
@@ -158,9 +157,9 @@ def _redeem(path: Path, connection: "InvitationClient", node: str) -> "JoinCrede
 
 
 def _previous_cluster_name(path: Path) -> str | None:
-    """The cluster to which a node belonged that was alone and without data; None if no node was there.
+    """Return the cluster name of an empty, solitary node in ``path``, or None if there is no node.
 
-    Raises ``CommandError`` if the directory has something that would get into the other cluster.
+    Raises ``CommandError`` if the directory has data or members, which would leak into the inviting cluster.
     """
     from kvgossip.model.cluster_identity import ClusterRecord
     from kvgossip.model.cluster_secret import ClusterSecret
@@ -195,7 +194,7 @@ def _previous_cluster_name(path: Path) -> str | None:
 
 
 def _applicant_id(path: Path) -> str:
-    """The applicant number of this directory, which is on the disk before anybody hears it."""
+    """Return this directory's applicant ID. A new ID is made durable before it is sent."""
     from secrets import token_hex
 
     from kvgossip.security.files import write_atomically

@@ -1,7 +1,7 @@
-"""``kvgossip account``: who may do what, in the file that ``kvgossip serve`` takes as ``--accounts``.
+"""``kvgossip account``: manage the accounts and permissions in the file of ``serve --accounts``.
 
-The file is for people too. So a command changes only the lines that it must, and writes the file as a whole.
-Running nodes take it over by themselves.
+The file may also be edited by hand, so each command changes only the lines that it must, and then replaces
+the file atomically. Running nodes reload it automatically.
 """
 
 import argparse
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from kvgossip.security.auth.accounts_file import AccountDefinition
 
 DEFAULT_FILE = "accounts"
-"""The file in the current folder that is meant if no setting names another one."""
+"""The default accounts file, relative to the current directory."""
 
 
 def add_command(commands: Commands) -> None:
@@ -290,7 +290,7 @@ def run_list(arguments: argparse.Namespace) -> ExitCode:
 def _drop_old(
     path: Path, account: "AccountDefinition", credential_type: str, credentials: tuple[str, ...]
 ) -> ExitCode:
-    """End all passwords or tokens but the latest, which is the last one in the file."""
+    """Revoke all passwords or tokens except the newest, which is the last one in the file."""
     old = credentials[:-1]
     if old:
         replace_credentials(path, account.name, old=old, new=[])
@@ -316,7 +316,7 @@ def _permissions_of(arguments: argparse.Namespace) -> "list[Permission]":
     permissions = []
     for action, prefixes in ((Action.READ, arguments.read), (Action.WRITE, arguments.write)):
         for prefix in prefixes or ():
-            if prefix == "":  # such as a variable that is not set
+            if prefix == "":  # probably an unset shell variable
                 raise CommandError(
                     f"the prefix after --{action} is empty: for all keys, use --{action} without a prefix",
                     ExitCode.USAGE,
@@ -330,7 +330,7 @@ def _permissions_of(arguments: argparse.Namespace) -> "list[Permission]":
 
 
 def _check_only_adds_permissions(arguments: argparse.Namespace, permissions: "list[Permission]") -> None:
-    """What to say to those who add an account that is there."""
+    """Raise ``CommandError`` unless ``add`` only grants permissions to the existing account."""
     name = arguments.name
     for credential_type, is_requested in (
         ("token", arguments.make_token),
@@ -345,7 +345,7 @@ def _check_only_adds_permissions(arguments: argparse.Namespace, permissions: "li
 
 
 def _new_credential(arguments: argparse.Namespace, name: str) -> tuple[str | None, str]:
-    """A new token, if one is wanted, and the line of the token or the password."""
+    """Create a token or password. Return the token, if any, and the line for the accounts file."""
     from kvgossip.cli.host.password_prompt import read_new_password
     from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN
     from kvgossip.security.auth.password_hash import PasswordHash, make_token, token_hash

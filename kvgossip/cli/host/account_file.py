@@ -1,4 +1,4 @@
-"""The file of accounts, as ``kvgossip account`` reads, changes and tells it."""
+"""Reads, updates and describes the accounts file for ``kvgossip account``."""
 
 import sys
 from collections.abc import Callable, Iterable
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kvgossip.security.auth.accounts_file import AccountDefinition
 
 Edit = Callable[[str, "dict[str, AccountDefinition]"], str]
-"""Makes another text of that of the file, which has these accounts. May raise ``CommandError``."""
+"""Maps the file's text and its parsed accounts to the new text. May raise ``CommandError``."""
 
 
 def load_accounts(path: Path, *, may_be_missing: bool = True) -> "dict[str, AccountDefinition]":
@@ -41,7 +41,7 @@ def find_account(accounts: "dict[str, AccountDefinition]", path: Path, name: str
 
 
 def change_file(path: Path, edit: Edit) -> "dict[str, AccountDefinition]":
-    """Write the file as ``edit`` wants it. Returns the accounts that it has then. Raises ``CommandError``."""
+    """Apply ``edit`` under the file lock, and return the new accounts. Raises ``CommandError``."""
     from errno import EBUSY, EPERM
 
     from kvgossip.security.auth.accounts_edit import NEW_FILE_HEADER
@@ -67,7 +67,7 @@ def change_file(path: Path, edit: Edit) -> "dict[str, AccountDefinition]":
 
 
 def replace_credentials(path: Path, name: str, *, old: Iterable[str], new: list[str]) -> None:
-    """Write the lines of new passwords or tokens in place of old ones, which are named by their hashes."""
+    """Replace the passwords or tokens whose hashes are in ``old`` with the lines in ``new``."""
     from kvgossip.security.auth.accounts_edit import with_lines
 
     revoked = set(old)
@@ -101,7 +101,7 @@ def describe_credentials(account: "AccountDefinition") -> str:
 
 
 def print_result(text: str, token: str | None = None) -> None:
-    """Print what was done, and a token alone on stdout, so that a script can take it."""
+    """Print ``text``. If there is a token, only the token goes to stdout, for scripts to capture."""
     from kvgossip.cli.terminal.output import escape
 
     if token is None:

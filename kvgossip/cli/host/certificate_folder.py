@@ -1,7 +1,7 @@
-"""A folder with an authority, and with the certificates and keys of the nodes of one cluster.
+"""Manages a directory with a cluster's CA, and the certificates and private keys of its nodes.
 
-Nothing that is there is overwritten: ``make`` makes what is missing, by the same authority. ``renew`` makes
-certificates anew for the keys that are there, and puts each in its place at once.
+``create_missing`` never overwrites a file, and signs with the existing CA if there is one. ``renew`` reissues
+certificates for the existing keys, and replaces each file atomically.
 """
 
 import os
@@ -34,15 +34,15 @@ _PRIVATE_MODE, _PUBLIC_MODE = 0o600, 0o644
 
 
 class NodeNames(NamedTuple):
-    """A node, by its argument."""
+    """The names of one node, as given on the command line."""
 
     name: str
-    """That of its files, and the first in its certificate."""
+    """The base name of the node's files, and the first name in its certificate."""
     alternative_names: tuple[str, ...]
 
 
 def create_missing(directory: Path, nodes: list[NodeNames], now: datetime) -> None:
-    """Make what is missing, and say how to use it. Raises ``CommandError``."""
+    """Create the missing CA, keys and certificates, and explain their use. Raises ``CommandError``."""
     existing = [node for node in nodes if _has_certificate(directory, node)]
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -64,7 +64,7 @@ def create_missing(directory: Path, nodes: list[NodeNames], now: datetime) -> No
 
 
 def renew(directory: Path, nodes: list[NodeNames], now: datetime) -> None:
-    """Make the certificates of these nodes anew, or of all if none is named. Raises ``CommandError``."""
+    """Reissue the certificates of ``nodes``, or of all if it is empty. Raises ``CommandError``."""
     nodes = nodes or _nodes_in(directory)
     if not nodes:
         raise CommandError(
@@ -108,7 +108,7 @@ def _url_host(name: str) -> str:
 
 
 def _nodes_in(directory: Path) -> list[NodeNames]:
-    """Every node whose certificate and key are in ``folder``."""
+    """Return every node that has a certificate and a key in ``directory``."""
     names = sorted(
         path.stem for path in directory.glob("*.pem") if path.with_name(f"{path.stem}.key").exists()
     )
@@ -116,7 +116,7 @@ def _nodes_in(directory: Path) -> list[NodeNames]:
 
 
 def _has_certificate(directory: Path, node: NodeNames) -> bool:
-    """Raises ``CommandError`` if there is a certificate, but without a name that is wanted now."""
+    """Return whether the certificate exists. Raises ``CommandError`` if it lacks a requested name."""
     if not (directory / f"{node.name}.pem").exists():
         return False
     missing = set(_names(node)) - set(
@@ -131,7 +131,6 @@ def _has_certificate(directory: Path, node: NodeNames) -> bool:
 
 
 def _load_or_create_ca(directory: Path, now: datetime) -> CertificateAuthority:
-    """The one in ``folder``, or a new one."""
     path = directory / f"{CA_NAME}.pem"
     if path.exists():
         return _load_ca(directory)
@@ -159,7 +158,7 @@ def _load(path: Path, load: Callable[[bytes], T]) -> T:
 
 
 def _load_or_create_key(directory: Path, name: str) -> PrivateKey:
-    """The one in ``folder``, which a run that was interrupted may have left, or a new one."""
+    """Reuse an existing key, which an interrupted run may have left, or create one."""
     path = directory / f"{name}.key"
     if path.exists():
         return _load(path, load_key)
@@ -176,7 +175,7 @@ def _read(path: Path) -> bytes:
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
-    """Make a file that is not there yet, which is at no moment open to more than ``mode`` says."""
+    """Create a new file, with permissions no wider than ``mode`` from the start."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(content)
@@ -185,7 +184,7 @@ def _write(path: Path, content: bytes, mode: int) -> None:
 
 
 def _replace(path: Path, content: bytes) -> None:
-    """Put a new certificate in the place of the old one, so that a node never reads half of it."""
+    """Replace a certificate atomically, so that a node never reads a partial file."""
     new = path.with_name(f".{path.name}.new")
     with suppress(FileNotFoundError):
         new.unlink()

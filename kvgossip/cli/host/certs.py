@@ -1,4 +1,4 @@
-"""``kvgossip certs``: certificates for the nodes of a cluster, and the authority that signs them."""
+"""``kvgossip certs``: create a certificate authority and TLS certificates for a cluster's nodes."""
 
 import argparse
 from datetime import UTC, datetime
@@ -49,7 +49,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _parse_node_names(text: str) -> "NodeNames":
-    """``n1`` or ``n1=n1.example,10.0.0.5``."""
+    """Parse ``n1`` or ``n1=n1.example,10.0.0.5``."""
     from kvgossip.cli.host.certificate_folder import CA_NAME, NodeNames
     from kvgossip.security.tls.certificate_authority import IssuanceError, canonical_name
 

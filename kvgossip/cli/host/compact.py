@@ -1,4 +1,4 @@
-"""``kvgossip compact``: give the space of deleted and overwritten values back to the disk, now."""
+"""``kvgossip compact``: reclaim the disk space of deleted and overwritten values immediately."""
 
 import argparse
 
@@ -7,7 +7,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 POLL_S = 0.25
 IDLE_S_MAX = 10.0
-"""A node that was asked begins within a moment. One that does nothing for so long has been restarted."""
+"""A requested compaction starts promptly, so a node that stays idle this long has restarted."""
 
 
 def add_command(commands: Commands) -> None:
@@ -24,7 +24,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    """Ask the node again and again, because a large compaction takes longer than an answer may."""
+    """Start a compaction and poll for the result, since it may outlast the request timeout."""
     import time
 
     from kvgossip.cli.client.client import Client

@@ -1,4 +1,4 @@
-"""A new password: typed twice, or from a file or a pipe."""
+"""Reads a new password from a prompt, a file or a pipe."""
 
 import sys
 
@@ -8,9 +8,10 @@ _BYTES_MAX = 8_192
 
 
 def read_new_password(name: str, file: str | None) -> str:
-    """The password that account ``name`` is to have. ``file`` may be ``-`` for stdin; None asks a person.
+    """Read and validate a new password for the account ``name``.
 
-    If stdin is no terminal, nobody can be asked, and it has the password. Raises ``CommandError``.
+    ``file`` may be ``-`` for stdin. If it is None, the user is prompted on a terminal, and otherwise stdin is
+    read. Raises ``CommandError``.
     """
     from kvgossip.security.auth.password_hash import CredentialFormatError, check_password
 
@@ -36,7 +37,7 @@ def _prompt(name: str) -> str:
 
 
 def _read(file: str) -> str:
-    """The only line of a file, as people save it."""
+    """Return the single line of a file, without its byte-order mark and line ending."""
     from kvgossip.cli.files.input_file import open_input
     from kvgossip.client.nodes.text_encoding import utf8_start_offset
 

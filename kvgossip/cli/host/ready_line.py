@@ -1,7 +1,7 @@
-"""The line that ``kvgossip serve`` prints once the node serves.
+"""Prints the line with which ``kvgossip serve`` announces that the node is ready.
 
-A node that joins others serves when it has a complete copy of what they hold. That takes a moment as a rule,
-so it is waited for. If it takes longer, a first line says what the node waits for.
+A joining node is ready once it has bootstrapped, which usually takes only a moment. If it takes longer, an
+earlier line explains what the node is waiting for.
 """
 
 import asyncio
@@ -13,12 +13,12 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.node import Node
 
 NOTICE_DELAY_S = 3.0
-"""How long the first line waits for a node that is about to serve."""
+"""How long a bootstrap may take before the "not serving yet" line is printed."""
 _POLL_S = 0.05
 
 
 async def print_when_ready(node: Node, redis: Endpoint | None) -> None:
-    """Returns when the last line is printed."""
+    """Wait until the node has bootstrapped, and print its state and addresses."""
     loop = asyncio.get_running_loop()
     notice_at_s = loop.time() + NOTICE_DELAY_S
     has_printed_notice = False
@@ -38,7 +38,7 @@ def _print(node: Node, redis: Endpoint | None, state: str) -> None:
     scheme = "http" if settings.tls_cert is None else "https"
     data_location = "memory only" if settings.data_dir is None else os.path.abspath(settings.data_dir)
     if settings.data_dir is not None and local_member.generation == 1:
-        data_location += ", which is new"  # who has started it in the wrong place sees that here
+        data_location += ", which is new"  # reveals a mistyped --data-dir
     redis_address = (
         "" if redis is None else f", Redis protocol {'redis' if scheme == 'http' else 'rediss'}://{redis}"
     )

@@ -1,4 +1,4 @@
-"""``kvgossip rename``: say that the data of a stopped node belongs to a cluster of another name."""
+"""``kvgossip rename``: change the cluster name recorded in a stopped node's data directory."""
 
 import argparse
 import sys

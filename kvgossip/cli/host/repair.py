@@ -1,4 +1,7 @@
-"""``kvgossip repair``: give a stopped node a database without its damaged rows; its peers bring them back."""
+"""``kvgossip repair``: rebuild a stopped node's database without its corrupt rows.
+
+Anti-entropy restores the dropped rows from peers once the node starts.
+"""
 
 import argparse
 from pathlib import Path

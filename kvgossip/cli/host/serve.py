@@ -1,9 +1,9 @@
-"""``kvgossip serve``: run one node until it is told to stop.
+"""``kvgossip serve``: run one node until it is stopped.
 
-SIGTERM, SIGINT, SIGHUP and ``kvgossip leave`` stop it in order: it is no longer ready and refuses requests,
-those in flight finish, it hands its writes to a node that stays, announces that it leaves, and closes the
-store. The exit code is 0. The process ends within ten seconds, whatever hangs (``cli/host/shutdown.py``). A
-second signal ends it at once, like a crash: then it has not left.
+SIGTERM, SIGINT, SIGHUP and ``kvgossip leave`` start a graceful shutdown. The node stops reporting ready and
+rejects new requests, finishes those in flight, hands its writes to a remaining node, announces that it is
+leaving, and closes the store. The exit code is 0. The process exits within ten seconds even if a step hangs
+(``cli/host/shutdown.py``). A second signal kills it immediately, like a crash, without leaving the cluster.
 """
 
 import argparse
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvgossip.runtime.settings import Settings
 
 SECRET_POLL_INTERVAL_S = 1.0
-"""How often a node without a secret looks whether its directory has got one."""
+"""How often a node without a cluster secret checks its data directory for one."""
 OPEN_FILES_MAX = 16_384
 """Connections and RocksDB's files together need more than the usual soft limit of 1,024."""
 OPEN_FILES_STEP = 1_024
@@ -256,7 +256,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.host.shutdown import ShutdownController
     from kvgossip.runtime.event_loop import run as run_loop
 
-    _raise_file_limit()  # first: on Windows it fails, and no invitation must be used up before that
+    _raise_file_limit()  # fails on Windows, which must happen before an invitation is consumed
     settings = _settings_of(arguments)
     if accept_invitation(arguments, settings):
         apply_data_dir_settings(arguments)
@@ -272,7 +272,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _settings_of(arguments: argparse.Namespace) -> "Settings":
-    """Raises ``CommandError`` if one cannot be used."""
+    """Build the node's settings. Raises ``CommandError`` if one is invalid."""
     from dataclasses import fields
 
     from kvgossip.config import Tuning
@@ -287,16 +287,17 @@ def _settings_of(arguments: argparse.Namespace) -> "Settings":
 
 
 def _restart_process() -> None:
-    """Put a new start of this command in the place of this process, which keeps its number.
+    """Re-execute this command, keeping the process ID.
 
-    Another node in the same process would not do: a timer ends it soon (``cli/host/shutdown.py``).
+    Starting another node in this process would not work, because the shutdown deadline is already running
+    (``cli/host/shutdown.py``).
     """
     program = sys.executable or sys.orig_argv[0]
     os.execv(program, [program, *sys.orig_argv[1:]])
 
 
 async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
-    """Returns when the node has stopped: True if it got its first secret, and so must start anew.
+    """Run the node until it stops. Return True if it must restart to use its first secret.
 
     Raises ``CommandError`` if it cannot start.
     """
@@ -375,9 +376,9 @@ async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
 
 
 async def _wait_for_stop_or_secret(stop_requested: "asyncio.Event", settings: "Settings") -> bool:
-    """Wait until the node is asked to stop: False. Or until one without a secret gets its first: True.
+    """Wait for a stop request (return False), or for the node's first secret (return True).
 
-    `kvgossip invite` puts it into the data directory.
+    ``kvgossip invite`` writes that secret into the data directory.
     """
     import asyncio
 

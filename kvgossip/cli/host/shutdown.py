@@ -1,11 +1,13 @@
-"""The signals that stop a node, and the limit within which its process ends whatever hangs.
+"""Handles the signals that stop a node, and enforces a deadline on its shutdown.
 
-SIGTERM, SIGINT and SIGHUP ask for an orderly stop, and a second one ends the process at once. A thread waits
-for them, because the event loop may be held: by a look-up of the address to listen on, by a disk.
+SIGTERM, SIGINT and SIGHUP request a graceful shutdown, and a second signal exits immediately. A dedicated
+thread waits for them, because the event loop may be blocked by a DNS lookup of the listen address or by the
+disk.
 
-All that was acknowledged is durable, so the end by force loses nothing. It is the last of three steps: every
-part of an orderly stop has a limit of its own; then a timer ends the process; and where code outside Python
-holds the interpreter, so that no timer runs, faulthandler's own thread does it, which needs no interpreter.
+Every acknowledged write is durable, so a forced exit loses nothing. There are three levels of enforcement.
+Each step of a graceful shutdown has its own timeout. Next, a timer thread exits the process. Finally, if
+native code holds the GIL so that the timer cannot run, faulthandler's watchdog thread, which does not need
+the GIL, exits it.
 """
 
 import faulthandler
@@ -20,34 +22,33 @@ LAST_RESORT_S = 9.7
 
 
 class ShutdownController:
-    """Waits for signals, and limits the time of the stop that follows."""
+    """Waits for a stop signal, and bounds the duration of the shutdown."""
 
     def __init__(self, *, limit_s: float = STOP_LIMIT_S, last_resort_s: float = LAST_RESORT_S) -> None:
-        """Call this before other threads start: a signal goes to any thread that does not block it."""
+        """Create this before starting threads: a signal goes to any thread that does not block it."""
         self.report_hang: Callable[[], None] = lambda: None
-        """Called before the process is ended by force. It may take a second."""
+        """Called before a forced exit. It may take up to a second."""
         self.was_signaled = False
-        """True once a signal has come."""
         self._limit_s = limit_s
         self._last_resort_s = last_resort_s
         self._lock = Lock()
         self._has_deadline = False
         self._signals = {signal.SIGTERM, signal.SIGINT}
-        if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # or somebody has used nohup(1)
+        if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup(1) sets it to be ignored
             self._signals.add(signal.SIGHUP)
         signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
 
     def start(self, request_stop: Callable[[], None]) -> None:
-        """Call ``ask`` in a thread at the first signal, also at one that came since this was made."""
+        """Call ``request_stop`` from a thread on the first signal, even one that is already pending."""
         Thread(target=self._wait_for_signals, args=(request_stop,), name="signals", daemon=True).start()
 
     def start_deadline(self) -> None:
-        """From now on the process has ``STOP_LIMIT_S``. A second call changes nothing."""
+        """Force the process to exit in ``STOP_LIMIT_S``. Later calls have no effect."""
         with self._lock:
             if self._has_deadline:
                 return
             self._has_deadline = True
-        with suppress(OSError, RuntimeError, ValueError):  # stderr is closed, and it writes there
+        with suppress(OSError, RuntimeError, ValueError):  # faulthandler fails if stderr is closed
             faulthandler.dump_traceback_later(self._last_resort_s, exit=True)
         timer = Timer(self._limit_s, self._force_exit)
         timer.daemon = True

@@ -1,1 +1,1 @@
-"""Commands for single keys: get, set, edit, delete, list, watch."""
+"""Commands for individual keys: get, set, put, edit, delete, list and trace."""

@@ -1,7 +1,7 @@
-"""``kvgossip delete``: delete some keys, or all that begin with a prefix, in one request.
+"""``kvgossip delete``: delete keys by name, or all keys under a prefix.
 
-The node deletes the keys of a prefix step by step, and keeps what is written after the request began. If the
-request is broken off, some keys are deleted and others not, and it can be repeated.
+A prefix takes one request, which the node processes incrementally, keeping keys that are written after it
+started. An interrupted request leaves some keys undeleted, and can be repeated.
 """
 
 import argparse
@@ -54,10 +54,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
-    """Delete one key after the other, up to the first that is refused.
+    """Delete the keys in order, stopping at the first rejection.
 
-    The response to a DELETE does not say whether the key existed, so it is sent with ``If-Match: *``. If that
-    fails, it is repeated without: its tombstone must still win over older writes that are on their way here.
+    The response to a DELETE does not say whether the key existed, so the request carries ``If-Match: *``. If
+    that precondition fails, the request is repeated without it, because a tombstone must still supersede
+    older writes that have not reached this node yet.
     """
     from kvgossip.cli.client.client import Client, key_target
 
@@ -107,7 +108,7 @@ def _warn_of_unrecorded(keys: str) -> None:
 
 
 KEYS_PER_S_MIN = 500
-"""The node answers when all keys are deleted, so a large prefix may take this long."""
+"""The slowest expected deletion rate. It extends the timeout, as the node responds only when done."""
 
 
 def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:

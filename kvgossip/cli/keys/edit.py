@@ -1,11 +1,11 @@
-"""``kvgossip edit``: change one value in an editor, unless somebody else changed it meanwhile.
+"""``kvgossip edit``: change a value in an editor, with optimistic concurrency control.
 
-The write demands the version that was read (``If-Match``), so it never replaces what its writer has not seen.
-Like every precondition, this holds on the node that takes the write (docs/HTTP.md). The content type stays,
-and so does the moment of the expiry.
+The write is conditional on the version that was read (``If-Match``), so it never replaces a value that the
+user has not seen. Like every precondition, this holds only on the node that accepts the write (docs/HTTP.md).
+The content type and expiry time are preserved.
 
-The text is in a file of its own, which is removed only when the node has the text. If anything fails, the
-message names the file.
+The edited text is in a temporary file, which is removed only once the node has stored it. If anything fails,
+the error message names that file.
 """
 
 import argparse
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvgossip.cli.keys.values import TypedValue
 
 DETACHED_EDITOR_S = 1.0
-"""Nobody edits a text in less: the editor went on in a window of its own."""
+"""An editor that exits sooner than this has probably detached into its own window."""
 
 
 def add_command(commands: Commands) -> None:
@@ -67,7 +67,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _read(arguments: argparse.Namespace) -> tuple["TypedValue", dict[str, str]]:
-    """The value now, and the headers of a write that replaces nothing else. Raises ``CommandError``."""
+    """Return the current value and the headers for a conditional write. Raises ``CommandError``."""
     from kvgossip.cli.client.client import Client, key_target
     from kvgossip.cli.files.content_type import is_utf_8
     from kvgossip.cli.keys.values import TypedValue, from_text
@@ -92,7 +92,7 @@ def _read(arguments: argparse.Namespace) -> tuple["TypedValue", dict[str, str]]:
 
 
 def _edit(arguments: argparse.Namespace, file: Path, old: "TypedValue", headers: dict[str, str]) -> str:
-    """Let the person change ``file``, and write it. Returns what became of it. Raises ``CommandError``."""
+    """Let the user edit ``file``, store it, and return a status message. Raises ``CommandError``."""
     from time import monotonic
 
     from kvgossip.cli.keys.values import from_file
@@ -110,7 +110,7 @@ def _edit(arguments: argparse.Namespace, file: Path, old: "TypedValue", headers:
 
 
 def _open_editor(file: Path) -> None:
-    """Run the editor until it ends. Its variable may hold flags, so a shell reads it, as for git."""
+    """Run the editor and wait. As in git, a shell parses the variable, which may contain flags."""
     import os
     import signal
     import subprocess
@@ -137,14 +137,14 @@ def _explain(error: CommandError | KeyboardInterrupt) -> tuple[str, ExitCode]:
 
 
 def _without_added_newline(edited: bytes, old: bytes) -> bytes:
-    """What was typed: most editors end the last line, even if it had no end before."""
+    """Drop the final newline that most editors add, unless the old value had one."""
     if old.endswith(b"\n") or not edited.endswith(b"\n"):
         return edited
     return edited.removesuffix(b"\n" if old.endswith(b"\r") else b"\r\n").removesuffix(b"\n")
 
 
 def _file_name(key: str, content_type: str) -> str:
-    """A name by which an editor knows the language of the text."""
+    """Return a safe file name with an extension, so that the editor can detect the syntax."""
     from mimetypes import guess_extension
 
     last_segment = key.rpartition("/")[2][-100:]

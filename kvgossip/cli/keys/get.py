@@ -1,8 +1,8 @@
-"""``kvgossip get``: read one value, byte for byte, to stdout; or all siblings, and resolve them.
+r"""``kvgossip get``: write a value to stdout unchanged, or show and resolve a key's siblings.
 
-Of several keys, or with ``--prefix`` of all that begin with it, each line has a key, a tab and a value;
-siblings have a line each. Both parts have escapes (``\\n``, ``\\t``, ``\\\\``), so a value can neither break
-its line nor look like another key. JSON has them unchanged.
+For several keys or ``--prefix``, each line has a key, a tab and a value, with one line per sibling. Keys and
+values are escaped (``\\n``, ``\\t``, ``\\\\``), so a value can neither break its line nor pass for another
+key. JSON output has them unchanged.
 """
 
 import argparse
@@ -112,7 +112,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _resolve(client: "Client", target: str, text: str, context: str | None) -> ExitCode:
     from kvgossip.cli.keys.values import from_file, from_text
 
-    sys.stdout.flush()  # whoever types the new value on stdin has then seen the old ones
+    sys.stdout.flush()  # show the siblings before reading the new value from stdin
     if text == "-":
         value = from_file("-")
     else:
@@ -188,7 +188,7 @@ def _live_values(reply: "Reply") -> list[LiveValue]:
 
 
 def _get_many(arguments: argparse.Namespace) -> ExitCode:
-    """Print each key that has a value. NOT_FOUND if one has none."""
+    """Print each key that has a value. Return NOT_FOUND if any key is missing."""
     from kvgossip.cli.client.client import Client, key_target
 
     client = Client(arguments.url)
@@ -240,7 +240,7 @@ def _get_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
 
 
 def _readable(items: "Iterator[dict[str, Any]]", unread: list[str]) -> "Iterator[dict[str, Any]]":
-    """The items that have their values. The others are named on stderr and in ``unread``."""
+    """Yield the items that include their values. Report the rest on stderr and in ``unread``."""
     for item in items:
         if "problem" in item:
             unread.append(item["key"])
@@ -250,7 +250,7 @@ def _readable(items: "Iterator[dict[str, Any]]", unread: list[str]) -> "Iterator
 
 
 def _print_lines(output: str, values: "Iterable[tuple[str, Mapping[str, Any]]]") -> int:
-    """A line for each value, which may be one of several of its key. Returns how many there were."""
+    """Print a line for each value or sibling, and return the number of lines."""
     if output == "table":
         print(f"{'BYTES':>9}  {'TYPE':<{TYPE_WIDTH}}  KEY\tVALUE")
     count = 0

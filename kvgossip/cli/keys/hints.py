@@ -58,7 +58,7 @@ _LISTS = {
 
 
 def wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> str | None:
-    """What to say if nothing of type ``kind`` is called ``name``, but something of another type is."""
+    """Return a hint if ``name`` exists as another data type, but not as ``kind``."""
     others = [other for other in KINDS if other != kind]
     found = []
     for existing in _existing_kinds(nodes, name, [kind, *others] if kind in ("set", "map") else others):
@@ -75,7 +75,7 @@ def wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> str | No
 
 
 def print_wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> None:
-    """Print the hint of ``wrong_type``, for a command that succeeds although it found nothing."""
+    """Print ``wrong_type_hint``, for a command that succeeds although it found nothing."""
     if hint := wrong_type_hint(nodes, name, kind, action):
         print_note(hint)
 
@@ -91,7 +91,7 @@ def explain_missing(error: CommandError, nodes: Nodes, name: str, kind: str, act
 
 
 def prefix_hint(key: str, kind: str, command: str) -> str | None:
-    """What to say of a missing key that looks like a directory or a pattern. Sends no request."""
+    """Suggest ``--prefix`` for a missing key that looks like a directory or pattern. Sends no request."""
     prefix = key.partition("*")[0]
     if not prefix or (prefix == key and not key.endswith("/")):
         return None
@@ -101,14 +101,14 @@ def prefix_hint(key: str, kind: str, command: str) -> str | None:
 
 
 def print_same_name_hint(nodes: Nodes, name: str, kind: str, outcome: str = "is unchanged") -> None:
-    """Say so if another type uses ``name``, too."""
+    """Print a hint if another data type also uses ``name``."""
     for other in _existing_kinds(nodes, name, [other_kind for other_kind in KINDS if other_kind != kind]):
         separate, command = _TYPES[other].removeprefix("a "), _commands("read", [other], name)
         print_note(f"a separate {separate} named {quote(name)} exists and {outcome}; see {command}")
 
 
 def print_other_types_hint(nodes: Nodes, prefix: str, kind: str, verb: str) -> None:
-    """Say which other types have names under ``prefix``. ``verb`` is what was not done: ``listed``."""
+    """Report other data types under ``prefix``. ``verb`` completes "are not ...", as in "listed"."""
     found = []
     with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
         for other in (other_kind for other_kind in KINDS if other_kind != kind):
@@ -121,7 +121,7 @@ def print_other_types_hint(nodes: Nodes, prefix: str, kind: str, verb: str) -> N
 
 
 def _existing_kinds(nodes: Nodes, name: str, kinds: list[str]) -> Iterator[str]:
-    """Those of ``kinds`` that have live data under ``name``, up to the first error."""
+    """Yield the kinds that have live data under ``name``, stopping at the first error."""
     with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
         for kind in kinds:
             if kind in ("kv", "mv"):

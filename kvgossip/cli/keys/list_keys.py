@@ -1,4 +1,4 @@
-"""``kvgossip list``: the keys of one kind, in order of their bytes, page by page."""
+"""``kvgossip list``: list the keys of one kind in byte order, fetching one page at a time."""
 
 import argparse
 from collections.abc import Iterator
@@ -116,7 +116,7 @@ def _selection(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _print_table(items: Iterator[object]) -> int:
-    """Print columns of a fixed width, so that no row waits for others. Returns the number of rows."""
+    """Print fixed-width columns, so that rows can be streamed. Return the number of rows."""
     from kvgossip.cli.terminal.names import escape_fully
 
     print(f"{'BYTES':>9}  {'TYPE':<{TYPE_WIDTH}}  KEY")

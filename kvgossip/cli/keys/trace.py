@@ -1,4 +1,4 @@
-"""``kvgossip trace``: which nodes have the last write of a key."""
+"""``kvgossip trace``: show which nodes have stored the latest write of a key."""
 
 import argparse
 from typing import TYPE_CHECKING
@@ -46,7 +46,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _last_writes(client: "Client", arguments: argparse.Namespace) -> list[str]:
-    """The names of the writes that a read shows. Raises ``CommandError`` if the node knows none."""
+    """Return the dots of a key's latest writes. Raises ``CommandError`` if the node has none."""
     from json import loads
 
     from kvgossip.cli.client.client import key_target

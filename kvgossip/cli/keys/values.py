@@ -10,11 +10,11 @@ from kvgossip.cli.flags.arguments import header_text
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 _JSON_BYTES_PER_BYTE = 8
-"""More than a byte of a value takes in JSON."""
+"""An upper bound on the size of one value byte in JSON."""
 
 
 class NoSuchFileError(CommandError):
-    """What should name a file names none: it may be the value itself."""
+    """The file does not exist. The user may have meant the argument as a literal value."""
 
 
 class TypedValue(NamedTuple):

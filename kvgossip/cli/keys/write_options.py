@@ -1,4 +1,4 @@
-"""What the commands that write have in common: the flags of a write, and the write."""
+"""The flags and the PUT request that the write commands share."""
 
 import argparse
 import sys
@@ -55,7 +55,7 @@ def add_write_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def run_write(arguments: argparse.Namespace, value: "TypedValue") -> ExitCode:
-    """Write ``given`` as the flags say, and print the new context of an ``mv`` key."""
+    """Write ``value`` according to the flags, and print the new context of an ``mv`` key."""
     check_context(arguments.parser, arguments)
     headers = {}
     if arguments.if_absent:
@@ -93,7 +93,7 @@ def write(
     ttl: str | None = None,
     copies: str | None = None,
 ) -> "Reply":
-    """PUT a value to the key that ``arguments`` name. Without ``ttl`` it expires when ``given`` says.
+    """PUT ``value`` to the key in ``arguments``. Without ``ttl``, it keeps its own expiry time.
 
     Raises ``CommandError``.
     """
@@ -112,7 +112,7 @@ def write(
 
 
 def _copies(text: str) -> str:
-    """What ``copies`` takes. Raises ``ArgumentTypeError``."""
+    """Validate the argument of ``--copies``. Raises ``ArgumentTypeError``."""
     is_count = text.isascii() and text.isdigit() and 0 < int(text) < 1_000_000
     if not (is_count or text in ("majority", "all") or (text.startswith("zone:") and len(text) > 5)):
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer, majority, all or zone:NAME")
@@ -128,7 +128,7 @@ def _describe_replication(goal: str, copies_header: str) -> str:
 
 
 def ttl_text(text: str) -> str:
-    """A duration such as ``90``, ``15m`` or ``1h30m`` in seconds, as the parameter ``ttl`` has it."""
+    """Convert a duration such as ``90``, ``15m`` or ``1h30m`` to seconds for the ``ttl`` parameter."""
     duration_ms = milliseconds(text)
     if duration_ms <= 0:
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive duration such as 90s, 15m, 1h30m or 7d")
@@ -140,7 +140,7 @@ def _seconds(duration_ms: int) -> str:
 
 
 def _etag(text: str) -> str:
-    """An ETag as HTTP has it, in quotes. They may be left out here, since a shell takes them away."""
+    """Return an ETag with the quotes that HTTP requires, which a shell may have removed."""
     if not text.strip():
         raise argparse.ArgumentTypeError(
             "the ETag is empty; `get --etag` prints nothing if the key does not exist"

@@ -1,4 +1,4 @@
-"""``kvgossip sim tallies``: experiments on numbers, sets and maps, between three nodes."""
+"""``kvgossip sim tallies``: three-node experiments on counters, sets and maps."""
 
 import argparse
 from typing import Any

@@ -1,7 +1,7 @@
-"""``kvgossip sim spread`` and its like: experiments at scale in simulated time.
+"""``kvgossip sim spread`` and related commands: large-scale experiments in simulated time.
 
-A table goes to stdout; with ``--out`` the result goes to a folder as JSON, and its plots beside it as PNG.
-``kvgossip sim report`` makes docs/experiments/README.md from such a folder.
+Each prints a table. With ``--out``, it also saves the result as JSON and the plots as PNG. ``kvgossip sim
+report`` generates docs/experiments/README.md from a directory of such results.
 """
 
 import argparse
@@ -252,7 +252,7 @@ def _run_experiment(
 
 @contextmanager
 def _reporting_write_errors() -> Iterator[None]:
-    """What keeps a page or a plot from being written ends the command."""
+    """Convert a failure to write a page or draw a plot into ``CommandError``."""
     try:
         yield
     except OSError as error:

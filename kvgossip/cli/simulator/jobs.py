@@ -1,4 +1,4 @@
-"""The arguments that the actions of ``kvgossip sim`` share: which seeds run, where, and on what code."""
+"""The flags and runners that ``kvgossip sim`` actions share: seeds, executors and mutants."""
 
 import argparse
 from collections.abc import Callable, Collection, Iterator

@@ -1,4 +1,4 @@
-"""``kvgossip sim members``: experiments on membership alone, at any size, and the report of all of them."""
+"""``kvgossip sim members``: simulate the SWIM membership protocol alone, at any cluster size."""
 
 import argparse
 from functools import partial

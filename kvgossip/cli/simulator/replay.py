@@ -1,4 +1,4 @@
-"""``kvgossip sim watch``: a seed of ``sim check`` as a file that replays it in a browser."""
+"""``kvgossip sim watch``: write an HTML page that replays one seed of ``sim check``."""
 
 import argparse
 from pathlib import Path

@@ -1,8 +1,8 @@
-"""``kvgossip sim``: run the simulator's seeds, and the mutants that prove that it can fail.
+"""``kvgossip sim``: run deterministic simulations, and the mutants that validate their checkers.
 
-A seed is a whole run: nodes, clients, faults, then a heal. One line says what happened in it. If a promise is
-broken, the output names it and what was seen, shrinks the seed to a small part that still breaks it, and
-gives the command that replays this. Totals over all seeds come at the end.
+A seed determines an entire run: nodes, clients, faults and the final heal. Each run is summarized in one
+line. If an invariant is violated, the command prints the violation, shrinks the run to a small case that
+still fails, and prints the command that replays it. Totals over all seeds follow at the end.
 """
 
 import argparse
@@ -164,7 +164,7 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _results(arguments: argparse.Namespace) -> "Iterator[SavedResult]":
-    """The results of all seeds, in order: those that were kept, and those of the seeds that are run now."""
+    """Yield the result of each seed in order, running only those that ``--keep`` has not saved."""
     import time
 
     from kvgossip.sim.sweep_results import SavedResult, load_results, save_result
@@ -257,7 +257,7 @@ def _with_progress(results: "Iterator[SavedResult]", count: int) -> "Iterator[Sa
 
 
 def _explain_violation(report: "Report") -> None:
-    """Print what broke, and a small part of the seed in which it still breaks."""
+    """Print the violation, and a shrunk case that still reproduces it."""
     from kvgossip.sim.mutant_runner import is_programming_error
     from kvgossip.sim.shrink import command, shrink
 

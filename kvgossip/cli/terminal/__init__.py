@@ -1,1 +1,1 @@
-"""What a command prints, and how it ends."""
+"""Command output and exit codes: tables, JSON, escaping, and failed writes to stdout."""

@@ -1,4 +1,4 @@
-"""Whoever reads what a command writes, such as ``head`` behind a pipe."""
+"""Exits a streaming command when the reader of its output, such as ``head``, closes the pipe."""
 
 import os
 import select
@@ -9,14 +9,14 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 
 
 def exit_when_pipe_closes() -> None:
-    """End this process once nobody reads its output any more, also while it has nothing to write.
+    """Exit as soon as the stdout pipe is closed, even while there is nothing to write.
 
-    Else ``kvgossip watch --key KEY | head -n 1`` would go on until the next change. Only for commands that
-    leave nothing behind.
+    Otherwise ``kvgossip watch --key KEY | head -n 1`` would run until the next change. Use this only in
+    commands that need no cleanup.
     """
     try:
         is_pipe = stat.S_ISFIFO(os.fstat(1).st_mode)
-    except OSError:  # there is no output at all
+    except OSError:  # stdout is closed
         return
     if is_pipe:
         Thread(target=_wait, daemon=True).start()
@@ -24,6 +24,6 @@ def exit_when_pipe_closes() -> None:
 
 def _wait() -> None:
     poller = select.poll()
-    poller.register(1, 0)  # the end of the reader is told without being asked for
+    poller.register(1, 0)  # poll reports errors and hangups even with an empty event mask
     poller.poll()
     os._exit(ExitCode.FAILURE)  # as if the next line had failed

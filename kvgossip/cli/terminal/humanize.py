@@ -1,4 +1,4 @@
-"""A time that has passed or is left, as people say it."""
+"""Formats durations and counts for people."""
 
 _UNITS = (
     (86_400_000, "days", "d"),
@@ -9,16 +9,13 @@ _UNITS = (
 
 
 def format_duration(ms: int, *, is_short: bool = False) -> str:
-    """``2 hours``, or ``2 h`` where a table has little room."""
+    """Return text such as ``2 hours``, or ``2 h`` with ``is_short``."""
     for unit_ms, unit, short in _UNITS:
         if ms >= 2 * unit_ms:
             return f"{ms // unit_ms} {short if is_short else unit}"
     return f"{ms} ms"
 
 
-# MERGED: A count with its noun in the right number.
-
-
 def pluralize(count: int, singular: str, plural: str | None = None) -> str:
-    """For example ``1 key`` or ``1,200 keys``. ``plural`` is needed unless it is ``singular`` with an s."""
+    """Return text such as ``1 key`` or ``1,200 keys``. ``plural`` defaults to adding an s."""
     return f"{count:,} {singular if count == 1 else plural or singular + 's'}"

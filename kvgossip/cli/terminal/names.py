@@ -1,7 +1,6 @@
-"""How the names of keys are written: as they are for other programs, with escapes on a terminal.
+"""Prints key names: escaped on a terminal, and as raw bytes to files and pipes.
 
-A name may steer a terminal or hold a line break, and a terminal may not have its characters. So a terminal
-gets escapes, and other programs get the bytes.
+A name may contain control sequences, line breaks, or characters that the terminal cannot display.
 """
 
 import sys
@@ -10,7 +9,7 @@ from collections.abc import Iterable
 from kvgossip.cli.terminal.output import print_array
 
 _SURROGATE_BASE = 0xDC00
-"""Python decodes a byte that is not UTF-8 to this and its value."""
+"""``surrogateescape`` decodes an invalid UTF-8 byte to this code point plus the byte's value."""
 
 
 def write_names(names: Iterable[str], *, end: str = "\n") -> int:
@@ -32,9 +31,9 @@ def print_names(names: Iterable[str], output: str | None) -> int:
 
 
 def escape_fully(text: str) -> str:
-    """``text`` on one line. No other text looks the same: ``printf %b`` in bash gives its bytes back.
+    """Escape ``text`` reversibly onto one line, so that bash's ``printf %b`` restores its bytes.
 
-    A backslash is always doubled. If stdout is not UTF-8, all characters beyond ASCII are escaped.
+    A backslash is always doubled. If stdout is not UTF-8, all non-ASCII characters are escaped.
     """
     is_utf_8 = (sys.stdout.encoding or "utf-8").lower() in ("utf-8", "utf8")
     return "".join(

@@ -1,8 +1,7 @@
-"""What a command prints: a table for people, JSON for programs, or plain lines for other commands.
+r"""Output formats: tables for people, JSON for programs, and plain lines for shell pipelines.
 
-Names, keys and values come from others, and could steer a terminal or break a line. Such characters are
-therefore printed as escapes (``\\n``, ``\\x1b``), except in JSON and in a value that goes to a file or a
-pipe.
+Names, keys and values are untrusted, and may contain terminal control sequences or line breaks. Such
+characters are escaped (``\\n``, ``\\x1b``), except in JSON and in a value that goes to a file or a pipe.
 """
 
 import json
@@ -10,7 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 LAST_WIDTH_MIN = 8
-"""The last column of a table is folded only if this much is left for it."""
+"""The last column of a table is wrapped only if at least this width remains for it."""
 
 
 class Listing:
@@ -49,7 +48,7 @@ def print_rows(output: str, header: Sequence[str], rows: Sequence[Sequence[str]]
 
 
 def terminal_width() -> int | None:
-    """None if the output goes to a file or a pipe, where lines may be long."""
+    """Return the number of columns, or None if stdout is a file or a pipe."""
     if not sys.stdout.isatty():
         return None
     from shutil import get_terminal_size
@@ -101,13 +100,13 @@ def is_interactive() -> bool:
 
 
 def prompt_for_stdin(description: str) -> None:
-    """Tell a person at a terminal that the command reads from there, and how to end that."""
+    """If stdin is a terminal, tell the user what to type and how to end the input."""
     if sys.stdin.buffer.isatty():
         print(f"type {description}, then press Ctrl-D on an empty line", file=sys.stderr)
 
 
 def confirm(question: str) -> bool:
-    """Ask the person at the terminal a question. Only a yes counts."""
+    """Ask a yes-or-no question on the terminal. The default is no."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
@@ -129,7 +128,7 @@ def escape(text: str) -> str:
 
 
 def value_json(body: bytes) -> dict[str, str]:
-    """``value`` if it is text, else ``value_base64``, as in a batch."""
+    """Return a ``value`` field for UTF-8 text, and ``value_base64`` otherwise, as in a batch."""
     from base64 import b64encode
 
     try:
@@ -139,7 +138,7 @@ def value_json(body: bytes) -> dict[str, str]:
 
 
 def body_from_json(fields: Mapping[str, str]) -> bytes:
-    """The value that ``value_json`` or a node shows. Raises ``KeyError`` or ``ValueError`` without one."""
+    """Invert ``value_json``. Raises ``KeyError`` or ``ValueError`` if there is no valid value."""
     from base64 import b64decode
 
     return fields["value"].encode() if "value" in fields else b64decode(fields["value_base64"])
@@ -154,7 +153,7 @@ def _escaped(character: str) -> str:
 
 
 def display_width(text: str) -> int:
-    """How many columns of a terminal a text takes."""
+    """Return the number of terminal columns that ``text`` occupies."""
     if text.isascii():
         return len(text)
     from unicodedata import combining, east_asian_width
@@ -168,7 +167,7 @@ def _aligned(row: Sequence[str], widths: Sequence[int]) -> str:
 
 
 def _folded(row: Sequence[str], widths: Sequence[int], last_width: int) -> Iterator[str]:
-    """The lines of a row whose last cell gets ``left`` columns."""
+    """Yield the lines of a row whose last cell is wrapped to ``last_width`` columns."""
     from textwrap import wrap
 
     *others, last = row
@@ -178,7 +177,7 @@ def _folded(row: Sequence[str], widths: Sequence[int], last_width: int) -> Itera
 
 
 def _block(header: Sequence[str], row: Sequence[str]) -> Iterator[str]:
-    """A line for each cell, and an empty one."""
+    """Yield a row in vertical layout: one line per cell, then a blank line."""
     width = max(map(len, header))
     yield from (f"{name:<{width}}  {cell}" for name, cell in zip(header, row, strict=True))
     yield ""

@@ -1,7 +1,7 @@
-"""A command that runs beside this process, with all that it starts.
+"""A child process that runs in its own process group, together with its descendants.
 
-They are a process group of their own. So a server that was started by way of a shell or of npm ends, too, and
-gives its port back. Ctrl-C at the terminal reaches this process alone, which then ends them.
+Terminating the group also stops a server that was started through a shell or npm, and frees its port. Ctrl-C
+on the terminal reaches only the parent, which then terminates the group.
 """
 
 import os
@@ -15,7 +15,7 @@ from typing import IO
 from kvgossip.cli.terminal.exit_code import CommandError
 
 STOP_TIMEOUT_S = 10.0
-"""How long they have to end after SIGTERM."""
+"""The grace period between SIGTERM and SIGKILL."""
 POLL_INTERVAL_S = 0.02
 
 
@@ -30,7 +30,7 @@ class ChildProcess:
         stdin: int | IO[bytes] | None,
         executable: str | None = None,
     ) -> None:
-        """``executable`` is the file to run, if not the first word. Raises ``CommandError`` if that fails."""
+        """Start ``executable``, which defaults to ``argv[0]``. Raises ``CommandError`` on failure."""
         try:
             self._process = subprocess.Popen(
                 argv, executable=executable, stdin=stdin, env=environment, process_group=0
@@ -39,20 +39,20 @@ class ChildProcess:
             raise CommandError(f"{argv[0]} cannot be run: {error.strerror}") from None
 
     def wait(self) -> int:
-        """Its exit code, once it has ended; 128 and the number of the signal that ended it, as in a shell."""
+        """Wait for the exit code. As in a shell, death by a signal gives 128 plus its number."""
         code = self._process.wait()
         return 128 - code if code < 0 else code
 
     def poll(self) -> int | None:
-        """Its exit code, or None while it runs."""
+        """Return the exit code, or None while the process is running."""
         return None if self._process.poll() is None else self.wait()
 
     def send_signal(self, signum: int) -> None:
-        """Send a signal to the command itself, which tells its processes what they must know."""
+        """Signal only the child itself, which is responsible for notifying its own children."""
         self._process.send_signal(signum)
 
     def terminate(self) -> None:
-        """End the command and all that it has started: by SIGTERM, and ``STOP_S`` later by SIGKILL."""
+        """Send SIGTERM to the process group, and SIGKILL at most ``STOP_TIMEOUT_S`` later."""
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
         self._signal_group(signal.SIGTERM)
         try:
@@ -60,19 +60,19 @@ class ChildProcess:
                 time.sleep(POLL_INTERVAL_S)
         finally:
             self._signal_group(signal.SIGKILL)
-            with suppress(subprocess.TimeoutExpired):  # one that runs as another user goes on
+            with suppress(subprocess.TimeoutExpired):  # a process of another user cannot be killed
                 self._process.wait(STOP_TIMEOUT_S)
 
     def _is_group_alive(self) -> bool:
         if self._process.poll() is None:
             return True
-        with suppress(ChildProcessError):  # as the first process of a container, this one inherits the others
+        with suppress(ChildProcessError):  # as PID 1 in a container, this process must reap orphans
             while os.waitpid(-self._process.pid, os.WNOHANG)[0]:
                 pass
         return self._signal_group(0)
 
     def _signal_group(self, signum: int) -> bool:
-        """False if none of them is left that this process may end."""
+        """Return False if the group has no process left that this process may signal."""
         try:
             os.killpg(self._process.pid, signum)
         except (ProcessLookupError, PermissionError):

@@ -15,7 +15,7 @@ from kvgossip.cli.terminal.output import body_from_json, escape
 from kvgossip.cli.watch.pending_changes import Event
 
 VARIABLE_BYTES_MAX = 128 << 10
-"""What Linux takes, with the name, a ``=`` and a zero at the end: ``MAX_ARG_STRLEN`` in execve(2)."""
+"""The Linux limit, including the name, ``=`` and final NUL: ``MAX_ARG_STRLEN`` in execve(2)."""
 
 _LOADS_CODE = re.compile(
     r"""
@@ -41,7 +41,7 @@ class EnvironmentBuilder:
         self._warnings: set[str] = set()
 
     def build(self, items_by_prefix: Mapping[str, Iterable[Event]]) -> dict[bytes, bytes]:
-        """The variables of this process, and one for each key that can be a variable."""
+        """Return this process's environment, overlaid with a variable for each eligible key."""
         environment = dict(os.environb)
         warnings: list[str] = []
         for prefix, items in items_by_prefix.items():

@@ -1,8 +1,8 @@
-"""The endless stream of events behind ``kvgossip watch`` and ``kvgossip run``.
+"""The endless event stream behind ``kvgossip watch`` and ``kvgossip run``.
 
-Until the first event, an error ends the command, because it probably means a wrong setting. After that
-nothing does: the watch reconnects and resumes like that of the Python client (``client/following``).
-An incomplete node is waited for from the start.
+An error before the first event ends the command, because it probably means a wrong setting. After that, the
+watch always reconnects and resumes, as the Python client does (``client/following``). If the node's data is
+incomplete, the watch waits for it even before the first event.
 """
 
 import random
@@ -29,7 +29,7 @@ from kvgossip.client.http.request import Request
 QUIET_S = 20.0
 """Failures this soon after a report count as the same outage: watches notice it at different times."""
 TOKEN_REJECTIONS_MAX = 2
-"""A token is dropped after this many rejections. A single one may be a passing fault of a proxy."""
+"""A watch token is dropped after this many rejections. One may be a transient proxy failure."""
 
 _REJECTS_TOKEN = (400, 413, 414, 431)
 _REJECTS_ACCOUNT = (401, 403)
@@ -39,14 +39,14 @@ Handler = Callable[[Event], None]
 
 
 class Consumer(Protocol):
-    """What keeps something up to date with the events. All but ``wait_s`` may raise ``CommandError``."""
+    """Acts on watch events. Every method except ``wait_s`` may raise ``CommandError``."""
 
     def wait_s(self) -> float | None:
-        """When it wants to react next, even if no event comes; None for never."""
+        """Return the seconds until ``react`` is due even without an event, or None for no deadline."""
         ...
 
     def react(self) -> None:
-        """Called after each event, when the time has come, and when a child process has ended."""
+        """Called after each event, when ``wait_s`` has elapsed, and when a child process exits."""
         ...
 
     def stop(self) -> None: ...
@@ -88,10 +88,10 @@ def run_consumer(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handle
 
 
 def exit_cleanly_on_signals() -> None:
-    """Let SIGTERM and SIGHUP end this process like an exception, so that its commands end, too.
+    """Turn SIGTERM and SIGHUP into ``SystemExit``, so that child processes are stopped too.
 
-    Only the first one counts: a terminal that is closed may send several. A signal that is ignored, as under
-    nohup, or that is forwarded to a child process, stays so.
+    Only the first signal counts, since a closing terminal may send several. A signal that is ignored, as
+    under nohup, or forwarded to a child process keeps its disposition.
     """
     signums = [
         signum for signum in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(signum) is signal.SIG_DFL
@@ -141,7 +141,7 @@ class OutageReporter:
 def follow(
     client: Client, target: str, *, only_new: bool = False, outage: OutageReporter | None = None
 ) -> Iterator[Event]:
-    """The events of ``target``. ``only_new``: without what is there at the beginning.
+    """Yield the events of ``target``. ``only_new`` skips the initial state.
 
     Raises ``CommandError`` only before the first event.
     """
@@ -179,7 +179,7 @@ class _Events(Subscription[Event]):
         self._rejection_count = 0
 
     def request(self) -> Request:
-        self._needs_reset = self.event_count > 0 and not self.token  # no node can tell what was deleted
+        self._needs_reset = self.event_count > 0 and not self.token  # deletes may have been missed
         return super().request()
 
     def should_drop_token(self, error: RequestError) -> bool:

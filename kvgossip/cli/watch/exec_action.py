@@ -1,7 +1,7 @@
-"""What ``kvgossip watch --exec`` does after a change: run a command, restart it, or send it a signal.
+"""Implements ``kvgossip watch --exec``: run, restart or signal a command after each change.
 
-The command is split into words as a shell does, and run without one. What changed never gets into the words.
-It is in ``KVGOSSIP_CHANGED``: the names of the keys, one a line.
+The command is split with shell syntax, but runs without a shell. Changed keys never become part of its
+arguments. Their names are passed in ``KVGOSSIP_CHANGED``, one per line.
 """
 
 import os
@@ -21,11 +21,11 @@ from kvgossip.cli.watch.child_process import ChildProcess
 from kvgossip.cli.watch.supervisor import Supervisor
 
 NAMES_BYTES_MAX = 64 << 10
-"""Linux gives a variable at most twice as much."""
+"""Half of the Linux limit for one environment variable."""
 
 
 def parse_signal(name: str) -> signal.Signals:
-    """Raises ``CommandError``."""
+    """Parse a name such as ``HUP`` or ``SIGHUP``. Raises ``CommandError``."""
     try:
         return signal.Signals[f"SIG{name.upper().removeprefix('SIG')}"]
     except KeyError:
@@ -33,10 +33,10 @@ def parse_signal(name: str) -> signal.Signals:
 
 
 class ExecAction:
-    """One command. ``goes_on``: it is restarted or signalled, and must not end by itself."""
+    """The ``--exec`` command. One that is restarted or signaled is long-running and must not exit."""
 
     def __init__(self, command: str, *, restarts: bool, reload_signal: signal.Signals | None) -> None:
-        """Raises ``CommandError`` if the command has no words."""
+        """Raises ``CommandError`` if the command is empty or malformed."""
         try:
             self._argv = shlex.split(command)
         except ValueError as error:
@@ -49,9 +49,9 @@ class ExecAction:
         self._supervisor.forward_signals()
 
     def react(self, changed: Sequence[str], make_stdin: Callable[[], bytes] | None) -> None:
-        """These keys have changed. ``describe`` makes what the command gets on its standard input.
+        """Notify the command of the ``changed`` keys. ``make_stdin`` produces its standard input.
 
-        Raises ``CommandError`` if there is no such command, or if one that should go on has ended.
+        Raises ``CommandError`` if the command cannot be run, or if a long-running command has exited.
         """
         if not self._is_long_running:
             code = self._start(changed, make_stdin).wait()
@@ -69,7 +69,7 @@ class ExecAction:
             self._start(changed, make_stdin)
 
     def check_running(self) -> None:
-        """Raise ``CommandError`` if a command that should go on has ended."""
+        """Raise ``CommandError`` if a long-running command has exited."""
         code = self._supervisor.poll()
         if code is not None:
             raise CommandError(f"{self._argv[0]} exited with code {code}")
@@ -79,7 +79,7 @@ class ExecAction:
         self._supervisor.stop()
 
     def _start(self, changed: Sequence[str], make_stdin: Callable[[], bytes] | None) -> ChildProcess:
-        """Its standard input is a file, so a command that does not read holds up nothing."""
+        """Start the command. Its stdin is a file, so a command that never reads cannot block the watch."""
         environment = {**os.environb, CHANGED_VARIABLE.encode(): _names(changed)}
         with ExitStack() as stack:
             stdin: int | IO[bytes] = subprocess.DEVNULL
@@ -91,6 +91,6 @@ class ExecAction:
 
 
 def _names(keys: Sequence[str]) -> bytes:
-    """One a line, with escapes as on a terminal; nothing if they are too many for a variable."""
+    """Return the escaped names, one per line, or nothing if they do not fit in a variable."""
     names = "\n".join(map(escape_fully, keys)).encode()
     return names if len(names) <= NAMES_BYTES_MAX else b""

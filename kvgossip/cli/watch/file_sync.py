@@ -1,13 +1,13 @@
-"""``kvgossip watch --files``: a folder that has a file for each key, with its value.
+"""Implements ``kvgossip watch --files``: mirrors keys into a directory, one file per key.
 
-**Names.** A file is called like the rest of its key, behind the prefix. All characters but letters, digits
-and ``_.-~`` are percent-encoded, a slash too, and so is a dot at the beginning. So every name is one file in
-the folder itself. The key that is the prefix itself is called ``%``. A name of more than 200 characters is
-cut off there, and a ``~`` and a hash follow.
+A file is named after its key, without the prefix. Every character except letters, digits and ``_.-~`` is
+percent-encoded, including slashes and a leading dot, so all files lie directly in the directory. The key that
+equals the prefix is named ``%``. A name of more than 200 characters is truncated, and gets ``~`` and a hash
+appended.
 
-A file is written beside its place and then renamed, so a reader sees the old value or the new one. The folder
-belongs to one watch at a time: it begins empty, and ``.kvgossip-watch`` lists what the watch has written.
-Nothing else is ever changed or removed.
+Files are replaced by an atomic rename, so a reader sees either the old value or the new one. Only one watch
+can use a directory at a time, and it must start out empty. The manifest ``.kvgossip-watch`` logs the files
+that the watch has written, and no other file is ever changed or removed:
 
     {"source": "kv keys that begin with 'nginx/'"}
     {"file": "site.conf"}
@@ -28,11 +28,11 @@ from kvgossip.cli.terminal.exit_code import CommandError
 MANIFEST = ".kvgossip-watch"
 NAME_CHARS_MAX = 200
 MANIFEST_SLACK_LINES = 1_000
-"""The list is written anew when it has this many lines more than twice the number of files."""
+"""The manifest is compacted once it exceeds twice the number of files by this many lines."""
 
 
 def file_name(key_suffix: str) -> str:
-    """The name of the file for a key that goes on with ``rest`` behind the prefix."""
+    """Return the file name for a key, given the part that follows the watched prefix."""
     name = quote(key_suffix, safe="") or "%"
     if name.startswith("."):
         name = f"%2E{name[1:]}"
@@ -42,10 +42,10 @@ def file_name(key_suffix: str) -> str:
 
 
 class DirectoryMirror:
-    """The files of one watch, until it is closed."""
+    """The mirror directory of one watch, which stays locked until ``close``."""
 
     def __init__(self, directory: Path, source: str) -> None:
-        """``source`` names what is watched. Raises ``CommandError`` if the folder belongs to another one."""
+        """``source`` identifies the watch. Raises ``CommandError`` if another one owns the directory."""
         self._directory = directory
         self._source = source
         try:
@@ -57,17 +57,17 @@ class DirectoryMirror:
         except OSError as error:
             raise self._write_error(error) from None
         self._stale: set[str] = set(self._names)
-        """Files of before that have not been shown again."""
+        """Existing files whose keys the watch has not sent since it last started over."""
 
     def close(self) -> None:
-        """Leave the folder to another watch."""
+        """Release the directory lock."""
         os.close(self._lock)
 
     def start_resync(self) -> None:
         self._stale = set(self._names)
 
     def put(self, key_suffix: str, value: bytes) -> bool:
-        """Store a value. True if the file did not have it. Raises ``CommandError``."""
+        """Store a value, and return whether the file changed. Raises ``CommandError``."""
         name = file_name(key_suffix)
         self._stale.discard(name)
         path = self._directory / name
@@ -75,9 +75,7 @@ class DirectoryMirror:
             if name not in self._names:
                 if os.path.lexists(path):
                     raise CommandError(f"{path} exists but was not written by this watch; move it elsewhere")
-                self._append_to_manifest(
-                    {"file": name}
-                )  # before the file, so that none is left behind unlisted
+                self._append_to_manifest({"file": name})  # first, so that a crash leaves no unlisted file
                 self._names.add(name)
             elif path.exists() and path.read_bytes() == value:
                 return False
@@ -87,11 +85,11 @@ class DirectoryMirror:
         return True
 
     def delete(self, key_suffix: str) -> bool:
-        """True if there was a file."""
+        """Delete a key's file, and return whether there was one."""
         return self._remove([file_name(key_suffix)])
 
     def finish_resync(self) -> bool:
-        """Everything was shown: remove what was not. True if there was something."""
+        """Remove stale files once the watch has caught up. Return whether there were any."""
         stale, self._stale = self._stale, set()
         return self._remove(sorted(stale))
 
@@ -119,9 +117,8 @@ class DirectoryMirror:
 
     def _read_manifest(self) -> set[str]:
         try:
-            *lines, _ = (
-                (self._directory / MANIFEST).read_text().split("\n")
-            )  # a crash may have cut the last one off
+            # drop a last line torn by a crash
+            *lines, _ = (self._directory / MANIFEST).read_text().split("\n")
             first, *entries = [json.loads(line) for line in lines]
             source = first["source"]
             names: set[str] = set()
@@ -153,7 +150,7 @@ class DirectoryMirror:
         self._line_count += 1
 
     def _write(self, name: str, data: bytes) -> None:
-        """Have readers see the old content or the new one."""
+        """Replace a file atomically."""
         temporary = self._directory / f"{MANIFEST}.new"
         temporary.write_bytes(data)
         os.replace(temporary, self._directory / name)

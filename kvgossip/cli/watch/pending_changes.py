@@ -1,7 +1,7 @@
-"""What the keys of a watch hold, and which of them a command has yet to hear of.
+"""Tracks the state of watched keys, and debounces the changes to report to a command.
 
-Only names, values and types count. A renewal by ``ttl`` changes none of them, and neither does a node that
-begins anew and shows everything again.
+Only names, values and content types count. A TTL renewal is not a change, and neither is a watch reset after
+which the node resends the same keys.
 """
 
 import json
@@ -11,26 +11,26 @@ from typing import Any
 from xxhash import xxh3_128_digest
 
 DEBOUNCE_S = 0.2
-"""A command hears of a change once there was no other for this long."""
+"""Changes are reported after this long without another, but within ``DEBOUNCE_S_MAX``."""
 DEBOUNCE_S_MAX = 2.0
 
 Event = dict[str, Any]
 
 
 class ChangeTracker:
-    """The keys of one watch."""
+    """The current state of one watch's keys, and the state that was last reported."""
 
     def __init__(self, *, keeps_events: bool) -> None:
         self.events: dict[str, Event] | None = {} if keeps_events else None
         """The last event of each key that has a value."""
         self._current: dict[str, bytes] = {}
-        """What each key holds, as a digest."""
+        """The digest of each key's values."""
         self._reported: dict[str, bytes] | None = None
-        """The same when the command last heard of it; None before the first time."""
+        """The digests as of the last report, or None before the first one."""
         self.is_caught_up = False
-        """Whether the watch has caught up: all keys that the node holds were shown."""
+        """Whether the watch has received every key that the node stores."""
         self._first_change_s: float | None = None
-        """When the first change came that the command has not heard of."""
+        """The monotonic time of the first unreported change."""
         self._due_s = 0.0
 
     def handle_event(self, kind: str, event: Event) -> None:
@@ -48,24 +48,27 @@ class ChangeTracker:
             self._update(event["key"], None, event)
 
     def invalidate(self, key: str) -> None:
-        """The command may have seen something else than what it was last told of this key."""
+        """Report ``key`` again, because the command may have seen a value other than the reported one."""
         if self._reported is not None:
             self._reported[key] = b""  # neither a digest nor absent
         self._record_change()
 
     def mark_reported(self) -> None:
-        """The command need not hear of what the keys hold now."""
+        """Treat the current state as reported."""
         self._reported = self._current.copy()
         self._first_change_s = None
 
     def wait_s(self) -> float | None:
-        """How long until ``take_changed`` may have something; None if that takes another event."""
+        """Return the seconds until ``take_changed`` is due, or None if that takes another event."""
         if self._first_change_s is None or not self.is_caught_up:
             return None
         return max(self._due_s - time.monotonic(), 0.0)
 
     def take_changed(self) -> list[str] | None:
-        """The keys that the command hears of now, at first all; None if it is not time or nothing changed."""
+        """Return the keys changed since the last report, or all keys the first time.
+
+        Return None if no report is due yet, or if nothing has changed.
+        """
         if self.wait_s() != 0.0:
             return None
         self._first_change_s = None
@@ -94,7 +97,7 @@ class ChangeTracker:
 
 
 def _digest(event: Event) -> bytes:
-    """Equal for equal values and types. The order of siblings says only which was written last."""
+    """Hash the values and content types, ignoring sibling order, which only reflects write order."""
     fields = ("type", "value", "value_base64")
     values = [[sibling.get(field) for field in fields] for sibling in event.get("values", [event])]
     return xxh3_128_digest(json.dumps(sorted(values, key=json.dumps)).encode())

@@ -1,4 +1,4 @@
-"""``kvgossip run``: a program with keys as its environment, which is restarted when they change."""
+"""``kvgossip run``: run a program with keys as its environment, and restart it on changes."""
 
 import argparse
 import os
@@ -84,7 +84,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _prefixes(setting: str | list[str] | None) -> list[str]:
-    """Each prefix once, at its last position; none if one is empty. A variable or file gives a string."""
+    """Deduplicate the prefixes, keeping the last occurrence. Return none if any is empty.
+
+    ``setting`` is a single string if it came from a variable or a file.
+    """
     prefixes = [setting] if isinstance(setting, str) else setting or []
     return list(dict.fromkeys(reversed(prefixes)))[::-1] if all(prefixes) else []
 
@@ -102,7 +105,7 @@ def _find_executable(program: str) -> str:
 
 
 def _exec(executable: str, argv: list[str], environment: dict[bytes, bytes]) -> NoReturn:
-    """Raises ``CommandError`` if the program cannot be run."""
+    """Replace this process with the program. Raises ``CommandError`` if it cannot be run."""
     from signal import SIG_DFL, SIGPIPE, SIGXFSZ, signal
 
     for signum in (SIGPIPE, SIGXFSZ):  # Python ignores them, and a program would inherit that

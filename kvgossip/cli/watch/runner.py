@@ -33,7 +33,7 @@ class ProgramRunner:
         self._supervisor.forward_signals([signal.SIGHUP] if forwards_hup else [])
 
     def handler(self, prefix: str) -> Handler:
-        """The function that takes the events of this prefix."""
+        """Return the event handler for the watch of ``prefix``."""
         return lambda event: self._trackers[prefix].handle_event(event["event"], event)
 
     def wait_s(self) -> float | None:
@@ -43,7 +43,10 @@ class ProgramRunner:
         return min((wait_s for wait_s in waits_s if wait_s is not None), default=None)
 
     def react(self) -> None:
-        """Raises ``SystemExit`` if the program has exited, and ``CommandError`` if it cannot be run."""
+        """Start or restart the program if its environment has changed.
+
+        Raises ``SystemExit`` if the program has exited, and ``CommandError`` if it cannot be run.
+        """
         code = self._supervisor.poll()
         if code is not None:
             sys.exit(code)

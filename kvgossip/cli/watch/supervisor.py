@@ -63,7 +63,7 @@ class Supervisor:
             child.terminate()
 
     def _handle(self, signum: int, _: object) -> None:
-        """Without a child only SIGQUIT counts: a signal to reload could kill one that has just started."""
+        """Forward a signal. Without a child, drop all but SIGQUIT, as it could kill the next child."""
         if self._deferred is not None:
             self._deferred.append(signum)
         elif self.child is not None:

@@ -1,4 +1,4 @@
-"""``kvgossip watch --files --exec``: a folder and a command that are up to date with some keys."""
+"""Keeps the directory and the command of ``kvgossip watch --files --exec`` in sync with the keys."""
 
 import argparse
 import json
@@ -12,12 +12,12 @@ _KEY_ONLY_FIELDS = ("key", "etag", "stamp")
 
 
 class WatchSync:
-    """Takes the events of a watch (``cli/watch/event_stream.py``)."""
+    """The ``Consumer`` that applies watch events (see ``cli/watch/event_stream.py``)."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
-        """Raises ``CommandError``."""
+        """Raises ``CommandError`` if the directory, the command or the signal name is unusable."""
         self._prefix_length = len(arguments.prefix)
-        """How much of a key is not in the name of its file."""
+        """The number of leading characters of a key that its file name omits."""
         source = f"kv keys that begin with {arguments.prefix!r}"
         if arguments.key is not None:
             self._prefix_length = arguments.key.rstrip("/").rfind("/") + 1
@@ -37,7 +37,7 @@ class WatchSync:
         return self._tracker.wait_s()
 
     def handle_event(self, event: Event) -> None:
-        """Raises ``CommandError``."""
+        """Record an event and update the files. Raises ``CommandError`` if they cannot be written."""
         kind = event.pop("event")
         event.pop("token", None)
         self._tracker.handle_event(kind, event)
@@ -71,11 +71,11 @@ class WatchSync:
             has_changed = files.put(event["key"][self._prefix_length :], body_from_json(event))
         elif kind in ("delete", "expire"):
             has_changed = files.delete(event["key"][self._prefix_length :])
-        if has_changed:  # even if the key did not: somebody else may have written the file
+        if has_changed:  # even if the key did not change: another process may have modified the file
             self._tracker.invalidate(event["key"])
 
     def _stdin_json(self) -> bytes:
-        """What the command gets on its standard input."""
+        """Return the current keys as a JSON array for the command's stdin."""
         latest = self._tracker.events or {}
         events = [latest[key] for key in sorted(latest)]
         if self._keys_only:

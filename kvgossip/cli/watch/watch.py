@@ -1,4 +1,4 @@
-"""``kvgossip watch``: what changes among some keys, as lines, as files, or as the cause of a command."""
+"""``kvgossip watch``: print key changes, mirror them to files, or run a command on each."""
 
 import argparse
 import json
@@ -83,7 +83,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _check_flags(arguments: argparse.Namespace) -> None:
-    """End the command if its arguments do not go together."""
+    """Exit with a usage error if the flags conflict."""
     usage_error = arguments.parser.error
     if arguments.key is not None and arguments.prefix:
         usage_error("--key and PREFIX cannot be combined")
@@ -96,7 +96,7 @@ def _check_flags(arguments: argparse.Namespace) -> None:
 
 
 def _print_type_hints(arguments: argparse.Namespace) -> None:
-    """Mention what this watch will never show."""
+    """Mention matching data of other types, which this watch does not cover."""
     from kvgossip.cli.keys.hints import print_other_types_hint, print_same_name_hint
 
     if arguments.key is not None:

@@ -1,4 +1,4 @@
-"""``AsyncClient.follow``: a task reads the stream."""
+"""The mapping that ``AsyncClient.follow`` returns, kept up to date by a task that reads a watch stream."""
 
 import asyncio
 import os

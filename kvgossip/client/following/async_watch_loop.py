@@ -17,7 +17,7 @@ async def read_forever(
 ) -> AsyncGenerator[Connected | list[T] | Interrupted, None]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
-    After ``Interrupted``, the caller either gives up or waits for ``reconnecting.pause_s``.
+    After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``.
     """
     while True:
         failure = None

@@ -1,8 +1,8 @@
-"""What a watch says, as changes of the keys: each one once, and none is missed.
+"""Converts watch events into key changes, without duplicates or gaps.
 
-A node may begin anew (``reset``), for example because the client was away for long. Then it shows everything
-again. The mirror knows which versions it has shown, so only what differs is a change, and what is not shown
-again has been deleted.
+A node may restart a watch with a ``reset`` event, for example after the client was disconnected for a long
+time. It then resends every key, followed by a ``present`` event. The tracker remembers the ETag that it last
+reported for each key, so it reports only the keys that differ. A key that is not resent has been deleted.
 """
 
 import logging
@@ -19,16 +19,16 @@ _log = logging.getLogger("kvgossip.client")
 
 class ChangeTracker(Subscription[Change]):
     def __init__(self, prefix: str, *, only_new: bool = False, token: str = "") -> None:
-        """With ``only_new``, the keys that the first node holds are remembered, but are not changes."""
+        """With ``only_new``, the keys that already exist are tracked, but are not reported as changes."""
         self.prefix = read_prefix_text(prefix)
         super().__init__(prefix_target("kv", self.prefix, {"watch": FLAG}), token)
         self.etags: dict[str, str] = {}
-        """The version of each key that was told last."""
+        """The ETag of the last reported version of each key."""
         self.has_initial_keys = False
-        """Whether everything has come that the first node held."""
+        """Whether all keys that existed when the watch started have arrived."""
         self._only_new = only_new
         self._keys_since_reset: set[str] | None = None
-        """The keys that were shown since a node began anew; None if all of ``etags`` are so."""
+        """The keys received since the last reset, or None if no full resend is in progress."""
 
     def request(self) -> Request:
         if not self.token:
@@ -38,7 +38,7 @@ class ChangeTracker(Subscription[Change]):
 
     def handle_line(self, line: bytes | Event) -> list[Change]:
         if isinstance(line, bytes) and not line.endswith(b"\n"):
-            return []  # a connection broke in the middle, and a proxy has hidden that
+            return []  # a truncated line: the connection broke, and a proxy hid the failure
         is_skipped = self._only_new and not self.has_initial_keys
         changes = super().handle_line(line)
         return [] if is_skipped else changes
@@ -70,7 +70,7 @@ class ChangeTracker(Subscription[Change]):
             self._keys_since_reset.add(key)
         entry = (
             event["entry"] if "entry" in event else Entry.of_json(key, event)
-        )  # an embedded node sends one
+        )  # an embedded node passes an Entry directly
         if self.etags.get(key) == entry.etag:
             return []
         self.etags[key] = entry.etag

@@ -1,10 +1,11 @@
-"""``Client.follow``: a background thread reads the stream.
+"""The mapping that ``Client.follow`` returns, kept up to date by a thread that reads a watch stream.
 
-Each process has a reader of its own. Every read of the mapping compares the process id, and starts one if
-the process is new. A green thread that has survived the fork stops by itself (``asking/transport.py``).
+Each process has its own reader thread. Every read of the mapping checks the process ID, and starts a reader
+if the process has forked. A green thread that survives the fork stops by itself (see
+``client/http/transport.py``).
 
 Threads wait for each other by polling. A lock or an event could be held at the moment of a fork or a signal,
-or belong to another thread library than the one that gevent has patched in since.
+or could have been created before gevent patched the threading library.
 """
 
 import _thread
@@ -124,7 +125,10 @@ class Follower(LiveMapping):
         return self._values
 
     def _restart_if_forked(self) -> None:
-        """Start a reader if this is a new process. Of several threads that notice it, one does."""
+        """Start a reader if the process has forked.
+
+        If several threads notice the fork, only one starts it.
+        """
         pid, claim = _effective_pid(), object()
         if self._owner_pid == pid or self._restart_claims.setdefault(pid, claim) is not claim:
             return
@@ -138,7 +142,7 @@ class Follower(LiveMapping):
         self._owner_pid, self._restart_claims = pid, {pid: claim}
 
     def _catch_up(self) -> None:
-        """Wait briefly for the new reader: the parent's values are old if it was not reading."""
+        """Wait briefly for the new reader. Inherited values are stale if the parent had no reader running."""
         reader = self._reader
         if reader is not None and reader.thread_id == _thread.get_ident():
             return  # within ``on_change``
@@ -160,12 +164,12 @@ class Follower(LiveMapping):
         stream = reader.stream
         if stream is not None:
             stream.shut_down()
-        if reader.thread_id != _thread.get_ident():  # else ``on_change`` has called it
+        if reader.thread_id != _thread.get_ident():  # ``on_change`` must not wait for itself
             _poll_until(lambda: reader.has_stopped, CLOSE_TIMEOUT_S)
         self._reader = None
 
     def _read_stream(self, reader: _ReaderThread) -> None:
-        """The thread, which alone changes and saves the copy."""
+        """Run the reader thread, which is the only one that updates and saves the mapping."""
         reader.thread_id = _thread.get_ident()
         reconnect_policy = ReconnectPolicy(self._pool.node_order)
         steps, step = read_forever(self._pool, self._tracker, reconnect_policy), None
@@ -190,12 +194,12 @@ class Follower(LiveMapping):
 
 
 _FOLLOWERS: "WeakValueDictionary[int, Follower]" = WeakValueDictionary()
-"""By their ids: a mapping has no hash."""
+"""All live followers, keyed by ``id()`` because mappings are not hashable."""
 
 
 @cache
 def _restart_after_forks() -> None:
-    """Let ``on_change`` be called in a worker that never reads the mapping."""
+    """Register a fork hook, so that ``on_change`` is called even in a worker that never reads the mapping."""
 
     def restart_all() -> None:
         for follower in list(_FOLLOWERS.values()):

@@ -1,4 +1,4 @@
-"""A mapping of keys and values that a stream keeps up to date."""
+"""The base class of both followers: a local mapping that is updated from a watch stream."""
 
 import logging
 import os
@@ -16,7 +16,7 @@ from kvgossip.client.following.snapshot_file import FollowerSnapshot, read_snaps
 from kvgossip.client.http.node_order import NodeOrder
 
 SAVE_INTERVAL_S = 1.0
-"""The pause between two times that the file is written."""
+"""The minimum interval between two writes of the snapshot file."""
 
 _NOT_JSON_WARNING = (
     "the value of %r is not JSON, so it is returned as stored. Any non-empty text is truthy, even off."
@@ -32,7 +32,7 @@ class LiveMapping(Mapping[str, Any]):
     """
 
     _CALLBACK_ERRORS: ClassVar[tuple[type[BaseException], ...]] = (Exception,)
-    """What ``on_change`` may raise without ending the stream."""
+    """The exceptions from ``on_change`` that are logged without ending the stream."""
 
     def __init__(
         self,
@@ -45,15 +45,15 @@ class LiveMapping(Mapping[str, Any]):
         self._tracker = ChangeTracker(prefix)
         self._values: dict[str, Any] = {}
         self._entries: dict[str, Entry] = {}
-        """What the file has, and what expires."""
+        """The raw entries: all of them if there is a snapshot file, otherwise only those with a TTL."""
         self._is_json = json
         self._warned_keys: set[str] = set()
-        """The keys that a warning has named."""
+        """The keys for which the warning about invalid JSON has already been logged."""
         self._last_error: RequestError | None = None
-        """Why no node reports changes now."""
+        """The error that interrupted the watch, or None while it is working."""
         self._on_change = on_change
         self._confirmed_at_s = -inf
-        """When a node last said that this is all."""
+        """The monotonic time at which a node last confirmed that the mapping is up to date."""
         self._snapshot_path = None if saved is None else os.fspath(saved)
         self._has_unsaved = False
         self._saved_at_s = -inf
@@ -97,7 +97,7 @@ class LiveMapping(Mapping[str, Any]):
 
     @property
     def _is_misconfigured(self) -> bool:
-        """Whether the last request failed for a reason that waiting seldom removes, such as a wrong token."""
+        """Whether the last request failed with an error that retrying rarely fixes, such as a wrong token."""
         error = self._last_error
         if isinstance(error, NoNode):
             return error.status != 429  # the rate limit of a proxy
@@ -108,7 +108,7 @@ class LiveMapping(Mapping[str, Any]):
             f"{node_order.first.redacted}: timed out waiting for the initial keys"
         )
 
-    # -- what the stream says
+    # -- watch events
 
     def _apply(self, changes: list[Change]) -> None:
         """Apply the changes of one event. Even an event without any confirms that the copy is current."""
@@ -122,7 +122,7 @@ class LiveMapping(Mapping[str, Any]):
                 self._save()
 
     def _on_interrupted(self, reconnect_policy: ReconnectPolicy, error: RequestError | None) -> float:
-        """Note that a stream has ended or could not be opened. Returns the pause before the next attempt."""
+        """Record that a stream has ended or failed to open. Return the delay before the next attempt."""
         had_token = bool(self._tracker.token)
         delay_s = reconnect_policy.next_delay_s(self._tracker, error)
         if had_token == bool(self._tracker.token):  # else the watch starts over at once
@@ -134,7 +134,7 @@ class LiveMapping(Mapping[str, Any]):
         if not self._is_json:
             return entry.value
         try:
-            value = loads(entry.body)  # whatever its type: ``curl -d true`` stores a form
+            value = loads(entry.body)  # ignore the content type: ``curl -d true`` sends form data
         except (ValueError, RecursionError):
             if name not in self._warned_keys:
                 self._warned_keys.add(name)
@@ -144,20 +144,20 @@ class LiveMapping(Mapping[str, Any]):
         return value
 
     def _reset_tracker(self) -> None:
-        """Ask for everything again: whoever took the last line may have stopped in the middle of it."""
+        """Request all keys again after a fork, which may have interrupted the processing of an event."""
         prefix, self._last_error = self._tracker.prefix, None
         self._tracker = ChangeTracker(prefix)
         self._tracker.etags = {prefix + name: "" for name in self._values}
 
     def _remove_expired(self) -> None:
-        """While no node answers, values expire by the clock of this machine."""
+        """Expire values by the local clock, since no node reports expiries during an outage."""
         now_ms = time.time() * 1_000
         for name in [name for name, entry in self._entries.items() if (entry.expires_ms or inf) <= now_ms]:
             self._apply_change(name, None)
 
     def _apply_change(self, name: str, entry: Entry | None) -> None:
-        """``on_change`` hears nothing of a value that is written again, as it is to renew its time."""
-        previous = self._values.get(name, self)  # no key has this value
+        """Update one key, and call ``on_change`` unless the value is unchanged, as after a TTL renewal."""
+        previous = self._values.get(name, self)  # ``self`` is a sentinel for a missing key
         if entry is None:
             if previous is self:
                 return
@@ -179,13 +179,12 @@ class LiveMapping(Mapping[str, Any]):
             except self._CALLBACK_ERRORS:
                 _log.exception("on_change failed for %r", name)
 
-    # -- the file
+    # -- the snapshot file
 
     def _save(self) -> None:
-        """Write the copy if it has news. A disk that fails does not stop the stream."""
-        if (
-            self._snapshot_path is None or not self._has_unsaved or self._confirmed_at_s == -inf
-        ):  # never a part of the keys
+        """Write the snapshot if there are unsaved changes. A disk error does not stop the stream."""
+        # never a partial load
+        if self._snapshot_path is None or not self._has_unsaved or self._confirmed_at_s == -inf:
             return
         self._saved_at_s, self._has_unsaved = time.monotonic(), False
         age_s = self._saved_at_s - self._confirmed_at_s
@@ -200,7 +199,7 @@ class LiveMapping(Mapping[str, Any]):
             _log.warning("the saved copy %s cannot be written: %s", self._snapshot_path, error.strerror)
 
     def _load(self, path: str) -> None:
-        """Begin with the copy, if there is one of these keys."""
+        """Initialize the mapping from the snapshot file, if it exists and has the same prefix."""
         try:
             snapshot = read_snapshot(path, self._tracker.prefix)
         except (OSError, ValueError) as error:

@@ -1,4 +1,4 @@
-"""When and where a watch reconnects. It never gives up, and it logs each outage once."""
+"""Exponential backoff and node selection for a watch. It never gives up, and logs each outage once."""
 
 from typing import Any, NamedTuple
 
@@ -30,11 +30,11 @@ class ReconnectPolicy:
         """Whether a node has ever accepted the watch."""
         self._node_order = node_order
         self._source: NodeUrl | None = None
-        """Where the current stream comes from."""
+        """The node that serves the current stream."""
         self._last_event_count = 0
         self._delay_s = 0.0
         self._logged_causes: set[bool] = set()
-        """For each warning about this outage, whether the cause was an incomplete node."""
+        """The causes logged during this outage: True for a node with incomplete data, False for any other."""
 
     def on_connected(self) -> None:
         self.has_connected, self._source = True, self._node_order.first
@@ -62,7 +62,7 @@ class ReconnectPolicy:
             subscription.log_outage(error)
         if source is not None and (error is not None or subscription.has_ended or not has_progressed):
             self._node_order.rotate_past(source)
-        elif source is None and isinstance(error, Refused):  # failover takes a refusal for final
+        elif source is None and isinstance(error, Refused):  # failover treats a rejection as final
             self._node_order.rotate_past(self._node_order.first)
         self._delay_s = min(2 * self._delay_s + 0.1, DELAY_S_MAX)
         return self._delay_s

@@ -1,4 +1,4 @@
-"""A copy of some keys in a file, so that a process can start while no node answers."""
+"""Saves a follower's keys to a JSON file, so that a process can start while no node is reachable."""
 
 import json
 import os
@@ -15,15 +15,15 @@ FORMAT_VERSION = 1
 
 class FollowerSnapshot(NamedTuple):
     token: str
-    """Where a node goes on."""
+    """The token with which a node resumes the watch."""
     age_s: float
-    """How long ago a node last said that this is all."""
+    """Seconds since a node last confirmed that the entries were up to date."""
     entries: Mapping[str, Entry]
-    """By the names of the keys without the prefix."""
+    """The entries by key, without the prefix."""
 
 
 def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
-    """Write it in place of an older one, and for the owner alone. Raises ``OSError``."""
+    """Atomically replace the snapshot file, which only its owner may read. Raises ``OSError``."""
     document = {
         "format": FORMAT_VERSION,
         "prefix": prefix,
@@ -39,7 +39,7 @@ def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
             for name, entry in snapshot.entries.items()
         },
     }
-    temporary_path = f"{path}.{os.getpid()}"  # several processes may keep the same copy
+    temporary_path = f"{path}.{os.getpid()}"  # several processes may share the snapshot file
     try:
         with open(os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as stream:
             json.dump(document, stream)
@@ -51,7 +51,10 @@ def write_snapshot(path: str, prefix: str, snapshot: FollowerSnapshot) -> None:
 
 
 def read_snapshot(path: str, prefix: str) -> FollowerSnapshot | None:
-    """None if there is none, or one of other keys. Raises ``OSError``, or ``ValueError`` for another file."""
+    """Load a snapshot. Return None if the file is missing, or has another prefix or format version.
+
+    Raises ``OSError``, or ``ValueError`` if the file is not a snapshot.
+    """
     try:
         with open(path, encoding="utf-8") as stream:
             document = json.load(stream)

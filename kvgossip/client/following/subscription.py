@@ -1,6 +1,6 @@
-"""The client side of the watch protocol: the request that resumes a watch, and the events of its streams.
+"""The client side of the watch protocol: builds the request that resumes a watch, and parses events.
 
-It does no I/O. ``watching.read_forever`` sends the requests, and passes it the lines of each stream.
+It does no I/O. ``watch_loop.read_forever`` sends the requests, and passes it the lines of each stream.
 """
 
 import json
@@ -21,7 +21,7 @@ class Subscription(ABC, Generic[T]):
     def __init__(self, target: str, token: str = "") -> None:
         self.target = target
         self.token = token
-        """Where a node resumes the watch. Without a token, it sends everything."""
+        """The resume token. Without one, the node sends all existing keys first."""
         self.event_count = 0
         """How many events have arrived, not counting ``end``."""
         self.has_ended = False
@@ -57,4 +57,4 @@ class Subscription(ABC, Generic[T]):
 
     @abstractmethod
     def _handle_event(self, event: Event) -> list[T]:
-        """For a malformed event, raise the built-in error that reading it causes, such as ``KeyError``."""
+        """Convert an event to items. A malformed event should raise a built-in error such as ``KeyError``."""

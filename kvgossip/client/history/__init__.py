@@ -1,1 +1,1 @@
-"""The history of keys: its calls and results, and the object that offers them to applications."""
+"""The client API for key history: requests in ``calls``, public methods in ``async_handle``."""

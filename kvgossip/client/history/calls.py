@@ -28,7 +28,7 @@ Parameters: TypeAlias = dict[str, Any]
 REVERT_WAIT_S = 15.0
 """A revert first waits for the other members, for about ten seconds at most."""
 NO_VALUE_PROBLEMS = ("no-version-value", "unknown-version")
-"""If reading a version ``is_optional``, such a problem is its result and not an error."""
+"""The problem types that a version read with ``is_optional`` returns as its result instead of raising."""
 
 
 def policies() -> Call[list[HistoryPolicy]]:
@@ -52,7 +52,7 @@ def purge(kind: str, key: Text) -> Call[None]:
 def versions(
     kind: str, key: Text, since: Moment | None = None, *, conflicts: bool = False
 ) -> Call[VersionPage]:
-    """List the versions of a key, newest first. Those that are ``is_missing_body`` need ``get_body``."""
+    """List the versions of a key, newest first. Large values must be fetched with ``get_body``."""
     parameters = _filter_parameters(kind, since, conflicts=conflicts)
     return _json_call(
         _key_request("GET", "versions", f"history/{kind}", key, parameters), _parse_version_page
@@ -98,7 +98,10 @@ def is_missing_body(version: Version) -> bool:
 
 
 def get_body(kind: str, key: Text, version: Version) -> Call[Version | None]:
-    """Add its value to a listed version. It may have been purged since, and None means that it is gone."""
+    """Fetch the value of a listed version, which may since have been purged.
+
+    The result is None if it is gone.
+    """
     call = get(kind, key, version)
     operation = call.request.operation and call.request.operation._replace(is_optional=True)
 
@@ -154,7 +157,10 @@ def _filter_parameters(kind: str, since: Moment | None, *, conflicts: bool) -> P
 
 
 def _moment_text(argument: str, moment: object) -> str:
-    """Raises ``TypeError``, or ``ValueError`` for a naive ``datetime``, which could be hours off."""
+    """Format a time for a query string.
+
+    Raises ``TypeError``, or ``ValueError`` for a naive ``datetime``, which could be hours off.
+    """
     if isinstance(moment, datetime):
         if moment.utcoffset() is None:
             raise ValueError(f"{argument} needs a time zone; use datetime.now(UTC), or call astimezone()")
@@ -179,7 +185,7 @@ def _key_request(method: str, action: Action, path: str, key: Text, parameters: 
 
 
 def _prefix_request(method: str, action: Action, path: str, prefix: Text, parameters: Parameters) -> Request:
-    """The prefix is sent even if it is empty, because a node does not take a missing one for all keys."""
+    """The prefix is sent even if it is empty, because a node does not treat a missing one as all keys."""
     checked = prefix if isinstance(prefix, RawText) else prefix_text(prefix)
     target = f"/v1/{path}?{query_of({'prefix': checked, **parameters})}"
     return _request(method, target, action, path, checked, parameters)

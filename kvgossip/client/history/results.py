@@ -1,4 +1,4 @@
-"""What the history of keys returns: versions, policies and the outcome of a revert."""
+"""The result types of the history API: versions, retention policies and the outcome of a revert."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -119,7 +119,7 @@ class VersionPage:
 
 @dataclass(frozen=True, slots=True)
 class RevertedKey:
-    """What a revert did with one key, or would do in a dry run."""
+    """The action that a revert took for one key, or would take in a dry run."""
 
     key: str
     action: RevertAction
@@ -137,7 +137,7 @@ class Reverted:
     to: datetime | None
     """The time that the keys were reverted to, or None for a version. Pass it on after a dry run."""
     keys: tuple[RevertedKey, ...]
-    """Of a prefix, the keys that were already in the right state are left out."""
+    """The outcome for each key. A prefix revert omits the keys that were already in the target state."""
     unsynchronized: tuple[str, ...] = ()
     """The members whose latest writes the revert may have missed."""
     not_covered: tuple[tuple[str, str], ...] = ()

@@ -31,7 +31,7 @@ class _CountingReader(asyncio.StreamReader):
 
 
 class AsyncConnection:
-    """One connection, for one task at a time."""
+    """A keep-alive connection to one node, used by one task at a time."""
 
     _encoder: RequestEncoder
 
@@ -43,9 +43,9 @@ class AsyncConnection:
         self._writer: asyncio.StreamWriter | None = None
 
     async def send(self, request: Request, *, connect_timeout_s: float) -> HttpResponse:
-        """Raises ``NotReached``.
+        """Send a request and return its response. Raises ``NotReached``.
 
-        If a kept connection turns out to be broken, a read is sent again over a new one.
+        If a reused connection turns out to be broken, a retryable request is sent again over a new one.
         """
         is_reused = self.is_open
         if not is_reused:
@@ -64,7 +64,9 @@ class AsyncConnection:
 
     @property
     def is_open(self) -> bool:
-        """False also if the server has closed a kept connection, or has sent unsolicited bytes."""
+        """Whether the connection is reusable: neither side has closed it, and no unsolicited bytes
+        arrived.
+        """
         if self._writer is None or self._reader is None:
             return False
         if self._writer.is_closing() or self._reader.at_eof() or self._reader.unread_bytes:
@@ -143,7 +145,7 @@ class AsyncConnection:
 
 
 class AsyncStream:
-    """The lines of a 200 as they come."""
+    """The streamed body of a 200 response, which yields lines as they arrive."""
 
     def __init__(
         self,
@@ -158,7 +160,7 @@ class AsyncStream:
         self._credentials = credentials
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        """Raises ``NotReached`` if the connection breaks. Then, and at the end, it is closed."""
+        """Yield the lines, and always close the connection afterwards. Raises ``NotReached`` if it breaks."""
         pending = bytearray()
         try:
             while True:

@@ -1,4 +1,4 @@
-"""Sends requests to some nodes, from many tasks, over connections that are kept open."""
+"""A pool of keep-alive connections to the nodes of a cluster, shared by ``asyncio`` tasks."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
 CONCURRENT_REQUESTS_MAX = 64
-"""Requests at a time. Others wait, so that a program may begin thousands at once."""
+"""Further requests wait for a slot, so that a program can safely start thousands at once."""
 
 
 @dataclass(slots=True)
@@ -30,7 +30,7 @@ class _LoopPool:
 
 
 class AsyncConnectionPool:
-    """Requests to some nodes, one after the other until one answers."""
+    """Sends requests over pooled connections, failing over from node to node until one responds."""
 
     def __init__(self, node_order: NodeOrder, *, timeout_s: float, credentials: ClientCredentials) -> None:
         self.node_order = node_order
@@ -40,15 +40,18 @@ class AsyncConnectionPool:
         self._pools: dict[asyncio.AbstractEventLoop, _LoopPool] = {}
 
     async def send(self, request: Request) -> HttpResponse:
-        """Raises ``RequestError`` if no node answers."""
+        """Send a request with failover. Raises ``RequestError`` if no node responds."""
         return await self._run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
 
     async def send_in_session(self, session: Session, request: Request) -> HttpResponse:
-        """Raises ``RequestError`` if no node answers."""
+        """Send a request with failover and session guarantees.
+
+        Raises ``RequestError`` if no node responds.
+        """
         return await self._run_attempts(session.send(self.node_order, request, self.timeout_s))
 
     def close(self) -> None:
-        """Close the connections that nobody uses. Another request opens new ones."""
+        """Close the idle connections. A later request opens new ones."""
         pool = self._current_pool()
         idle, pool.idle = pool.idle, {}
         for connections in idle.values():
@@ -56,7 +59,10 @@ class AsyncConnectionPool:
                 connection.close()
 
     async def _run_attempts(self, attempts: Attempts) -> HttpResponse:
-        """Do what ``asking`` says, and return its answer. Raises ``RequestError``."""
+        """Perform the attempts that a failover generator yields, and return the final response.
+
+        Raises ``RequestError``.
+        """
         outcome: AttemptResult | None = None
         while True:
             try:

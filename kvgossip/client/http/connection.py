@@ -1,7 +1,7 @@
-"""Requests to one node over one connection that is kept open.
+"""A blocking keep-alive HTTP connection to one node.
 
-Every failure says whether the node may have begun with the request, because only then is it safe to ask
-another one for a write.
+Every failure reports whether the node may have started to process the request (``may_be_done``). A write can
+safely fail over to another node only if it has not.
 """
 
 import ssl
@@ -34,9 +34,10 @@ class Connection:
         self._transport: Transport | None = None
 
     def send(self, request: Request, *, connect_timeout_s: float) -> HttpResponse:
-        """Raises ``NotReached``, or ``SettingError`` if the certificates to trust cannot be read.
+        """Send a request and return its response.
 
-        If a kept connection turns out to be broken, a read is sent again over a new one.
+        If a reused connection turns out to be broken, a retryable request is sent again over a new one.
+        Raises ``NotReached``, or ``SettingError`` if the trusted certificates cannot be read.
         """
         transport = self._transport
         is_reused = transport is not None and transport.is_idle()
@@ -66,7 +67,7 @@ class Connection:
             transport.close()
 
     def shut_down(self) -> None:
-        """End the connection under a thread that waits for an answer."""
+        """Shut down the socket, which wakes another thread that is waiting for a response."""
         transport = self._transport
         if transport is not None:
             transport.shut_down()
@@ -99,7 +100,7 @@ class Connection:
                 transport.send(self._encoder.encode(request, None, is_chunked=True))
                 threading.Thread(target=_send_chunks, args=(transport, chunks), daemon=True).start()
                 data = transport.receive()
-        except ssl.SSLEOFError:  # TLS was spoken; the node has closed the connection since
+        except ssl.SSLEOFError:  # the node closed the connection after a successful TLS handshake
             raise ConnectionResetError from None
         response = (
             parse_simple_response(request.method, data)
@@ -111,7 +112,7 @@ class Connection:
     def _read_response(
         self, transport: Transport, request: Request, data: bytes, timeout_s: float
     ) -> HttpResponse:
-        """Read a response of any form, which begins with ``data``."""
+        """Read a response with the general parser. ``data`` holds the bytes received so far."""
         parser = ResponseParser(request.method)
         body = parser.feed(data)
         while not parser.status:
@@ -128,7 +129,7 @@ class Connection:
 
 
 class Stream:
-    """The body of a 200 that is read as it comes, over a connection of its own."""
+    """The streamed body of a 200 response. It owns its connection."""
 
     def __init__(self, connection: Connection, body: Iterator[bytes], credentials: ClientCredentials) -> None:
         self._connection = connection
@@ -137,7 +138,7 @@ class Stream:
         self._pending = bytearray()
 
     def read(self, count: int) -> bytes:
-        """That many bytes, fewer at the end only. Raises ``NotReached`` if the connection breaks."""
+        """Read ``count`` bytes, or fewer at the end. Raises ``NotReached`` if the connection breaks."""
         pending = self._pending
         while len(pending) < count and (chunk := self._next_chunk()) is not None:
             pending += chunk
@@ -146,7 +147,7 @@ class Stream:
         return data
 
     def __iter__(self) -> Iterator[bytes]:
-        """The lines as they come; then the connection is closed. Raises ``NotReached`` if it breaks."""
+        """Yield lines as they arrive, then close the connection. Raises ``NotReached`` if it breaks."""
         try:
             while (chunk := self._next_chunk()) is not None:
                 yield from take_lines(self._pending, chunk)
@@ -159,7 +160,7 @@ class Stream:
         self._connection.close()
 
     def shut_down(self) -> None:
-        """End it under a thread that reads it."""
+        """Interrupt another thread that is reading the stream."""
         self._connection.shut_down()
 
     def _next_chunk(self) -> bytes | None:
@@ -177,8 +178,8 @@ def _read_body(transport: Transport, parser: ResponseParser, first: bytes) -> It
 
 
 def _send_chunks(transport: Transport, chunks: Iterable[bytes]) -> None:
-    """Send a chunked body. Errors are ignored: whoever reads the answer notices them."""
-    with suppress(OSError, ValueError):  # ValueError: the file was closed when the answer ended early
+    """Send a chunked body. Errors are ignored, because the thread that reads the response detects them."""
+    with suppress(OSError, ValueError):  # ValueError: the file was closed after an early response
         for chunk in chunks:
             transport.send(b"%x\r\n%b\r\n" % (len(chunk), chunk))
         transport.send(b"0\r\n\r\n")

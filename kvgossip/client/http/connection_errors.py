@@ -1,4 +1,4 @@
-"""Why there is no answer of a node, and what to do: for people who have written a URL."""
+"""Turns connection failures and proxy responses into errors that state the cause and a remedy."""
 
 import json
 import ssl
@@ -27,11 +27,11 @@ _LOOPBACK_HOSTS = ("localhost", "::1")
 
 
 class TimedOut(NotReached):
-    """A node was silent for too long."""
+    """A node did not respond in time."""
 
 
 class ForeignResponse(NotReached, NoNode):
-    """A proxy or another server answered in place of a node. It may have passed the request on."""
+    """A proxy or another server responded instead of a node. It may have forwarded the request."""
 
     def __init__(self, message: str, *, may_be_done: bool, status: int) -> None:
         RequestError.__init__(self, message)
@@ -42,7 +42,7 @@ class ForeignResponse(NotReached, NoNode):
 def connection_error(
     url: NodeUrl, credentials: ClientCredentials, error: Exception, *, may_be_done: bool = True
 ) -> NotReached:
-    """What ended a request at the node with this URL."""
+    """Wrap a socket, TLS or HTTP parsing error in a ``NotReached`` that names the node."""
     error_class = TimedOut if isinstance(error, TimeoutError) else NotReached
     return error_class(
         f"{url.redacted}: {_describe_failure(url, credentials, error)}", may_be_done=may_be_done
@@ -102,7 +102,10 @@ def check_response_origin(
 
 
 def _is_from_node(request: Request, response: HttpResponse) -> bool:
-    """Whether a success has any mark of a node. Proxies may replace some headers, so one mark is enough."""
+    """Whether a successful response looks like a node's.
+
+    Proxies may replace headers, so one sign suffices.
+    """
     headers = response.headers
     if "\nkv-" in headers.text.lower():
         return True
@@ -118,7 +121,7 @@ def _is_from_node(request: Request, response: HttpResponse) -> bool:
 
 
 def _is_truncated(request: Request, response: HttpResponse) -> bool:
-    """Whether a JSON document is incomplete. HTTP cannot tell that of a body that has no length."""
+    """Whether a JSON body is truncated, which HTTP cannot detect if the response declares no length."""
     headers = response.headers
     if "Content-Length" in headers or "Transfer-Encoding" in headers or not response.body:
         return False
@@ -136,8 +139,8 @@ def _targets_stored_value(request: Request) -> bool:
 
 
 def _is_path_rewritten(request: Request, response: HttpResponse) -> bool:
-    """Whether a proxy has rewritten the path of a key, which every node knows."""
-    if response.status != 404 or b"unknown-path" not in response.body:  # spares a missing key the JSON parser
+    """Whether a proxy has rewritten the path. Every node serves ``/v1/kv/``, so it cannot be unknown."""
+    if response.status != 404 or b"unknown-path" not in response.body:  # avoids parsing JSON on a miss
         return False
     return request.target.startswith("/v1/kv/") and response.problem == "unknown-path"
 

@@ -1,20 +1,19 @@
-"""Failover: which node gets a request next. These are the rules of every client, without any I/O.
+"""The failover policy of all clients: decides which node gets a request next, without doing any I/O.
 
-A read may go to every node. A write goes to the next node only if it certainly did not begin: no connection
-was made, or the response says that nothing was stored. Otherwise it could be applied twice, and the second
-time replace what somebody else has written meanwhile. A caller who does not mind says so
-(``Request.may_repeat``). A response that is not a node's proves nothing, because a proxy may have passed the
-request on before it failed.
+A read can be retried on any node. A write moves to the next node only if it was certainly not applied: no
+connection was made, or the response says that nothing was stored. Otherwise it could be applied twice, and
+the retry could overwrite another client's write. A caller can accept that risk with ``Request.may_repeat``. A
+response from a proxy proves nothing, because the proxy may have forwarded the request before it failed.
 
-While another node is left, a node gets only ``CONNECT_S`` to accept a connection and to answer a quick
-request. If all others fail, it gets a second attempt with the full time-out, so a slow node still works.
+While other nodes remain, a node gets only ``FAILOVER_TIMEOUT_S`` to accept a connection and to respond to a
+quick request. If all others fail, it gets a second attempt with the full timeout, so a slow node still works.
 
-An increment with an ``Idempotency-Key`` can be repeated safely, but only at a node that has heard of the
-first attempt. While its outcome is unknown, it stays with the node that got it.
+An increment with an ``Idempotency-Key`` can be retried safely, but only on a node that knows of the first
+attempt. While its outcome is unknown, it is pinned to the node that received it.
 
-``ask`` is a generator. It yields each attempt, is sent the outcome, and returns the response. A GET or a PUT
-always begins with ``first_attempt``, so a caller may make that one itself, and needs the generator only if it
-fails.
+``send_with_failover`` is a generator. It yields each attempt, is sent the result, and returns the response. A
+GET or a PUT always starts with ``first_attempt``, so a caller may make that attempt itself, and needs the
+generator only if it fails.
 """
 
 from collections.abc import Generator, Sequence
@@ -27,7 +26,7 @@ from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
 FAILOVER_TIMEOUT_S = 2.0
-"""How long a node may be silent while there is another one to ask. A node may wait 1 s for a session."""
+"""The timeout for a node while there are others to try. It allows for a node's 1 s wait for a session."""
 _INCOMPLETE_LINE = b'"problem":{"type":"/problems/incomplete"'
 
 
@@ -42,10 +41,10 @@ Attempts = Generator[Attempt, AttemptResult, HttpResponse]
 
 
 def send_with_failover(node_order: NodeOrder, request: Request, timeout_s: float) -> Attempts:
-    """Send a request to one node after the other until one serves it. Raises ``RequestError`` if none does.
+    """Try the nodes in order until one serves the request. Raises ``RequestError`` if none does.
 
-    A write that a node may apply in part goes to the first one that is ready, and then to no other. A node
-    that is behind the request's session ends the search: ``Session`` decides what follows.
+    A write that can be partially applied goes only to the first node that passes a readiness probe. If a node
+    is behind the request's session, its response is returned, and ``Session`` decides what to do.
     """
     pinned = node_order.pinned_node(request)
     if pinned is not None:
@@ -73,7 +72,7 @@ def first_attempt(urls: Sequence[NodeUrl], request: Request, timeout_s: float) -
 def probe_node(
     node_order: NodeOrder, url: NodeUrl, request: Request, timeout_s: float
 ) -> Generator[Attempt, AttemptResult, AttemptResult]:
-    """Send a request to one node, and wait no longer than ``CONNECT_S`` for it."""
+    """Send a request to one node, and wait no longer than ``FAILOVER_TIMEOUT_S`` for it."""
     outcome = yield Attempt(url, request._replace(fail_fast=True), min(FAILOVER_TIMEOUT_S, timeout_s))
     if isinstance(outcome, TimedOut):
         node_order.avoid(url)
@@ -83,11 +82,11 @@ def probe_node(
 def send_in_order(
     node_order: NodeOrder, urls: Sequence[NodeUrl], request: Request, timeout_s: float
 ) -> Attempts:
-    """Like ``ask``, for a request that is not tied to a node, and with ``urls`` as the order of the nodes."""
+    """Try ``urls`` in order, for a request that is not pinned to a node."""
     rejection: HttpResponse | None = None
     errors: dict[NodeUrl, RequestError] = {}
     attempts = [first_attempt(urls[index:], request, timeout_s) for index in range(len(urls))]
-    for attempt in attempts:  # grows by second attempts
+    for attempt in attempts:  # the loop appends retries to this list
         url = attempt.url
         outcome = yield attempt
         if isinstance(outcome, RequestError):
@@ -108,7 +107,7 @@ def send_in_order(
 
 
 def _is_final(response: HttpResponse, request: Request) -> bool:
-    """Whether another node must not get the request, or would answer the same."""
+    """Whether failover stops here, because a retry would be unsafe or would get the same response."""
     if request.target == "/v1/batch" and request.is_retryable and _INCOMPLETE_LINE in response.body:
         return False
     if response.status == 503 and response.problem == "incomplete":  # nothing was stored, not even a part
@@ -125,7 +124,7 @@ def _record_failure(node_order: NodeOrder, url: NodeUrl, error: RequestError) ->
 
 
 def _resolve_lost_write(node_order: NodeOrder, attempt: Attempt, error: NotReached) -> Attempts:
-    """Find out what became of a write whose response was lost, if that is safe. Else raise ``NotReached``."""
+    """Retry a write whose response was lost, if it has an idempotency key. Otherwise raise ``NotReached``."""
     request = attempt.request
     if request.idempotency_key is not None:
         node_order.pin(request, attempt.url)
@@ -139,7 +138,7 @@ def _resolve_lost_write(node_order: NodeOrder, attempt: Attempt, error: NotReach
 def _retry_on_same_node(
     node_order: NodeOrder, attempt: Attempt
 ) -> Generator[Attempt, AttemptResult, HttpResponse | NotReached | None]:
-    """Repeat a named increment at its node. None if nothing listens there, so that others may take over."""
+    """Retry an idempotent increment on its pinned node. Return None if that is down, to allow failover."""
     outcome = yield attempt
     if isinstance(outcome, HttpResponse):
         if outcome.status < 400:
@@ -161,7 +160,7 @@ def _unknown_outcome_error(error: NotReached, request: Request) -> NotReached:
 
 
 def _combine_errors(errors: list[RequestError]) -> RequestError:
-    """One error for all nodes. What the user must correct, such as a token, comes before an outage."""
+    """Combine the errors from all nodes. A configuration error, such as a bad token, outranks an outage."""
     unreachable = [error for error in errors if isinstance(error, NotReached)]
     if len(unreachable) < len(errors):
         return next(error for error in errors if not isinstance(error, NotReached))

@@ -1,7 +1,7 @@
-"""What a client remembers about its nodes, and so in which order it tries them.
+"""The order in which a client tries its nodes, based on their recent successes and failures.
 
-Threads and signal handlers share it without a lock. Each change is one atomic step, and the worst result of
-a race is a request that tries the nodes in a less useful order.
+Threads and signal handlers share it without a lock. Each change is one atomic step, and the worst result of a
+race is a request that tries the nodes in a less useful order.
 """
 
 import time
@@ -11,14 +11,14 @@ from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
 AVOID_DURATION_S = 30.0
-"""For this long, a node that has timed out is tried last."""
+"""How long a node that has timed out is tried last."""
 PIN_DURATION_S = 60.0
-"""For this long, a named increment with an unknown outcome waits for its node, which may be gone for good."""
+"""How long an idempotent increment with an unknown outcome is pinned to its node, which may never return."""
 PINS_MAX = 4_096
 
 
 class NodeOrder:
-    """Some nodes, beginning with the one that answered last."""
+    """A rotation of node URLs that starts with the node that responded most recently."""
 
     def __init__(self, urls: Sequence[NodeUrl]) -> None:
         self._urls = tuple(urls)
@@ -41,7 +41,7 @@ class NodeOrder:
             self._avoided_until_s.pop(url, None)
 
     def rotate_past(self, url: NodeUrl) -> None:
-        """Begin with the next one, if ``url`` is the first."""
+        """If ``url`` is the preferred node, prefer the next one instead."""
         if self.first == url or self._urls[self._first_index] == url:
             self._first_index = (self._urls.index(url) + 1) % len(self._urls)
 
@@ -64,6 +64,6 @@ class NodeOrder:
         self._pins.pop((request.idempotency_key, request.target), None)
 
     def pinned_node(self, request: Request) -> NodeUrl | None:
-        """The node that a repeat of this request must go to, if any."""
+        """Return the node to which a retry of this request must go, if any."""
         pin = self._pins.get((request.idempotency_key, request.target)) if self._pins else None
         return pin[0] if pin is not None and time.monotonic() < pin[1] else None

@@ -1,4 +1,4 @@
-"""What a request means. An embedded node runs this directly, and ignores the request's HTTP form."""
+"""The transport-independent form of a request, which an embedded node executes without HTTP."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NamedTuple
@@ -13,10 +13,11 @@ Action = Literal[
 
 
 class ClientOperation(NamedTuple):
-    """The result of an action is an ``Entry`` or None, ``Siblings``, a ``Written``, a number or a bool.
+    """An action and its arguments.
 
-    ``batch`` and ``write`` return the results of their ``parts``, and the listings a list and a cursor. The
-    results of a ``HistoryAction`` are in ``history/results.py``.
+    Its result is an ``Entry`` or None, ``Siblings``, a ``Written``, an integer or a bool. ``batch`` and
+    ``write`` return the results of their ``parts``, and listings return a list and a cursor. The results of a
+    ``HistoryAction`` are defined in ``client/history/results.py``.
     """
 
     action: Action

@@ -1,7 +1,7 @@
-"""Sends requests to some nodes, from any thread, over connections that are kept open.
+"""A thread-safe pool of keep-alive connections to the nodes of a cluster.
 
 The pool has no lock, so a signal handler may use a client that it has interrupted. ``list.pop`` and
-``list.append`` are atomic, and a connection has one user between the two.
+``list.append`` are atomic, and a connection has a single user between the two.
 """
 
 import os
@@ -18,15 +18,15 @@ from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
 
-if TYPE_CHECKING:  # commands have no session, and start sooner without its imports
+if TYPE_CHECKING:  # CLI commands use no session, and start faster without this import
     from kvgossip.client.http.session import Session
 
 IDLE_CONNECTIONS_MAX = 64
-"""Connections to one node that are kept while nobody needs them."""
+"""The maximum number of idle connections per node."""
 
 
 class ConnectionPool:
-    """Requests to some nodes, one after the other until one answers."""
+    """Sends requests over pooled connections, failing over from node to node until one responds."""
 
     def __init__(self, node_order: NodeOrder, *, timeout_s: float, credentials: ClientCredentials) -> None:
         self.node_order = node_order
@@ -37,14 +37,16 @@ class ConnectionPool:
         self._idle: dict[NodeUrl, list[Connection]] = {}
 
     def send(self, request: Request) -> HttpResponse:
-        """Raises ``RequestError`` if no node answers."""
+        """Send a request with failover. Raises ``RequestError`` if no node responds."""
         return self._run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
 
     def send_in_session(self, session: "Session", request: Request) -> HttpResponse:
-        """Raises ``RequestError`` if no node answers.
+        """Send a request with failover and session guarantees.
 
-        Nearly every GET and PUT is served by the first node, and so does without the generators of session
-        and failover. They take over after any other outcome.
+        Raises ``RequestError`` if no node responds.
+
+        The first node serves nearly every GET and PUT, so a fast path makes that attempt directly. The
+        session and failover generators take over only if it fails.
         """
         node_order, timeout_s = self.node_order, self.timeout_s
         if request.method not in ("GET", "PUT"):
@@ -65,7 +67,7 @@ class ConnectionPool:
         return self._run_attempts(attempts, outcome)
 
     def close(self) -> None:
-        """Close the connections that nobody uses. Another request opens new ones."""
+        """Close the idle connections. A later request opens new ones."""
         if self._pid != os.getpid():
             self._reset_after_fork()
         for idle in list(self._idle.values()):
@@ -74,7 +76,10 @@ class ConnectionPool:
                     idle.pop().close()
 
     def _run_attempts(self, attempts: Attempts, outcome: AttemptResult | None = None) -> HttpResponse:
-        """Do what ``asking`` says, and return its answer. ``outcome`` is that of its last attempt, if any."""
+        """Perform the attempts that a failover generator yields, and return the final response.
+
+        If the generator has already yielded an attempt, ``outcome`` is the result of that attempt.
+        """
         while True:
             try:
                 attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None begins it

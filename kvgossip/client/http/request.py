@@ -1,4 +1,4 @@
-"""A request to a node, its response, and a call: a request together with what its response means."""
+"""The client's request and response types, and ``Call``, which pairs a request with its response parser."""
 
 import json
 from collections.abc import Callable, Iterable, Mapping
@@ -21,13 +21,13 @@ class Request(NamedTuple):
     body: bytes | None = None
     headers: Mapping[str, str] | None = None
     body_chunks: Iterable[bytes] | None = None
-    """A body that is sent while the answer comes."""
+    """A chunked request body, which is sent concurrently with reading the response."""
     is_streamed: bool = False
-    """Whether the body of a 200 is left to be read as it comes."""
+    """Whether the body of a 200 response is returned as a stream instead of being buffered."""
     fail_fast: bool = False
-    """Whether a node that says nothing for as long as a connection may take is passed over."""
+    """Whether the short connect timeout also applies while waiting for the response."""
     may_repeat: bool = False
-    """Whether a write may be done twice."""
+    """Whether the caller accepts that a write may be applied twice."""
     must_be_from_node: bool = False
     """Whether a success counts only if it shows that a node sent it, and not a proxy's error page."""
     operation: ClientOperation | None = None
@@ -37,7 +37,9 @@ class Request(NamedTuple):
     """How long the node may wait for its peers before it responds. This is added to the time-out."""
 
     def with_session(self, session: str) -> "Request":
-        """Return the request as a Python client sends it. This is several times faster than ``_replace``."""
+        """Return a copy with ``session`` and ``must_be_from_node`` set, several times faster than
+        ``_replace``.
+        """
         (
             method,
             target,
@@ -74,7 +76,7 @@ class Request(NamedTuple):
 
     @property
     def is_quick(self) -> bool:
-        """Whether a healthy node answers it at once, and another node may get it instead."""
+        """Whether a healthy node responds immediately, and the request can be retried on another node."""
         if not self.is_retryable or self.body_chunks is not None or len(self.body or b"") > QUICK_BYTES_MAX:
             return False
         return self.target == "/v1/batch" or (
@@ -83,12 +85,12 @@ class Request(NamedTuple):
 
     @property
     def is_retryable(self) -> bool:
-        """Whether it may be sent again, although a node may have done it."""
+        """Whether the request may be sent again, even though a node may already have applied it."""
         return self.may_repeat or self.method in ("GET", "HEAD")
 
     @property
     def may_apply_partially(self) -> bool:
-        """Whether a node that refuses it may have done a part: of a batch, or of a delete by prefix."""
+        """Whether a rejected request may have been partially applied, as a batch or a range delete can be."""
         is_multi_key = self.target.startswith(("/v1/kv?", "/v1/mv?"))
         if self.target.startswith(("/v1/set/", "/v1/map/")):
             is_multi_key = "?" not in self.target  # else it names one member or field
@@ -100,7 +102,7 @@ class HttpResponse(NamedTuple):
     headers: Headers
     body: bytes
     stream: Any = None
-    """What reads the body of a 200 as it comes (``connection.Stream``); ``body`` is then empty."""
+    """The reader of a streamed 200 response (``connection.Stream``). If it is set, ``body`` is empty."""
 
     @property
     def context(self) -> str | None:
@@ -108,7 +110,7 @@ class HttpResponse(NamedTuple):
 
     @property
     def session(self) -> str | None:
-        """Its token. JSON lines end with it, because a long answer knows it only then."""
+        """The session token. NDJSON responses carry it in their last line, since it is not known earlier."""
         token = self.headers.get("Kv-Session")
         if token is not None:
             return token
@@ -117,21 +119,21 @@ class HttpResponse(NamedTuple):
 
     @property
     def is_problem(self) -> bool:
-        """Whether a node refused the request. Else a 4xx or 5xx comes from something in front of it."""
+        """Whether this is a node's problem document. Any other 4xx or 5xx response comes from a proxy."""
         has_problem_type = self.headers.media_type == PROBLEM_TYPE  # other servers use that type, too
         return has_problem_type and (not self.body or b'"/problems/' in self.body)
 
     @property
     def problem(self) -> str:
-        """The name of the cause, such as ``not-found``; empty if there is none."""
+        """The problem type, such as ``not-found``, or an empty string if there is none."""
         try:
             return str(self.json().get("type", "")).removeprefix("/problems/") if self.is_problem else ""
-        except (ValueError, RequestError):  # the answer to a HEAD has no body
+        except (ValueError, RequestError):  # the response to a HEAD has no body
             return ""
 
     @property
     def detail(self) -> str:
-        """What the node says was wrong, without the kind of problem; empty if it says nothing."""
+        """The ``detail`` field of the problem document, or an empty string if there is none."""
         try:
             return str(self.json().get("detail", ""))
         except (ValueError, RequestError):
@@ -139,16 +141,19 @@ class HttpResponse(NamedTuple):
 
     @property
     def is_behind(self) -> bool:
-        """Whether the node lacks writes of the request's session, and has done nothing."""
+        """Whether the node rejected the request because it is missing writes from the request's session."""
         return self.status == 503 and self.problem == "behind"
 
     @property
     def may_be_applied(self) -> bool:
-        """False if the node says that it cannot serve now, and has certainly stored nothing."""
+        """False if the node reports that it is unavailable and has certainly stored nothing."""
         return self.status != 503 or self.problem == "outcome-unknown"
 
     def json(self) -> dict[str, Any]:
-        """Raises ``ValueError``, or ``RequestError`` for another JSON than an object."""
+        """Parse the body as a JSON object.
+
+        Raises ``ValueError``, or ``RequestError`` for another JSON type.
+        """
         document = json.loads(self.body)
         if not isinstance(document, dict):
             kind = type(document).__name__
@@ -156,7 +161,7 @@ class HttpResponse(NamedTuple):
         return document
 
     def error(self) -> Refused:
-        """What the node says was wrong, in one line."""
+        """Build the exception for an error response, with a one-line message."""
         try:
             message = describe_problem(self.json())
             if self.problem == "unknown-path":
@@ -167,11 +172,13 @@ class HttpResponse(NamedTuple):
 
 
 class Call(NamedTuple, Generic[T]):
+    """A request, and the functions that convert its response to the caller's result."""
+
     request: Request
     read: Callable[[HttpResponse], T]
-    """Raises ``RequestError`` if the node refused it."""
+    """Parses the HTTP response. Raises ``RequestError`` if the node rejected the request."""
     finish: Callable[[Any], T] | None = None
-    """Turns the result of the request's ``operation`` into that of the call, if they differ."""
+    """On an embedded node, converts the result of ``request.operation``. None if it needs no conversion."""
 
 
 def integer_call(request: Request, field: str) -> Call[int]:
@@ -190,6 +197,6 @@ def expect_status(response: HttpResponse, *statuses: int) -> None:
 
 
 def describe_problem(problem: Mapping[str, object]) -> str:
-    """Title and detail, unless the detail says all."""
+    """Format a problem document as ``title: detail``, omitting the title if the detail starts with it."""
     title, detail = str(problem["title"]), str(problem["detail"])
     return detail if detail.lower().startswith(title.lower()) else f"{title}: {detail}"

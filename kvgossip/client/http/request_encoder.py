@@ -14,7 +14,7 @@ _ILLEGAL_CHARACTER_MESSAGE = "the request target or a header contains an illegal
 
 
 class RequestEncoder:
-    """The requests to one node."""
+    """Encodes the requests for one node, and caches their formatted headers."""
 
     def __init__(self, url: NodeUrl, credentials: ClientCredentials) -> None:
         """Raises ``UnicodeError`` if the host name is invalid."""
@@ -23,7 +23,7 @@ class RequestEncoder:
         self._headers = {"Host": _host_header(url), "Accept-Encoding": "identity", **credentials.headers(url)}
         self._default_lines = self._format_headers({})
         self._last_headers: Mapping[str, str] = {}
-        """Those of the last request that had any. Most writes repeat them."""
+        """The extra headers of the last request that had any. Most writes repeat them."""
         self._last_lines = self._default_lines
 
     def encode(self, request: Request, body: bytes | None, *, is_chunked: bool = False) -> bytes:

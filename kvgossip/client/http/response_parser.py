@@ -1,15 +1,15 @@
-"""Parses one HTTP/1.x response without any I/O, for both the synchronous and the ``asyncio`` connection.
+"""A sans-I/O parser for one HTTP/1.x response, shared by the synchronous and ``asyncio`` connections.
 
 The parser is fed the bytes of a connection in pieces of any size, and returns the body as it arrives. It
-holds at most ``HEAD_BYTES_MAX`` between two calls. Something that is not HTTP is rejected by its first bytes,
+buffers at most ``HEAD_BYTES_MAX`` between two calls. Input that is not HTTP is rejected by its first bytes,
 so a client does not wait for a server that will never finish a response.
 
 A response whose end is ambiguous is an error, because the next response on the connection would be misread.
-So is a compressed body, which the client never requests and would mistake for the value.
-Bare line feeds and folded header lines are accepted, since old proxies send them.
+So is a compressed body, which the client never requests and would mistake for the value. Bare line feeds and
+folded header lines are accepted, since old proxies send them.
 
-Most responses are small and arrive in one piece. ``parse_whole`` reads those with a single pattern, and
-leaves all others to ``ResponseParser``. A fuzz test holds the two to the same results.
+Most responses are small and arrive in one piece. ``parse_simple_response`` reads those with a single regular
+expression, and leaves all others to ``ResponseParser``. A fuzz test checks that the two agree.
 
 Sources: RFC 9112, sections 2.2 (line ends), 4 (the status line), 5.2 (folding), 6.3 (the length of a body),
 7.1 (chunks) and 9.3 (persistence).
@@ -72,7 +72,7 @@ class EncodedResponse(ResponseError):
 
 
 def parse_simple_response(method: str, data: bytes) -> HttpResponse | None:
-    """Return the response if ``data`` is exactly one of the usual form, which leaves the connection open."""
+    """Parse ``data`` if it is exactly one complete, unchunked keep-alive response. Otherwise return None."""
     head = _SIMPLE_HEAD.match(data, 0, HEAD_BYTES_MAX)
     if head is None:
         return None
@@ -86,7 +86,7 @@ def parse_simple_response(method: str, data: bytes) -> HttpResponse | None:
 
 
 class ResponseParser:
-    """The response to one request."""
+    """An incremental parser for the response to one request."""
 
     __slots__ = (
         "_interim_count",
@@ -142,7 +142,7 @@ class ResponseParser:
         else:
             raise NotHttp if self._pending else ConnectionResetError
 
-    # Each step consumes some of ``data`` from the index ``at`` on, and returns the index of the rest.
+    # Each step consumes some of ``data``, starting at ``offset``, and returns the offset of the rest.
 
     def _read_head(self, data: bytes, offset: int, parts: list[bytes]) -> int:
         head, offset = self._collect_head(data, offset)

@@ -1,14 +1,14 @@
-"""Session guarantees: a client reads its own writes, and never older data than before (``Kv-Session``).
+"""Session guarantees: read-your-writes and monotonic reads, through the ``Kv-Session`` header.
 
-Every request carries the session's tokens, and a node waits up to a second until it has all that they name.
-Concurrent requests each return a token that knows only its own request. So the client keeps them all, sends
-them together, and gets one merged token back.
+Every request carries the session's tokens, and a node waits up to a second until it has all the writes that
+they cover. Concurrent requests return tokens that do not cover each other. The client therefore keeps them
+all, sends them together, and gets one merged token back.
 
 If a node dies before it has replicated a write, no other node can ever satisfy the session. The client then
-asks the others whether they can, and otherwise starts a new session instead of failing on every key.
+probes the other nodes. If none is up to date, it starts a new session instead of failing on every key.
 
-There is no lock, which a signal handler or a forked process could find held. Within a session, a token is
-removed only by a request that has sent it, after that request has added the token that includes it.
+There is no lock, because a signal handler or a forked process could deadlock on it. Within a session, a token
+is removed only by a request that has sent it, after that request has added the token that covers it.
 """
 
 import logging
@@ -32,35 +32,36 @@ from kvgossip.client.nodes.node_url import NodeUrl
 
 NEW_SESSION = "new"
 TOKENS_MAX = 16
-"""Of more, only the latest are sent: a node takes 65 KiB of them."""
+"""Only this many of the latest tokens are sent, because a node limits the header to 65 KiB."""
 ABANDONED_TOKENS_MAX = 4_096
 WARNING_INTERVAL_S = 60.0
-"""One lost node ends many sessions, of threads and of browsers. They share one warning."""
+"""Rate-limits the warning, because losing one node ends the sessions of many threads and browsers."""
 _TOKEN = re.compile(r"[\w-]+", re.ASCII)
 _log = logging.getLogger("kvgossip.client")
 _PROBE_TARGET = "/v1/kv?keys&limit=1&max-wait=0"
-"""A cheap read that says at once whether a node is behind a session."""
+"""A cheap read that reports, without waiting, whether a node is behind a session."""
 
 _Tokens = dict[object, str]
-"""Each token under a key of its own, so that a request removes exactly what it has sent."""
+"""Each token has a unique key, so that a request removes exactly the tokens that it has sent."""
 SessionSnapshot = tuple[str, _Tokens, _Tokens]
-"""What a request sends: the value of its header, the tokens in that, and the table that they came from."""
+"""The header value for a request, a copy of the tokens in it, and the live table that they came from."""
 
 
 @dataclass(slots=True)
 class _AbandonedSessions:
-    """What the sessions of one client have given up."""
+    """The sessions that a client has abandoned because no reachable node had their writes."""
 
     tokens: set[str] = field(default_factory=set)
-    """A browser brings its token again with each request, and must not wait each time."""
+    """A browser resends its token with each request. Remembering the token avoids a wait each time."""
     warned_at_s: float = -inf
 
 
 class Session:
     def __init__(self, token: str | None = "", *, is_strict: bool = False) -> None:
-        """``token``: the ``text`` of another session, from any process. None means no session at all.
+        """Continue the session whose ``text`` is ``token``, from any process. None disables sessions.
 
-        It may come from a browser, so what is no token is left out. A strict session is never given up.
+        The token may come from a browser, so malformed parts are ignored. A strict session is never
+        abandoned.
         """
         parts = [part.strip() for part in (token or "").split(",")]
         self._tokens: _Tokens = {object(): part for part in parts if _TOKEN.fullmatch(part)}
@@ -79,18 +80,18 @@ class Session:
 
     @property
     def text(self) -> str:
-        """Continues elsewhere as ``Session(text)``. Empty before the first response."""
+        """The serialized session, which ``Session(text)`` continues. Empty before the first response."""
         return ", ".join(_distinct(self._tokens.copy()))
 
     def snapshot(self) -> SessionSnapshot:
-        """Return what a request that begins now must send."""
+        """Capture the tokens to send with a request that starts now."""
         current = self._tokens
         sent = current.copy()
         text = ", ".join(sent.values() if len(sent) < 2 else _distinct(sent))
         return (text or NEW_SESSION) if self._is_enabled else "", sent, current
 
     def update(self, snapshot: SessionSnapshot, response: HttpResponse) -> None:
-        """Take the token of the final response to a request that has sent ``snapshot``."""
+        """Replace the tokens in ``snapshot`` with the token from the request's final response."""
         text, sent, _ = snapshot
         token = response.session if text else None
         if token is not None and (token != text or len(sent) != 1):
@@ -103,10 +104,11 @@ class Session:
         timeout_s: float,
         first_attempt_state: tuple[SessionSnapshot, Sequence[NodeUrl]] | None = None,
     ) -> Attempts:
-        """Send a request like ``fail_over.ask``, as part of this session.
+        """Send a request like ``failover.send_with_failover``, as part of this session.
 
-        ``begun`` has the snapshot and the order of nodes with which the caller has made the first attempt
-        already. That attempt is yielded all the same, whatever other requests have changed since.
+        If the caller has already made the first attempt, ``first_attempt_state`` holds the snapshot and the
+        node order that it used. The generator still yields that same attempt first, regardless of what other
+        requests have changed since.
         """
         has_searched = False
         while True:
@@ -119,7 +121,8 @@ class Session:
                 else send_in_order(node_order, urls, session_request, timeout_s)
             )
             if sent and response.status == 400 and response.problem == "bad-token":
-                # Another cluster, or another secret since. A node of 0.2.0 takes one token at a time.
+                # The token is from another cluster, or the secret has changed, or the node runs 0.2.0 and
+                # accepts only one token at a time.
                 texts = _distinct(sent)
                 self._replace(sent, texts[-1] if len(texts) > 1 else "")
             elif sent and response.is_behind:
@@ -140,7 +143,7 @@ class Session:
         self._abandon(self._tokens)
 
     def _replace(self, sent: _Tokens, token: str) -> None:
-        """``token`` includes all of ``sent``. Other requests may have added more meanwhile."""
+        """Replace ``sent`` with ``token``, which covers them. Tokens added by other requests are kept."""
         if token:
             if self._abandoned.tokens:
                 self._abandoned.tokens.discard(token)
@@ -172,15 +175,12 @@ def _distinct(tokens: _Tokens) -> list[str]:
 def _find_up_to_date_node(
     node_order: NodeOrder, session: str, timeout_s: float
 ) -> Generator[Attempt, AttemptResult, bool]:
-    """Make a node that has all of a session the first one. False if no other node that answers has."""
+    """Prefer another node that has all the session's writes. Return False if no reachable node does."""
     for url in node_order.order()[1:]:
         if not node_order.is_avoided(url):
             probe = Request("GET", _PROBE_TARGET).with_session(session)
             outcome = yield from probe_node(node_order, url, probe, timeout_s)
-            if isinstance(outcome, HttpResponse) and outcome.status in (
-                200,
-                403,
-            ):  # 403: it may not list, so try it
+            if isinstance(outcome, HttpResponse) and outcome.status in (200, 403):  # 403: unknown, so try it
                 node_order.prefer(url)
                 return True
     return False

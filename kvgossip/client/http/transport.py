@@ -55,14 +55,14 @@ class Transport:
         return self._pid != os.getpid()
 
     def is_idle(self) -> bool:
-        """False if the other side has closed the connection, or has sent something unasked."""
+        """False if the peer has closed the connection, or has sent unsolicited data."""
         if self._read_poller is not None and not self._read_poller.poll(0):
             return True
         if self.is_inherited:
             return False
         try:
             self._socket.recv(1)
-        except (BlockingIOError, SSLWantReadError):  # TLS may have received a message of its own
+        except (BlockingIOError, SSLWantReadError):  # the data may have been a TLS control message
             return True
         except OSError:
             pass
@@ -102,7 +102,7 @@ class Transport:
         if self._pid == os.getpid():
             try:
                 return sock.recv(RECEIVE_BYTES)
-            except _WOULD_BLOCK:  # TLS has received only a part of a record, or a message of its own
+            except _WOULD_BLOCK:  # only a partial TLS record or a control message has arrived
                 pass
         return self.receive()
 

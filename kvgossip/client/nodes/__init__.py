@@ -1,1 +1,1 @@
-"""Which nodes a client knows, and how it proves who it is."""
+"""Connection settings: node URLs, account credentials and trusted certificates."""

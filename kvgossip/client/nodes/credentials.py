@@ -1,8 +1,8 @@
-"""How a client proves who it is, and which certificates of nodes it trusts.
+"""The client's account credentials and TLS trust settings.
 
-``ca_file`` names the authority that has signed the certificates of the nodes, or such a certificate itself;
-then no other authority is trusted. A token goes to the nodes that the user has named, and nowhere else: no
-redirect is followed. A user and a password in a URL go before it.
+``ca_file`` holds the CA that signed the nodes' certificates, or a node certificate itself. If it is set, no
+other CA is trusted. A token is sent only to the configured nodes, because redirects are never followed. A
+user name and password in a URL take precedence over the token.
 """
 
 import re
@@ -16,21 +16,24 @@ from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.client.nodes.text_encoding import utf8_start_offset
 
 TOKEN_VARIABLE = "KVGOSSIP_TOKEN"
-"""Has a token itself. It is no setting, so that no file of settings has a secret, and nothing prints it."""
+"""The environment variable for the token.
+
+It is not a setting, which keeps the secret out of configuration files and printed settings.
+"""
 FILE_BYTES_MAX = 1 << 20
 _LOOPBACK = re.compile(r"localhost|127\.[\d.]+|::1")
 _TOKEN = re.compile(r"[!-~]+")
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 _DER_PREFIX = b"\x30\x82"
-"""How a certificate begins that is not saved as text."""
+"""The first bytes of a certificate in binary (DER) form."""
 
 _UNKNOWN_AUTHORITY, _NAME_MISMATCH = (2, 18, 19, 20, 21), (62, 64)
 _NOT_YET_VALID, _EXPIRED = 9, 10
-"""Why OpenSSL does not trust a certificate (X509_STORE_CTX_get_error(3))."""
+"""OpenSSL's verification error codes; see X509_STORE_CTX_get_error(3)."""
 
 
 class SettingNames(NamedTuple):
-    """What errors call the settings: what somebody has to write to mend them."""
+    """The names by which error messages refer to settings. They differ between the library and the CLI."""
 
     url: str = "url"
     ca_file: str = "ca_file"
@@ -38,6 +41,8 @@ class SettingNames(NamedTuple):
 
 
 class ClientCredentials:
+    """Supplies the Authorization header and the TLS context, and explains their failures."""
+
     def __init__(
         self,
         setting_names: SettingNames = SettingNames(),  # noqa: B008 (it cannot change)
@@ -47,9 +52,9 @@ class ClientCredentials:
         token: str | None = None,
         skip_verification: bool = False,
     ) -> None:
-        """``own_certificate``: that of the node on this machine, by whatever name it is reached.
+        """``pinned_certificate`` is the local node's certificate, which is accepted for any host name.
 
-        ``is_anybody``: trust every certificate, and show no secret.
+        ``skip_verification`` accepts every certificate, and therefore sends no credentials.
         """
         self.setting_names = setting_names
         self.ca_file = ca_file
@@ -62,11 +67,11 @@ class ClientCredentials:
 
     @property
     def default_scheme(self) -> str:
-        """That of an address without one: who names an authority wants it to be asked."""
+        """The scheme for an address that has none. Configuring a CA implies HTTPS."""
         return "http" if self.ca_file is None else "https"
 
     def headers(self, url: NodeUrl) -> dict[str, str]:
-        """The headers that say to a node who asks."""
+        """Return the authentication headers for a node."""
         if self._skip_verification:
             return {}
         if url.credentials is not None:
@@ -77,7 +82,7 @@ class ClientCredentials:
 
     @property
     def tls_context(self) -> ssl.SSLContext:
-        """Raises ``SettingError`` if a file has no certificate."""
+        """The TLS context, created on first use. Raises ``SettingError`` if a file has no certificate."""
         if not isinstance(self._context, ssl.SSLContext):  # gevent replaces that class when it patches ssl
             self._context = self._make_context()
         return self._context
@@ -88,18 +93,18 @@ class ClientCredentials:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         elif self.ca_file is not None:
-            # Also a certificate that a node has signed itself, or whose authority is not at hand.
+            # The file may also hold a node's own certificate, self-signed or without its CA.
             context = _context_from_file("ca-file", self.ca_file)
         elif self._pinned_certificate is not None:
             context = _context_from_file("tls-cert", self._pinned_certificate, leaf_only=True)
             context.check_hostname = False
-            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it is the one, however it was made
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # a pinned certificate needs no strict checks
         else:
             context = ssl.create_default_context()
         return context
 
     def describe_tls_error(self, error: ssl.SSLError) -> str:
-        """Why there is no encrypted connection, and what to do."""
+        """Explain why the TLS handshake failed, and suggest a remedy."""
         if not isinstance(error, ssl.SSLCertVerificationError):
             _, is_alert, detail = (error.reason or "").partition("ALERT_")
             if is_alert:
@@ -122,7 +127,7 @@ class ClientCredentials:
         return f"its certificate is invalid ({detail}); reissue it"
 
     def authentication_hint(self, url: NodeUrl) -> str:
-        """What to do if a node does not know who asks."""
+        """Suggest a remedy for a 401 response."""
         if url.credentials is not None:
             return f"check the user name and password in {self.setting_names.url}"
         if self.has_token:
@@ -131,9 +136,9 @@ class ClientCredentials:
         return f"pass a token with {self.setting_names.token}, or a password with {self.setting_names.url} {with_password}"
 
     def warn_if_unencrypted(self, url: NodeUrl) -> None:
-        """Say once to a person that a secret is sent in a way that others can read.
+        """Warn once on a terminal that credentials are being sent in plaintext.
 
-        Scripts are left alone: nobody there would act, and some take any message for a failure.
+        Scripts get no warning, because it would go unread, and some treat any message as a failure.
         """
         is_private = url.is_encrypted or _LOOPBACK.fullmatch(url.host)
         if is_private or self._has_warned or not self.headers(url) or not sys.stderr.isatty():
@@ -148,7 +153,11 @@ class ClientCredentials:
 
 
 def find_token(file: Path | None, environment_value: str) -> str | None:
-    """The token of ``file``, or else the text of ``TOKEN_VARIABLE``. Raises ``SettingError`` without it."""
+    """Return the token from ``file``, or else from ``environment_value``, or None if neither is given.
+
+    Raises ``SettingError`` if the file is unreadable or empty, or the token is malformed. The message never
+    contains the token.
+    """
     text, source = environment_value.strip(), TOKEN_VARIABLE
     if file is not None:
         content = _read(file, "token-file")
@@ -162,13 +171,13 @@ def find_token(file: Path | None, environment_value: str) -> str | None:
 
 
 def _context_from_file(setting: str, file: Path, *, leaf_only: bool = False) -> ssl.SSLContext:
-    """Trusts the certificates of a file, or only the first: further ones are those of its authority.
+    """Create a TLS context that trusts the certificates in a file. Raises ``SettingError`` if it has none.
 
-    Raises ``SettingError`` if there are none.
+    With ``leaf_only``, only the first certificate is trusted, and not the CA chain that follows it.
     """
     content = _read(file, setting)
     if not content.startswith(_DER_PREFIX):
-        utf8_start_offset(file, content)  # names UTF-16
+        utf8_start_offset(file, content)  # raises a specific error for UTF-16
     try:
         certificates = [ssl.PEM_cert_to_DER_cert(pem.decode()) for pem in _CERTIFICATE.findall(content)]
         trusted = certificates[0] if certificates and leaf_only else b"".join(certificates) or content

@@ -1,7 +1,8 @@
-"""The URLs of nodes as people write them: one, or several with commas between them.
+"""Parses comma-separated node URLs, and redacts the credentials in them.
 
-A URL may lead to a proxy in front of a node, so it can have ``https``, a path, and ``user:password@``, which
-is sent as Basic authentication (RFC 7617). User and password are secrets: people see ``***`` in their place.
+A URL may point to a proxy in front of a node, so it can have ``https``, a path, and ``user:password@``, which
+is sent as Basic authentication (RFC 7617). Messages show ``***`` in place of both the user name and the
+password.
 """
 
 import re
@@ -11,9 +12,9 @@ from urllib.parse import quote, unquote, urlsplit
 from kvgossip.client.errors import SettingError
 
 _SECRET = re.compile(r"(?<=://)(?:(?!,\s*\w+://).)*@")
-"""From a scheme to the last @ before the next URL: a password may hold an @ or a slash by mistake."""
+"""Matches from a scheme to the last @ before the next URL, since a password may have an unescaped @ or /."""
 _SECRET_WITHOUT_SCHEME = re.compile(r"(?<![^\s,='\"/])[\w.%+~-]+:(?!//)\S+@")
-"""``user:password@`` where somebody forgot the scheme before it."""
+"""Matches ``user:password@`` in a URL whose scheme was omitted."""
 _INVITATION_KEY = re.compile(r"(?<=\b[0-9a-fA-F]{8})[0-9a-fA-F]{32}(?=@)")
 _URL_SEPARATOR = re.compile(r",(?=\s*(?:\w+://|[\w.-]+:\d+\s*(?:,|$)))|,\s*$")
 _HOST_AND_PORT = re.compile(r"[\w.-]+:\d+")
@@ -26,17 +27,17 @@ class NodeUrl(NamedTuple):
     host: str
     port: int
     path: str
-    """What a proxy needs before the path of a request; without a slash at the end."""
+    """The path prefix that a proxy requires, without a trailing slash."""
     credentials: str | None
     """``user:password``"""
     redacted: str
-    """The URL for people."""
+    """The URL without credentials, for messages and logs."""
 
 
 def parse_urls(text: str, scheme: str = "http", *, setting: str = "url") -> list[NodeUrl]:
-    """``scheme`` is that of an address without one. ``setting``: what an error calls the place of the text.
+    """Parse one or more URLs. Raises ``SettingError`` if any is invalid.
 
-    Raises ``SettingError`` if a URL cannot be used.
+    ``scheme`` applies to addresses without one. ``setting`` names the source of ``text`` in error messages.
     """
     parts = [part.strip() for part in _URL_SEPARATOR.split(text)]
     return [_parse(part, scheme, setting) for part in parts if part] or [_parse(text, scheme, setting)]
@@ -48,10 +49,7 @@ def is_host_and_port(text: str) -> bool:
 
 
 def redact_secrets(text: str) -> str:
-    """``text`` with ``***`` in place of every ``user:password`` in a URL, also in one without a scheme.
-
-    And in place of the key of an invitation.
-    """
+    """Replace invitation keys, and ``user:password`` in URLs with or without a scheme, by ``***``."""
     return _INVITATION_KEY.sub("***", _SECRET_WITHOUT_SCHEME.sub("***@", _SECRET.sub("***@", text)))
 
 

@@ -1,4 +1,4 @@
-"""Text files as people save them: an editor may have put a byte-order mark first, or written UTF-16."""
+"""Detects byte-order marks, UTF-16 and gzip in user-supplied files that should be UTF-8 text."""
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from os import PathLike
@@ -7,13 +7,13 @@ from kvgossip.client.errors import SettingError
 
 GZIP_MAGIC = b"\x1f\x8b"
 HEAD_BYTES = 4
-"""As many bytes of a file show how it was saved."""
+"""The number of leading bytes that are needed to detect the encoding."""
 
 
 def utf8_start_offset(name: str | PathLike[str], head: bytes) -> int:
-    """Where the text of a file begins: behind its byte-order mark, if it has one.
+    """Return the offset at which a file's text starts, skipping a UTF-8 byte-order mark.
 
-    Raises ``SettingError`` if ``head``, its first bytes, shows that it is no UTF-8.
+    Raises ``SettingError`` if ``head``, the first bytes of the file, shows that it is not UTF-8.
     """
     if head.startswith(GZIP_MAGIC):
         raise SettingError(f"{name} is compressed with gzip; decompress it first")

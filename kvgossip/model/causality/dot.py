@@ -1,10 +1,11 @@
-"""Dots: the names of writes.
+"""Dots: the unique identifiers of writes.
 
-A writer numbers its dots one by one. A later start that keeps the writer id continues at a counter made from
-its wall time (``first_counter``). That is above every counter that a copy of its directory can have issued.
+A writer numbers its writes consecutively. If it keeps its writer ID across a restart, it resumes at a counter
+derived from the wall clock (``first_counter``). That counter is above any that a copy of its data directory
+can have issued.
 
-Source: Almeida, Baquero, Gonçalves, Preguiça, Fonte, "Scalable and Accurate Causality Tracking for
-Eventually Consistent Stores" (2014).
+Source: Almeida, Baquero, Gonçalves, Preguiça, Fonte, "Scalable and Accurate Causality Tracking for Eventually
+Consistent Stores" (2014).
 """
 
 import re
@@ -16,16 +17,16 @@ from kvgossip.model.ids import ReplicaId
 COUNTER_MAX = (1 << 64) - 1
 _DOT = re.compile(r"([0-9a-f]{16})-([1-9][0-9]{0,19})")
 START_BITS = 20
-"""A start has room for a million dots per millisecond before it reaches the range of a later start."""
+"""A process can issue a million dots per millisecond without reaching the counters of a later restart."""
 START_WALL_MS_MAX = 1 << 43
-"""The year 2248. No start begins at a later time: a counter has 64 bits, and the dots after it need room."""
+"""The latest supported start time (the year 2248), which leaves headroom in the 64-bit counter."""
 
 
 class Dot(NamedTuple):
-    """(writer id, counter): names one write for ever. ``counter`` starts at 1.
+    """A writer ID and a counter, which together identify one write. ``counter`` starts at 1.
 
-    A node counts its writes to all keys together, so the dots of one key have holes between them. For the
-    dots of one key see ``model/causality/version_vector.py``, for those that a node holds ``model/causality/node_clock.py``.
+    A node uses one counter for all keys, so the dots of a single key are not consecutive. ``VersionVector``
+    is a set of dots of one key, and ``NodeClock`` is the set of dots that a node has applied.
     """
 
     writer: ReplicaId
@@ -36,7 +37,7 @@ class Dot(NamedTuple):
 
 
 def parse_dot(text: str) -> Dot:
-    """The dot that ``str`` wrote. Raises ``EncodingError``."""
+    """Parse the output of ``str(dot)``. Raises ``EncodingError``."""
     match = _DOT.fullmatch(text)
     if match is None or int(match[2]) > COUNTER_MAX:
         raise EncodingError(
@@ -46,10 +47,10 @@ def parse_dot(text: str) -> Dot:
 
 
 def first_counter(last: int, wall_ms: int) -> int:
-    """The first counter of a start whose writer id has issued counters up to ``last``."""
+    """Return the counter at which a restarted writer resumes, given the ``last`` one that it issued."""
     return max(last + 1, wall_ms << START_BITS)
 
 
 def is_restart_counter(counter: int) -> bool:
-    """True if a start began at ``counter``: the hole below it then misses no dots."""
+    """Return True if a restart resumed at ``counter``, so that the gap below it contains no writes."""
     return counter % (1 << START_BITS) == 0

@@ -1,11 +1,11 @@
-"""Stamps of a hybrid logical clock: 48 bits of milliseconds and a 16-bit logical counter, as one integer.
+"""Hybrid logical clock (HLC) timestamps: 48 bits of milliseconds and a 16-bit logical counter.
 
-Source: Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical Physical Clocks" (2014). On one integer the
-algorithm is nothing but maxima. When the wall clock stands still for 65,536 stamps, the logical counter
-carries into the milliseconds by itself.
+Source: Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical Physical Clocks" (2014). With both parts packed
+into one integer, the algorithm reduces to taking maxima. If 65,536 timestamps are issued within one
+millisecond, the logical counter carries into the milliseconds.
 
-We leave the paper in one place: a stamp from elsewhere that is further ahead than a limit does not pull the
-clock along (``observe_stamp``), so one node with a wrong clock does not drag the others into its future.
+We deviate from the paper in one respect: a remote timestamp that is too far ahead does not advance the local
+clock (``observe_stamp``). One node with a wrong clock therefore cannot drag the others into the future.
 """
 
 from typing import NewType
@@ -30,18 +30,21 @@ def stamp_ms(stamp: Stamp) -> int:
 
 
 def next_stamp(last: Stamp, *, wall_ms: int, above: Stamp = STAMP_ZERO) -> Stamp:
-    """The stamp of a new write: above the ``last`` one and that of the entry it replaces (``above``), and not
-    behind the wall clock."""
+    """Return the timestamp for a new write.
+
+    It exceeds both the ``last`` one issued and ``above``, the timestamp of the entry being replaced, and it
+    is not behind the wall clock.
+    """
     return Stamp(max(last + 1, above + 1, wall_ms << LOGICAL_BITS))
 
 
 def observe_stamp(last: Stamp, remote: Stamp, *, wall_ms: int, drift_ms_max: int) -> Stamp:
-    """The clock after ``seen`` came from a peer. A stamp too far ahead of ``wall_ms`` does not move it."""
+    """Return the clock after receiving ``remote``, which is ignored if it is too far ahead of ``wall_ms``."""
     if remote <= last or stamp_ms(remote) > wall_ms + drift_ms_max:
         return last
     return remote
 
 
 def format_stamp(stamp: Stamp) -> str:
-    """``milliseconds.logic``: a string, because 64 bits do not fit a JavaScript number."""
+    """Format as ``milliseconds.logical``. It is a string because 64 bits do not fit a JavaScript number."""
     return f"{stamp >> LOGICAL_BITS}.{stamp & 0xFFFF}"

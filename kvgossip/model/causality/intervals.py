@@ -1,7 +1,7 @@
-"""Runs: a set of counters of one replica, as ranges ``(first, last)``, both inclusive.
+"""Sets of one writer's dot counters, stored as inclusive ``(first, last)`` intervals.
 
-Node clocks (``model/causality/node_clock.py``) and covers (``model/causality/version_vector.py``) are made of them. Invariant: runs are
-ascending, disjoint and never adjacent, so equal sets have equal runs.
+Node clocks and version vectors are built from them. Invariant: intervals are ascending, disjoint and never
+adjacent, so equal sets have equal representations.
 """
 
 from bisect import bisect_right
@@ -10,11 +10,10 @@ from collections.abc import Sequence
 Intervals = tuple[tuple[int, int], ...]
 
 _ABOVE_ALL_COUNTERS = 1 << 64
-"""Above every counter."""
 
 
 def contains(intervals: Intervals, counter: int) -> bool:
-    """True if ``counter`` is in one of the ``runs``, of which there is at least one."""
+    """Return True if ``counter`` is in ``intervals``, which must not be empty."""
     first, last = intervals[0]
     if counter <= last:  # nearly always: a replica's dots arrive in order
         return first <= counter
@@ -22,19 +21,19 @@ def contains(intervals: Intervals, counter: int) -> bool:
 
 
 def contains_all(intervals: Intervals, others: Intervals) -> bool:
-    """True if every counter of ``others`` is in ``runs``."""
+    """Return True if ``others`` is a subset of ``intervals``."""
     return intervals == others or all(
         any(first <= low and high <= last for first, last in intervals) for low, high in others
     )
 
 
 def count_within(intervals: Intervals, first: int, last: int) -> int:
-    """How many counters of ``runs`` are from ``first`` to ``last``."""
+    """Count the members of ``intervals`` from ``first`` to ``last``, inclusive."""
     return sum(max(min(high, last) - max(low, first) + 1, 0) for low, high in intervals)
 
 
 def add_interval(intervals: Intervals, first: int, last: int) -> Intervals:
-    """``runs`` with the counters from ``first`` to ``last`` added."""
+    """Return ``intervals`` with the counters from ``first`` to ``last`` added."""
     if not intervals:
         return ((first, last),)
     low, high = intervals[-1]
@@ -46,7 +45,7 @@ def add_interval(intervals: Intervals, first: int, last: int) -> Intervals:
 
 
 def union(intervals: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]) -> Intervals:
-    """The union of two sets of runs. Each is in order, so sorting them together takes linear time."""
+    """Return the union. Both inputs are sorted, so sorting them together takes linear time."""
     merged: list[tuple[int, int]] = []
     for low, high in sorted([*intervals, *others]):
         if merged and low <= merged[-1][1] + 1:

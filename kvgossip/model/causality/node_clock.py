@@ -1,15 +1,16 @@
-"""The node clock: exactly the dots whose effect a node holds.
+"""The node clock: the set of all dots whose effects a node has applied.
 
-A version vector *with gaps*: for each replica the ranges of counters that are covered. The clock of a node
-must never cover a write whose effect the node did not receive. So it grows dot by dot as entries are merged,
-and takes in a peer's whole clock only when an exchange has settled every difference.
+It is a node-wide version vector with gaps, stored as ranges of counters per writer. It must never cover a
+write whose effect the node has not received. It therefore grows dot by dot as entries are merged, and absorbs
+a peer's entire clock only after an anti-entropy exchange has repaired every difference.
 
-Clocks are immutable. So "the clock read *before* the first comparison" (``protocol/anti_entropy/initiator.py``)
-is a plain reference: it stays as it was while the node goes on.
+Clocks are immutable, so a reference is a snapshot. ``protocol/anti_entropy/initiator.py`` relies on this to
+keep the clock as it was before the first comparison.
 
-Invariant: the ranges of a replica are ascending, disjoint and not adjacent. At most ``CLOCK_RANGES_MAX`` are
-kept for each replica. Ranges beyond that are left out, and coverage is never invented. The highest range
-always stays, because it holds the greatest counter, by which a node notices that a copy of it has written.
+Invariant: a writer's ranges are ascending, disjoint and not adjacent, and there are at most
+``CLOCK_RANGES_MAX`` of them. Excess ranges are dropped rather than bridged, so the clock may understate but
+never overstates. The highest range is always kept, because a node uses the highest counter to detect that a
+clone has written under its writer ID.
 """
 
 from collections.abc import Iterable, Mapping
@@ -40,7 +41,7 @@ class NodeClock:
         return ranges is not None and contains(ranges, dot.counter)
 
     def uncovered(self, dots: Iterable[Dot]) -> list[Dot]:
-        """Those of ``dots`` that it does not cover."""
+        """Return the ``dots`` that this clock does not cover."""
         ranges_of = self.ranges.get
         return [
             dot
@@ -51,9 +52,10 @@ class NodeClock:
         ]
 
     def recordable_dots(self, dots: list[Dot]) -> list[Dot]:
-        """``dots`` without those between the last two ranges of a writer with ``CLOCK_RANGES_MAX`` ranges.
+        """Filter out the ``dots`` that the range limit would drop anyway, as it does most during bootstrap.
 
-        They would be left out, like nearly all dots of a first copy. One that adjoins a range stays.
+        These lie between the last two ranges of a writer that already has ``CLOCK_RANGES_MAX`` ranges. A dot
+        that adjoins a range is kept.
         """
         gaps = {
             writer: range(intervals[-2][1] + 2, intervals[-1][0] - 1)
@@ -72,7 +74,7 @@ class NodeClock:
         )
 
     def count_beyond(self, other: "NodeClock") -> int:
-        """How many dots this clock covers and ``other`` does not."""
+        """Count the dots that this clock covers and ``other`` does not."""
         return sum(
             last - first + 1 - count_within(other.ranges.get(replica, ()), first, last)
             for replica, intervals in self.ranges.items()
@@ -80,12 +82,12 @@ class NodeClock:
         )
 
     def max_counter(self, replica: ReplicaId) -> int:
-        """The greatest counter covered of ``replica``; 0 if there is none."""
+        """Return the highest covered counter of ``replica``, or 0 if there is none."""
         ranges = self.ranges.get(replica)
         return ranges[-1][1] if ranges else 0
 
     def dots(self, count_max: int) -> tuple[Dot, ...]:
-        """All dots that it covers; none if there are more than ``count_max``."""
+        """Return all covered dots, or an empty tuple if there are more than ``count_max``."""
         intervals = [
             (replica, *interval) for replica, intervals in self.ranges.items() for interval in intervals
         ]
@@ -96,7 +98,7 @@ class NodeClock:
         )
 
     def gap_count(self) -> int:
-        """How many gaps there are in which dots may be missing, all replicas together."""
+        """Count the gaps in which writes may be missing, over all writers."""
         return sum(
             first != 1 and not is_restart_counter(first)
             for ranges in self.ranges.values()
@@ -104,8 +106,10 @@ class NodeClock:
         )
 
     def with_dots(self, dots: Iterable[Dot]) -> "NodeClock":
-        """This clock with ``dots`` added; the same object if it covered them all. Many cost little more than
-        one."""
+        """Return this clock with ``dots`` added, or ``self`` if it already covers them.
+
+        Adding a batch costs little more than adding one dot.
+        """
         counters: dict[ReplicaId, list[int]] = {}
         for replica, counter in dots:
             counters.setdefault(replica, []).append(counter)
@@ -113,7 +117,7 @@ class NodeClock:
         for replica, new in counters.items():
             old = self.ranges.get(replica, ())
             first, last = min(new), max(new)
-            if first == last or last - first + 1 == len(set(new)):  # without a gap, as writes mostly come
+            if first == last or last - first + 1 == len(set(new)):  # consecutive: the common case
                 ranges = _limit_ranges(add_interval(old, first, last))
             else:
                 ranges = _limit_ranges(union(old, [(counter, counter) for counter in sorted(new)]))
@@ -124,7 +128,7 @@ class NodeClock:
         return NodeClock({**self.ranges, **changed})
 
     def join(self, other: "NodeClock") -> "NodeClock":
-        """Every dot of either; the same object if ``other`` brings nothing."""
+        """Return the union of both clocks, or ``self`` if ``other`` adds nothing."""
         changed: dict[ReplicaId, Intervals] = {}
         for replica, remote in other.ranges.items():
             local = self.ranges.get(replica, ())
@@ -138,7 +142,7 @@ class NodeClock:
         return NodeClock({**self.ranges, **changed})
 
     def split(self, replicas_max: int) -> list["NodeClock"]:
-        """Clocks of at most ``replicas_max`` replicas each, whose join is this one."""
+        """Split into clocks of at most ``replicas_max`` writers each, whose join equals this clock."""
         replicas = sorted(self.ranges)
         return [
             NodeClock({replica: self.ranges[replica] for replica in replicas[start : start + replicas_max]})

@@ -1,20 +1,20 @@
-"""Covers: which writes of one key somebody has seen, or knows to be superseded.
+"""Version vectors with exceptions: the writes to one key that have been seen or superseded.
 
-An ``mv`` entry has a cover, and the context that a client carries is one. A cover is a set of dots, kept as
-runs of counters for each replica. The runs that begin at 1 are its *vector*, a version vector as in the
-literature. All others are its *cloud*: dots that were seen without those before them.
+Each multi-value register has one, and a client's causal context is one. It is a set of dots, stored as
+intervals of counters per writer. The intervals that start at 1 form a classic version vector (``vector``).
+The rest form the dot cloud (``cloud``): dots that were seen without their predecessors.
 
-A vector alone would claim too much. Suppose Bob and Alice write to one key, and Bob has not been shown her
-value. His context must cover his own write and not hers, although both writes may be dots of one replica, and
-hers the lower one.
+A classic vector alone would cover too much. Suppose that Alice and then Bob write to a key through the same
+node, and Bob has not read her value. His context must cover his own write but not hers, although her dot is
+the lower one.
 
-**A write covers a run, not a dot.** The write ``d`` of replica ``r`` covers ``p + 1`` to ``d``, where ``p``
-is the greatest counter of ``r`` that its entry covered before. Only ``r`` issues such dots, and this entry
-has all that it issued for the key, so no other write lies in between. Therefore a cloud *melts* into the
-vector as soon as what is missing arrives, and a client that is alone on a key never has one.
+**A write covers an interval, not just its dot.** Write ``d`` of writer ``r`` covers ``p + 1`` to ``d``, where
+``p`` is the highest counter of ``r`` that the entry covered before. This is safe because only ``r`` issues
+these dots, and its entry reflects all of its writes to the key. The cloud therefore compacts into the vector
+as soon as the missing writes arrive, and the only client of a key never has a cloud.
 
-Source: version vectors with exceptions (Malkhi, Terry, "Concise Version Vectors in WinFS", 2005) keep the
-holes; here the runs are kept, because a hole is the usual case: counters are node-wide.
+Source: Malkhi, Terry, "Concise Version Vectors in WinFS" (2005). The paper stores the gaps. We store the
+covered intervals instead, because node-wide counters make gaps the common case.
 """
 
 from collections.abc import Iterable, Mapping
@@ -52,7 +52,7 @@ class VersionVector:
 
     @property
     def vector(self) -> tuple[Dot, ...]:
-        """The last dot of each run that begins at 1, in order of replica."""
+        """The last dot of each interval that starts at 1, sorted by writer."""
         return tuple(
             Dot(replica, intervals[0][1])
             for replica, intervals in sorted(self.intervals.items())
@@ -61,7 +61,7 @@ class VersionVector:
 
     @property
     def cloud(self) -> tuple[tuple[ReplicaId, int, int], ...]:
-        """(replica, first, last) of every other run, in order."""
+        """The remaining intervals, as sorted ``(writer, first, last)`` triples."""
         return tuple(
             (replica, first, last)
             for replica in sorted(self.intervals)
@@ -81,16 +81,16 @@ class VersionVector:
         )
 
     def max_counter(self, replica: ReplicaId) -> int:
-        """The greatest counter covered of ``replica``; 0 if there is none."""
+        """Return the highest covered counter of ``replica``, or 0 if there is none."""
         intervals = self.intervals.get(replica)
         return intervals[-1][1] if intervals else 0
 
     def last_dots(self) -> list[Dot]:
-        """The last dot of each run: the only one in a run that is certainly a write of this key."""
+        """Return the last dot of each interval, the only one that is certain to be a write to this key."""
         return [Dot(replica, last) for replica, intervals in self.intervals.items() for _, last in intervals]
 
     def join(self, other: "VersionVector") -> "VersionVector":
-        """The dots of both; the same object if ``other`` brings nothing."""
+        """Return the union, or ``self`` if ``other`` adds nothing."""
         changed: dict[ReplicaId, Intervals] = {}
         for replica, remote in other.intervals.items():
             local = self.intervals.get(replica, ())
@@ -101,22 +101,23 @@ class VersionVector:
         return VersionVector({**self.intervals, **changed}) if changed else self
 
     def with_interval(self, replica: ReplicaId, first: int, last: int) -> "VersionVector":
-        """This cover with the dots of ``replica`` from ``first`` to ``last`` added."""
+        """Return a copy that also covers the dots of ``replica`` from ``first`` to ``last``."""
         return VersionVector(
             {**self.intervals, replica: add_interval(self.intervals.get(replica, ()), first, last)}
         )
 
     def with_dots(self, dots: Iterable[Dot]) -> "VersionVector":
-        """This cover with ``dots`` added, but not the dots below them."""
+        """Return a copy that also covers ``dots``, but not their predecessors."""
         result = self
         for replica, counter in dots:
             result = result.with_interval(replica, counter, counter)
         return result
 
     def bounded(self, cloud_size_max: int, *, newest_of: ReplicaId) -> "VersionVector":
-        """This cover with at most ``cloud_runs_max`` runs in its cloud.
+        """Limit the dot cloud to ``cloud_size_max`` intervals.
 
-        The lowest runs are dropped, but never the newest run of the replica ``newest_of``.
+        The lowest intervals are dropped first. The newest interval of the writer ``newest_of`` is always
+        kept.
         """
         cloud = self.cloud
         excess = len(cloud) - cloud_size_max

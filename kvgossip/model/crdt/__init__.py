@@ -1,1 +1,17 @@
-"""Numbers that clients add to, and when numbers, sets and maps end as a whole."""
+"""State-based CRDTs. Every merge is commutative, associative and idempotent.
+
+* ``value``: the payload that a client stores.
+* ``lww_register``: the last-write-wins register (``kv`` keys).
+* ``mv_register``: the multi-value register (``mv`` keys), after Almeida et al. (2014).
+* ``counter_shards``, ``counter``: a counter with per-writer shards and observed resets.
+* ``expiry``: the expiry time shared by all writes to a counter, set or map.
+* ``entry``: the union of these types, and the generic merge.
+* ``mutations``: the effect of a client's write on an entry.
+
+The add-wins (observed-remove) set and the map have no class of their own. Each member or field is a separate
+row (see the key layout in ``model/ids.py``) that holds an ``MvRegister``, or a ``CounterEntry`` once a field
+is incremented. ``mutations.write_element`` supersedes only the writes that it has observed, so an add wins
+over a concurrent remove.
+
+Local writes continue in ``node/write_path``, and remote merges in ``node/replication/merger.py``.
+"""

@@ -1,11 +1,11 @@
-"""Numbers that clients add to: a ``kv`` key or a field of a map, with a tally beside its value.
+"""The counter CRDT: a ``kv`` key or map field that clients increment.
 
-A *counted* entry joins three things, each of which merges by itself: the *plain* entry, which is what a PUT
-or DELETE leaves; the tally of what was added (``model/crdt/counter_shards.py``); and one end for all of it
-(``model/crdt/expiry.py``). A read sees the number in the plain value, or 0, and on top of it all parts that
-are neither dead nor over. If the value is a text, a read sees the text.
+A ``CounterEntry`` has three components that merge independently: the register written by PUT and DELETE, the
+per-writer shards that record increments (``counter_shards.py``), and a shared expiry (``expiry.py``). A read
+returns the integer in the register, or 0, plus all shards that are neither reset nor expired. If the register
+holds something other than an integer, a read returns that value unchanged.
 
-An entry is counted if it has a tally or an end. Otherwise it is plain, so each state has one form.
+An entry with neither shards nor an expiry is stored as a bare register, so each state has one representation.
 """
 
 import re
@@ -22,15 +22,15 @@ from kvgossip.model.crdt.value import Value
 Register = LwwRegister | MvRegister
 ELEMENT_CONTENT_TYPE = "application/json"
 COUNTER_VALUE_MAX = (1 << 59) - 1
-"""So the sum of 16 writers fits into 64 bits."""
+"""Chosen so that the sum over 16 writers fits in 64 bits."""
 COUNTER_CONTENT_TYPE = "text/plain"
-"""The content type of a number that began with an ``add``."""
+"""The content type of a counter that was created by an increment."""
 _INTEGER = re.compile(rb"\s*([+-]?[0-9]{1,18})\s*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class CounterEntry:
-    """``plain`` is None if nobody has written a value."""
+    """The state of a counter. ``register`` is None if there has been no PUT or DELETE."""
 
     register: Register | None
     shards: CounterShards
@@ -53,23 +53,23 @@ class CounterEntry:
         return _is_empty(self.register) and all(shard.is_reset for shard in self.shards)
 
     def is_empty_at(self, expired_ms: int) -> bool:
-        """True if nothing is left of it once whatever had ended by ``ended_ms`` is over for good."""
+        """Return True if no value remains once expiry times up to ``expired_ms`` are final."""
         cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(expired_ms)
         return _is_empty(self.register) and all(
             shard.is_reset or shard.stamp < cutoff for shard in self.shards
         )
 
     def dots(self) -> tuple[Dot, ...]:
-        """The writes whose effect this entry is, renewals included."""
+        """Return the dots of the writes that make up this entry, including TTL changes."""
         return (*self.value_dots(), *self._expiry_dots())
 
     def value_dots(self) -> tuple[Dot, ...]:
-        """The writes that have made the value what it is: no renewal."""
+        """Return the dots of the writes that determine the value, excluding TTL changes."""
         register = () if self.register is None else self.register.value_dots()
         return (*register, *(shard.dot for shard in self.shards))
 
     def known_dots(self) -> tuple[Dot, ...]:
-        """The writes that a node may count as seen because it holds this entry."""
+        """Return the dots that a node may add to its node clock when it stores this entry."""
         register = () if self.register is None else self.register.known_dots()
         return (*register, *(shard.dot for shard in self.shards), *self._expiry_dots())
 
@@ -79,7 +79,7 @@ class CounterEntry:
 
     @property
     def last_write(self) -> tuple[Dot, Stamp]:
-        """The write that was made last, renewals aside."""
+        """The dot and timestamp of the latest write. A TTL change counts only if there is no other."""
         writes = [(shard.stamp, shard.dot) for shard in self.shards]
         if isinstance(self.register, LwwRegister):
             writes.append((self.register.stamp, self.register.dot))
@@ -89,7 +89,7 @@ class CounterEntry:
         return dot, stamp
 
     def merge(self, other: "CounterEntry") -> "CounterEntry":
-        """The join; ``self`` if ``other`` brings nothing."""
+        """Return the join, or ``self`` if ``other`` adds nothing."""
         register = _merge_registers(self.register, other.register)
         shards, expiry = merge_shards(self.shards, other.shards), merge_expiries(self.expiry, other.expiry)
         if register is self.register and shards is self.shards and expiry == self.expiry:
@@ -97,13 +97,12 @@ class CounterEntry:
         return CounterEntry(register, shards, expiry)
 
     def after_expiry(self, expired_ms: int) -> "CounterEntry":
-        """This entry without values that had expired by ``expired_ms``; the same object if there are none."""
+        """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had."""
         register = None if self.register is None else self.register.after_expiry(expired_ms)
         return self if register is self.register else CounterEntry(register, self.shards, self.expiry)
 
     def delete_before(self, cutoff: Stamp) -> "CounterEntry":
-        """This field without what was written before ``cut``, as if that had been deleted; the same object if
-        there is nothing."""
+        """Delete the writes to this map field that precede ``cutoff``. Return ``self`` if there are none."""
         assert not isinstance(self.register, LwwRegister), "a key is in no set or map"
         register = None if self.register is None else self.register.delete_before(cutoff)
         shards = reset_shards(self.shards, before=cutoff)
@@ -111,7 +110,7 @@ class CounterEntry:
         return self if is_same else CounterEntry(register, shards, self.expiry)
 
     def without_touch(self) -> "Register | CounterEntry":
-        """This entry without its end, and without the renewal of its value."""
+        """Return this entry without its shared expiry and without the register's touch."""
         register = None if self.register is None else self.register.without_touch()
         if register is not None and not self.shards:
             return register
@@ -122,8 +121,11 @@ class CounterEntry:
         )
 
     def version(self, stored_version: str, wall_ms: int) -> str:
-        """The version that a read at ``wall_ms`` sees. ``name`` is that of the entry's bytes, which stay as
-        they are when a part of the number ends."""
+        """Return the version that a read at ``wall_ms`` reports.
+
+        ``stored_version`` identifies the encoded bytes. These do not change when a shard expires, so the
+        number of expired shards is appended.
+        """
         cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(wall_ms)
         expired_count = sum(not shard.is_reset and shard.stamp < cutoff for shard in self.shards)
         return f"{stored_version}-{expired_count}" if expired_count else stored_version
@@ -141,18 +143,18 @@ class CounterEntry:
 
 
 EMPTY_COUNTER = CounterEntry(None, (), None)
-"""What a node holds of a key that it does not know. Not to be stored."""
+"""Stands in for an absent key. It must never be stored."""
 
 
 def as_counter(entry: Register | CounterEntry) -> CounterEntry:
-    """The three things of any entry. Not to be stored: a plain one stays plain."""
+    """View any entry as a counter. A wrapped register is not canonical and must not be stored."""
     return entry if isinstance(entry, CounterEntry) else CounterEntry(entry, (), None)
 
 
 def merge_counters(
     local: Register | CounterEntry, remote: Register | CounterEntry
 ) -> Register | CounterEntry:
-    """The join of two entries of which at least one is counted; ``mine`` if ``theirs`` brings nothing."""
+    """Join two entries of which at least one is a counter. Return ``local`` itself if nothing changes."""
     counter = as_counter(local)
     merged = counter.merge(as_counter(remote))
     return local if merged is counter else merged
@@ -161,9 +163,9 @@ def merge_counters(
 def visible_value(
     entry: Register | CounterEntry | None, wall_ms: int, *, cutoff: Stamp = STAMP_ZERO
 ) -> Value | None:
-    """The one value that a read at ``wall_ms`` sees: of several in a field the latest.
+    """Return the value that a read at ``wall_ms`` sees. Among a field's siblings, the latest wins.
 
-    ``cut``: what was written before it is over, as the set or map has ended.
+    Writes before ``cutoff`` have expired with the enclosing set or map, and are ignored.
     """
     if entry is None:
         return None
@@ -182,18 +184,18 @@ def visible_value(
     number = parse_integer(initial)
     if number is None:
         return base
-    expires_ms = (
-        expiry.at_ms if expiry is not None and expiry.at_ms > wall_ms else 0
-    )  # what was added later has none
+    # later increments have no TTL
+    expires_ms = expiry.at_ms if expiry is not None and expiry.at_ms > wall_ms else 0
     times = [time_ms for time_ms in (initial.expires_ms, expires_ms) if time_ms]
     body = b"%d" % (number + sum_shards(live_shards))
     return Value(body, initial.content_type or COUNTER_CONTENT_TYPE, min(times, default=0))
 
 
 def visible_element(entry: Register | CounterEntry, wall_ms: int, *, expiry: Expiry | None) -> Value | None:
-    """The same for an element of a set or map with this ``end``: the earlier one of both ends counts.
+    """Return the visible value of an element whose collection has the given ``expiry``.
 
-    What was added up is JSON there, so that it comes back as a number.
+    The earlier of the element's and the collection's expiry times applies. An incremented field has a JSON
+    content type, so that clients decode it as a number.
     """
     value = visible_value(entry, wall_ms, cutoff=STAMP_ZERO if expiry is None else expiry.cutoff(wall_ms))
     if value is None:
@@ -205,7 +207,7 @@ def visible_element(entry: Register | CounterEntry, wall_ms: int, *, expiry: Exp
 
 
 def latest_sibling(entry: MvRegister, wall_ms: int, *, cutoff: Stamp = STAMP_ZERO) -> Sibling | None:
-    """The live value that was written last and not before ``cut``, with its write."""
+    """Return the latest live sibling that was not written before ``cutoff``."""
     live = [
         sibling
         for sibling in entry.siblings
@@ -215,7 +217,7 @@ def latest_sibling(entry: MvRegister, wall_ms: int, *, cutoff: Stamp = STAMP_ZER
 
 
 def parse_integer(value: Value) -> int | None:
-    """The whole number that a value is, white space around it aside; None if it is none."""
+    """Parse the body as an integer, ignoring surrounding whitespace. Return None if it is not one."""
     match = _INTEGER.fullmatch(value.body) if len(value.body) <= 64 else None
     return None if match is None else int(match[1])
 

@@ -1,17 +1,18 @@
-"""The tally of a number: for each writer, what it has added.
+"""The per-writer shards of a counter, with observed-reset semantics.
 
-A *part* has two readings of the sum that one writer has added: the last one, and the last one that a PUT or
-DELETE of the number has seen. The part is worth the difference. So an add is gone exactly if a PUT or DELETE
-had seen it. Only the writer makes readings, and each names one write for ever, so of two readings the later
-one is right: **a merge adds nothing up**.
+A shard stores two snapshots of one writer's running total: the latest one, and the latest one that a PUT or
+DELETE has observed. It contributes their difference to the counter, so a PUT or DELETE removes exactly the
+increments that it has seen. Only the writer produces snapshots, and each belongs to a unique dot. A merge
+therefore keeps the later of two snapshots and **never adds totals together**.
 
-A part is *dead* if nothing was added since that PUT or DELETE. A new part says that all before its first
-write is dead, or it could be mixed up with one of an earlier life of the key that was forgotten.
+A shard is *reset* if it has no increments since that PUT or DELETE. A new shard declares everything before
+its first increment as reset. Otherwise it could be confused with an older shard of the same key that has been
+garbage collected.
 
-Totals only ever accumulate, so they wrap around at 64 bits. Their differences and sums are still exact while
-the number itself is in range.
+Totals accumulate indefinitely and wrap around at 64 bits. Their differences and sums remain exact as long as
+the counter's value is in range.
 
-Compare the counters of Riak, where a removed one may come back with its old sum (basho/riak_dt, issue 98).
+Compare Riak's counters, where a removed counter may reappear with its old sum (basho/riak_dt, issue 98).
 """
 
 from collections.abc import Iterable
@@ -23,15 +24,17 @@ from kvgossip.model.ids import ReplicaId
 
 
 class CounterShard(NamedTuple):
-    """What one writer has added."""
+    """One writer's contribution to a counter."""
 
     writer: ReplicaId
     last: int
-    """The counter of its last add."""
+    """The dot counter of the writer's latest increment, after which its running total was ``total``."""
     total: int
     stamp: Stamp
     reset: int
-    """The counter of the last add that a PUT or DELETE has seen, and the total as of then."""
+    """The dot counter of the latest increment that a PUT or DELETE observed, at a total of
+    ``reset_total``.
+    """
     reset_total: int
 
     @property
@@ -40,7 +43,7 @@ class CounterShard(NamedTuple):
 
     @property
     def first_dot(self) -> Dot:
-        """The first write that may be in the difference."""
+        """The earliest write that can contribute to ``net_total``."""
         return Dot(self.writer, self.reset + 1)
 
     @property
@@ -52,14 +55,14 @@ class CounterShard(NamedTuple):
         return self.total - self.reset_total
 
     def after_reset(self) -> "CounterShard":
-        """This part as a PUT or DELETE leaves it; the same object if it was dead."""
+        """Return this shard as a PUT or DELETE leaves it, or ``self`` if it is already reset."""
         return self if self.is_reset else self._replace(reset=self.last, reset_total=self.total)
 
     def merge(self, other: "CounterShard") -> "CounterShard":
-        """Of each of the two readings the later one.
+        """Keep the later increment snapshot and the later reset snapshot.
 
-        A new part may begin right behind the last add of an earlier life. Both then have a reading as of that
-        add, and that of the new part, which is 0, is right.
+        A new shard may start directly after the last increment of an older one. Both then have a reset
+        snapshot at the same dot, and the new shard's total of 0 must win.
         """
         last = max(self, other, key=lambda shard: (shard.last, shard.stamp, shard.total))
         reset = max(self, other, key=lambda shard: (shard.reset, shard.reset_total == 0, shard.reset_total))
@@ -67,11 +70,11 @@ class CounterShard(NamedTuple):
 
 
 CounterShards = tuple[CounterShard, ...]
-"""In order of writer, each at most once."""
+"""Sorted by writer, with at most one shard per writer."""
 
 
 def merge_shards(local: CounterShards, remote: CounterShards) -> CounterShards:
-    """The join of two tallies; the object ``mine`` exactly if ``theirs`` was no news."""
+    """Return the join. It is the object ``local`` if and only if ``remote`` adds nothing."""
     if not local or not remote:
         return local or remote
     merged = {shard.writer: shard for shard in local}
@@ -83,7 +86,7 @@ def merge_shards(local: CounterShards, remote: CounterShards) -> CounterShards:
 
 
 def reset_shards(shards: CounterShards, *, before: Stamp | None = None) -> CounterShards:
-    """All parts dead, or those with a stamp before ``before``; the same object if that changes nothing."""
+    """Reset all shards, or only those older than ``before``. Return ``shards`` itself if none changes."""
     if all(shard.is_reset or (before is not None and shard.stamp >= before) for shard in shards):
         return shards
     return tuple(shard.after_reset() if before is None or shard.stamp < before else shard for shard in shards)
@@ -92,11 +95,13 @@ def reset_shards(shards: CounterShards, *, before: Stamp | None = None) -> Count
 def with_increment(
     shards: CounterShards, dot: Dot, stamp: Stamp, amount: int, *, cutoff: Stamp
 ) -> CounterShards:
-    """The tally after an add. What has a stamp before ``over`` has ended: the part of this writer then begins
-    anew, with a total that goes on from the last one.
+    """Return the shards after an increment by the writer of ``dot``.
 
-    A dead part is not continued. It may be an older copy that a returning node has brought, and a reset
-    record elsewhere may hold a later total, which the new one would not include.
+    If that writer's shard is older than ``cutoff``, it has expired. It is reset first, and its running total
+    continues.
+
+    A shard that was already reset is replaced instead. It may be a stale copy from a returning node, and a
+    reset record on another node may hold a later total, which the continued total would not include.
     """
     others = [shard for shard in shards if shard.writer != dot.writer]
     own = next((shard for shard in shards if shard.writer == dot.writer), None)

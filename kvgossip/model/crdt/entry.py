@@ -1,8 +1,8 @@
-"""The union of all kinds of entry, and how two of the same kind merge.
+"""``Entry``, the replicated state of one key, and operations that apply to every CRDT type.
 
-A further kind takes a file beside ``kv.py`` and ``mv.py``, a member of ``Kind`` and of ``Entry``, and its
-bytes in ``encoding.py``. Above this layer local writes (``node/write_path/``), the recount and the HTTP API have
-to know it; stores and protocols do not.
+A new data type needs a module in this package, a member of ``Kind`` and of ``Entry``, and an encoding in
+``model/encoding/``. In higher layers, the write path, the scrubber and the HTTP API must support it. Stores
+and protocols need no change.
 """
 
 from kvgossip.model.crdt.counter import CounterEntry, merge_counters
@@ -15,9 +15,10 @@ Entry = LwwRegister | MvRegister | CounterEntry | CollectionExpiry
 
 
 def merge_entries(local: Entry | None, remote: Entry) -> Entry:
-    """The join of two entries of one key. Returns the object ``mine`` exactly if ``theirs`` was no news.
+    """Join two entries of one key. The operation is commutative, associative and idempotent.
 
-    Commutative, associative, idempotent. The answer to "was this news?" is what keeps gossip from echoing.
+    The result is the object ``local`` if and only if ``remote`` adds nothing. Callers forward only entries
+    that changed their state, which keeps gossip from echoing forever.
     """
     if local is None:
         return remote
@@ -26,7 +27,7 @@ def merge_entries(local: Entry | None, remote: Entry) -> Entry:
     if isinstance(local, MvRegister) and isinstance(remote, MvRegister):
         return local.merge(remote)
     if isinstance(local, CollectionExpiry):
-        assert isinstance(remote, CollectionExpiry)  # the key tells what is a whole
+        assert isinstance(remote, CollectionExpiry)  # the key determines the row type
         return local.merge(remote)
     assert not isinstance(remote, CollectionExpiry)
     return merge_counters(local, remote)
@@ -43,7 +44,7 @@ def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
 
 
 def is_ttl_change(local: Entry | None, merged: Entry) -> bool:
-    """True if ``merged`` took the place of ``mine``, and nothing has changed but when the value expires."""
+    """Return True if ``merged`` differs from the ``local`` entry that it replaced only in its TTL."""
     if local is None or isinstance(merged, MvRegister | CollectionExpiry):
         return False
     return local.without_touch() == merged.without_touch()

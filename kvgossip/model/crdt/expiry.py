@@ -1,12 +1,14 @@
-"""The end of a number, a set or a map: when it expires, as a whole.
+"""The replicated expiry time of a counter, set or map.
 
-What has many writers has one end for all that they have written, also for what others add at the same time.
-``at_ms`` is a time: once it has come, all is over that was written before it. ``before`` is a stamp: what was
-written before that is over at once.
+These types have many writers, so one expiry applies to all their writes, including concurrent ones. It has
+two components. Once the wall time ``at_ms`` is reached, all earlier writes expire. Writes with an HLC
+timestamp below ``before`` have already expired, whatever the time.
 
-The merge takes ``at_ms`` from the end that was written later, and the greater ``before`` of the two. So a
-renewal on the other side of a cut moves the time, and brings back nothing that was deleted as a whole or had
-ended before.
+A merge takes ``at_ms`` from the later write, and the maximum of ``before``. A TTL change on the other side of
+a partition therefore moves the expiry time, but cannot revive data that had already expired or been deleted
+with its collection.
+
+A counter embeds its ``Expiry``. A set or map stores it in a separate ``CollectionExpiry`` row.
 """
 
 from dataclasses import dataclass
@@ -17,7 +19,7 @@ from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at,
 
 
 class Expiry(NamedTuple):
-    """Written by ``dot`` with ``stamp``."""
+    """An expiry time, with the dot and timestamp of the write that set it."""
 
     dot: Dot
     stamp: Stamp
@@ -26,18 +28,19 @@ class Expiry(NamedTuple):
     before: Stamp
 
     def cutoff(self, wall_ms: int) -> Stamp:
-        """At ``wall_ms`` all is over that has an earlier stamp than this one."""
+        """Return the timestamp below which writes have expired at ``wall_ms``."""
         has_passed = 0 < self.at_ms <= wall_ms
         return max(self.before, stamp_at(self.at_ms)) if has_passed else self.before
 
     def loses_to(self, other: "Expiry") -> bool:
-        """True if ``other`` decides the time when both are merged."""
+        """Return True if a merge with ``other`` takes ``at_ms`` from ``other``."""
         return self._rank() < other._rank()
 
     def revoked(self) -> "Expiry":
-        """An end without a time that wins every merge with this one. All nodes make the same one.
+        """Return a "never expires" that wins over this expiry. Every node derives the same one.
 
-        Its stamp is not above that of the write that replaced this end, whichever that was.
+        Its timestamp is only one tick higher, so it does not exceed the timestamp of the write that replaced
+        this expiry.
         """
         return self._replace(stamp=Stamp(min(self.stamp + 1, STAMP_MAX)), at_ms=0)
 
@@ -46,7 +49,7 @@ class Expiry(NamedTuple):
 
 
 def merge_expiries(local: Expiry | None, remote: Expiry | None) -> Expiry | None:
-    """The join of two ends; the object ``mine`` exactly if ``theirs`` was no news."""
+    """Return the join. It is the object ``local`` if and only if ``remote`` adds nothing."""
     if local is None or remote is None:
         return local or remote
     winner, before = (remote if remote._rank() > local._rank() else local), max(local.before, remote.before)
@@ -54,9 +57,9 @@ def merge_expiries(local: Expiry | None, remote: Expiry | None) -> Expiry | None
 
 
 def next_expiry(old: Expiry | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_ms: int) -> Expiry:
-    """The end that a write gives: at ``at_ms``, 0 for never. What had ended by then stays so.
+    """Return the expiry after a write sets it to ``at_ms`` (0 for never). Expired data stays expired.
 
-    It comes after the stamp of the write, which may be ahead of the clock.
+    The time is raised above the write's own timestamp, which may be ahead of the wall clock.
     """
     at_ms = max(at_ms, stamp_ms(stamp) + 1) if at_ms else 0
     written = Expiry(dot, stamp, at_ms, STAMP_ZERO if old is None else old.cutoff(wall_ms))
@@ -66,16 +69,13 @@ def next_expiry(old: Expiry | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_
 
 
 def is_stamp_past_expiry(expiry: Expiry | None, stamp: Stamp, wall_ms: int) -> bool:
-    """True if an end is still ahead, and a write with ``stamp`` would come after it all the same."""
+    """Return True if ``stamp`` has reached the expiry time although the wall clock has not."""
     return expiry is not None and wall_ms < expiry.at_ms and stamp >= stamp_at(expiry.at_ms)
-
-
-# MERGED: The row of a set or map as a whole: when it ends. One that never had an end has no such row.
 
 
 @dataclass(frozen=True, slots=True)
 class CollectionExpiry:
-    """An entry that has an end and no value."""
+    """The row that stores the expiry of a set or map. A collection that never had one has no such row."""
 
     expiry: Expiry
 
@@ -90,30 +90,30 @@ class CollectionExpiry:
 
     @property
     def is_tombstone(self) -> bool:
-        """True if it only says that something is over."""
+        """True if no expiry time is set, so that the row only records a past cutoff."""
         return not self.expiry.at_ms
 
     def dots(self) -> tuple[Dot, ...]:
         return (self.expiry.dot,)
 
     def value_dots(self) -> tuple[Dot, ...]:
-        """The write that has deleted all of the set or map, if one has. An end alone changes no value."""
+        """Return the dot if this write deleted the entire collection. A TTL change affects no value."""
         return (self.expiry.dot,) if self.expiry.before == self.expiry.stamp else ()
 
     def known_dots(self) -> tuple[Dot, ...]:
-        """The writes that a node may count as seen because it holds this entry."""
+        """Return the dots that a node may add to its node clock when it stores this entry."""
         return self.dots()
 
     def merge(self, other: "CollectionExpiry") -> "CollectionExpiry":
-        """The join; ``self`` if ``other`` brings nothing."""
+        """Return the join, or ``self`` if ``other`` adds nothing."""
         expiry = merge_expiries(self.expiry, other.expiry)
         return self if expiry is None or expiry == self.expiry else CollectionExpiry(expiry)
 
     def live(self, wall_ms: int) -> None:
-        """A read sees no value here."""
+        """Return None, because this row has no value."""
 
     def after_expiry(self, expired_ms: int) -> "CollectionExpiry":
-        """There is no value to lose."""
+        """Return ``self``, because this row has no value that could expire."""
         return self
 
     def without_touch(self) -> "CollectionExpiry":

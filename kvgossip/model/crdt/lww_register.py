@@ -1,11 +1,11 @@
-"""``kv``: a last-write-wins register, whose expiry can be renewed.
+"""The last-write-wins (LWW) register behind ``kv`` keys.
 
-The merge is a maximum by one total order: stamp, then replica id, then the last touch, then tombstone over
-value, then the value itself. A stamp and a replica id name one write unless a replica reissues a stamp, and
-even then all nodes pick the same winner, because ties go down to the value.
+A merge takes the maximum under a total order: HLC timestamp, writer ID, latest touch, tombstone over value,
+and finally the value itself. Timestamp and writer ID identify a write unless a node reissues a timestamp.
+Even then all nodes pick the same winner, because the value breaks the tie.
 
-A *touch* gives a value another expiry. It belongs to the write whose value it renews, so it never wins over
-another write. It wins over a value that has expired elsewhere.
+A *touch* changes the TTL of a value without rewriting it. It is attached to the write of that value, so it
+never wins over a different write. It does win over a copy of the same write that has expired on another node.
 """
 
 from typing import NamedTuple
@@ -17,24 +17,25 @@ from kvgossip.model.ids import ReplicaId
 
 
 class Touch(NamedTuple):
-    """The last renewal of a value."""
+    """The latest TTL change of a value."""
 
     dot: Dot
     stamp: Stamp
     original_expires_ms: int
-    """When the value would expire without it: as it was written. 0 for never, and once the value is gone."""
+    """The expiry time with which the value was written. It is 0 for never, and in a tombstone."""
 
 
 class LwwRegister(NamedTuple):
-    """One write of a key; ``value`` is None in a tombstone.
+    """The winning write of a key. ``value`` is None in a tombstone.
 
-    A named tuple, like its parts: every read of a key makes one, and a frozen dataclass takes twice as long.
+    This class and its fields are named tuples because every read constructs them, and a frozen dataclass
+    takes twice as long.
     """
 
     dot: Dot
     stamp: Stamp
     value: Value | None
-    """With the expiry that the last touch has given it."""
+    """Its ``expires_ms`` reflects the latest touch."""
     touch: Touch | None = None
 
     @property
@@ -43,19 +44,19 @@ class LwwRegister(NamedTuple):
 
     @property
     def last_stamp(self) -> Stamp:
-        """The greatest stamp in this entry, that of a renewal included."""
+        """The highest timestamp in this entry, including the touch."""
         return self.stamp if self.touch is None else max(self.stamp, self.touch.stamp)
 
     def dots(self) -> tuple[Dot, ...]:
-        """The writes whose effect this entry is, renewals included."""
+        """Return the dots of the write and of its touch."""
         return (self.dot,) if self.touch is None else (self.dot, self.touch.dot)
 
     def value_dots(self) -> tuple[Dot, ...]:
-        """The writes that have made the value what it is: no renewal."""
+        """Return the dots of the writes that determine the value, excluding the touch."""
         return (self.dot,)
 
     def known_dots(self) -> tuple[Dot, ...]:
-        """The writes that a node may count as seen because it holds this entry."""
+        """Return the dots that a node may add to its node clock when it stores this entry."""
         return self.dots()
 
     def merge(self, other: "LwwRegister") -> "LwwRegister":
@@ -69,9 +70,10 @@ class LwwRegister(NamedTuple):
         return None if self.value is None or self.value.is_expired(wall_ms) else self.value
 
     def after_expiry(self, expired_ms: int) -> "LwwRegister":
-        """This entry without a value that had expired by ``expired_ms``; the same object if there is none.
+        """Return a tombstone if the value had expired by ``expired_ms``, and otherwise ``self``.
 
-        Dot and stamp stay. A merge puts such a *husk* above the value, so every node may make it by itself.
+        The tombstone keeps the dot and timestamp and wins a merge with the value, so every node can create it
+        independently.
         """
         if self.value is None or not self.value.is_expired(expired_ms):
             return self
@@ -83,14 +85,14 @@ class LwwRegister(NamedTuple):
         return LwwRegister(self.dot, self.stamp, None, touch)
 
     def with_touch(self, dot: Dot, stamp: Stamp, expires_ms: int) -> "LwwRegister":
-        """This value with another expiry, 0 for never."""
+        """Return this register with a new expiry time (0 for never)."""
         assert self.value is not None
         original_expires_ms = self.value.expires_ms if self.touch is None else self.touch.original_expires_ms
         value = self.value._replace(expires_ms=expires_ms)
         return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, original_expires_ms))
 
     def without_touch(self) -> "LwwRegister":
-        """This entry as it was written."""
+        """Return this register with its original expiry time."""
         if self.touch is None:
             return self
         value = self.value
@@ -99,7 +101,7 @@ class LwwRegister(NamedTuple):
         return LwwRegister(self.dot, self.stamp, value)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
-        """The version that a read at ``wall_ms`` sees: always ``name``, the version of the entry's bytes."""
+        """Return the version that a read reports, which for this type does not depend on the time."""
         return stored_version
 
     def _rank(self) -> tuple[object, ...]:
@@ -111,4 +113,4 @@ class LwwRegister(NamedTuple):
 
 
 _UNTOUCHED = Touch(Dot(ReplicaId(0), 0), STAMP_ZERO, 0)
-"""Comes before every touch."""
+"""Sorts before every real touch."""

@@ -1,8 +1,7 @@
-"""What a client's write makes of a number, of an element, and of their ends.
+"""CRDT update operations: increment, put, delete and touch.
 
-Each function returns the entry after a write with ``dot`` and ``stamp`` at ``wall_ms``. The stamp is above
-all in the entry, and for an element above those of its set or map. ``cut``: what was written to the set or
-map before this stamp is over.
+Each function is pure and returns the entry after one local write. The caller must choose a timestamp above
+every timestamp in the entry and, for an element, above the timestamps of its set or map.
 """
 
 from typing import NamedTuple
@@ -27,7 +26,10 @@ from kvgossip.model.crdt.value import Value
 
 
 class WriteEvent(NamedTuple):
-    """A write: its name, its stamp, and the time at its node."""
+    """The dot, HLC timestamp and wall time of a local write.
+
+    For an element of a set or map, writes before ``cutoff`` have expired with the collection.
+    """
 
     dot: Dot
     stamp: Stamp
@@ -38,10 +40,10 @@ class WriteEvent(NamedTuple):
 def increment_counter(
     entry: Register | CounterEntry | None, amount: int, expires_ms: int, write: WriteEvent
 ) -> CounterEntry:
-    """The number after an ``add``. ``expires_ms`` counts only if the number begins with it; 0 for never.
+    """Apply an increment. ``expires_ms`` (0 for never) is used only if this creates the counter.
 
-    What is there keeps its end. If that was given to the value alone, the whole number takes it over, with
-    the stamp that it was given with: so a renewal elsewhere still moves it.
+    An existing value keeps its expiry time. If that was set on the register alone, the counter inherits it
+    with its original timestamp, so that a concurrent touch still overrides it.
     """
     dot, stamp, wall_ms, cutoff = write
     counter = _counter_or_empty(entry)
@@ -61,7 +63,7 @@ def increment_counter(
 def write_lww(
     entry: Register | CounterEntry | None, value: Value | None, write: WriteEvent
 ) -> LwwRegister | CounterEntry:
-    """A ``kv`` key after a PUT, or with None a DELETE. All that was added and is here is gone."""
+    """Apply a PUT to a ``kv`` key, or a DELETE if ``value`` is None. This resets all observed increments."""
     written = LwwRegister(write.dot, write.stamp, value)
     return _overwrite_counter(entry, written, value, write) if isinstance(entry, CounterEntry) else written
 
@@ -69,9 +71,10 @@ def write_lww(
 def write_element(
     entry: Register | CounterEntry | None, value: Value | None, write: WriteEvent
 ) -> Register | CounterEntry:
-    """A member or field after a PUT, or with None a DELETE: it replaces what is here, and nothing else.
+    """Apply a PUT to a set member or map field, or a DELETE if ``value`` is None.
 
-    A PUT of a member that is there is a write, too. Otherwise a concurrent DELETE would win.
+    Only locally observed writes are superseded, which gives add-wins semantics. Adding an existing member is
+    a new write too, because a concurrent DELETE would otherwise win.
     """
     register = _counter_or_empty(entry).register
     assert not isinstance(register, LwwRegister), "an element merges as an mv key does"
@@ -83,9 +86,9 @@ def write_element(
 def touch_entry(
     entry: Register | CounterEntry, expires_ms: int, write: WriteEvent
 ) -> LwwRegister | CounterEntry:
-    """A ``kv`` key whose value is live, after a touch: it expires at another time, 0 for never.
+    """Change the expiry time (0 for never) of a live ``kv`` key.
 
-    A number has an end for all that others add meanwhile, so the touch moves that as well.
+    For a counter or an integer value this also sets the shared expiry, which covers concurrent increments.
     """
     counter = _counter_or_empty(entry)
     register, shards, expiry = counter.register, counter.shards, counter.expiry
@@ -109,7 +112,7 @@ def _counter_or_empty(entry: Register | CounterEntry | None) -> CounterEntry:
 def _overwrite_counter(
     entry: CounterEntry, register: Register, value: Value | None, write: WriteEvent
 ) -> CounterEntry:
-    """A counted entry after a PUT or DELETE. A PUT also gives it another end, if it has one."""
+    """Replace the register and reset the shards. A PUT also updates the shared expiry, if there is one."""
     expiry = entry.expiry
     if value is not None and expiry is not None:
         expiry = next_expiry(expiry, write.dot, write.stamp, value.expires_ms, wall_ms=write.wall_ms)
@@ -117,7 +120,7 @@ def _overwrite_counter(
 
 
 def _inherit_expiry(old: Expiry | None, value_expiry: Expiry | None, wall_ms: int) -> Expiry | None:
-    """The end of a number whose value was ``given`` one, if that is the later of the two."""
+    """Return the counter's expiry, adopting ``value_expiry`` if it was written later than ``old``."""
     if value_expiry is None or (
         not value_expiry.at_ms
         if old is None
@@ -130,7 +133,7 @@ def _inherit_expiry(old: Expiry | None, value_expiry: Expiry | None, wall_ms: in
 
 
 def _expiry_of_value(register: Register | None, write: WriteEvent) -> Expiry | None:
-    """When the live value expires, as of the write or touch that said so; None if there is no value."""
+    """Return the live value's expiry, attributed to the write or touch that set it, or None if absent."""
     if isinstance(register, LwwRegister):
         value = register.live(write.wall_ms)
         dot, stamp = (register.dot, register.stamp) if register.touch is None else register.touch[:2]

@@ -1,21 +1,21 @@
-"""``mv``: a causal register that keeps concurrent writes as siblings.
+"""The multi-value register behind ``mv`` keys, which keeps concurrent writes as siblings.
 
-Source: Almeida et al. 2014 (see ``model/causality/dot.py``), dotted version vectors. A key holds a cover of all dots
-seen (``model/causality/version_vector.py``), and the siblings that nothing has superseded yet, each with its own dot. A sibling
-is in the merge of two entries if both hold it, or one holds it and the other's cover lacks its dot: covered
-and absent means superseded.
+Source: dotted version vectors (Almeida et al. 2014, cited in ``model/causality/dot.py``). A register has a
+version vector of all dots seen, and the siblings that have not been superseded. A sibling survives a merge if
+both sides have it, or if one side has it and the other's version vector does not cover its dot. A dot that is
+covered but absent has been superseded.
 
-Where we leave the paper: it compacts siblings into the vector, which needs counters without holes. Ours are
-node-wide, so every sibling keeps its dot. A delete is a sibling without a value (as in Riak and K2V). So it
-has a dot of its own and can be concurrent with a write; reads do not show it.
+The paper compacts the siblings' dots into the vector, which requires consecutive counters. Ours are
+node-wide, so every sibling keeps its dot. As in Riak and K2V, a delete is a sibling without a value. It has
+its own dot, can be concurrent with a write, and is hidden from reads.
 
-Two rules keep a value from vanishing before any client has seen it. First, a write replaces what its client
-has been shown, and the context in its answer covers that and the write itself, never a value that stays
-beside it. Second, equal values are one: a client that writes what another client wrote is taken to have seen
-it. So a write that arrives twice is one write.
+Two rules keep a value from vanishing before any client has seen it. First, a write supersedes only what its
+client has read, and the context in the response covers that and the write itself, never a surviving sibling.
+Second, equal values are treated as one: a client that writes the same value as another is considered to have
+seen it. A duplicated request therefore has the effect of a single write.
 
-Invariants: siblings are in order of dot, and the vector of the cover has the dot of each. A cover keeps the
-dot of a sibling that is gone; without it, an old copy of the entry would bring the sibling back.
+Invariants: siblings are sorted by dot, and the gap-free part of the version vector covers each of them. The
+version vector keeps the dots of removed siblings, because a stale copy would otherwise resurrect them.
 """
 
 from collections.abc import Iterable
@@ -46,7 +46,7 @@ class Sibling:
 
 @dataclass(frozen=True, slots=True)
 class MvRegister:
-    """All that a node knows of one key."""
+    """The siblings of one key, and the version vector of all writes seen for it."""
 
     version_vector: VersionVector
     siblings: tuple[Sibling, ...]
@@ -66,28 +66,30 @@ class MvRegister:
         return all(sibling.value is None for sibling in self.siblings)
 
     def dots(self) -> tuple[Dot, ...]:
-        """The writes whose effect this entry is: those of its siblings, not those that are superseded."""
+        """Return the dots of the siblings, excluding superseded writes."""
         return tuple(sibling.dot for sibling in self.siblings)
 
     def value_dots(self) -> tuple[Dot, ...]:
-        """The writes that have made the values what they are."""
+        """Return the dots of the writes that determine the values."""
         return self.dots()
 
     def known_dots(self) -> tuple[Dot, ...]:
-        """The writes that a node may count as seen because it holds this entry: the siblings, and the
-        superseded dots that are certainly writes of this key."""
+        """Return the dots that a node may add to its node clock when it stores this entry.
+
+        These are the siblings' dots, and the superseded dots that are certain to be writes to this key.
+        """
         return (*self.dots(), *self.version_vector.last_dots())
 
     def live(self, wall_ms: int) -> tuple[Sibling, ...]:
-        """The siblings that a read at ``wall_ms`` sees. Of equal values it sees one."""
+        """Return the siblings that a read at ``wall_ms`` sees, with equal values deduplicated."""
         live = [s for s in self.siblings if s.value is not None and not s.value.is_expired(wall_ms)]
         return tuple(live) if len(live) < 2 else _distinct(live)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
-        """The version of what a read at ``wall_ms`` sees; ``name`` is the version of the entry's bytes.
+        """Return the version that a read at ``wall_ms`` reports.
 
-        When one of several values expires, the bytes stay as they are but a read shows something else. So the
-        number of expired values is appended, unless all have expired and there is nothing to show.
+        ``stored_version`` identifies the encoded bytes. These do not change when one of several values
+        expires, so the number of expired values is appended, unless all of them have expired.
         """
         are_expired = [s.value.is_expired(wall_ms) for s in self.siblings if s.value is not None]
         return (
@@ -97,14 +99,15 @@ class MvRegister:
         )
 
     def merge(self, other: "MvRegister") -> "MvRegister":
-        """Keep what neither side has superseded; ``self`` if ``other`` brings nothing."""
+        """Keep the siblings that neither side has superseded. Return ``self`` if ``other`` adds nothing."""
         local = {sibling.dot: sibling for sibling in self.siblings}
         remote = {sibling.dot: sibling for sibling in other.siblings}
         kept: list[Sibling] = []
         for dot, sibling in local.items():
             counterpart = remote.get(dot)
             if counterpart is not None:
-                # One dot, two values: only a faulty replica issues this. All nodes still pick the same one.
+                # Two copies of a dot can differ, for example if its writer is faulty. All nodes pick the same
+                # one.
                 kept.append(max(sibling, counterpart, key=Sibling._rank))
             elif not other.version_vector.covers(dot):
                 kept.append(sibling)
@@ -119,11 +122,10 @@ class MvRegister:
         return MvRegister(self.version_vector, kept)
 
     def after_expiry(self, expired_ms: int) -> "MvRegister":
-        """This entry without the values that had expired by ``expired_ms``; the same object if there are
-        none.
+        """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had.
 
-        Their siblings stay, with dot and stamp, as if each were a delete. A merge puts such a *husk* above
-        the value, so every node may make it by itself.
+        Each tombstone keeps the dot and timestamp and wins a merge with the value, so every node can create
+        it independently.
         """
         if not any(s.value is not None and s.value.is_expired(expired_ms) for s in self.siblings):
             return self
@@ -132,15 +134,14 @@ class MvRegister:
         )
 
     def delete_before(self, cutoff: Stamp) -> "MvRegister":
-        """This entry without the values that were written before ``cut``, as if each had been deleted; the
-        same object if there are none."""
+        """Replace values written before ``cutoff`` with tombstones. Return ``self`` if there are none."""
         if not any(s.value is not None and s.stamp < cutoff for s in self.siblings):
             return self
         siblings = (Sibling(s.dot, s.stamp, None) if s.stamp < cutoff else s for s in self.siblings)
         return MvRegister(self.version_vector, tuple(siblings))
 
     def without_touch(self) -> "MvRegister":
-        """This entry as it was written: nothing renews it."""
+        """Return ``self``, because multi-value registers cannot be touched."""
         return self
 
     def check_invariants(self) -> None:
@@ -153,20 +154,21 @@ class MvRegister:
 EMPTY_CONTEXT = VersionVector()
 _EMPTY_REGISTER = MvRegister(EMPTY_CONTEXT, ())
 CONTEXT_CLOUD_MAX = 32
-"""Runs in the cloud of an answer's context, of 24 bytes each. This node has already replaced the writes that
-are left out. At worst a node that lags shows an old value of the client beside its new one, until the two
-nodes have synchronized."""
+"""The maximum number of dot cloud intervals (24 bytes each) in the context of a response.
+
+This node has already superseded the omitted writes. At worst, a lagging node returns a client's old value
+alongside its new one until the two nodes synchronize.
+"""
 
 
 def find_duplicate_write(
     entry: MvRegister | None, context: VersionVector | None, value: Value | None
 ) -> tuple[Sibling, VersionVector] | None:
-    """Find the sibling that an equal write left here, if this write would change nothing.
+    """Detect a retried write that would change nothing. Proxies and clients retry on their own.
 
-    Returns it with the cover for the client's next context, or None if the write must be carried out. Proxies
-    and clients repeat requests on their own, and a repeat should not be a second write. But a value that
-    expires is always written, because its time begins anew, and so is a write that replaces a sibling which
-    its client was shown.
+    Return the existing sibling and the client's next context, or None if the write must be applied. A value
+    with a TTL is always written, because its TTL restarts. So is a write whose context covers a current
+    sibling.
     """
     if entry is None or (value is not None and value.expires_ms):
         return None
@@ -185,12 +187,12 @@ def find_duplicate_write(
 def write_mv(
     current: MvRegister | None, context: VersionVector | None, written: Sibling
 ) -> tuple[MvRegister, VersionVector]:
-    """The entry after a local write, and the cover for the client's next context.
+    """Apply a local write. Return the new register and the client's next causal context.
 
-    ``context`` is what the client had seen before. It can be ahead of ``current``, because clients move
-    between nodes: what is missing here is then superseded when it arrives. Without a context a put is
-    concurrent with everything, and a delete deletes what this node holds. The write also replaces tombstones,
-    which nobody sees, and values equal to one that is replaced or written.
+    ``context`` can be ahead of ``current``, because clients move between nodes. The writes that are missing
+    here are then superseded when they arrive. Without a context, a put is concurrent with everything, and a
+    delete removes the siblings stored on this node. The write also supersedes tombstones, which clients never
+    see, and duplicates of the values that it writes or replaces.
     """
     old = current or _EMPTY_REGISTER
     if context is None:
@@ -205,7 +207,7 @@ def write_mv(
     replica, counter = written.dot
     first = old.version_vector.max_counter(replica) + 1
     assert first <= counter, "a dot that its own writer has covered already"
-    # The entry has the effect of all earlier dots of its writer, also if it has forgotten them.
+    # The entry reflects all earlier writes by this writer, even if their dots were garbage collected.
     version_vector = old.version_vector.join(context).with_interval(replica, 1, counter)
     entry = MvRegister(version_vector, tuple(sorted([*concurrent, written], key=lambda sibling: sibling.dot)))
     if not concurrent:

@@ -1,4 +1,4 @@
-"""What a client stored: the body, its content type, and when it expires."""
+"""The payload of a write: its body, content type and expiry time."""
 
 from typing import NamedTuple
 

@@ -1,9 +1,11 @@
-"""The bytes of counted entries, and of the row of a set or map as a whole.
+"""Binary encoding of counters and collection expiry rows.
 
-counted = 3 flags [end] count part* plain     flags bit 0: end. plain: a kv or mv entry, or nothing
-end row = 4 end
-end     = stamp writer counter at before
-part    = writer count total stamp reset reset-total        the totals are signed
+    counter           = 3 flags [expiry] count shard* [register]
+    collection expiry = 4 expiry
+    expiry            = stamp writer dot-counter at before
+    shard             = writer last total stamp reset reset-total
+
+Bit 0 of ``flags`` is set if an expiry follows. The register is a ``kv`` or ``mv`` entry. Totals are signed.
 """
 
 import struct

@@ -1,20 +1,19 @@
-"""Canonical bytes of entries and clocks: each state has exactly one encoding, and no other decodes.
+"""Canonical encoding of entries and node clocks: each state has exactly one valid encoding.
 
-All numbers are big-endian and of fixed width, sequences are sorted, and the decoder accepts exactly what the
-encoder makes, so there is nothing to normalise and no second encoding of anything. The first byte is the
-version of the format. ``tests/model/encoding/test_golden.py`` fails if any of these bytes change.
+Integers are big-endian and of fixed width, sequences are sorted, and the decoder accepts only what the
+encoder can produce, so nothing needs normalizing. The first byte is the format version.
+``tests/model/encoding/test_golden.py`` pins these bytes.
 
-    kv     = version flags stamp replica counter [expires] [touch] type-length type body
-    touch  = stamp replica counter expires
-    mv     = 1 count (replica counter)* count sibling*
-           | 2 count (replica counter)* count (replica first last)* count sibling*    with a cloud
-    sibling= replica counter stamp flags [expires] type-length type body-length body
-    clock  = version count (replica count (first last)*)*
+    kv      = version flags stamp replica counter [expires] [touch] type-length type body
+    touch   = stamp replica counter expires
+    mv      = 1 count (replica counter)* count sibling*
+            | 2 count (replica counter)* count (replica first last)* count sibling*    with a dot cloud
+    sibling = replica counter stamp flags [expires] type-length type body-length body
+    clock   = version count (replica count (first last)*)*
 
-``flags``: bit 0 tombstone (then only a touch follows), bit 1 expires, bit 2 touch. The expiry in a touch
-counts in place of the first one. Numbers with a tally and the rows of sets and maps have formats of their own
-(``model/encoding/counters.py``). Decoding is total: whatever the bytes, it returns a value or raises
-``EncodingError``.
+``flags``: bit 0 marks a tombstone (only a touch can follow), bit 1 an expiry time, and bit 2 a touch. The
+expiry time in a touch overrides the original one. Counters and collection expiry rows are defined in
+``counters.py``. Decoding is total: any input yields a value or raises ``EncodingError``.
 """
 
 import struct
@@ -82,21 +81,24 @@ def decode_entry(key: Key, data: bytes) -> Entry:
 
 
 def encode_without_touch(entry: Entry, data: bytes) -> bytes:
-    """The bytes by which clients tell versions of an entry apart: ``data``, its own, without renewals."""
+    """Return the bytes that determine the client-visible version, which ignores TTL changes.
+
+    ``data`` is the encoding of ``entry``, and is reused if possible.
+    """
     untouched = entry.without_touch()
     return data if untouched is entry else encode_entry(untouched)
 
 
 def peek_stamp(key: Key, data: bytes) -> Stamp:
-    """The stamp of a plain ``kv`` entry, which decides which of two is the later; 0 for any other entry.
+    """Read the timestamp of a ``kv`` LWW register without decoding it. Return 0 for any other entry.
 
-    ``data`` is canonical, so there is nothing to check.
+    ``data`` must be canonical, and is not validated.
     """
     return Stamp(int.from_bytes(peek_stamp_bytes(key, data)))
 
 
 def peek_stamp_bytes(key: Key, data: bytes) -> bytes:
-    """The eight bytes of what ``peek_stamp`` returns, big-endian."""
+    """Return the result of ``peek_stamp`` as eight big-endian bytes."""
     if key[0] != _KV or data[:1] == _COUNTER_PREFIX:
         return _NO_STAMP
     return data[2:10].rjust(8, b"\0")
@@ -135,7 +137,7 @@ _REGISTER_DECODERS: dict[int, Callable[[bytes], Register]] = {
     Kind.POLICY.value: decode_kv,
     Kind.PURGE.value: decode_kv,
 }
-"""What decodes a plain entry of each kind, by the first byte of the key."""
+"""The register decoder for each kind, indexed by the first byte of the key."""
 
 
 def _decode_clock(data: bytes) -> tuple[NodeClock, int]:

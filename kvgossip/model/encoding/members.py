@@ -1,10 +1,10 @@
-"""The bytes of a member on disk: each row has exactly one encoding, and no other decodes.
+"""Canonical on-disk encoding of a cluster member's record.
 
-    row = version state tag-count replica generation version incarnation since wire-version (length text)*
+    row = format state tag-count replica generation version incarnation since features (length text)*
 
-The texts are name, peer, api, software, zone, then key and value of each tag. Load, troubles and root change
-all the time, and are not kept. Decoding is total: whatever the bytes, it returns a row or raises
-``EncodingError``.
+The texts are name, peer, api, software and zone, followed by the key and value of each tag. Load, health
+problems and the Merkle root change constantly and are not persisted. Decoding is total: any input yields a
+row or raises ``EncodingError``.
 """
 
 import struct

@@ -1,4 +1,4 @@
-"""The bytes of plain entries: ``kv`` and ``mv``. See ``model/encoding/entries.py`` for the rules."""
+"""Binary encoding of LWW (``kv``) and multi-value (``mv``) registers. ``entries.py`` has the format."""
 
 import struct
 from collections.abc import Sequence
@@ -16,14 +16,14 @@ from kvgossip.model.ids import ReplicaId
 
 ENTRY_FORMAT = 1
 CLOUD_FORMAT = 2
-"""The format of an ``mv`` entry whose cover has a cloud."""
+"""The format of an ``mv`` entry whose version vector has a dot cloud."""
 
 TOMBSTONE_FLAG = 1
 _EXPIRES = 2
 TOUCH_FLAG = 4
 
 _new = tuple.__new__
-"""Makes a named tuple in a third of the time: every read and merge decodes an entry."""
+"""Constructs a named tuple in a third of the usual time. Every read and merge decodes an entry."""
 _KV_HEADER = struct.Struct(">BBQQQ")
 _TOUCH_BYTES = struct.Struct(">QQQQ")
 _MV_SIBLING = struct.Struct(">QQQB")
@@ -44,14 +44,14 @@ def encode_kv(entry: LwwRegister) -> bytes:
         return _encode_touched(entry, touch)
     if value is None:
         return _KV_HEADER.pack(ENTRY_FORMAT, TOMBSTONE_FLAG, entry.stamp, dot.writer, dot.counter)
-    if not value.expires_ms and not value.content_type:  # as in most values
+    if not value.expires_ms and not value.content_type:  # fast path for the common case
         return _KV_HEADER.pack(ENTRY_FORMAT, 0, entry.stamp, dot.writer, dot.counter) + b"\0" + value.body
     header = _KV_HEADER.pack(ENTRY_FORMAT, _flags(value), entry.stamp, dot.writer, dot.counter)
     return header + _encode_attributes(value) + value.body
 
 
 def _encode_touched(entry: LwwRegister, touch: Touch) -> bytes:
-    """The value as it was written, with the touch before its content type."""
+    """Encode the original write, with the touch inserted before the content type."""
     value, dot = entry.value, entry.dot
     expires = b"" if not touch.original_expires_ms else _U64.pack(touch.original_expires_ms)
     flags = TOUCH_FLAG | (TOMBSTONE_FLAG if value is None else _EXPIRES if expires else 0)
@@ -82,8 +82,10 @@ def decode_kv(data: bytes) -> LwwRegister:
 
 
 def peek_persistent_stamp(data: bytes) -> Stamp | None:
-    """The stamp of a ``kv`` entry with a value that neither expires nor was touched, as most are; None for
-    any other, which has to be decoded. ``data`` is canonical, so there is nothing to check."""
+    """Return the timestamp of a live ``kv`` entry with no TTL and no touch, without decoding it.
+
+    Return None for any other entry. ``data`` must be canonical, and is not validated.
+    """
     if data[:2] != _NO_FLAGS_PREFIX or len(data) <= _KV_HEADER.size:
         return None
     stamp: Stamp = _U64.unpack_from(data, 2)[0]
@@ -150,7 +152,7 @@ def decode_mv(data: bytes) -> MvRegister:
 
 
 def _decode_cloud(data: bytes, start: int, intervals: dict[ReplicaId, Intervals]) -> int:
-    """Add the cloud at ``start`` to ``runs`` and return where it ends. Refuses runs out of order."""
+    """Decode the dot cloud at ``start`` into ``intervals``, check its order, and return its end offset."""
     count: int = _U32.unpack_from(data, start)[0]
     end = start + 4 + count * _INTERVAL.size
     require(count > 0 and end <= len(data), "the cloud is empty, or longer than the entry")
@@ -179,8 +181,10 @@ def _decode_sibling(data: bytes, start: int) -> tuple[Sibling, int]:
 
 
 def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
-    """Dot and stamp of an element with one sibling that never expires by itself, and whether that is a value
-    rather than a removal; None for any other element. ``data`` is canonical."""
+    """Return ``(dot, stamp, has_value)`` of an element that has a single sibling and no TTL of its own.
+
+    Return None for any other element. ``data`` must be canonical.
+    """
     if data[0] != ENTRY_FORMAT:
         return None
     start = 5 + _DOT.size * int.from_bytes(data[1:5], "big")
@@ -191,7 +195,7 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
 
 
 def element_tombstone(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, bytes]:
-    """The tombstone of an element that ``peek_sibling`` can read, and its bytes, without decoding it."""
+    """Build and encode the tombstone for an element that ``peek_sibling`` accepts, without a full decode."""
     vector = dict(_DOT.iter_unpack(data[5 : 5 + _DOT.size * int.from_bytes(data[1:5], "big")]))
     vector[dot.writer] = dot.counter
     version_vector = VersionVector({writer: ((1, counter),) for writer, counter in vector.items()})
@@ -202,7 +206,7 @@ def element_tombstone(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, 
     ) + packed + _ONE + sibling
 
 
-# -- parts -----------------------------------------------------------------------------------------------
+# -- shared fields ---------------------------------------------------------------------------------------
 
 
 def _flags(value: Value) -> int:
@@ -219,7 +223,7 @@ def _encode_type(value: Value) -> bytes:
 
 
 def _decode_attributes(data: bytes, flags: int, start: int) -> tuple[str, int, int]:
-    """(content type, expires_ms, where the body starts)."""
+    """Return the content type, the expiry time and the offset of the body."""
     require(flags in (0, _EXPIRES), "unknown flags")
     expires_ms, start = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
     content_type, end = _decode_type(data, start)

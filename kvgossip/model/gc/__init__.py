@@ -1,0 +1,8 @@
+"""The rules for tombstone garbage collection (GC), which is based on causal stability.
+
+* ``horizon``: which tombstones every member has seen, and may therefore be removed.
+* ``deadline``: when the collector must next examine an entry.
+* ``resurrection``: how to detect deleted data from a node that missed a GC horizon.
+
+``protocol/gc_agreement.py`` agrees on each horizon, and ``node/gc`` removes the rows.
+"""

@@ -1,9 +1,11 @@
-"""When an entry has to be looked at again, because something of it may be forgotten then.
+"""GC deadlines: when the garbage collector must next examine an entry.
 
-A *due* is one number, so that a store can keep all of them in order. It is the wall time in milliseconds at
-which the first value of the entry expires. For a tombstone it is the time of its stamp, with the highest bit
-set: all tombstones come behind all values. Between them lie the *ends*: when a number that has no other due,
-a set or a map is over as a whole. 0 means never.
+A deadline is a single integer, so that the store can index it. It is a wall time in milliseconds, or 0 for
+never. Its two high bits divide the index into three ranges, in this order:
+
+* Neither bit: the time at which the entry's first value expires.
+* ``SHARED_EXPIRY_BIT``: the expiry time of a set, a map, or a counter without a register value.
+* ``TOMBSTONE_BIT``: the time at which a tombstone was written.
 """
 
 from kvgossip.model.causality.hlc import Stamp, stamp_at, stamp_ms
@@ -16,15 +18,13 @@ from kvgossip.model.crdt.mv_register import MvRegister
 NEVER = 0
 GC_DEADLINE_MAX = (1 << 64) - 1
 TOMBSTONE_BIT = 1 << 63
-"""The bit by which the dues of tombstones differ from those of values."""
 SHARED_EXPIRY_BIT = 1 << 62
-"""The bit by which ends differ."""
 
 
 def gc_deadline_of(entry: Entry) -> int:
     if isinstance(entry, LwwRegister):
         return entry.value.expires_ms if entry.value is not None else tombstone_deadline(entry.last_stamp)
-    if isinstance(entry, MvRegister) and len(entry.siblings) == 1:  # nearly always
+    if isinstance(entry, MvRegister) and len(entry.siblings) == 1:  # the common case
         sibling = entry.siblings[0]
         return tombstone_deadline(sibling.stamp) if sibling.value is None else sibling.value.expires_ms
     if isinstance(entry, CollectionExpiry):
@@ -45,7 +45,7 @@ def shared_expiry_deadline(at_ms: int) -> int:
 
 
 def _shards_deadline(entry: CounterEntry) -> int:
-    """When all that was added is over."""
+    """Return the deadline by which all increments of a counter have expired."""
     expiry = entry.expiry
     live_stamps = [shard.stamp for shard in entry.shards if not shard.is_reset]
     if expiry is None:
@@ -56,7 +56,7 @@ def _shards_deadline(entry: CounterEntry) -> int:
 
 
 def tombstone_ms(gc_deadline: int) -> int:
-    """The time of the tombstone with this due."""
+    """Extract the wall time from a tombstone's deadline."""
     return gc_deadline & ~TOMBSTONE_BIT
 
 

@@ -1,17 +1,18 @@
-"""The frontier: which tombstones all members have had, so that they can go for good.
+"""The GC horizon: the writes that every member has seen, whose tombstones can be removed.
 
-A tombstone is needed as long as something that it deleted may still arrive. ``seen`` is what any member had
-seen at some moment. A frontier is agreed once every member has seen all of it, and takes effect only at nodes
-that have. So each tombstone in it has done its work everywhere, and nothing that was on its way at that
-moment can pass for news. No write of a member comes later with a stamp up to ``until``.
+A tombstone is needed for as long as a write that it deleted may still arrive. ``seen`` is the union of the
+members' node clocks at some moment. A horizon is agreed once every member has applied all of those writes,
+and it takes effect only on nodes that have. Each tombstone within it has thus been applied everywhere, and no
+write that was in flight at that moment can be mistaken for a new one. No member will issue another write with
+a timestamp up to ``until``.
 
-Frontiers are numbered, and the later one replaces the earlier one as a whole. Joined part by part, they would
-stop for good if every disk that knew a dot of ``seen`` is gone.
+Horizons are numbered, and a later one replaces an earlier one entirely. If they were merged field by field,
+GC would stall forever after the loss of every disk that knew some dot in ``seen``.
 
-**Ends** (``model/crdt/expiry.py``). A member that has not heard of an end can renew what is over. So that
-keeps its bytes until nobody can do this any more: ``ended_ms`` says so. A number then goes as a row. The
-elements of a set or map are removed as if they had been deleted, and their end row must outlive them at every
-member. So it goes only once all members have removed what had ended by ``closed_ms``.
+**Shared expiry times** (``model/crdt/expiry.py``). A member that has not received an expiry can still extend
+the TTL, so expired data is kept until that is no longer possible (``expired_ms``). An expired counter's row
+is then removed, and the elements of a set or map are deleted. The collection's expiry row must outlive its
+elements on every member, so it is removed only after all members have deleted them (``cleared_ms``).
 """
 
 import struct
@@ -31,10 +32,10 @@ from kvgossip.model.encoding.entries import decode_clock, encode_clock
 
 HORIZON_FORMAT = 1
 HORIZON_WITH_EXPIRY_FORMAT = 2
-"""The format of a frontier by which something may go that has ended."""
+"""The format that also carries ``expired_ms`` and ``cleared_ms``."""
 HORIZON_NUMBER_MAX = (1 << 32) - 1
 NO_HORIZON = 0
-"""Names no frontier."""
+"""A horizon ID that stands for "none"."""
 
 _HEADER = struct.Struct(">BIQ")
 _EXPIRY_TIMES = struct.Struct(">QQ")
@@ -42,23 +43,23 @@ _EXPIRY_TIMES = struct.Struct(">QQ")
 
 @dataclass(frozen=True, slots=True)
 class GcHorizon:
-    """What may be forgotten. ``name`` tells one from another and is greater for the later one."""
+    """Determines which entries may be collected. ``id`` identifies it, and is greater for a later horizon."""
 
     number: int
     seen: NodeClock = field(default_factory=NodeClock)
     until: Stamp = STAMP_ZERO
     expired_ms: int = 0
-    """What ended by then is over for good; 0 if nothing is."""
+    """Expiry times up to this wall time are final. It is 0 if none is."""
     cleared_ms: int = 0
-    """All members have removed the elements of sets and maps that had ended by then."""
+    """Every member has deleted the elements of the collections that had expired by this wall time."""
     id: int = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "id", self.number << 32 | xxh3_64_intdigest(self.encode()) >> 32)
 
     def can_collect(self, entry: Entry) -> bool:
-        """True if ``entry`` is a tombstone that nobody needs any more, or something that is over for good."""
-        if isinstance(entry, LwwRegister) and entry.value is not None:  # nearly always
+        """Return True if ``entry`` is a tombstone or has expired for good, and lies within this horizon."""
+        if isinstance(entry, LwwRegister) and entry.value is not None:  # the common case
             return False
         is_garbage = entry.is_tombstone or (bool(self.expired_ms) and self._is_expired_counter(entry))
         if isinstance(entry, CollectionExpiry):
@@ -95,4 +96,4 @@ class GcHorizon:
 
 
 INITIAL_HORIZON = GcHorizon(1)
-"""Forgets nothing. Each node begins with it."""
+"""The horizon with which every node starts. It allows nothing to be collected."""

@@ -1,15 +1,15 @@
-"""Verdicts on what comes from a node that has missed a frontier: is it new, or was it deleted meanwhile?
+"""Prevents a node that missed tombstone GC from resurrecting deleted data.
 
-Whoever has forgotten a tombstone can still tell, because a node clock names every write whose effect its node
-holds. A write that the clock covers, and that the entry here neither holds nor supersedes, was deleted. It is
-*dead*.
+A node that is behind the GC horizon may hold values whose tombstones all other nodes have collected. The
+receiver detects them with its node clock, which covers every write that it has applied. If the clock covers
+an incoming dot, and the local entry neither contains nor supersedes it, that write was deleted.
 
-That holds only for what such a node brings. From any other node the same write is a repair: then this node
-has lost a row unnoticed, for all nodes that have the frontier have forgotten the same.
+The rule applies only to senders that are behind the horizon. Nodes at the same horizon have collected the
+same tombstones, so from them such a write repairs a row that the receiver has lost.
 
-**Ends** are judged in the same way: one that was seen here, and that the row here neither holds nor
-supersedes, was removed, or has passed and gone with all that it ended. It is *outdated*. It must not end what
-has outlived it, but it still ends what its sender wrote before it passed.
+The same test finds *outdated* expiry times of counters and collections: ones that were cleared, or that
+passed and were collected with their data. An outdated expiry must not remove data that has outlived it, but
+it still applies to what its sender wrote before it passed.
 """
 
 from collections.abc import Callable, Collection
@@ -26,20 +26,20 @@ from kvgossip.model.gc.horizon import GcHorizon
 
 ROW_VALID = 0
 ROW_DELETED = 1
-"""The entry has to go, and there is nothing in its place."""
+"""The sender must drop its entry, and nothing replaces it."""
 ROW_REPLACED = 2
-"""The entry, or a part of it, has to go. What takes its place must be fetched."""
+"""The sender must drop all or part of its entry, and fetch the replacement."""
 
 
 def find_deleted_dots(
     local: Entry | None, remote: Entry, has_seen: Callable[[Dot], bool], *, is_rumor: bool = False
 ) -> frozenset[Dot]:
-    """The writes in ``theirs`` that are dead. ``mine``: what is held of the key.
+    """Return the writes in ``remote`` that this node has already deleted and garbage collected.
 
-    A value is judged by the write that it is of, and not by its renewal. What says of a number that
-    something is gone is never dead, and its end is left to ``without_outdated_end``. ``is_rumor``: nobody has
-    compared anything, so a part whose beginning was forgotten here is not taken either. An exchange brings
-    the rest of it.
+    A value is checked by the dot of its write, not of its touch. A counter's tombstone and reset shards are
+    never reported, and its expiry is left to ``revoke_outdated_expiry``. With ``is_rumor``, the entry arrived
+    by gossip, without any comparison of state. A shard whose first increments were collected here is then
+    reported too, and anti-entropy delivers its remainder later.
     """
     if isinstance(remote, CollectionExpiry):
         expiry = local.expiry if isinstance(local, CollectionExpiry) else None
@@ -71,10 +71,10 @@ def find_deleted_dots(
 
 
 def without_deleted(entry: Entry, deleted: frozenset[Dot]) -> Entry | None:
-    """What is left of an entry; None if that is nothing.
+    """Return ``entry`` without the ``deleted`` writes, or None if nothing remains.
 
-    If something is left of a number, the rest stays as a tombstone: its sender keeps its row, and learns of
-    it by a merge.
+    If part of a counter survives, its deleted writes become tombstones, because the sender keeps its row and
+    learns of the deletion through a merge.
     """
     if isinstance(entry, LwwRegister):
         return None if entry.dot in deleted else entry
@@ -85,8 +85,10 @@ def without_deleted(entry: Entry, deleted: frozenset[Dot]) -> Entry | None:
 
 
 def with_tombstones(entry: Entry, deleted: Collection[Dot]) -> Entry:
-    """The entry with a tombstone in the place of each dead write. It kills the write wherever it is
-    merged."""
+    """Return ``entry`` with each write in ``deleted`` replaced by a tombstone.
+
+    A node that merges the result deletes its own copy of those writes.
+    """
     if isinstance(entry, LwwRegister):
         return entry.without_value() if entry.dot in deleted else entry
     if isinstance(entry, MvRegister):
@@ -101,17 +103,17 @@ def with_tombstones(entry: Entry, deleted: Collection[Dot]) -> Entry:
 
 
 def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon: GcHorizon) -> CounterEntry:
-    """A peer's number with its end revoked, if that is outdated and the number has begun anew here without
-    one; else the same object.
+    """Revoke a remote counter's expiry if it is outdated and the counter was recreated here without one.
 
-    This holds for any peer: one that has the frontier may not have removed its old row yet. The parts that
-    only the peer has, and that the end had ended for good, stay gone.
+    Otherwise return ``remote`` itself. This applies to every peer, because even one at the current horizon
+    may not have removed its old row yet. Shards that only the peer has, and whose expiry is final, are reset
+    so that they stay deleted.
     """
     local_counter, expiry = _counter_or_empty(local), remote.expiry
     if expiry is None or not _is_outdated(local_counter.expiry, expiry, gc_horizon.seen.covers):
         return remote
     if local_counter.register is not None and expiry.dot in local_counter.register.dots():
-        return remote  # an add has taken it over from the value that is held here
+        return remote  # an increment inherited this expiry from the local value
     persistent = (
         [value for value in live_values(local_counter.register, 0) if not value.expires_ms]
         if local_counter.register
@@ -130,8 +132,7 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
 
 
 def has_outlived_expiry(element: Entry, expiry: Expiry, seen: NodeClock) -> bool:
-    """True if an element has a write in ``seen`` that would be gone had ``end`` been in force when it
-    passed."""
+    """Return True if the element has a live write in ``seen`` that ``expiry`` would have removed."""
     counter, cutoff = _counter_or_empty(element), stamp_at(expiry.at_ms)
     writes = [(shard.dot, shard.stamp) for shard in counter.shards if not shard.is_reset]
     if isinstance(counter.register, MvRegister):

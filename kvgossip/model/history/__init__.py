@@ -1,1 +1,10 @@
-"""The history of keys: records of versions, the policies that ask for them, and what follows from them."""
+"""Version history of keys: records, retention policies and queries over them.
+
+* ``record``: one version of a key, and its encoding.
+* ``policy``: which keys have a history, and for how long.
+* ``entry_versions``: derives records from a CRDT entry.
+* ``point_in_time``: the value of a key at a given time.
+* ``conflicts``: writes that lost to a concurrent write.
+
+``node/history`` writes, reads and trims the records.
+"""

@@ -1,9 +1,9 @@
-"""Which writes of a ``kv`` key have lost to a concurrent one, computed from the key's records alone.
+"""Finds the writes to a ``kv`` key that lost to a concurrent write, using only its history.
 
-The *winning line* is the newest record, its parent, the parent of that, and so on. A write has lost if no
-record names it as a parent, it is not the newest, and there is no *gap* after it. A gap is a parent without a
-record, or a record that does not know its parents. A write always has a later timestamp than its parent, so
-the write that replaced one after the last gap would be among the records.
+The *winning lineage* is the newest record and its chain of parents. A write has lost if it is not the newest,
+no record lists it as a parent, and no *gap* follows it. A gap is a parent without a record, or a record whose
+parents are unknown. A write always has a later timestamp than its parent, so if a write after the last gap
+had been overwritten, its successor would be among the records.
 """
 
 from bisect import bisect_right
@@ -14,9 +14,9 @@ from kvgossip.model.history.record import Record, Source, VersionId
 
 
 def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionId]:
-    """Map each write that was concurrent with the winning line to the first later write of that line.
+    """Map each losing write to the first later write in the winning lineage.
 
-    ``records`` has one record for each version: the one that was stored with its write, if there is one.
+    ``records`` has one record per version, preferably the one that was committed with the write.
     """
     writes = {version: entry for version, entry in records.items() if entry.source is not Source.SNAPSHOT}
     if not writes:
@@ -35,12 +35,12 @@ def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionI
 
 
 def _parent_of(record: Record) -> VersionId | None:
-    """A snapshot comes second. The order is checked so that a garbled record cannot form a cycle."""
+    """Return the first parent, since a snapshot is listed second. The order check rules out cycles."""
     return record.parents[0].id if record.parents and record.parents[0].id < record.id else None
 
 
 def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
-    """The timestamp before which a record may have replaced writes that it does not lead to."""
+    """Return the timestamp before which ``record`` may have replaced writes that are not its ancestors."""
     parent = _parent_of(record)
     if record.source is Source.LATE:
         return record.id.stamp

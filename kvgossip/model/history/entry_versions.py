@@ -1,4 +1,4 @@
-"""The versions that an entry holds, as records: what a write replaces, and what is current."""
+"""Derives history records from a CRDT entry, and determines whether a version is still current."""
 
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.counter import CounterEntry, visible_value
@@ -9,7 +9,7 @@ from kvgossip.model.history.record import Parent, Record, Retention, Source, Ver
 
 
 def writes_in(entry: Entry | None, retention: Retention) -> list[Record]:
-    """Late records of the PUTs and DELETEs that an entry holds, with their values as they were written."""
+    """Build ``Source.LATE`` records for the PUTs and DELETEs in ``entry``, with their original values."""
     register = entry.register if isinstance(entry, CounterEntry) else entry
     if isinstance(register, LwwRegister):
         return [
@@ -28,7 +28,7 @@ def writes_in(entry: Entry | None, retention: Retention) -> list[Record]:
 
 
 def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Record | None:
-    """The value that a read returns, if increments or touches have changed it since it was written."""
+    """Build a record of the visible value, if increments or touches have changed it since it was written."""
     if not isinstance(entry, LwwRegister | CounterEntry):
         return None
     register = entry.register if isinstance(entry, CounterEntry) else entry
@@ -64,7 +64,7 @@ def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> 
 
 
 def value_ends_ms(record: Record) -> int:
-    """When a version stops having a value without being replaced; 0 for never."""
+    """Return the time at which this version deleted the key or expires, or 0 for never."""
     written_ms = stamp_ms(record.id.stamp)
     if record.value is None:
         return written_ms

@@ -1,7 +1,8 @@
-"""What a key held at a given time, as far as its records prove it.
+"""Point-in-time reads: reconstructs the value of a key from its history records.
 
-Time goes by timestamps: the answer is the merge of all writes up to that time, wherever they were made. If
-the records leave a doubt, there is no answer, so that a revert never deletes or overwrites on a guess.
+The result is the merge of all writes with an HLC timestamp up to the given time, on whichever node they were
+made. If the records are inconclusive, the result is "unknown", so that a revert never deletes or overwrites
+data on a guess.
 """
 
 from collections.abc import Mapping
@@ -12,7 +13,7 @@ from kvgossip.model.history.record import Record, Source, VersionId
 
 
 class UnknownReason(Enum):
-    """Why the records do not show what a key held."""
+    """The reason why the records do not determine the value."""
 
     NOT_REACHED = "not-reached"
     """The version of that time has no record, or its record is gone."""
@@ -28,10 +29,10 @@ def versions_at(
     is_complete: bool,
     is_trimmed: bool,
 ) -> list[Record] | UnknownReason:
-    """The versions that were current at ``until``, deletes included. None of them means no value.
+    """Return the versions that were current at ``until``, including deletes. An empty list means absent.
 
-    ``is_complete``: the time is within the retention period, so no record of it has expired.
-    ``is_trimmed``: the limit of versions may have removed older records.
+    ``is_complete`` means that the time is within the retention period, so none of its records has expired.
+    ``is_trimmed`` means that the version limit may have removed older records.
     """
     earlier = {version: record for version, record in records.items() if version.stamp <= until}
     later = [records[version] for version in sorted(records) if version.stamp > until]
@@ -61,7 +62,9 @@ def versions_at(
 
 
 def _with_snapshot(current: list[Record], later: list[Record]) -> list[Record] | UnknownReason:
-    """A touch that came later still says how long the value lasted. An increment leaves the value unknown."""
+    """Apply a following snapshot: a touch corrects the expiry time, and an increment makes the value
+    unknown.
+    """
     if not later or later[0].source is not Source.SNAPSHOT:
         return current
     snapshot, value = later[0], current[0].value if current else None

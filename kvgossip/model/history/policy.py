@@ -1,7 +1,7 @@
-"""History policies and purge markers. Both are replicated last-write-wins rows.
+"""History retention policies and purge markers. Both are replicated last-write-wins rows.
 
-policy       POLICY  kind  prefix   ->  keep_ms  versions_max  since_ms  extended_ms  shorter_ms
-purge marker PURGE   key            ->  nothing; it covers the versions before its own timestamp
+policy        POLICY  kind  prefix  ->  keep_ms  versions_max  since_ms  extended_ms  previous_keep_ms
+purge marker  PURGE   key           ->  empty; it purges the versions older than its own timestamp
 """
 
 import struct
@@ -35,14 +35,14 @@ class Policy(NamedTuple):
     extended_ms: int = 0
     """When the retention period was last extended; 0 if it never was."""
     previous_keep_ms: int = 0
-    """The shortest period before that. Versions that were replaced under it still expire by it."""
+    """The shortest retention period before the extension. It still applies to versions replaced back then."""
 
     def is_complete(self, at_ms: int, wall_ms: int) -> bool:
         """True if no version that was current at ``at_ms`` can have expired from the history."""
         return at_ms >= self.complete_since_ms(wall_ms)
 
     def complete_since_ms(self, wall_ms: int) -> int:
-        """Earlier versions may have no record: history was off, or their retention period is over."""
+        """Return the time since which the history is complete. Before it, history was off or has expired."""
         under_previous_ms = min(self.extended_ms, wall_ms - self.previous_keep_ms)
         return max(self.since_ms, wall_ms - self.retention.keep_ms, under_previous_ms)
 
@@ -101,7 +101,7 @@ def encode_policy(
 
 
 def decode_policy(row_key: Key, entry: LwwRegister) -> Policy | None:
-    """None if the policy was removed. Raises ``EncodingError``."""
+    """Decode a policy row, or return None if the policy was deleted. Raises ``EncodingError``."""
     if entry.value is None:
         return None
     try:

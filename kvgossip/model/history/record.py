@@ -31,14 +31,14 @@ _DEPTH_FIELD = 7
 
 
 class Source(IntEnum):
-    """How a record came about. The numbers are part of the disk and wire formats."""
+    """How a record was created. The numbers are part of the disk and wire formats."""
 
     WRITE = 0
-    """It was stored with its write."""
+    """Committed together with the write."""
     LATE = 1
-    """A node made it for a version that had none, so its author and parents are unknown."""
+    """Created afterwards for a version that had no record. Its author and parents are unknown."""
     SNAPSHOT = 2
-    """What increments or touches had made of a value when a write replaced it."""
+    """The value that increments or touches had produced at the moment a write replaced it."""
 
 
 class VersionId(NamedTuple):
@@ -56,7 +56,7 @@ class Parent(NamedTuple):
 
 
 class Retention(NamedTuple):
-    """The limits of the policy under which a record was made, and the write that had set that policy."""
+    """The retention limits that applied to a record, and the dot of the write that set their policy."""
 
     keep_ms: int
     versions_max: int
@@ -64,7 +64,7 @@ class Retention(NamedTuple):
 
 
 class Record(NamedTuple):
-    """``value`` is None for a delete."""
+    """One version of a key. ``value`` is None for a delete."""
 
     id: VersionId
     source: Source
@@ -74,14 +74,17 @@ class Record(NamedTuple):
     account: str = ""
     parents: tuple[Parent, ...] = ()
     floor: Stamp = STAMP_ZERO
-    """The write may have replaced further versions up to this timestamp, of which its node had no trace."""
+    """The write may also have replaced versions up to this timestamp that its node no longer knew about."""
     depth: int = 1
-    """About how many records the key has had up to this one."""
+    """The approximate number of records that the key has had, including this one."""
     is_purged: bool = False
 
     @property
     def value_stamp(self) -> Stamp:
-        """When the bytes were written, which is what a purge goes by. A touch does not renew a secret."""
+        """The timestamp at which the value's bytes were written.
+
+        Purges use it, so a touch cannot evade one.
+        """
         return self.parents[0].id.stamp if self.source is Source.SNAPSHOT and self.parents else self.id.stamp
 
     def purged(self) -> "Record":
@@ -97,12 +100,12 @@ def record_key(key: Key, version: VersionId, source: Source) -> Key:
 
 
 def record_bounds(key: Key) -> tuple[Key, Key]:
-    """The bounds of the records of one key."""
+    """Return the key range that contains the records of ``key``."""
     return Key(_RECORD + key + b"\xff"), Key(_RECORD + key + b"\xff\xff")
 
 
 def record_bounds_for_prefix(prefix: Key) -> tuple[Key, Key]:
-    """The bounds of the records of all keys that start with ``prefix``, which includes the kind."""
+    """Return the key range of the records of all keys under ``prefix``, which includes the kind."""
     return Key(_RECORD + prefix), Key(_RECORD + prefix + b"\xff\xff")
 
 
@@ -148,7 +151,7 @@ def depth_of(body: bytes) -> int:
 
 
 def decode_record(row_key: Key, body: bytes) -> Record:
-    """Raises ``EncodingError``. Header fields that a later release appends are ignored."""
+    """Decode a record, ignoring header fields added by later releases. Raises ``EncodingError``."""
     try:
         format_, size = _HEADER.unpack_from(body)
         end = _HEADER.size + size

@@ -1,15 +1,15 @@
-"""The causal context that ``mv`` clients carry: what they have seen of one key.
+"""The causal context of ``mv`` clients: a signed version vector of what they have read of one key.
 
-It comes back from clients, so it is untrusted input. A MAC, keyed from the cluster secret, binds it to its
-kind and key. Without that a forged context would make all later writes to a key invisible (Riak's
-doomstones), and the context of another key would delete values that nobody saw. A MAC of any secret that is
-still accepted is valid.
+Clients send it back, so it is untrusted input. A MAC, keyed from the cluster secret, binds it to its kind and
+key. Without the MAC, a forged context could hide all later writes to a key (Riak's doomstones), and the
+context of another key could delete values that no client has seen. A MAC made with any accepted secret is
+valid.
 
-    context = base64url(1 (replica counter)* mac16)                                 only a vector
-            | base64url(2 count (replica counter)* (replica first last)* mac16)     with a cloud
+    context = base64url(1 (replica counter)* mac16)                                 vector only
+            | base64url(2 count (replica counter)* (replica first last)* mac16)     with a dot cloud
 
-Contexts of release 0.1.0 are vectors. Those from its answers to writes cover too much, and nothing
-distinguishes them from the others.
+Release 0.1.0 issues only plain vectors. Those in its write responses cover too much, but cannot be
+distinguished from other contexts.
 """
 
 import struct
@@ -45,7 +45,10 @@ def encode_context(secret: ClusterSecret, key: Key, version_vector: VersionVecto
 
 
 def decode_context(secret: ClusterSecret, key: Key, text: str) -> VersionVector:
-    """Raises ``ContextError`` (the client's fault) unless this cluster made it for this key."""
+    """Verify and decode a context.
+
+    Raises ``ContextError`` (the client's fault) unless this cluster issued it for ``key``.
+    """
     if len(text) > CONTEXT_CHARS_MAX:
         raise ContextError(
             f"the context is {len(text)} characters long, but the limit is {CONTEXT_CHARS_MAX}"

@@ -1,11 +1,11 @@
-"""Checkpoints: node clocks that a node remembers, so that a watch token can name one instead of listing it.
+"""An LRU cache of node clocks, to which watch tokens can refer by ID instead of listing them.
 
-A token lists the writers that have written since a frontier. While a member is down no frontier is agreed,
-and the list grows with every node that comes and goes. A token that would become too long names a checkpoint
-instead, and lists only what was written since.
+A token lists every writer that has written since the GC horizon. The horizon cannot advance while a member is
+down, so the list grows with every node that joins and leaves. A token that would become too long refers to a
+checkpoint instead, and lists only the later writes.
 
-A checkpoint is named by the hash of its clock. The node that took it knows it, and so does any node that
-holds exactly the same writes. At every other node the watch restarts with a ``reset``.
+A checkpoint's ID is the hash of its clock. It can be resolved by the node that created it, and by any node
+with exactly the same clock. On every other node the watch restarts with a ``reset`` event.
 """
 
 from collections.abc import Iterator
@@ -16,23 +16,22 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import encode_clock
 
 CHECKPOINTS_MAX = 32
-"""How many a node keeps. The one that was used least recently is dropped first."""
 UNKNOWN_CHECKPOINT = -1
-"""A name that no checkpoint has."""
+"""An ID that matches no checkpoint."""
 
 
 class Checkpoints:
-    """The checkpoints of one node since its start. Their names are negative, unlike those of frontiers."""
+    """One node's in-memory checkpoints. Their IDs are negative, so they differ from GC horizon IDs."""
 
     def __init__(self) -> None:
         self._clocks: dict[int, NodeClock] = {}
 
     def __iter__(self) -> Iterator[tuple[int, NodeClock]]:
-        """Names and clocks, the most recently used first."""
+        """Yield IDs and clocks, most recently used first."""
         return iter(list(reversed(self._clocks.items())))
 
     def add(self, clock: NodeClock) -> int:
-        """Remember ``clock``, and return its name."""
+        """Store ``clock`` and return its ID."""
         checkpoint_id = _id_of(clock)
         self._clocks[checkpoint_id] = clock
         self.mark_used(checkpoint_id)
@@ -44,7 +43,7 @@ class Checkpoints:
         self._clocks[checkpoint_id] = self._clocks.pop(checkpoint_id)
 
     def find(self, checkpoint_id: int, current: NodeClock) -> NodeClock | None:
-        """The clock with this name, among the checkpoints and the node's ``present`` clock."""
+        """Look up a clock by ID, among the checkpoints and the node's ``current`` clock."""
         if checkpoint_id not in self._clocks and checkpoint_id == _id_of(current):
             self.add(current)
         return self._clocks.get(checkpoint_id)

@@ -1,9 +1,9 @@
-"""Tokens: what a node gives a client to be sent back, to any node of the cluster.
+"""Signs and verifies client tokens, so that any node of the cluster can trust them.
 
     token = base64url(body mac16)
 
-The MAC is keyed from the cluster secret, and a label tells one kind of token from another. A MAC of any
-secret that is still accepted is valid.
+The MAC is keyed from the cluster secret, and covers a label that separates the types of token. A MAC made
+with any accepted secret is valid.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -21,7 +21,7 @@ def seal(secret: ClusterSecret, label: bytes, body: bytes) -> str:
 
 
 def unseal(secret: ClusterSecret, label: bytes, text: str) -> bytes:
-    """The body. Raises ``TokenError`` (the client's fault) unless this cluster made the token."""
+    """Return the token's body. Raises ``TokenError`` (the client's fault) unless this cluster issued it."""
     try:
         if len(text) > TOKEN_CHARS_MAX:
             raise ValueError

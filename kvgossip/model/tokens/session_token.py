@@ -1,20 +1,20 @@
-"""What a client has read and written: with it, every node can tell whether it has seen as much.
+"""Session tokens, which provide read-your-writes and monotonic reads across nodes.
 
-A session names the writes that its client was shown, by their dots. A node that holds the effect of all of
-them shows the client nothing older. Writes that the frontier covers (``model/gc/horizon.py``) are left out:
-every member has had them, so it is enough that a node has that frontier or a later one.
+A session lists the dots of the writes that its client has made or read. A node whose clock covers them all
+cannot return anything older. Writes within the GC horizon (``model/gc/horizon.py``) are omitted. Every member
+has applied them, so it is enough that the node is at that horizon or a later one.
 
-A client is also shown that something is *not* there. No dot says so once the delete is forgotten, but the
-frontier under which it was forgotten does. So every answer makes the session ask for the frontier of its
-node. A node that was cut off while others deleted and forgot has an earlier one.
+A client can also observe that a key is *absent*. Once the tombstone is collected, only the GC horizon records
+the delete. Every response therefore raises the session's required horizon to the responding node's. A node
+that was partitioned during the delete and its collection has an earlier horizon.
 
-A token has at most 2 KiB. So of more than ``RUNS_MAX`` runs of one replica, the older ones are folded
-together where the node that shows them holds all that lies between. Another node must then hold that, too, so
-the client may have to wait longer, but is never shown less. If more than some 70 replicas have written since
-the last frontier, or one has restarted more than ``RUNS_MAX`` times, the token leaves some of it out: the
-replicas that the client has not heard of for the longest time.
+A token is limited to 2 KiB. Beyond ``INTERVALS_MAX`` intervals per writer, older intervals are coalesced
+wherever the responding node has applied all writes between them. Other nodes must then have those writes too,
+so the client may wait longer but never reads older data. If more than about 70 writers have written since the
+horizon, or one has restarted more than ``INTERVALS_MAX`` times, the token drops dots, starting with the least
+recently observed writers.
 
-    body = msgpack([format, frontier, [replica, last, length, …]…])
+    body = msgpack([format, horizon ID, [replica, last, length, …]…])
 """
 
 from collections.abc import Iterable
@@ -35,22 +35,22 @@ SESSION_FORMAT = 1
 BODY_BYTES_MAX = 1_500
 """2,022 characters with the MAC."""
 INTERVALS_MAX = 16
-"""Runs of one replica, before they are folded."""
+"""The number of intervals per writer above which they are coalesced."""
 _LABEL = b"session:"
 
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """The writes that a client was shown."""
+    """The writes that a client has observed."""
 
     observed: NodeClock = field(default_factory=NodeClock)
     gc_horizon_id: int = NO_HORIZON
-    """The name of a frontier that covers all others."""
+    """The ID of a GC horizon that covers the observed writes that are not listed."""
 
     def with_dots(self, dots: Iterable[Dot], clock: NodeClock, gc_horizon: GcHorizon) -> "Session":
-        """This session after a node with this clock, and this frontier in effect, has shown ``dots``.
+        """Return the session after a node with the given clock and GC horizon has returned ``dots``.
 
-        What else the client has asked for is not there. The same object, if that says nothing new.
+        The horizon accounts for requested keys that were absent. Return ``self`` if nothing changes.
         """
         stable, horizon_id = gc_horizon.seen, gc_horizon.id
         new: dict[ReplicaId, list[int]] = {}
@@ -66,20 +66,22 @@ class Session:
         return Session(NodeClock(observed), max(horizon_id, self.gc_horizon_id))
 
     def join(self, other: "Session") -> "Session":
-        """The session of a client that was shown what both say."""
+        """Return a session that has observed the writes of both sessions."""
         return Session(self.observed.join(other.observed), max(self.gc_horizon_id, other.gc_horizon_id))
 
     def requiring_horizon(self, gc_horizon_id: int) -> "Session":
-        """This session of a client that was shown what was left with the frontier of this name."""
+        """Return this session with its required GC horizon raised to at least ``gc_horizon_id``."""
         return Session(self.observed, gc_horizon_id) if gc_horizon_id > self.gc_horizon_id else self
 
     def is_satisfied_by(self, clock: NodeClock, gc_horizon: GcHorizon) -> bool:
-        """True if a node with this clock, and this frontier in effect, shows nothing older."""
+        """Return True if a node with the given clock and GC horizon is recent enough to serve this
+        session.
+        """
         return self.gc_horizon_id <= gc_horizon.id and clock.includes(self.observed)
 
 
 def encode_session(secret: ClusterSecret, session: Session, gc_horizon: GcHorizon) -> str:
-    """``frontier``: the one in effect at this node, which holds the session."""
+    """Encode ``session`` relative to this node's GC horizon. The node must satisfy the session."""
     stable, horizon_id = gc_horizon.seen, max(gc_horizon.id, session.gc_horizon_id)
     rows = []
     for replica, intervals in session.observed.ranges.items():
@@ -93,7 +95,7 @@ def encode_session(secret: ClusterSecret, session: Session, gc_horizon: GcHorizo
 
 
 def decode_session(secret: ClusterSecret, text: str) -> Session:
-    """Raises ``TokenError`` (the client's fault) unless this cluster gave out the token."""
+    """Verify and decode a token. Raises ``TokenError`` (the client's fault) unless this cluster issued it."""
     format_, *fields = msgpack.unpackb(unseal(secret, _LABEL, text))
     if format_ != SESSION_FORMAT:
         raise TokenError("the session token has an unknown format version; start a new session")
@@ -106,9 +108,10 @@ def decode_session(secret: ClusterSecret, text: str) -> Session:
 
 
 def _coalesce(intervals: Intervals, applied: Intervals) -> Intervals:
-    """At most ``RUNS_MAX`` of ``runs``, the older ones folded where ``held`` has all between them.
+    """Reduce ``intervals`` to ``INTERVALS_MAX`` by bridging the oldest gaps that ``applied`` covers.
 
-    A start of a replica counts on far above the last one, and no node will ever hold what lies between.
+    Other gaps must stay open: a restarted writer skips far ahead, and no node will ever cover the skipped
+    counters.
     """
     excess = len(intervals) - INTERVALS_MAX
     if excess <= 0:

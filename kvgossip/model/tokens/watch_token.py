@@ -1,17 +1,17 @@
-"""What a client has been shown of the keys: the word for it that every node understands.
+"""Watch tokens, with which a client can resume a watch on any node.
 
-A client that follows changes gets it as a *token*, and sends it to any node to go on there. It names writes
-by their dots, so a node can tell from an entry whether the client has seen it.
+A token describes the delivered writes by their dots, so any node can tell whether the client has seen a given
+entry.
 
-Most writes are old, and every member has them. So a token names the frontier of the node that gave it out
-(``model/gc/horizon.py``), and then only what was seen beyond it. If that takes more than
-``CLOCKS_BYTES_MAX``, it names a checkpoint instead (``model/tokens/checkpoints.py``).
+Most writes are old and known to every member. A token therefore refers to the issuing node's GC horizon
+(``model/gc/horizon.py``) as its base, and lists only the later writes. If these exceed ``CLOCKS_BYTES_MAX``,
+it uses a checkpoint (``checkpoints.py``) as its base instead.
 
-    body = msgpack([format, scope, frontier or checkpoint, wall ms, expires ms, after, clock, needed])
+    body = msgpack([format, scope, horizon or checkpoint ID, wall ms, expires ms, after, clock, required])
     clock = [[replica, first, last, …]…]
 
-While a client is shown many keys in order, each event has a token of its own. It is that of a client that was
-shown none, and behind a dot the last key that it was shown, in base64url.
+During a scan of many keys, each event has its own token. It consists of the token for the start of the scan,
+a period, and the last delivered key in base64url.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -32,38 +32,42 @@ from kvgossip.model.tokens.envelope import seal, unseal
 
 TOKEN_FORMAT = 1
 CLOCKS_BYTES_MAX = 2_250
-"""For the clocks of a token: 3,000 characters, or some 150 writers. With a key of the greatest length, a
-token then fits into the 8 KiB that nodes and most proxies allow for a request target."""
+"""The size limit for a token's clocks: 3,000 characters, or about 150 writers.
+
+Even with the longest key, a token then fits in the 8 KiB that nodes and most proxies allow for a request
+target.
+"""
 _LABEL = b"seen:"
-"""No context begins like that (``model/tokens/causal_context.py``), so neither can stand in for the other."""
+"""The MAC input of a causal context never starts with this, so neither can pass as the other."""
 _WRITER_BYTES_MIN = 12
-"""What a writer with a random id takes in a token at least."""
+"""The minimum encoded size of one writer with a random ID."""
 _ClockDeltas = tuple[list[list[int]], list[list[int]] | None]
 
 
 @dataclass(frozen=True, slots=True)
 class WatchToken:
-    """The keys of ``scope`` were shown as they were, or later, when a node held exactly ``clock``."""
+    """The position of a watch: the client has received the keys in ``scope`` as of ``clock`` or later."""
 
     scope: int
-    """Names the keys that the client follows."""
+    """Identifies the set of watched keys."""
     clock: NodeClock
     wall_ms: int
-    """Values that had expired by then were shown as expired."""
+    """Expirations up to this time have been delivered."""
     expires_ms: int = 0
-    """When the last one of the values that were shown expires; 0 if none does."""
+    """The latest expiry time among the delivered values, or 0 if none expires."""
     after: Key | None = None
-    """If this is not None, only the keys below it were shown."""
+    """If set, only the keys below this one have been delivered."""
     required: NodeClock | None = None
-    """Some of these writes were shown as well. A node that lacks one might show something older."""
+    """Further writes that may have been delivered. A node that lacks any of them might return older data."""
 
 
 def encode_token(
     secret: ClusterSecret, token: WatchToken, gc_horizon: GcHorizon, checkpoints: Checkpoints | None = None
 ) -> str:
-    """``frontier``: the one in effect at this node. The token of a client that lacks some of it is longer.
+    """Encode ``token`` relative to this node's GC horizon, or in full if it does not cover the horizon.
 
-    ``checkpoints``: those of this node. Without them, a token that would be too long restarts its watch.
+    A token that would be too long uses the node's ``checkpoints``. Without them, resuming from it restarts
+    the watch.
     """
     base, base_id = NodeClock(), NO_HORIZON
     if gc_horizon != INITIAL_HORIZON and token.clock.includes(gc_horizon.seen):
@@ -77,17 +81,17 @@ def encode_token(
 
 
 def token_at(token: str, key: Key) -> str:
-    """The token of a client that was shown all keys up to ``key``. ``token``: that of one that was shown none
-    of them, with ``after`` at the beginning."""
+    """Return the token for a scan that has reached ``key``, given the ``token`` for the start of the scan."""
     return f"{token}.{urlsafe_b64encode(key).decode()}"
 
 
 def decode_token(
     secret: ClusterSecret, text: str, find_base: Callable[[int], NodeClock | None]
 ) -> WatchToken | None:
-    """``find`` answers what the frontier or checkpoint with a name had seen, or None if it is unknown.
+    """Verify and decode a token. Return None if its base is unknown on this node.
 
-    Raises ``TokenError`` (the client's fault) unless this cluster gave out the token.
+    ``find_base`` maps the ID of a GC horizon or checkpoint to its clock. Raises ``TokenError`` (the client's
+    fault) unless this cluster issued the token.
     """
     text, _, last_key = text.partition(".")
     body = unseal(secret, _LABEL, text)
@@ -119,19 +123,19 @@ def _decode_key(text: str) -> bytes:
 
 
 def _relative_to_checkpoint(token: WatchToken, checkpoints: Checkpoints) -> tuple[int, _ClockDeltas]:
-    """The name of a checkpoint, a new one if none is recent enough, and the clocks beyond it."""
+    """Return a checkpoint ID and the deltas from it. Create a checkpoint if none is recent enough."""
     for base_id, base in checkpoints:
         if token.clock.includes(base) and (clocks := _clock_deltas(token, base)) is not None:
             checkpoints.mark_used(base_id)
             return base_id, clocks
     clocks = _clock_deltas(token, token.clock)
-    if clocks is None:  # hundreds have written while the client was between two marks
+    if clocks is None:  # hundreds of writers appeared between two ``mark`` events
         return UNKNOWN_CHECKPOINT, ([], None)
     return checkpoints.add(token.clock), clocks
 
 
 def _clock_deltas(token: WatchToken, base: NodeClock) -> _ClockDeltas | None:
-    """What a token lists of ``seen`` besides ``known``; None if that is too long."""
+    """Return the token's clocks relative to ``base``, or None if they are too large."""
     if len(token.clock.ranges) - len(base.ranges) > CLOCKS_BYTES_MAX // _WRITER_BYTES_MIN:
         return None
     clocks = _delta(token.clock, base), None if token.required is None else _delta(token.required, base)
@@ -139,7 +143,7 @@ def _clock_deltas(token: WatchToken, base: NodeClock) -> _ClockDeltas | None:
 
 
 def _delta(clock: NodeClock, base: NodeClock) -> list[list[int]]:
-    """The runs of ``clock`` that ``known`` does not have."""
+    """Return the intervals of ``clock`` that ``base`` does not have."""
     return [
         [
             replica,

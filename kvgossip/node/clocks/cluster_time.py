@@ -1,18 +1,18 @@
-"""The agreed time: a wall time at which no value is taken for expired that others still show.
+"""Cluster time: a conservative wall time for deciding which expired values to remove from disk.
 
-A value that a read treats as expired comes back if the clock is set right. A value whose bytes were removed
-does not, on no node. So that goes by the clocks of most members, and not by this node's alone.
+If a fast clock makes a read treat a value as expired, the value reappears once the clock is fixed. Removing
+the value is irreversible on every node, so removal relies on the clocks of a majority.
 
-* While more than half of the members can be reached, it is the median of their clocks. If half of them are
-  ahead, nobody can say which are wrong, so the earlier of the two in the middle counts. A correction of this
-  node's own clock (``protocol/clock_skew.py``) counts only if it sets the clock back. Otherwise a peer
-  that is ahead, and by which this node has corrected its clock, would have two votes.
-* Otherwise the last agreed time goes on by the monotonic clock. So a node that is cut off goes on removing
-  what has expired, and setting its wall clock harms nothing. After a restart it goes on from what the
-  directory has, which is too early by the time that the node was down.
+* While a majority is reachable, cluster time is the median of its clocks. With an even number of clocks,
+  either half could be wrong, so the lower median is used. The correction of the local clock
+  (``protocol/clock_skew.py``) counts only if it moves the clock back. Otherwise a fast peer that caused the
+  correction would get two votes.
+* Without a majority, the last cluster time advances with the monotonic clock. A partitioned node therefore
+  keeps removing expired values, and changing its wall clock does no harm. After a restart it continues from
+  the persisted time, which lags by the node's downtime.
 
-A time that is suddenly later by more than ``clock_drift_ms_max`` is believed only if it is still so the next
-time. By then a clock that is wrong has been corrected.
+A forward jump of more than ``clock_drift_ms_max`` is accepted only if the next reading confirms it. By then a
+wrong clock has been corrected.
 """
 
 from collections.abc import Callable
@@ -33,18 +33,20 @@ class ClusterTime:
         initial_ms: int,
         now: Now,
     ) -> None:
-        """``has_met``: False while this node looks for its cluster. ``known_ms``: a time that was agreed
-        before."""
+        """Start from ``initial_ms``, an earlier cluster time.
+
+        ``has_found_cluster`` returns False while this node is still trying to reach its seeds.
+        """
         self._table = table
         self._clock = clock
         self._has_found_cluster = has_found_cluster
         self._jump_ms_max = jump_ms_max
         self._last = Now(now.monotonic_ms, initial_ms)
         self._unconfirmed_jump: Now | None = None
-        """A time that has not been believed yet, and when it came up."""
+        """A forward jump that awaits confirmation, and the monotonic time at which it was observed."""
 
     def read(self, now: Now) -> int | None:
-        """None if a later time came up that must prove itself: ask again after a while."""
+        """Return the cluster time, or None after an unconfirmed jump. The caller then retries later."""
         extrapolated_ms = self._last.wall_ms + now.monotonic_ms - self._last.monotonic_ms
         median_ms = self._median_time_ms(now)
         if median_ms is None:
@@ -56,18 +58,18 @@ class ClusterTime:
         return median_ms
 
     def estimate(self, now: Now) -> int:
-        """This node's corrected clock. It is always available, but nothing may be removed by it."""
+        """Return the corrected local time. It is always available, but not safe for removing data."""
         return self._clock.wall_ms(now)
 
     def _is_jump_confirmed(self, median_ms: int, now: Now) -> bool:
-        """True if a time that came up earlier has gone on, and not jumped again. Either clock may drift."""
+        """Return True if ``median_ms`` continues the earlier jump, allowing for drift of either clock."""
         if self._unconfirmed_jump is None:
             return False
         elapsed_ms = now.monotonic_ms - self._unconfirmed_jump.monotonic_ms
         return median_ms <= self._unconfirmed_jump.wall_ms + elapsed_ms + elapsed_ms // 2 + self._jump_ms_max
 
     def _median_time_ms(self, now: Now) -> int | None:
-        """The time on which most members agree; None if they cannot be reached."""
+        """Return the median of the members' clocks, or None if no majority is reachable."""
         live = [peer.member.replica for peer in self._table.live()]
         if 2 * (1 + len(live)) > 1 + len(self._table.expected_members()) and self._has_found_cluster():
             offsets_ms = [self._clock.offsets.offset_ms(replica) for replica in live]

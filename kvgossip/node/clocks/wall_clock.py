@@ -1,8 +1,8 @@
-"""The wall time that a node goes by: its own clock, or the agreed time if its own is wrong.
+"""The node's wall clock, corrected if it disagrees with the clocks of most peers.
 
-Stamps, expiries and preconditions go by it, and the correction that the node reports is the same. The disk
-keeps the correction as a hint for the next start. That record is written when a correction begins, ends or
-changes by more than the drift limit, and not with every vote.
+HLC timestamps, TTLs and preconditions all use this time, and the node's status reports the same correction.
+The correction is persisted as a hint for the next start. It is written only when it begins, ends or changes
+by more than the drift limit, not after every vote.
 """
 
 from collections.abc import Collection
@@ -28,9 +28,9 @@ class WallClock:
         self._drift_ms_max = drift_ms_max
         data = store.get_meta(META_CORRECTION)
         self._persisted_ms = 0 if data is None else int.from_bytes(data, "big", signed=True)
-        """What the disk has."""
+        """The correction that was last written to disk."""
         self._logged_ms = 0
-        """What the log has."""
+        """The correction that was last logged."""
         self.offsets = ClockOffsets(drift_ms_max, hint_ms=self._persisted_ms)
 
     @property
@@ -45,13 +45,13 @@ class WallClock:
         return now if wall_ms == now.wall_ms else now._replace(wall_ms=wall_ms)
 
     def record_peer_time(self, replica: ReplicaId, remote_wall_ms: int, now: Now) -> None:
-        """``replica`` has sent its raw wall time."""
+        """Record the uncorrected wall time that ``replica`` has reported."""
         self.offsets.record_sample(
             replica, remote_wall_ms=remote_wall_ms, wall_ms=now.wall_ms, monotonic_ms=now.steady_ms
         )
 
     def vote(self, live: Collection[ReplicaId], now: Now) -> None:
-        """Correct the clock by the times that the ``live`` peers sent, and log it if that is news."""
+        """Recompute the correction from the ``live`` peers' clocks, and log a significant change."""
         self.offsets.vote(live, wall_ms=now.wall_ms, monotonic_ms=now.steady_ms)
         if self._is_significant_change(self.offsets.next_hint_ms, self._persisted_ms):
             self._persisted_ms = self.offsets.next_hint_ms
@@ -60,7 +60,7 @@ class WallClock:
         if not self._is_significant_change(correction_ms, self._logged_ms) or (
             correction_ms and not peer_count
         ):
-            return  # of a clock that has just jumped, others first have to say what is right
+            return  # after a local clock jump, wait until a peer confirms the correction
         self._logged_ms = correction_ms
         if correction_ms:
             self._effects.log("clock-wrong", correction_ms=correction_ms, heard=peer_count)
@@ -68,7 +68,7 @@ class WallClock:
             self._effects.log("clock-right", heard=peer_count)
 
     def stage(self) -> None:
-        """Write the hint for the next start."""
+        """Stage the correction as a hint for the next start."""
         data = self._persisted_ms.to_bytes(8, "big", signed=True) if self._persisted_ms else None
         self._group_commit.stage_meta(META_CORRECTION, data)
 

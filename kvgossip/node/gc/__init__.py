@@ -1,1 +1,12 @@
-"""What a node forgets for good: expired values, and tombstones that nobody needs any more."""
+"""Garbage collection of expired values and tombstones, based on causal stability.
+
+A tombstone is removed only once it is within the GC horizon: the writes that every member has seen.
+
+* ``horizon_state.py``: the horizon in effect on this node, and the latest one that it knows of.
+* ``coordinator.py``: decides when to agree on a new horizon, and which member leads.
+* ``tombstone_collector.py``: removes expired values and tombstones in the background.
+* ``counter_resets.py``: remembers deleted counter totals after their tombstones are gone.
+
+The horizon is defined in ``model/gc/horizon.py`` and agreed on in ``protocol/gc_agreement.py``.
+``model/gc/resurrection.py`` stops a node that missed a horizon from bringing deleted data back.
+"""

@@ -1,19 +1,19 @@
-"""Retirement: when the members agree on a new frontier, who leads that, and what holds it up.
+"""Decides when the cluster agrees on a new GC horizon, and which member leads the round.
 
-The live member with the least replica id leads, if there are tombstones. If it does not get on, because it
-has no link to another member, the next one begins a round as well. Every member that has not left must answer
-(``protocol/gc_agreement.py``), so one that is down stops the frontiers until it returns or is forgotten. It
-does not stop expired values from losing their bytes.
+If there are tombstones, the live member with the lowest replica ID leads. If it makes no progress because it
+cannot reach some member, the next one starts a round too. Every member that has not left must respond
+(``protocol/gc_agreement.py``), so a member that is down blocks tombstone GC until it returns or is forgotten.
+Expired values are still replaced by tombstones in the meantime.
 
-A member that is behind leads without tombstones, too. Usually it catches up before its turn. But if all who
-know the later frontier are gone for good, it needs a new one.
+There are two reasons to start a round without tombstones:
 
-So does a cluster in which many new writers have appeared, because watch and session tokens list every writer
-that the frontier does not know.
+* This node is behind the GC horizon. It usually catches up before its turn to lead, but it needs a new
+  horizon if all nodes that had the later one are permanently gone.
+* Many new writers have appeared. Watch and session tokens list every writer that the horizon lacks.
 
-A node that is still making its first copy does not lead before it has heard of a frontier. It may know only
-other new nodes, and what they agree on would have a later number than the cluster's frontier without
-including it. Sessions rely on that number (``model/tokens/session_token.py``).
+A bootstrapping node does not lead until it has learned of a horizon. It may know only other new nodes, and
+their horizon would have a higher number than the cluster's without including it. Session guarantees rely on
+that number (``model/tokens/session_token.py``).
 """
 
 from collections.abc import Callable
@@ -43,43 +43,43 @@ from kvgossip.store.interface import Store
 from kvgossip.wire import messages
 
 POLLS_PER_INTERVAL = 12
-"""How often a node looks in each interval whether it has to begin something."""
+"""How many times per GC interval a node checks whether it should start a round."""
 _DISK_PROBLEMS = {
     rejection.value
     for rejection in (RejectReason.READ_ONLY, RejectReason.DISK_FULL, RejectReason.DISK_FAILED)
 }
 TAKEOVER_INTERVALS = 2
-"""How long a member waits for each one before it, until it leads too."""
+"""How many round intervals a member waits for each lower replica ID before it leads a round itself."""
 LARGE_CLUSTER = 16
 LARGE_FACTOR = 5
 NEW_DOT_INTERVALS_MAX = 32
-"""With more new writers and restarts than this since the last frontier, the members agree on the next."""
+"""More new writers and restarts than this since the last GC horizon trigger a new round."""
 
 
 def has_disk_problem(peer: TrackedMember) -> bool:
-    """True if a member says that its disk takes nothing. Then it sees nothing new, and others wait for it."""
+    """Return True if a member reports that it cannot write. It then misses writes and blocks GC."""
     return not _DISK_PROBLEMS.isdisjoint(peer.member.troubles)
 
 
 @dataclass(frozen=True, slots=True)
 class GcStatus:
-    """What waits to be forgotten, and why."""
+    """The backlog of tombstone GC, and the members that block it."""
 
     tombstone_count: int
-    """Tombstones that are kept, expired values among them."""
+    """The number of stored tombstones, including those of expired values."""
     oldest_ms: int | None
-    """The time of the first of them; None if there is none."""
+    """The time of the oldest tombstone, or None if there is none."""
     gc_horizon: int
-    """The number of the frontier in effect."""
+    """The number of the GC horizon in effect."""
     until_ms: int
-    """Tombstones up to this time are forgotten; 0 if none are."""
+    """Tombstones up to this time are collected. It is 0 before the first collection."""
     is_behind: bool
     blocked_by: tuple[TrackedMember, ...]
-    """Members that are waited for: they are down, do not answer this node, or cannot write to their disk."""
+    """The members that are down, do not respond to this node, or cannot write to their disk."""
 
 
 class GcCoordinator:
-    """Begins rounds, and takes part in those of others."""
+    """Starts GC agreement rounds, and takes part in the rounds of other members."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class GcCoordinator:
         tuning: Tuning,
         now_ms: int,
     ) -> None:
-        """``read_closed_ms``: see ``TombstoneCollector.closed_ms``."""
+        """``read_cleared_ms`` returns ``TombstoneCollector.cleared_ms``."""
         self._table = table
         self._horizon_state = horizon_state
         self._group_commit = group_commit
@@ -117,16 +117,16 @@ class GcCoordinator:
         self._next_poll_ms = now_ms + self._interval_ms // POLLS_PER_INTERVAL
         self._next_round_ms = self._next_poll_ms
         self._last_progress_ms = now_ms
-        """When there was a new frontier last, or nothing to agree on."""
+        """When the GC horizon last advanced, or a round was last unnecessary or impossible."""
         self._horizon_number = horizon_state.number
         self._peers_ahead: list[Address] = []
-        """Who has told this node of a frontier that it has not seen enough for."""
+        """Peers that announced a GC horizon which includes writes that this node is missing."""
         self._now = Now(now_ms, 0)
 
     # -- inputs
 
     def receive(self, sender: Address, message: messages.GcMessage, now: Now) -> None:
-        """Raises ``EncodingError``."""
+        """Handle a message of the GC agreement protocol. Raises ``EncodingError``."""
         self._now = now
         match message:
             case messages.ClockAsk():
@@ -157,17 +157,16 @@ class GcCoordinator:
             self.agreement.begin(number, others, now.monotonic_ms)
 
     def handle_committed(self) -> None:
-        """The committed clock may have grown."""
+        """Resume the steps that were waiting for the committed node clock to advance."""
         self._horizon_state.handle_committed()
         self.agreement.handle_committed()
 
     @property
     def has_work(self) -> bool:
-        """True if there is something to react to."""
         return self.agreement.has_results or bool(self._peers_ahead)
 
     def react(self, now: Now) -> None:
-        """Take over what was agreed on, and tell the others. Exchange with nodes that have seen more."""
+        """Adopt and broadcast a newly agreed horizon, and sync with peers that have more writes."""
         agreed = self.agreement.take_agreed()
         if agreed is not None:
             gc_horizon = self._build_horizon(agreed)
@@ -212,7 +211,7 @@ class GcCoordinator:
         return self._interval_ms * (LARGE_FACTOR if self._table.present_count > LARGE_CLUSTER else 1)
 
     def _track_progress(self, now_ms: int) -> None:
-        """Note when the members agreed last, or had nothing to agree on."""
+        """Restart the takeover timer, unless a round is needed and possible but has not succeeded."""
         if self._horizon_number != self._horizon_state.number:
             self._horizon_number = self._horizon_state.number
             self.agreement.handle_new_horizon()
@@ -222,7 +221,6 @@ class GcCoordinator:
 
     @property
     def _needs_new_horizon(self) -> bool:
-        """True if a new frontier would change something."""
         return (
             self._store.tombstone_count > 0
             or self._horizon_state.is_behind
@@ -231,13 +229,13 @@ class GcCoordinator:
         )
 
     def _new_dot_interval_count(self) -> int:
-        """How many more runs of dots this node has seen than the frontier: one for each start that wrote."""
+        """Count the dot intervals added since the GC horizon. Each node start that writes adds one."""
         clocks = self._group_commit.committed_clock, self._horizon_state.effective.seen
         local, agreed = (sum(map(len, clock.ranges.values())) for clock in clocks)
         return local - agreed
 
     def _has_collectable_expiry(self, after_ms: int, wall_ms: int) -> bool:
-        """True if something that ended as a whole was kept long enough at some moment between two times."""
+        """Return True if an expired counter or collection left its grace period between the two times."""
         if not self._group_commit.has_extended_types:
             return False
         first_ms, last_ms = max(after_ms - self._expiry_grace_ms, 0), wall_ms - self._expiry_grace_ms
@@ -248,7 +246,7 @@ class GcCoordinator:
         )
 
     def _build_horizon(self, agreed: AgreedHorizon) -> GcHorizon:
-        """The frontier, with what is over for good by it: what nobody can renew any more."""
+        """Build the GC horizon, including the time up to which expiries can no longer be renewed."""
         number, seen, until, cleared_ms = agreed
         expired_ms = self._horizon_state.effective.expired_ms
         if self._group_commit.has_extended_types:
@@ -259,9 +257,9 @@ class GcCoordinator:
         return self.agreement.next_number(self._horizon_state.number, self._now.wall_ms)
 
     def _should_start_round(self) -> bool:
-        """True if this node has to begin a round, and all that must answer are there.
+        """Return True if it is this node's turn to lead and all required members are live.
 
-        No honest cluster comes to the last number, but a peer that lies can name it.
+        A correct cluster never reaches ``HORIZON_NUMBER_MAX``, but a faulty peer can announce it.
         """
         required = self._table.expected_members()
         rank = sum(peer.member.replica < self._table.local_member.replica for peer in required)
@@ -277,10 +275,10 @@ class GcCoordinator:
         )
 
     def _advance_hlc_past_tombstones(self, now: Now) -> None:
-        """Promise that no later write here has a stamp up to those of the tombstones that this node holds.
+        """Guarantee that future local writes get later timestamps than all local tombstones.
 
-        Tombstones go once every member has promised that. The stamps that a node has used say so already, if
-        one of them is later than its tombstones. Otherwise it skips all stamps up to the present.
+        A tombstone can be collected only after every member has given this guarantee. It already holds if the
+        committed HLC timestamp is later than the tombstones. Otherwise the HLC advances to the present.
         """
         stamps = self._group_commit.hlc
         stamps.reset_if_ahead(now)
@@ -305,7 +303,7 @@ class GcCoordinator:
         last = group_commit.hlc.committed
         return GcReport(
             group_commit.committed_clock,
-            STAMP_ZERO if group_commit.hlc.is_ahead(last, self._now) else last,  # it will be given up
+            STAMP_ZERO if group_commit.hlc.is_ahead(last, self._now) else last,  # a future HLC will be reset
             self._table.expected_fingerprint(),
             self._read_cleared_ms(),
         )

@@ -1,19 +1,20 @@
-"""Reset records: how much of each writer's sum was deleted, kept after the counter's row is collected.
+"""Remembers how much of a counter was deleted, after its tombstone has been collected.
 
-A part holds a running total (``model/crdt/counter_shards.py``). A writer that has not heard of a DELETE goes on
-from its old total, and only the tombstone says how much of that the DELETE had seen. A forgotten, departed or
-restored node may do so after the tombstone is gone. So each node that collects the row keeps the reset
-reading of each part, and applies it to any part that continues across it. The corrected part then replicates
-like any other.
+Each writer's shard holds a running total (``model/crdt/counter_shards.py``). A writer that missed a DELETE
+continues from its old total, and only the tombstone records how much of that total the DELETE observed. A
+forgotten, departed or restored node can do this after the tombstone is gone. A node that collects the row
+therefore keeps the *reset point* of each shard: the last deleted increment and the total at that time. It
+applies the reset to any incoming shard that continues past that point, and the corrected shard then
+replicates normally.
 
-A part that ends before the reading is advanced to it, as the tombstone would have done. Otherwise it would
-hide the record from the later adds of its writer, because only the first part to arrive is corrected.
+A shard that ends before the reset point is advanced to it, as the tombstone would have done. Only the first
+shard to arrive is corrected, so later increments of that writer would otherwise escape the reset.
 
-The records are local. They are in no Merkle tree, need no agreement, and hold up no frontier.
+Reset points are local. They are not in the Merkle tree, need no agreement, and never block the GC horizon.
 
-They are bounded: ``BUCKETS`` meta records with ``BUCKET_READINGS`` readings each, 640 KiB in all. A full
-bucket drops the oldest reading of the writer that has the most readings in it. So busy members displace their
-own readings first, and not those of a node that is away.
+Their size is bounded: ``BUCKETS`` metadata records of ``RESETS_PER_BUCKET`` points each, 640 KiB in total. A
+full bucket evicts the oldest point of the writer with the most points in it. Busy members thus evict their
+own points before those of an absent node.
 """
 
 import struct
@@ -32,29 +33,29 @@ RESETS_PER_BUCKET = 16
 
 _KEY_HASH_BYTES = 16
 _RESET_POINT = struct.Struct(f">{_KEY_HASH_BYTES}sQQq")
-"""Hash of the key, writer, counter of the last add that was deleted, and the total as of that add."""
+"""The key hash, the writer, the dot counter of the last deleted increment, and the total at that dot."""
 _Bucket = dict[tuple[bytes, int], tuple[int, int]]
-"""Oldest first."""
+"""Maps (key hash, writer) to (dot counter, total), oldest first."""
 
 
 class CounterResets:
-    """The reset records of one node. A bucket is read from the store when it is first needed."""
+    """The reset points of one node. Buckets are loaded from the store on first use."""
 
     def __init__(self, group_commit: GroupCommit) -> None:
         self._group_commit = group_commit
         self._buckets: dict[int, _Bucket] = {}
 
     def record(self, key: Key, collected: Entry) -> None:
-        """Keep the readings of a row, in the batch that removes it.
+        """Stage the reset points of a counter in the batch that removes its row.
 
-        If that batch is discarded, the readings in memory are still true, and the next removal stages them.
+        If that batch is discarded, the points in memory remain valid, and the next removal stages them again.
         """
         if not isinstance(collected, CounterEntry):
             return
         key_hash = _hash_key(key)
         for shard in collected.shards:
             if not shard.is_reset and not shard.reset_total:
-                continue  # it has expired, and nothing of it was deleted
+                continue  # the shard expired without ever being reset
             index = _bucket_index(key_hash, shard.writer)
             bucket, reset_point = self._bucket(index), (shard.reset, shard.reset_total)
             bucket[key_hash, shard.writer] = max(
@@ -67,9 +68,9 @@ class CounterResets:
             self._group_commit.stage_meta(f"{META_RESETS}{index}", record)
 
     def apply(self, key: Key, entry: CounterEntry, stored: Entry | None) -> CounterEntry:
-        """A peer's entry without the sums that were deleted here; the same object if it has none.
+        """Return a peer's entry without the totals that were deleted here, or ``entry`` if unchanged.
 
-        ``held`` is the row here. The parts in it have been corrected already.
+        ``stored`` is the local entry, whose shards have already been corrected.
         """
         stored_writers = (
             {shard.writer for shard in stored.shards} if isinstance(stored, CounterEntry) else set()
@@ -100,7 +101,7 @@ class CounterResets:
 
 
 def _hash_key(key: Key) -> bytes:
-    """Independent of the digest seed, which changes when two clusters are joined."""
+    """Hash a key independently of the digest seed, which changes when two clusters merge."""
     return blake2b(key, digest_size=_KEY_HASH_BYTES).digest()
 
 

@@ -1,17 +1,18 @@
-"""The frontiers of a node: the one in effect at it, and the latest one that it has heard of.
+"""Tracks the GC horizon in effect on this node, and the latest one that the node knows of.
 
-A node takes a frontier over once its committed clock covers all that the frontier asks for. Until then it is
-*behind*: it may hold what all others have deleted and forgotten. So it opens its exchanges itself, says that
-it is behind, and its peer judges what it brings (``model/gc/resurrection.py``).
+A node adopts a horizon once its committed node clock covers all writes in it. Until then the node is
+*behind*: it may hold values that all other nodes have deleted and garbage-collected. Such a node initiates
+its own anti-entropy exchanges and declares that it is behind, so that the peer checks its entries for stale
+rows (``model/gc/resurrection.py``).
 
-The first frontier, which forgets nothing, is in effect from the first start on. Rows that were written before
-that, by an earlier release, get their dues now (``model/gc/deadline.py``).
+While the node is dropping these stale rows, some are gone and others remain. No other node can serve an
+equivalent state until it has the later horizon, which matters for sessions and watches.
 
-While its peers remove such rows, a node is *judged*: some are gone already, and others are still there. What
-it shows then, no other node shows before it has the later frontier.
+The initial horizon collects nothing and applies from the first start. Rows written before that by an earlier
+release are then added to the GC index (``model/gc/deadline.py``).
 
-A node that may have lost rows begins anew: it is behind, and its clock is made of the rows that are left. The
-old clock would speak for the lost ones, and this node would take them for deleted.
+A node that may have lost rows falls back to the initial horizon and rebuilds its node clock from the
+surviving rows. The old clock would cover the lost rows, and the node would treat them as deleted.
 """
 
 from kvgossip.errors import EncodingError
@@ -24,16 +25,16 @@ from kvgossip.store.interface import Store
 META_GC_HORIZON = "frontier"
 META_LATEST_GC_HORIZON = "frontier-heard"
 META_DROPPING_STALE_ROWS = "judged"
-"""There while this node is judged."""
+"""This record exists while the node is dropping stale rows."""
 
 
 class GcHorizonState:
-    """What this node may forget. ``effective`` and ``heard`` are the same unless it is behind."""
+    """The node's GC horizons. ``effective`` and ``latest`` differ only while the node is behind."""
 
     def __init__(self, store: Store, group_commit: GroupCommit, *, lost_rows: bool) -> None:
-        """``lost_rows``: the store may lack some that it held.
+        """Load the horizons from ``store``. ``lost_rows`` is True if the store may have lost rows.
 
-        Raises ``EncodingError`` for a garbled record.
+        Raises ``EncodingError`` if a record is corrupt.
         """
         self._group_commit = group_commit
         stored = _read_horizon(store, META_GC_HORIZON)
@@ -43,13 +44,13 @@ class GcHorizonState:
             self.latest = self.effective
         self._has_dropped_stale_rows = store.get_meta(META_DROPPING_STALE_ROWS) is not None
         self._is_reset_pending = lost_rows
-        """True until it is durable that this node may forget nothing before it has seen everything again."""
+        """True until the reset of the horizon after data loss is durable."""
         if lost_rows:
             self.effective = self.latest if self.latest == INITIAL_HORIZON else INITIAL_HORIZON
             group_commit.reset_node_clock()
         group_commit.hlc.set_gc_floor(self.latest.until)
         if stored is None and store.tree.root.row_count:
-            group_commit.gc_index.start_rebuild()  # release 0.1.0 has left rows without
+            group_commit.gc_index.start_rebuild()  # release 0.1.0 wrote rows without GC deadlines
         if lost_rows or stored is None:
             self.stage()
 
@@ -57,7 +58,7 @@ class GcHorizonState:
 
     @property
     def effective_id(self) -> int:
-        """Names the frontier in effect. Nodes with the same one have forgotten the same."""
+        """The ID of the effective horizon. Nodes with equal IDs collect the same tombstones."""
         return self.effective.id
 
     @property
@@ -70,7 +71,7 @@ class GcHorizonState:
 
     @property
     def is_behind(self) -> bool:
-        """True if others have forgotten what this node may still hold."""
+        """True if this node may hold values whose tombstones other nodes have collected."""
         return self.latest is not self.effective
 
     @property
@@ -79,17 +80,17 @@ class GcHorizonState:
 
     @property
     def is_dropping_stale_rows(self) -> bool:
-        """True while others have removed a part of what they had deleted and forgotten, and maybe not all."""
+        """True from the first stale row that a peer identifies until this node has caught up."""
         return self._has_dropped_stale_rows and self.is_behind
 
     def can_collect(self, entry: Entry) -> bool:
-        """True if ``entry`` is a tombstone that nobody needs any more."""
+        """Return True if ``entry`` is a tombstone within the effective horizon."""
         return self.effective.can_collect(entry)
 
     # -- inputs
 
     def observe(self, gc_horizon: GcHorizon) -> None:
-        """A frontier is in effect somewhere, or was agreed on."""
+        """Record a horizon that was just agreed on or that is in effect on a peer."""
         if gc_horizon.id > self.latest.id:
             self.latest = gc_horizon
             self._group_commit.stage_meta(META_LATEST_GC_HORIZON, gc_horizon.encode())
@@ -98,19 +99,19 @@ class GcHorizonState:
             self._adopt_if_covered()
 
     def handle_stale_row(self) -> None:
-        """A peer has found something dead that this node holds."""
+        """Record that a peer has identified a local row as deleted."""
         if self.is_behind and not self._has_dropped_stale_rows:
             self._has_dropped_stale_rows = True
             self._stage_stale_rows_flag()
 
     def handle_committed(self) -> None:
-        """The committed clock may have grown."""
+        """Adopt the latest horizon if the commit has brought the missing writes."""
         self._is_reset_pending = False
         if self.is_behind:
             self._adopt_if_covered()
 
     def _adopt_if_covered(self) -> None:
-        """Take over the frontier that was heard of, if this node has seen enough."""
+        """Make the latest horizon effective if the committed node clock covers it."""
         latest = self.latest
         if latest is self.effective or not self._group_commit.committed_clock.includes(latest.seen):
             return
@@ -121,7 +122,7 @@ class GcHorizonState:
             self._stage_stale_rows_flag()
 
     def stage(self) -> None:
-        """Write the records again, after a commit that failed."""
+        """Stage all horizon records, at startup or after a failed commit."""
         self._group_commit.stage_meta(META_GC_HORIZON, self.effective.encode())
         self._group_commit.stage_meta(META_LATEST_GC_HORIZON, self.latest.encode())
         self._stage_stale_rows_flag()

@@ -1,21 +1,21 @@
-"""Forgetting: removes the bytes of expired values, and the tombstones that nobody needs any more.
+"""Removes expired values and collectable tombstones in the background.
 
-The store knows when each row has to be looked at (``model/gc/deadline.py``), so nothing scans all rows. What is due
-is handled in small steps, between which the node does its other work.
+The store indexes rows by GC deadline (``model/gc/deadline.py``), so no full scan is needed. Due rows are
+processed in small steps, between which the node does its other work.
 
-* An expired value becomes a *husk*: a tombstone with the same dot and stamp. A merge puts that above the
-  value. So each node does this by itself, whether others are there or not, and no node brings the value back.
-* Tombstones, husks among them, are removed once the frontier in effect retires them (``node/gc/horizon_state.py``).
-  So are numbers that are over as a whole. What a DELETE had seen of a number is noted (``resets.py``).
-* When a set or map is over for good, its elements become tombstones, and so go as well. Its end row goes a
-  frontier later, when no member has an element of that time (``model/gc/horizon.py``).
-* A merge can store a *late* row: one that the frontier in effect already retires. Nodes that have removed it
-  refuse it, so Merkle roots differ for as long as it stays. It is removed ``LATE_MS`` later.
-* A node without an agreed time, as after a restart, misses the sweeps for expired values that the others
-  make. It notices that by its own clock, and starts an exchange, which brings it their husks.
+* A periodic sweep replaces each expired value by a tombstone with the same dot and timestamp. That tombstone
+  wins a merge with the value, so each node can sweep independently and no peer brings the value back.
+* Tombstones and fully expired counters are removed once the effective GC horizon covers them
+  (``node/gc/horizon_state.py``). The deleted totals of a counter are kept (``node/gc/counter_resets.py``).
+* When the expiry of a set or map becomes final, its elements become tombstones and are collected too. Its
+  expiry row is removed one horizon later, when no member has such elements left (``model/gc/horizon.py``).
+* A merge can store a *late* row: one that is already collectable. Nodes that have collected it reject it, so
+  Merkle roots differ while it exists. It is removed after ``LATE_ROW_DELAY_MS``.
+* A node that has no cluster time, for example after a restart, misses its peers' sweeps. It detects this with
+  its own clock, and fetches their tombstones through anti-entropy.
 
-Directories of release 0.1.0 have no dues. So their first start begins a walk through all rows, which adds
-them, and removes the bytes of what has expired. Nothing else is removed before it ends.
+Data directories of release 0.1.0 have no GC index. Their first start scans all rows to build it, and sweeps
+expired values on the way. Nothing else is removed until that scan finishes.
 """
 
 from collections import deque
@@ -52,22 +52,21 @@ from kvgossip.store.interface import RowSummary, Store
 META_EXPIRED = "expired"
 STEP_ROWS = 64
 STEP_MS = 10
-"""The pause between two steps. A step takes some 2 ms, so other work is never held up for long."""
+"""The pause between two steps. A step takes about 2 ms, so it never delays other work for long."""
 CORRUPT_ROW_PAUSE_MS = 60_000
-"""The pause after a row on the way that cannot be read."""
 LATE_ROW_DELAY_MS = 2_000
-"""How long a late row stays: long enough for the exchange that brought it to give it back to its sender."""
+"""How long a late row stays, so that the exchange that delivered it can return it to its sender."""
 MISSED_SWEEP_CHECK_MS = 1_000
 """How long after the time of a sweep a node checks whether it has missed it."""
 STEP_BYTES = 256 << 10
 CHECKED_ROWS = 16
-"""Rows that ``check_invariants`` looks at: it is called often."""
+"""How many rows ``check_invariants`` samples. It is called often."""
 EXCHANGE_PAUSE_MS_MAX = 30_000
-"""For how long exchanges wait for a node that removes what all others remove, too, and makes no progress."""
+"""How long a collection that makes no progress may keep anti-entropy paused."""
 
 
 class _IndexScan:
-    """A part of the dues that is looked at, and the position in it."""
+    """A cursor over a range of deadlines in the GC index."""
 
     def __init__(self, first: int, last: int) -> None:
         self.first = first
@@ -77,7 +76,7 @@ class _IndexScan:
 
 @dataclass(slots=True)
 class _CollectionSweep:
-    """A set or map of which everything is removed that was written before ``cut``, and the position in it."""
+    """A cursor over an expired set or map, whose elements written before ``cutoff`` are removed."""
 
     collection: Key
     cutoff: Stamp
@@ -85,12 +84,12 @@ class _CollectionSweep:
 
 
 def expiry_grace_ms(tuning: Tuning) -> int:
-    """How long something keeps its bytes after it has expired."""
+    """Return how long an expired value stays on disk before a sweep may remove it."""
     return max(tuning.expired_kept_ms, 2 * tuning.clock_drift_ms_max)
 
 
 class TombstoneCollector:
-    """One walk after another, in steps."""
+    """Scans the GC index in bounded steps, one range at a time."""
 
     def __init__(
         self,
@@ -108,8 +107,11 @@ class TombstoneCollector:
         expired_ms: int,
         now_ms: int,
     ) -> None:
-        """``want_exchange``: with any peer, given the monotonic time. ``expired_ms``: what had expired by
-        then has lost its bytes. ``note_collected``: of a row that is removed, with the uncorrected time."""
+        """Create the collector. Values that expired up to ``expired_ms`` have already been swept.
+
+        ``request_exchange`` takes the monotonic time and schedules anti-entropy with any peer.
+        ``on_collected`` is called with a row that is being removed and the uncorrected time.
+        """
         self._on_collected = on_collected
         self._request_exchange = request_exchange
         self._store = store
@@ -126,29 +128,32 @@ class TombstoneCollector:
         self._scans: list[_IndexScan] = []
         self._collection_sweeps: deque[_CollectionSweep] = deque()
         self._scanned_horizon_id = INITIAL_HORIZON.id
-        """Names the frontier whose tombstones were looked for last. That walk may still be under way."""
+        """The horizon for which the last tombstone scan was started. The scan may still be running."""
         self._pause_horizon_id = INITIAL_HORIZON.id
-        """Names the frontier for which ``_is_resting`` was decided last."""
+        """The horizon for which ``_pauses_exchanges`` was last computed."""
         self._pause_until_ms = 0
         self._pauses_exchanges = False
         self._was_discarded = False
-        """True after a commit that failed, until the records are written again. A restart must know by which
-        frontier tombstones went."""
+        """True from a failed commit until the metadata is restaged.
+
+        Collection stops meanwhile, because a restarted node must know under which horizon its tombstones were
+        removed.
+        """
         self._next_sweep_ms = now_ms + self._expiry_grace_ms
         self._next_step_ms = now_ms
         self._next_check_ms = now_ms + MISSED_SWEEP_CHECK_MS
         self.has_late_rows = False
         """True if late rows were committed, and ``react`` has not scheduled their removal yet."""
         self._late_scan_ms: int | None = None
-        """When to look for late rows."""
+        """When to scan for late rows."""
 
     @property
     def is_collecting(self) -> bool:
-        """True while this node removes what all others remove, too. An exchange would find it all
-        different.
+        """True while anti-entropy should wait, because all nodes are removing the same rows.
 
-        That begins as soon as a frontier with ends takes effect. A node that was forgotten may hold elements
-        whose end row all others have removed, and they would take these for repairs.
+        An exchange would report all those rows as differences. The pause starts as soon as a horizon with
+        expired collections takes effect: a forgotten node may hold elements whose expiry row all other nodes
+        have removed, and they would accept these elements as repairs.
         """
         is_about_to_collect = self._pause_horizon_id != self._horizon_state.effective_id and bool(
             self._horizon_state.effective.cleared_ms
@@ -158,23 +163,23 @@ class TombstoneCollector:
         ) and not self._admission.is_closed
 
     def swept_until_ms(self, wall_ms: int) -> int:
-        """Until when values have expired that may be gone without a trace.
+        """Return the latest expiry time of a value that may already have been swept.
 
-        They may have gone here, or on another node whose clock is ahead, and from which a husk has come.
+        The sweep may have run here, or on a peer with a fast clock that then replicated its tombstone.
         """
         last_ms = self._sweep_cutoff_ms(wall_ms + self._drift_ms_max)
         return max(self._expired_ms, last_ms, self._horizon_state.effective.expired_ms)
 
     @property
     def cleared_ms(self) -> int:
-        """The elements of all sets and maps are removed here that had ended for good by then."""
+        """This node has removed the elements of all collections whose expiry was final by this time."""
         gc_horizon = self._horizon_state.effective
         is_done = not self._has_work and not self.has_new_horizon and not self._was_discarded
         return gc_horizon.expired_ms if is_done else gc_horizon.cleared_ms
 
     @property
     def has_new_horizon(self) -> bool:
-        """True if a frontier is in effect, and what it retires has not been looked for."""
+        """True if the tombstone scan for the effective GC horizon has not started yet."""
         return self._horizon_state.effective_id != self._scanned_horizon_id
 
     # -- inputs
@@ -186,7 +191,7 @@ class TombstoneCollector:
         if self._late_scan_ms is not None and now_ms >= self._late_scan_ms:
             self._late_scan_ms, self._scanned_horizon_id = None, INITIAL_HORIZON.id
         if self.has_new_horizon and not self._group_commit.is_meta_staged(META_GC_HORIZON):
-            # What was staged before the frontier is committed now, so the walk finds it.
+            # Rows staged before the horizon are committed by now, so the scan will find them.
             self._scanned_horizon_id = self._horizon_state.effective_id
             if self._horizon_state.effective.expired_ms:
                 self._scans.append(
@@ -211,7 +216,7 @@ class TombstoneCollector:
                             self._step_collection(self._collection_sweeps[0])
                         else:
                             self._step_scan(self._scans[0], now)
-            except (CorruptRowError, EncodingError) as error:  # a repair or an exchange mends the row
+            except (CorruptRowError, EncodingError) as error:  # anti-entropy or a repair will fix the row
                 self._effects.log_corrupt_row(CorruptRowError(str(error)))
                 self._next_step_ms = now_ms + CORRUPT_ROW_PAUSE_MS
         has_scan = bool(self._scans or self._collection_sweeps) or self.has_new_horizon
@@ -235,14 +240,14 @@ class TombstoneCollector:
             self.has_late_rows, self._late_scan_ms = False, now.monotonic_ms + LATE_ROW_DELAY_MS
 
     def handle_discarded(self) -> None:
-        """What was staged is lost, the frontier perhaps: look at everything again once that is written."""
+        """Pause after a failed commit, which may have lost the horizon record, and rescan afterward."""
         self._was_discarded, self._pauses_exchanges = True, False
         self._scans.clear()
         self._collection_sweeps.clear()
         self._scanned_horizon_id = INITIAL_HORIZON.id
 
     def stage(self) -> None:
-        """Go on after a commit that failed: the record of the frontier is on its way again."""
+        """Resume after a failed commit, now that the horizon record has been restaged."""
         self._was_discarded = False
         self._stage_expired()
 
@@ -270,7 +275,7 @@ class TombstoneCollector:
             self._check_rows()
 
     def _check_rows(self) -> None:
-        """Look at the first rows: a scan of all would take too long."""
+        """Check the GC deadlines and dots of the first rows. A full scan would take too long."""
         rows = self._store.scan(Key(b""), None, rows_max=CHECKED_ROWS, bytes_max=STEP_BYTES)
         summaries = self._store.get_summaries(
             [(self._group_commit.hash_of(row.key), row.key) for row in rows]
@@ -285,15 +290,14 @@ class TombstoneCollector:
     # -- details
 
     def _sweep_cutoff_ms(self, at_ms: int) -> int:
-        """Until when values have expired that are removed by ``at_ms``.
+        """Return the expiry time up to which the last sweep before ``at_ms`` removes values.
 
-        All nodes look at the same moments, so that they differ for as short a time as possible.
+        All nodes sweep at the same times, so that their data differs as briefly as possible.
         """
         return at_ms - at_ms % (2 * self._expiry_grace_ms) - self._expiry_grace_ms
 
     @property
     def _has_work(self) -> bool:
-        """True if there is a step to do."""
         return bool(self._scans or self._collection_sweeps) or not self._gc_index.is_complete
 
     def _start_expiry_sweep(self, now: Now) -> None:
@@ -305,9 +309,9 @@ class TombstoneCollector:
         if self._store.scan_gc_deadlines(
             TOMBSTONE_BIT, tombstone_deadline(self._horizon_state.until), rows_max=1
         ):
-            self._scanned_horizon_id = INITIAL_HORIZON.id  # what came late, such as a row that was repaired
+            self._scanned_horizon_id = INITIAL_HORIZON.id  # rescan for late rows, such as repaired ones
         until_ms = max(self._sweep_cutoff_ms(cluster_ms), 0)
-        was_ahead = self._expired_ms > cluster_ms  # the clock of that time
+        was_ahead = self._expired_ms > cluster_ms  # an earlier sweep used a fast clock
         if until_ms <= self._expired_ms and not was_ahead:
             return
         has_expired_rows = bool(self._store.scan_gc_deadlines(1, until_ms, rows_max=1))
@@ -318,7 +322,7 @@ class TombstoneCollector:
             self._scans.append(_IndexScan(1, until_ms))
 
     def _check_for_missed_sweep(self, now: Now) -> None:
-        """This goes by the node's own clock. If that is wrong, the cost is one exchange too many."""
+        """Request anti-entropy if a sweep seems overdue. A wrong local clock costs one extra exchange."""
         wall_ms, interval_ms = (
             self._cluster_time.estimate(now) - MISSED_SWEEP_CHECK_MS,
             2 * self._expiry_grace_ms,
@@ -349,9 +353,9 @@ class TombstoneCollector:
             scan.first, scan.after = rows[-1]
 
     def _collect_row(self, key: Key, data: bytes, summary: RowSummary, now: Now) -> None:
-        """Forget what may be forgotten of an entry."""
+        """Replace the expired values of a row by tombstones, and remove the row if it is collectable."""
         group_commit, entry = self._group_commit, decode_entry(key, data)
-        if isinstance(entry, CollectionExpiry):  # its elements go first
+        if isinstance(entry, CollectionExpiry):  # remove its elements first
             cutoff, first = (
                 entry.expiry.cutoff(self._horizon_state.effective.expired_ms),
                 element_bounds(key)[0],
@@ -374,7 +378,7 @@ class TombstoneCollector:
             self._effects.count("values_expired")
 
     def _step_collection(self, sweep: _CollectionSweep) -> None:
-        """Remove some elements of a set or map that is over. Behind the last one its end row may go."""
+        """Sweep the next elements of an expired collection. After the last, try to remove its expiry row."""
         end = element_bounds(sweep.collection)[1]
         rows = self._store.scan(sweep.start, end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
         group_commit, keys = self._group_commit, [row.key for row in rows]
@@ -410,10 +414,10 @@ class TombstoneCollector:
         self._effects.count("rows_forgotten")
 
     def _step_index(self) -> None:
-        """Add the dues of some older rows. The clock learns their dots, if it began anew."""
+        """Add the next rows to the GC index, and their dots to the node clock in case it was reset."""
         start = self._gc_index.next_key
         if start is None:
-            return  # rows that are under way have no dues, so the walk begins behind them
+            return  # wait for the pending commit, so that the scan sees its rows
         rows = self._store.scan(start, None, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
         prefetched, summaries = dict(rows), self._group_commit.prefetch_summaries([row.key for row in rows])
         for key, data in rows:
@@ -424,7 +428,7 @@ class TombstoneCollector:
         self._gc_index.handle_step(rows[-1].key if rows else None)
 
     def _index_row(self, key: Key, prefetched: PrefetchedRows, summaries: RowSummaries) -> None:
-        """Add the due of the row of ``key`` if that lacks it, or take its bytes away if it has expired."""
+        """Add a row to the GC index if it is missing there, or sweep the row if it has expired."""
         group_commit = self._group_commit
         summary, data = group_commit.find_summary(key, summaries), group_commit.find(key, prefetched)
         if summary is None or data is None or summary.gc_deadline != NEVER:

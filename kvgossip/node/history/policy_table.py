@@ -41,7 +41,7 @@ class PolicyTable:
         try:
             rows = group_commit.scan(*POLICY_ROWS) if group_commit.has_history else ()
             self._update({key: decode_entry(key, data) for key, data in rows})
-        except (CorruptRowError, EncodingError) as error:  # they apply again once they are repaired
+        except (CorruptRowError, EncodingError) as error:  # the policies apply again once repaired
             effects.log_corrupt_row(CorruptRowError(str(error)))
 
     def handle_committed(self, committed: PendingBatch) -> None:
@@ -49,7 +49,7 @@ class PolicyTable:
             self._update({key: row.entry for key, row in committed.rows.items() if key[0] == _POLICY})
 
     def stage_change(self, change: SetPolicy | Purge, now: Now) -> Written | NoChange | Rejected:
-        """Raises ``CorruptRowError``."""
+        """Stage a policy change or a purge marker. Raises ``CorruptRowError``."""
         if isinstance(change, Purge):
             row = self._rows.find(purge_key(change.key))
             entry = self._rows.put(row, Value(b""), now, above=self._newest_stamp(change.key))
@@ -70,7 +70,10 @@ class PolicyTable:
         )
 
     def _encode_change(self, change: SetPolicy, now: Now) -> bytes | None:
-        """None if the row is to be deleted. Switching history off within a shorter prefix needs a row."""
+        """Encode the policy row, or return None if the row should be deleted.
+
+        Disabling history below a shorter prefix that has it enabled requires an explicit row.
+        """
         if not change.keep_ms:
             is_covered = self.policies.find(Key(change.key[:-1])) is not None
             return encode_policy(0, change.versions_max, now.wall_ms) if is_covered else None

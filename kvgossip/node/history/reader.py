@@ -1,7 +1,7 @@
-"""Reads the history of one key in bounded steps, and says what became of each version.
+"""Reads the history of one key in bounded steps, and classifies each version.
 
-The cost depends on the records of that key alone. Only the newest versions up to the limit are returned, and
-purged values are blank, even if the cleanup has not removed them from the disk yet.
+The cost depends only on the number of records of that key. The reader returns the newest versions up to the
+policy's limit and blanks purged values, even if the background cleaner has not yet removed them from disk.
 """
 
 from enum import Enum
@@ -32,7 +32,7 @@ from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS
 from kvgossip.node.read_path.view import RowSource, View, read_view
 
 INLINE_BYTES_MAX = 4 << 10
-"""A reader keeps values up to this size, and of larger ones a digest."""
+"""A reader keeps values up to this size in memory. For larger values it keeps only a digest."""
 _NO_RETENTION = Retention(0, VERSIONS_MAX, Dot(ReplicaId(0), 0))
 
 
@@ -40,9 +40,9 @@ class VersionState(Enum):
     CURRENT = "current"
     REPLACED = "replaced"
     LOST = "lost"
-    """To a concurrent write."""
+    """The version lost a last-write-wins conflict with a concurrent write."""
     UNKNOWN = "unknown"
-    """Replaced or lost: a record that would tell is missing."""
+    """The version was replaced or lost, but the record that would show which is missing."""
 
 
 class Version(NamedTuple):
@@ -64,7 +64,7 @@ class HistoryReader:
         self.is_full = False
         """True if the key has its limit of versions, so older ones may have been removed."""
         self.view: View = read_view(rows, key, lambda: wall_ms)
-        """The key itself, when the reader began."""
+        """The state of the key when the reader was created."""
         self._rows = rows
         self._wall_ms = wall_ms
         self._versions_max = 0 if policy is None else policy.retention.versions_max
@@ -72,7 +72,7 @@ class HistoryReader:
         self._siblings = {
             write.id for write in writes_in(self.view.entry, _NO_RETENTION) if key[0] == Kind.MV
         }
-        """These are current, however old they are."""
+        """The siblings of an ``mv`` key, which are current regardless of their age."""
         self._start, self._end = record_bounds(key)
         self._records: dict[VersionId, Record] = {}
         self._sizes: dict[VersionId, int] = {}
@@ -91,7 +91,7 @@ class HistoryReader:
                 continue
             record = decode_record(self._end, value.body)
             self._versions_max = self._versions_max or record.retention.versions_max
-            self._add(record)  # the record of a write comes after a late one, and takes its place
+            self._add(record)  # the original record is read after a backfilled one and replaces it
             self.has_records = True
             self.is_full = len(self._records) >= self._versions_max
 
@@ -139,7 +139,7 @@ def purged_before(rows: RowSource, key: Key) -> Stamp:
 
 
 def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Value | None:
-    """The whole value of a version that a reader has returned. None if it has none, or no longer."""
+    """Return the full value of a version from a reader, or None if it has none or it is gone."""
     record = version.record
     if record.value is None or record.is_purged or record.value_stamp < purged_before(rows, key):
         return None
@@ -165,12 +165,12 @@ def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Val
 
 
 def _is_newer_than_entry(newest: Record, entry: Entry | None) -> bool:
-    """True if the key has nothing later: the write is on its way, or it has gone with its tombstone."""
+    """Return True if the recorded write has not arrived yet, or has been deleted and collected."""
     return entry is None or newest.id.stamp > entry.last_stamp
 
 
 def _state_of_loser(loser: Record, winner: Record) -> VersionState:
-    """A write loses nothing to one of the same bytes, and after a purge nobody can tell."""
+    """Classify the loser of a conflict. Equal values lose nothing, and purged ones cannot be compared."""
     if loser.value is None or winner.value is None:
         return VersionState.REPLACED if loser.value is winner.value else VersionState.LOST
     if loser.is_purged or winner.is_purged:

@@ -1,4 +1,4 @@
-"""Reads and changes the rows of records, policies and purge markers in the staged state."""
+"""Reads and writes history rows (records, policies and purge markers), including uncommitted ones."""
 
 from typing import NamedTuple
 
@@ -18,7 +18,7 @@ from kvgossip.node.write_path.group_commit import NO_PREFETCH, GroupCommit, Pref
 
 
 class HistoryRow(NamedTuple):
-    """A row as the staged state has it. ``entry`` is None if there is none."""
+    """A history row, including staged changes. ``entry`` is None if the row does not exist."""
 
     key: Key
     entry: LwwRegister | None = None
@@ -30,27 +30,27 @@ class HistoryRow(NamedTuple):
 
 
 class RecordRows:
-    """Every change is a write of this node with a dot of its own, so it replicates like a client's write."""
+    """Accesses history rows. Each change gets its own dot, so it replicates like a client write."""
 
     def __init__(self, group_commit: GroupCommit) -> None:
         self._group_commit = group_commit
 
     def find(self, key: Key, prefetched: PrefetchedRows = NO_PREFETCH) -> HistoryRow:
-        """Raises ``CorruptRowError`` or ``EncodingError``."""
+        """Read a row. Raises ``CorruptRowError`` or ``EncodingError``."""
         data = self._group_commit.find(key, prefetched)
         return (
             HistoryRow(key) if data is None else HistoryRow(key, as_register(decode_entry(key, data)), data)
         )
 
     def purged_before(self, key: Key) -> Stamp:
-        """The versions of ``key`` before this timestamp were purged."""
+        """Return the timestamp before which the versions of ``key`` were purged."""
         marker = self.find(purge_key(key)).entry
         return STAMP_ZERO if marker is None else marker.stamp
 
     def put(
         self, row: HistoryRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
     ) -> LwwRegister | None:
-        """Replace a row, or with None delete it. Returns None if the row has no later timestamp left."""
+        """Replace a row, or delete it if ``value`` is None. Return None if timestamps are exhausted."""
         stamp = self._next_stamp(row, now, above)
         return self._stage(row, LwwRegister(self._group_commit.writer.next_dot(), stamp, value), now)
 
@@ -58,7 +58,7 @@ class RecordRows:
         self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
 
     def expire_at(self, row: HistoryRow, expires_ms: int, now: Now) -> None:
-        """This is a touch, so it never undoes a concurrent purge or trim of the record."""
+        """Change a record's expiry with a touch, which never undoes a concurrent purge or trim."""
         assert row.entry is not None
         dot, stamp = self._group_commit.writer.next_dot(), self._next_stamp(row, now, STAMP_ZERO)
         self._stage(row, row.entry.with_touch(dot, stamp, min(expires_ms, STAMP_MS_MAX)), now)
@@ -91,7 +91,7 @@ class RecordRows:
 
 
 def as_register(entry: Entry) -> LwwRegister:
-    """Raises ``EncodingError`` for an entry that no node makes of a history row."""
+    """Narrow the type of a history entry. Raises ``EncodingError`` unless it is an LWW register."""
     if not isinstance(entry, LwwRegister):
         raise EncodingError("a history row is not a last-write-wins register")
     return entry

@@ -1,13 +1,14 @@
 """Stages the history record of a PUT or DELETE in the same commit as the write.
 
-The write also starts the retention period of the versions that it replaces, and makes a late record for each
-one that has none. So the first mistake after history was switched on can be undone, too.
+The write also starts the retention period of the versions that it replaces, and backfills a record
+(``Source.LATE``) for each version that has none. Even the first overwrite after history was enabled can
+therefore be undone.
 
-A key whose tombstone was garbage-collected has no row to name a parent. The write then takes the newest
-record whose write this node has seen. For that to be the right one, a version that is collected without a
-record gets a late one, because its own record may still be on its way.
+If a key's tombstone was garbage-collected, no row identifies the parent of the next write. The parent is then
+the newest record whose write this node has seen. To make that reliable, a version that is collected without a
+record gets a backfilled one, because its original record may still be in transit.
 
-While the disk is full, deletes are not recorded: a record takes the space that the delete is meant to free.
+Deletes are not recorded while the disk is full, since a record would use the space that they should free.
 """
 
 from collections.abc import Callable, Iterable
@@ -44,7 +45,7 @@ from kvgossip.store.interface import Store
 TRIM_BATCH_DIVISOR = 4
 """Old versions are removed in batches, so a key stores up to a quarter more than its limit."""
 PARENT_SCAN_ROWS = (1, 8, 64)
-"""The steps in which a write looks for the record of a garbage-collected parent."""
+"""The sizes of the successive scans for the record of a garbage-collected parent."""
 
 
 class HistoryRecorder:
@@ -96,7 +97,7 @@ class HistoryRecorder:
         return outcome._replace(is_unrecorded=True)
 
     def on_collected(self, key: Key, entry: Entry, now: Now) -> None:
-        """The row of a key is being garbage-collected. Raises ``CorruptRowError``."""
+        """Backfill missing records of a row that is being collected. Raises ``CorruptRowError``."""
         policy = self._table.policies.find(key) if key[0] == Kind.KV else None
         if policy is None or self._group_commit.disk_full_reason is not None:
             return
@@ -149,10 +150,10 @@ class HistoryRecorder:
             self._request_cleanup(key)
 
     def _supersede(self, key: Key, version: Record, expires_ms: int, latest_ms: int, now: Now) -> int:
-        """Let the record of a replaced version expire, and make one if it has none. Returns its depth.
+        """Set the expiry of a replaced version's record, backfilling it if needed. Return its depth.
 
-        A value that has expired looks like a delete at the time of its write, and only its record knows
-        better. So a record keeps a later expiry, up to ``latest_ms``.
+        A swept value looks like a delete at the time of its write, and only its record has the real expiry. A
+        record therefore keeps a later expiry, up to ``latest_ms``.
         """
         sources = (Source.WRITE, Source.LATE) if version.source is Source.LATE else (version.source,)
         for source in sources:
@@ -171,11 +172,11 @@ class HistoryRecorder:
     def _find_collected_parent(
         self, key: Key, record: Record, policy: Policy, *, is_being_collected: bool
     ) -> tuple[list[Parent], Stamp, int]:
-        """The parent of a write whose key has no row, the floor of its record, and the parent's depth."""
+        """For a write to a key without a row, return its parents, ``Record.floor`` and the parent's depth."""
         start, end = record_bounds(key)[0], record_key(key, record.id, Source.WRITE)
         complete_since = stamp_at(policy.complete_since_ms(stamp_ms(record.id.stamp)))
         floor = min(self._horizon_state.latest.until, complete_since)
-        if is_being_collected:  # its late record is not committed yet
+        if is_being_collected:  # its backfilled record is not committed yet
             staged = sorted(
                 {row_key for row_key in self._group_commit.staged_keys() if start <= row_key < end}
             )

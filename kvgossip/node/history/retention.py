@@ -1,13 +1,13 @@
-"""Keeps the history within its limits where the recorder alone cannot, in small steps in the background.
+"""Enforces history retention in small background steps, for the cases that the recorder misses.
 
-*Cleaning* a key walks its records from the newest to the oldest. It removes those beyond the limit of
-versions, blanks those that a purge covers, and starts the retention period of those that are no longer
-current, such as a write that has lost. Once history is off, that includes the current version.
+Cleaning a key scans its records from newest to oldest. It removes records beyond the version limit, blanks
+purged ones, and starts the retention period of those that are no longer current, such as the loser of a
+conflict. Once history is disabled, that includes the current version.
 
-A key is cleaned when the recorder asks for it, when a purge marker is committed, and when a record that came
-from a peer needs it. That is checked a few seconds later, at a different time on each node, so usually only
-one node writes anything. All of this is kept in memory, so a periodic walk over all records catches what a
-restart or a full queue has dropped.
+A key is cleaned when the recorder requests it, when a purge marker is committed, and when a record from a
+peer needs it. Records from peers are checked after a few seconds, with a different delay on each node, so
+usually only one node writes anything. The queues are in memory, and a periodic scan of all records catches
+work that was lost to a restart or a full queue.
 """
 
 from collections import deque
@@ -46,7 +46,7 @@ from kvgossip.store.interface import Store
 
 STEP_MS = 10
 STEP_COST = 256
-"""A few milliseconds. Scanning four records costs 1, and so does reading ``BYTES_PER_COST``."""
+"""The work budget of a step: a few milliseconds. Four records, or ``BYTES_PER_COST`` bytes, cost 1."""
 BYTES_PER_COST = 4 << 10
 WRITE_COST = 3
 KEY_COST = 8
@@ -64,9 +64,9 @@ _ALL_RECORDS = Key(bytes([_RECORD])), Key(bytes([_RECORD + 1]))
 class _KeyCursor:
     key: Key
     end: Key
-    """The records below this one are still to be looked at."""
+    """The records below this row key have not been examined yet."""
     is_thorough: bool
-    """Otherwise it ends at the records that were removed before, of which a hot key has very many."""
+    """If False, stop at the first record that was trimmed earlier. A hot key has very many of them."""
     kept_count: int = 0
     last_kept: bytes = b""
     versions_max: int = 0
@@ -96,7 +96,7 @@ class HistoryCleaner:
         self._interval_ms = tuning.history_walk_interval_ms
         self._delay_ms = ARRIVAL_DELAY_MS[0] + replica % (ARRIVAL_DELAY_MS[1] - ARRIVAL_DELAY_MS[0])
         self._requested: dict[Key, bool] = {}
-        """Keys to clean, and whether thoroughly."""
+        """The keys to clean, each with its ``is_thorough`` flag."""
         self._committed: list[Key] = []
         self._arrived: deque[tuple[int, Key]] = deque()
         """Records from peers, each with the time at which to check it."""
@@ -137,7 +137,7 @@ class HistoryCleaner:
             self._next_scan_ms = min(self._next_scan_ms, now.monotonic_ms + FIRST_SCAN_MS)
 
     def handle_timer(self, now: Now) -> None:
-        """``now`` has the corrected wall time."""
+        """Run one step if it is due. ``now`` must have the corrected wall time."""
         due_ms, now_ms = self.next_deadline_ms(), now.monotonic_ms
         if due_ms is None or now_ms < due_ms:
             return
@@ -150,7 +150,7 @@ class HistoryCleaner:
         try:
             while self._cost < STEP_COST and self._step(now):
                 pass
-        except (CorruptRowError, EncodingError) as error:  # the next walk tries again
+        except (CorruptRowError, EncodingError) as error:  # the next scan retries
             self._effects.log_corrupt_row(CorruptRowError(str(error)))
             self._scan_position, self._cursor = self._scan_position if self._cursor else None, None
             self._next_step_ms = now_ms + RETRY_MS
@@ -202,7 +202,7 @@ class HistoryCleaner:
                 self.request(key)
 
     def _clean(self, cursor: _KeyCursor, now: Now) -> None:
-        """Look at the next records of a key. Most need nothing, and those are not even decoded."""
+        """Process the next records of a key. Most need no change and are not even decoded."""
         key, start = cursor.key, record_bounds(cursor.key)[0]
         rows = self._store.scan(start, cursor.end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, reverse=True)
         self._cost += KEY_COST + len(rows) // 4 + sum([len(data) for _, data in rows]) // BYTES_PER_COST
@@ -227,7 +227,7 @@ class HistoryCleaner:
                 )
 
     def _read_limits(self, cursor: _KeyCursor, newest: HistoryRow) -> None:
-        """A node that has not seen the policy of the newest record may have an older one, or none."""
+        """Use the local policy's limits, or the newest record's if this node has not seen its policy."""
         assert newest.value is not None
         retention = decode_record(newest.key, newest.value.body).retention
         if self._group_commit.committed_clock.covers(retention.policy_dot):
@@ -239,8 +239,8 @@ class HistoryCleaner:
         cursor.versions_max = max(retention.versions_max, 1)
 
     def _trim(self, cursor: _KeyCursor, prefetched: PrefetchedRows, current: Entry | None, now: Now) -> bool:
-        """Remove the record at ``cleaning.end`` if it is beyond the limit, and otherwise count it."""
-        version = cursor.end[:-1]  # the same for a late record and the real one
+        """Remove the record at ``cursor.end`` and return True if it exceeds the limit. Otherwise count it."""
+        version = cursor.end[:-1]  # equal for a backfilled record and the original
         if version == cursor.last_kept:
             return False
         if cursor.kept_count >= cursor.versions_max and self._is_superseded(cursor.end, current):
@@ -283,13 +283,13 @@ class HistoryCleaner:
         return is_superseded(version, current, is_seen=self._group_commit.has_applied((version.dot,)))
 
     def _retained_until_ms(self, record: Record, current: Entry | None, now: Now) -> int:
-        """Timestamps count rather than the clock, so a node whose clock is behind expires nothing early."""
+        """Return the end of retention. It is based on the HLC, so a slow clock expires nothing early."""
         latest = record.id.stamp if current is None else max(record.id.stamp, current.last_stamp)
         return stamp_ms(self._group_commit.hlc.next(now, above=latest)) + record.retention.keep_ms
 
 
 def _needs_expiry(stored: Value, record: Record, until_ms: int) -> bool:
-    """True if a record still has the expiry that it was made with, and would outlast ``until_ms``."""
+    """Return True if a record still has its original expiry and would outlast ``until_ms``."""
     end_ms = value_ends_ms(record)
     has_original_expiry = stored.expires_ms == (
         end_ms and min(end_ms + record.retention.keep_ms, STAMP_MS_MAX)

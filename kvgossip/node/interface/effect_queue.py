@@ -1,6 +1,6 @@
-"""The journal: what a node asks of its world and writes to its log, in order, and what it has counted.
+"""Collects a replica's effects (I/O requests and log events) and its metric counters.
 
-All parts of a node write into one journal, so effects leave in the order in which things happened.
+All components share one queue, so the effects are delivered in the order in which they were produced.
 """
 
 from kvgossip.errors import CorruptRowError, ReadFailedError
@@ -21,11 +21,11 @@ class EffectQueue:
         self._effects.append(Notify(event))
 
     def log(self, name: str, **fields: str | int) -> None:
-        """A line for the log."""
+        """Queue a structured log event."""
         self._effects.append(Notify(Event(name, fields)))
 
     def log_corrupt_row(self, error: CorruptRowError, **fields: str) -> None:
-        """A row cannot be read: counted, and logged."""
+        """Count and log a row that cannot be read."""
         if isinstance(error, ReadFailedError):
             self.count("reads_failed")
             self.log("read-failed", reason=str(error), **fields)

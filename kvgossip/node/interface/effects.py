@@ -1,4 +1,4 @@
-"""The seam between a replica and its world: the time goes in with every input, and effects come out."""
+"""The sans-I/O boundary: each input carries the current time, and each output is an effect."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,24 +13,24 @@ from kvgossip.store.interface import Batch
 
 
 class Now(NamedTuple):
-    """The time on two clocks: one that never goes back, and the wall clock."""
+    """The current time on the monotonic clock and the wall clock."""
 
     monotonic_ms: int
     wall_ms: int
     suspended_ms: int = 0
-    """How long the machine has been suspended since it was booted. The monotonic clock stood still then."""
+    """How long the host has been suspended since boot. The monotonic clock does not count this time."""
 
     @property
     def steady_ms(self) -> int:
-        """On a clock that nobody sets and that never stands still."""
+        """The monotonic time including suspensions."""
         return self.monotonic_ms + self.suspended_ms
 
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Perform ``store.write(batch)``; then call ``handle_committed`` or ``handle_commit_failed``.
+    """Perform ``store.write(batch)``, then call ``handle_committed`` or ``handle_commit_failed``.
 
-    There is never a second one before that answer.
+    The replica emits no other ``Commit`` before that call.
     """
 
     batch: Batch
@@ -38,7 +38,7 @@ class Commit:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """The answer to a ticket. It may be shown to the client."""
+    """The result of an operation, which may now be returned to the client."""
 
     ticket: Ticket
     result: Result
@@ -57,7 +57,7 @@ class Lane(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Carry ``data`` to the node at ``to``, at most once, and in order within its lane."""
+    """Send ``data`` to the node at ``to``, at most once, and in order within its lane."""
 
     to: Address
     data: bytes
@@ -71,20 +71,20 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Visible:
-    """A commit has ended, and a read of each key now shows these dots; for traces."""
+    """A trace event: after a commit, a read of each key returns these dots."""
 
     dots: Mapping[Key, tuple[Dot, ...]]
 
 
 @dataclass(frozen=True, slots=True)
 class Replicated:
-    """Entries from peers have become readable. ``lags_ms``: how long ago each was written, by its stamp."""
+    """Entries from peers have become readable. ``lags_ms`` has the age of each one's timestamp."""
 
     lags_ms: tuple[int, ...]
 
 
 class ArrivalPath(Enum):
-    """How an entry came to a node."""
+    """How an entry reached a node."""
 
     CLIENT = "client"
     RUMOR = "rumor"
@@ -93,8 +93,7 @@ class ArrivalPath(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """These keys were news, and are readable now. ``sender`` is the node that brought them; empty for a
-    client."""
+    """Updates of these keys have become readable. ``sender`` is the peer, or empty for a client write."""
 
     keys: tuple[Key, ...]
     path: ArrivalPath
@@ -103,9 +102,9 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change of state that a person may want to read in a log: one line a change, never one a round.
+    """A structured log event. It reports a change of state, and is never emitted once per round.
 
-    ``name`` is a stable identifier such as ``member-alive``; ``fields`` are plain values.
+    ``name`` is a stable identifier such as ``member-alive``, and ``fields`` are plain values.
     """
 
     name: str
@@ -114,9 +113,10 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class MemberEvent(Event):
-    """A change among the other members; ``name`` is ``member-`` and the kind of a ``MemberChange``.
+    """A membership change. ``name`` is ``member-`` followed by the kind of the ``MemberChange``.
 
-    ``member`` and ``standing`` are as they were at that moment; later ones may exist.
+    ``standing`` is the member's SWIM state and incarnation. It and ``member`` are snapshots from the time of
+    the change, and may be outdated by now.
     """
 
     member: Member

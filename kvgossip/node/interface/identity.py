@@ -1,4 +1,4 @@
-"""Who a node is: its profile from the settings, its replica id, and the generation of this start."""
+"""A node's identity: its configured profile, its replica ID, and its generation (restart count)."""
 
 from dataclasses import dataclass, field, replace
 from random import Random
@@ -14,7 +14,7 @@ META_GENERATION = "generation"
 
 @dataclass(frozen=True, slots=True)
 class NodeProfile:
-    """What the settings of a start say about the node itself."""
+    """The settings that describe the node itself."""
 
     name: str
     peer: Address
@@ -25,20 +25,20 @@ class NodeProfile:
     tags: tuple[tuple[str, str], ...] = ()
     """Sorted by key."""
     location: str = ""
-    """Where the data directory lies, as exactly as possible: a copy lies elsewhere. Empty: at ``peer``."""
+    """Identifies where the data directory is, so that a copy can be detected. Defaults to ``peer``."""
     announces_visible: bool = False
-    """Notify ``Visible`` with the rows that a commit shows; for traces."""
+    """Emit a ``Visible`` event for each commit. Used for traces."""
     announces_arrivals: bool = False
-    """Notify ``Arrived`` for all that is news here, with its way; for the laboratory."""
+    """Emit ``Arrived`` events for all updates. Used for experiments."""
     serves_incomplete: bool = False
     """True if watches may be reset from an incomplete copy."""
     wait_for_seeds_ms: int = 0
-    """How long an empty node stays unready while a seed does not answer. 0 if no seeds are configured."""
+    """How long an empty node stays unready while a seed does not respond. 0 without configured seeds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The member that this start is. Nothing may be sent under it before it is durable."""
+    """The identity of one run of a node. It must be durable before any message is sent under it."""
 
     replica: ReplicaId
     generation: Generation
@@ -47,22 +47,21 @@ class Identity:
     """True if the directory was empty."""
 
     def records(self) -> dict[str, bytes]:
-        """What the store keeps of it."""
+        """Return the metadata records that persist this identity."""
         return {
             META_REPLICA: self.replica.to_bytes(8, "big"),
             META_GENERATION: self.generation.to_bytes(4, "big"),
         }
 
     def with_new_replica_id(self, rng: Random) -> "Identity":
-        """Another replica in the same start, for a node whose directory is used twice."""
+        """Return this identity with a new replica ID, for a node whose data directory was cloned."""
         return replace(self, replica=new_replica_id(rng))
 
 
 def next_identity(store: Store, rng: Random, start_number: StartNumber) -> Identity:
-    """The identity of a start: the stored replica id, one generation further. An empty store is a new
-    replica.
+    """Return the stored replica ID with the next generation, or a new ID if the store is empty.
 
-    Raises ``StoreError`` for records that are not ours.
+    Raises ``StoreError`` if the records are corrupt.
     """
     raw_replica, raw_generation = store.get_meta(META_REPLICA), store.get_meta(META_GENERATION)
     if raw_replica is None or raw_generation is None:

@@ -1,4 +1,4 @@
-"""What a replica answers to its callers: the result of each ticket, once it is durable or decided."""
+"""The results of a replica's asynchronous operations, which ``Done`` effects deliver."""
 
 from dataclasses import dataclass
 from enum import Enum
@@ -11,13 +11,14 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
 
 Ticket = NewType("Ticket", int)
-"""Names one local write until its ``Done``."""
+"""Identifies a pending operation until its ``Done`` effect."""
 
 
 class Written(NamedTuple):
-    """A local write is durable. ``etag`` is the entry's version; ``created``: no live value was here before.
+    """A local write that is durable.
 
-    ``context`` is what the client has seen after this write, for ``mv`` keys; None for ``kv``.
+    ``etag`` is the entry's version. ``created`` is True if the key had no live value on this node.
+    ``context`` is the client's new causal context for an ``mv`` key, and None for a ``kv`` key.
     """
 
     dot: Dot
@@ -26,9 +27,9 @@ class Written(NamedTuple):
     created: bool
     context: VersionVector | None
     counter_value: int | None = None
-    """What an ``add`` has made of a number; None for any other write."""
+    """The counter's value after an increment, or None for any other write."""
     expires_ms: int = 0
-    """When the key, set or map ends now, after an ``add`` or a touch; 0 for never."""
+    """The expiry time of the key, set or map after an increment or a touch. 0 means never."""
     is_unrecorded: bool = False
     """True if a history policy covers the key, but the write could not be recorded."""
 
@@ -38,7 +39,7 @@ class NoChange(NamedTuple):
 
 
 class RejectReason(Enum):
-    """Why a local write stored nothing. After ``OUTCOME_UNKNOWN`` it may be stored all the same."""
+    """Why a local write was rejected. Nothing was stored, except possibly after ``OUTCOME_UNKNOWN``."""
 
     TOO_MANY_SIBLINGS = "too-many-siblings"
     ENTRY_TOO_LARGE = "entry-too-large"
@@ -57,8 +58,7 @@ class RejectReason(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """A local write was refused. ``context`` is the one that came with it: its client has seen nothing
-    new."""
+    """A rejected local write. ``context`` is the causal context of the request, unchanged."""
 
     reason: RejectReason
     detail: str
@@ -66,27 +66,27 @@ class Rejected:
 
 
 WriteOutcome = Written | NoChange | Rejected | CorruptRowError | EncodingError
-"""What became of one change. A row that cannot be read fails the change of it, and no other."""
+"""The result of one change. A corrupt row fails only the change that touches it."""
 
 
 @dataclass(frozen=True, slots=True)
 class WriteOutcomes:
-    """What became of each of the changes that were begun together, in order."""
+    """The results of changes that were submitted together, in order."""
 
     per_change: tuple[WriteOutcome, ...]
 
     @staticmethod
     def all_rejected(rejection: Rejected, count: int) -> "WriteOutcomes":
-        """Refuse each of ``count`` writes for one reason."""
+        """Reject ``count`` writes for the same reason."""
         return WriteOutcomes((rejection,) * count)
 
 
 @dataclass(frozen=True, slots=True)
 class LeaveResult:
-    """This node has announced that it leaves to ``told_count`` live peers.
+    """The result of a graceful leave, which was announced to ``notified_count`` live peers.
 
-    ``unshared_count``: the writes that no staying peer has confirmed, so they may be on this node's disk
-    alone. It is an upper bound, and 0 if the whole cluster stops.
+    ``unreplicated_count`` counts the writes that no remaining peer has confirmed, which may exist only on
+    this node's disk. It is an upper bound, and 0 if the whole cluster is stopping.
     """
 
     notified_count: int

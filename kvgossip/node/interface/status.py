@@ -1,4 +1,4 @@
-"""What a replica says about itself and its members: plain values for ``/v1/status``, logs and tests."""
+"""Snapshots of a replica and its members, for ``/v1/status``, logs and tests."""
 
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -12,44 +12,47 @@ from kvgossip.protocol.swim.member_table import TrackedMember
 
 @dataclass(frozen=True, slots=True)
 class EntryCounts:
-    """What a whole walk through the entries counted; not of one moment, and some minutes old."""
+    """The totals from the scrubber's last full scan. They are not a snapshot, and are minutes old."""
 
     key_count: int = 0
-    """Keys with at least one value; one that has expired counts."""
+    """Keys with at least one value, including expired values."""
     tombstone_count: int = 0
-    """Keys without any value."""
+    """Keys that have only a tombstone."""
     sibling_count: int = 0
-    """Values of keys that have more than one."""
+    """The total number of values in keys that have more than one."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """One node, as of its last commit."""
+    """The state of one node as of its last commit."""
 
     name: str
     cluster: str
     cluster_id: str
-    """32 hexadecimal digits: the identity that the cluster got at its birth."""
+    """The ID that the cluster received when it was created, as 32 hexadecimal digits."""
     software: str
     replica: ReplicaId
     generation: Generation
     start_number: StartNumber
     root: str
-    """32 hexadecimal digits: the fingerprint of all entries. Equal on two nodes exactly if they agree."""
+    """The Merkle root, as 32 hexadecimal digits.
+
+    Two nodes have equal roots exactly if their data is equal.
+    """
     entry_count: int
-    """Tombstones included."""
+    """The number of rows, including tombstones."""
     clock: NodeClock
     is_started: bool
-    """False until the identity of this start is durable; until then nothing is sent or answered."""
+    """False until the new generation is durable. Until then the node does not talk to its peers."""
     read_only_because: str | None
-    """Set while the disk refuses commits, and after one whose outcome is unknown until a restart."""
+    """Set while the disk rejects commits. After a commit with an unknown outcome, it stays until restart."""
     clock_correction_ms: int
-    """What is added to this node's wall clock because most others' differ from it; 0 if it is right."""
+    """The offset added to the wall clock because it disagrees with most peers. Usually 0."""
     hot_rumor_count: int
     entry_counts: EntryCounts | None
-    """None before the first walk has ended."""
+    """None until the scrubber has finished its first scan."""
     counters: dict[str, int]
-    """Totals since the start by stable names such as ``frames_refused`` or ``exchange_bytes_sent``."""
+    """Metric counters since startup, by stable names such as ``frames_refused``."""
 
 
 class LagReason(StrEnum):
@@ -58,31 +61,31 @@ class LagReason(StrEnum):
     BOOTSTRAP = "bootstrap"
     RESTORE = "restore"
     REPLICATION = "replication"
-    """It has missed writes, or they arrive more slowly than they are made."""
+    """The node has missed writes, or they replicate more slowly than clients make them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lag:
-    """An estimate of how far a node is behind its peers. What cannot be estimated yet is None."""
+    """An estimate of how far a node is behind its peers. A field is None until it can be estimated."""
 
     reason: LagReason
     missing_entries: int | None
     missing_bytes: int | None
     received_entries: int
-    """Since this catch-up began."""
+    """The entries received since this catch-up began."""
     received_bytes: int
     entries_per_s: float
     bytes_per_s: float
-    """Of keys and entries, before compression."""
+    """Counts keys and entries before compression."""
     remaining_ms: int | None
-    """At the current rate, and without further writes."""
+    """The time to catch up at the current rate, assuming no further writes."""
     stalled_ms: int
     """How long nothing has arrived; 0 while the node makes progress."""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """A member as this node sees it. ``heard_ms_ago`` is None if it was never heard of in this start."""
+    """A member as this node sees it. ``heard_ms_ago`` is None without any contact since startup."""
 
     member: Member
     state: str
@@ -90,9 +93,9 @@ class MemberStatus:
     incarnation: int
     heard_ms_ago: int | None
     phi: float
-    """How unlikely its silence is, by its history: 8 is one in a hundred million."""
+    """The phi accrual suspicion level. At 8, a silence this long has a probability of 1 in 10^8."""
     round_trip_ms: int | None
-    """Of the last probe that it answered itself."""
+    """The round-trip time of the last probe that the member acknowledged directly."""
     is_self: bool
     replaced_by: ReplicaId | None = None
     """The live member of which this one is an earlier instance, if any."""
@@ -100,7 +103,7 @@ class MemberStatus:
 
 @dataclass(frozen=True, slots=True)
 class MemberRoot:
-    """A member's answer to a convergence check; ``root`` is None if it gave none in time."""
+    """A member's response to a convergence check. ``root`` is None if it timed out."""
 
     replica: ReplicaId
     name: str
@@ -112,20 +115,20 @@ class MemberRoot:
 
 @dataclass(frozen=True, slots=True)
 class ConvergenceReport:
-    """The answers of all members that have not left, this node's first."""
+    """The Merkle roots of all members that have not left, starting with this node."""
 
     members: tuple[MemberRoot, ...]
 
     @property
     def converged(self) -> bool:
-        """True if every member answered and all roots are equal."""
+        """True if every member responded and all roots are equal."""
         roots = {member.root for member in self.members}
         return len(roots) == 1 and None not in roots
 
 
 @dataclass(frozen=True, slots=True)
 class MemberAckStatus:
-    """Whether a member has a certain write on its disk; ``has_it`` is None if it has not said."""
+    """Whether a member has a given write on disk. ``has_write`` is None if it has not responded."""
 
     replica: ReplicaId
     name: str
@@ -136,21 +139,21 @@ class MemberAckStatus:
 
 @dataclass(frozen=True, slots=True)
 class WriteAckReport:
-    """Who has a write, of all members that have not left; this node first."""
+    """The replication status of a write on all members that have not left, starting with this node."""
 
     dot: Dot
     members: tuple[MemberAckStatus, ...]
     is_goal_reached: bool = False
-    """True if the write came as far as was asked for."""
+    """True if the write has reached the requested number of replicas."""
 
     @property
     def count(self) -> int:
-        """How many have said that they have it."""
+        """The number of members that have acknowledged the write."""
         return sum(member.has_write is True for member in self.members)
 
 
 def state_of(peer: TrackedMember) -> str:
-    """A member's state as people read it. One that was not heard of since this start is a suspect to them."""
+    """Return a member's state for display. One not heard from since startup is shown as suspect."""
     if peer.claim.is_present and not peer.is_confirmed:
         return state_name(replace(peer.claim, state=MemberState.SUSPECT))
     return state_name(peer.claim)

@@ -1,15 +1,15 @@
-"""The lag meter: whether this node is behind its peers, by about how much, and how fast it catches up.
+"""The lag meter: whether this node is behind its peers, by how much, and how fast it is catching up.
 
-The meter only observes. It sends nothing, draws no random numbers and has no deadline, and it does nothing
-until the runtime begins to call ``sample`` once a second. A node is behind while any of these holds:
+The meter only observes. It sends nothing, draws no random numbers and has no deadline, and it is inactive
+until the runtime starts calling ``sample`` once a second. A node is behind while any of these holds:
 
 * It is bootstrapping, or was restored from a backup and has not synced yet.
-* A peer is sending it more than a few *overdue* entries, which were written over ``OVERDUE_MS`` ago. Entries
-  that are merely in flight do not count, so ordinary write load never shows as lag.
-* A peer has announced more entries than this node holds (``node/lag/row_deficit.py``).
-* A large value has been on its way for ``OVERDUE_MS``.
+* A peer is sending it more than a few *overdue* entries, written more than ``OVERDUE_MS`` ago. Entries that
+  are merely in flight do not count, so ordinary write load never shows as lag.
+* A peer has announced more entries than this node stores (``node/lag/row_deficit.py``).
+* The transfer of a large value has been running for ``OVERDUE_MS``.
 
-Each sign has its own estimate of the missing entries (``node/lag/estimates.py``). They overlap, so the
+Each signal has its own estimate of the missing entries (``node/lag/estimates.py``). They overlap, so the
 highest one is reported. Writes on the other side of a network partition are unknown until it heals.
 """
 
@@ -44,7 +44,7 @@ FEW_BYTES = 1 << 20
 BRIEF_MS = 1_000
 """A catch-up that is over within this time is not reported."""
 QUIET_MS = 2_000
-"""A peer whose backlog is unknown is taken to be done after this long, or after twice its last pause."""
+"""A peer with an unknown backlog counts as finished after this much silence, or twice its last pause."""
 _REASONS = {BootstrapPhase.COPYING: LagReason.BOOTSTRAP, BootstrapPhase.RESTORED: LagReason.RESTORE}
 
 
@@ -58,7 +58,7 @@ class _LagSource:
     overdue_count: int = 0
     overdue_bytes: int = 0
     is_repairing: bool = False
-    """True if some came by anti-entropy."""
+    """True if any of the entries arrived by anti-entropy."""
     log: LogBacklog = field(default_factory=LogBacklog)
 
     @property
@@ -70,7 +70,7 @@ class _LagSource:
 
 
 class LagMeter:
-    """Collects the signs of lag. Its tables have at most one row for each member or unfinished transfer."""
+    """Collects the signals of lag. It keeps at most one record per member or unfinished transfer."""
 
     def __init__(
         self,
@@ -135,7 +135,7 @@ class LagMeter:
             self._last_writes[sender] = Dot(hello.sender.replica, hello.sender.counter)
 
     def on_exchange_message(self, message: messages.ExchangeMessage) -> None:
-        """Record the entry count in an opening, which is more recent than the peer's member record."""
+        """Record the entry count at the start of an exchange. It is fresher than the member record."""
         if (
             isinstance(message, messages.ExchangeOpen | messages.ExchangeOpened)
             and self._read_bootstrap_phase() is BootstrapPhase.COPYING
@@ -179,10 +179,10 @@ class LagMeter:
             )
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
-        """Record that an anti-entropy round has brought all that ``peer`` had at ``at_ms``.
+        """Record that anti-entropy has delivered everything that ``peer`` had at ``at_ms``.
 
-        That also settles other sources if ``peer`` has taken over their repair, or if they have fallen silent
-        and ``peer``, which is in their zone, is likely to have their data.
+        Other sources are dropped too if ``peer`` has taken over their repair, or if they have gone silent and
+        ``peer`` is in their zone, so that it probably has their data.
         """
         if not self._sources:
             return

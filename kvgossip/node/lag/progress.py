@@ -16,7 +16,7 @@ class _Sample(NamedTuple):
 
 
 class CatchUpProgress:
-    """Totals since ``began_ms``, and samples of them for the last ``WINDOW_MS``."""
+    """The totals since ``started_ms``, with samples of them for the last ``WINDOW_MS``."""
 
     def __init__(self, started_ms: int) -> None:
         self.entry_count = 0

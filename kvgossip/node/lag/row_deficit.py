@@ -1,10 +1,10 @@
-"""The row deficit: how many more entries a peer has announced than this node holds.
+"""The row deficit: how many more entries a peer has announced than this node stores.
 
-It is a lower bound of what is missing, because it does not see overwritten keys. Two healthy nodes also
-differ in their counts, and neither cause may count as lag:
+It is a lower bound on the missing entries, because it does not see overwritten keys. The counts of two
+healthy nodes also differ, for two reasons that must not count as lag:
 
-* Writes are in flight. So a deficit is overdue only if it is also one against an earlier announcement.
-* Garbage collection runs at different times. So the comparison is with this node's recent maximum.
+* Writes are in flight. A deficit is therefore overdue only if it also exists against an earlier announcement.
+* Garbage collection runs at different times. The comparison therefore uses this node's recent maximum.
 """
 
 from collections import deque

@@ -1,0 +1,8 @@
+"""The procedures that keep data safe when a node joins, restarts or leaves.
+
+* ``bootstrap.py``: a new or restored node copies the cluster's data before it serves clients.
+* ``writer_id_check.py``: a restarted node verifies that it can reuse its writer ID.
+* ``graceful_leave.py``: a stopping node hands its writes over to peers that remain.
+
+The data itself moves by ordinary anti-entropy (``node/replication/anti_entropy.py``).
+"""

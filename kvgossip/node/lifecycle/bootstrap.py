@@ -1,40 +1,40 @@
-"""Catching up: a node that may lack what its cluster holds says so, and does not serve before it has that.
+"""Bootstrap: a node that may be missing data stays unready until it has a complete copy.
 
-What it lacks looks deleted. A client that reads there finds nothing, writes a default, and so replaces the
-real value on all nodes. Two kinds of node catch up.
+A missing key looks deleted. A client that finds nothing may write a default, which would replace the real
+value on every node. Two kinds of node bootstrap.
 
-**An empty one**, new or with a new disk. Its first Hello shows whether another node holds data. If so, it
-copies that, and serves after an exchange with a node that has a complete copy itself. Else it serves:
+**An empty node**, which is new or has a new disk. The first Hello from a peer shows whether the cluster has
+data. If so, the node serves only after an anti-entropy exchange with a peer that has a complete copy:
 
-    looking ── nobody answers for LOOK_MS, or all are empty ──> alone ── it has company, and no news ──> whole
-       └──────────────── another node holds data ──────────────> copying ── an exchange is complete ──────┘
+    DISCOVERING ── no response for DISCOVERY_MS, or no data ──> ALONE ── peers have no data ──> COMPLETE
+         └──────────────── a peer has data ───────────────────> COPYING ── exchange finished ──────┘
 
-A node without seeds is alone at once. Its members may be the ones that look for it, so it can still begin to
-copy. Of two nodes that wrote before they met, the one copies that gives way (``node/membership/cluster_check.py``).
-Empty nodes that were cut off from their seeds become whole among themselves. When they join a cluster with
-data, each of them copies after all, even if it has taken writes. A node of an established cluster stays ready
-meanwhile, but is incomplete like the others. Only a peer that has the new identity counts as a source.
+A node without seeds starts as ``ALONE``. Other members may contact it, so it can still begin copying. If two
+nodes both accepted writes before they met, the one that adopts the other's cluster ID copies
+(``node/membership/cluster_check.py``).
 
-An empty node goes on looking while it is connecting to a seed, for up to ``CONNECT_MS_MAX``.
+Empty nodes that are partitioned from their seeds become complete among themselves. When they later join a
+cluster with data, each of them bootstraps, even if it has accepted writes. A node of an established cluster
+stays ready meanwhile, but counts as incomplete too. Only a peer with the new cluster ID can be a source.
 
-That can be too short where seeds are names whose addresses are cached: after a restart of all nodes they
-lead nowhere for half a minute. With ``wait_for_seeds_ms``, a node that has never held a write goes on looking
-for that long, unless every seed has answered. If its seeds lead only to itself, the list may be stale as
-well: then it waits for another node that serves, and so has heard from all seeds of its own.
+Discovery continues while a connection to a seed is in progress, for up to ``CONNECT_MS_MAX``. That can be too
+short if the seeds are cached DNS names, which stay stale for half a minute after all nodes restart. With
+``wait_for_seeds_ms``, a node that has never stored a write waits that long, unless every seed has responded.
+If its seeds resolve only to itself, the list may be stale too. It then waits for another node that is
+serving, and has therefore heard from all of its own seeds.
 
-If all complete copies are out of reach for ``GIVEN_UP_MS``, a copying node serves what it has. It still is
-not whole, and waits again when one returns. If no complete copy exists because all nodes are copying, a node
-is whole once it has synced with each of them.
+If no complete copy is reachable for ``SOURCE_TIMEOUT_MS``, a copying node serves the data that it has. It
+remains incomplete, and becomes unready again when a source returns. If no complete copy exists because all
+nodes are copying, a node is complete once it has synced with each of them.
 
-**One that starts from a backup.** It shows an earlier moment. If a client read a value there that was deleted
-since, and wrote it back, the delete would be undone for good. If all nodes were lost, nobody is left to catch
-up with. That shows when every other member that the backup names has been given up, and no seed has answered
-for ``GIVEN_UP_MS``. One that refuses this node is not gone. A backup that names no members says nothing: the
-node then waits for its seeds, if it has any.
+**A node restored from a backup** has outdated data. If a client read a value that has since been deleted and
+wrote it back, the delete would be undone permanently. If all nodes were lost, however, there is no peer to
+sync with. The node assumes this once every other member in the backup is down or gone and no seed has
+responded for ``SOURCE_TIMEOUT_MS``. A peer that rejects this node does not count as gone. If the backup lists
+no members, the node waits for its seeds, if it has any.
 
-Both kinds keep a record in the directory until the end, so a restart before that waits again. And they tell
-the other members, as troubles, that they are ``starting`` or ``data-incomplete``. So nobody takes their data
-for a complete copy.
+Both kinds persist their phase, so a restart resumes the bootstrap. They also announce the health problem
+``starting`` or ``data-incomplete``, so that no peer mistakes their data for a complete copy.
 """
 
 from collections.abc import Callable, Sequence
@@ -54,19 +54,18 @@ from kvgossip.wire.messages import Hello
 
 META_RESTORED = "restored"
 META_BOOTSTRAP = "first-copy"
-"""In the directory of a node that has seeds, until it is whole. ``_BEGUN`` once others were seen to hold
-data."""
+"""Exists on a node with seeds until it is complete. It is ``_RECORD_COPYING`` once a peer has data."""
 _RECORD_DISCOVERING, _RECORD_COPYING = b"\x00", b"\x01"
 DISCOVERY_MS = 1_000
 """How long an empty node waits for its seeds if no connection to one is in progress."""
 CONNECT_MS_MAX = 20_000
-"""How long it waits if one is. This covers the time-outs of a name lookup and of opening a link."""
+"""How long it waits while a connection is in progress. This covers the DNS and connect timeouts."""
 SOURCE_TIMEOUT_MS = 30_000
 _BOOTSTRAP_PROBLEMS = frozenset({STARTING, DATA_INCOMPLETE})
 
 
 class BootstrapPhase(StrEnum):
-    """How far a node is. Each says what is to be told of it, after the word "node"."""
+    """The phases of a bootstrap. Each value completes a message that starts with "the node"."""
 
     DISCOVERING = "is empty and is checking whether its seeds hold data"
     ALONE = "has not yet reached any of its seeds, which may hold data that it lacks"
@@ -79,7 +78,7 @@ _INCOMPLETE = (BootstrapPhase.COPYING, BootstrapPhase.RESTORED)
 
 
 class Bootstrap:
-    """Whether a node holds what its cluster does."""
+    """The state machine that decides whether this node has a complete copy of the cluster's data."""
 
     def __init__(
         self,
@@ -103,22 +102,22 @@ class Bootstrap:
         self._send_hello = send_hello
         self._wait_for_seeds_ms = 0 if cluster_check.seed_discovery.has_ever_had_data else wait_for_seeds_ms
         self._seeds_contacted_ms: int | None = None
-        """When the silent seeds were last greeted; None during the first ``LOOK_MS``."""
+        """When a Hello was last sent to the silent seeds. None during the first ``DISCOVERY_MS``."""
         self._now_ms = now_ms
-        """When this node was looked at last."""
+        """The time of the last call to ``advance``."""
         self._phase_started_ms = now_ms
-        """Of the present stage; while alone, when it first had company."""
+        """When the current phase began or, in the phase ``ALONE``, when the first live peer appeared."""
         self._has_seen_peer = False
         self._has_own_data = self._store.tree.root.row_count > 0
-        """True if clients wrote here while this node was alone."""
+        """True if this node already had rows before it met any peer."""
         self._source_seen_ms = now_ms
-        """When a complete copy was last in reach."""
+        """When a peer with a complete copy was last reachable."""
         self._has_source = False
-        """True while one is."""
+        """True while a peer with a complete copy is reachable."""
         self._has_incomplete_peer = False
-        """True while another live node is not whole: it may have heard of more."""
+        """True while a live peer is incomplete, which means that it may know of data elsewhere."""
         self._rejected_ms = -SOURCE_TIMEOUT_MS
-        """When another node has refused this one last."""
+        """When a peer last rejected a connection from this node."""
         self._has_timed_out = False
         self._handled_join: BootstrapSource | None = None
         """The last value of ``ClusterCheck.joined_through`` that this node has reacted to."""
@@ -129,17 +128,17 @@ class Bootstrap:
         self._hellos_requested_ms = now_ms
         """When peers were last asked which cluster they belong to."""
         self._has_requested_full_sync = False
-        """True if no complete copy is in reach, and the others were asked whether this one is as good."""
+        """True once exchanges with all peers were requested because no complete copy is reachable."""
         self._replica_by_address: dict[Address, ReplicaId] = {}
-        """Who has said Hello. A new node may be where a member was that has lost its disk."""
+        """The sender of each address's last Hello. A new replica may replace one that lost its disk."""
         self._peers_with_data: set[Address] = set()
-        """Those of them that hold data, and those that have completed a copy since."""
+        """The peers whose Hello announced data, or that have finished their own bootstrap since."""
         self._synced_while_empty: set[Address] = set()
-        """Those holders that this node was equal to while it held nothing."""
+        """The peers that announced data, but whose Merkle root matched this node's while it was empty."""
         self._complete_since_ms: dict[Address, int | None] = {}
-        """Of peers that were not whole: since when they are, or None."""
+        """For each peer that was once incomplete: when it became complete, or None if it has not."""
         self._bootstrapping_peers: set[Address] = set()
-        """Those of them that copy, or copied when they were looked at last."""
+        """The peers that were copying when they were last checked."""
         self._synced_replicas: set[ReplicaId | None] = set()
         """The peers that this node has synced with since it became clear that no complete copy exists."""
         self.phase = self._read_phase()
@@ -147,12 +146,14 @@ class Bootstrap:
         """True if the copy began before a restart."""
         stored = store.get_meta(META_BOOTSTRAP_SOURCE) if self._is_resumed else None
         self._introducer = None if stored is None else BootstrapSource.decode(stored)
-        """The peer that told this node of the data that it copies. Releases up to 0.4.0 did not store it."""
+        """The peer that told this node that the cluster has data. Releases up to 0.4.0 did not store it."""
         is_behind = self.phase in (BootstrapPhase.COPYING, BootstrapPhase.RESTORED)
         known = (peer.member.peer for peer in table.peers.values())
         self._unverified_peers = frozenset(known if is_behind else ())
-        """Whom this node knew when it started, or joined a cluster that holds data. They may copy, too: their
-        records tell that within ``LOOK_MS``."""
+        """The peers known at startup or when this node joined a cluster with data.
+
+        They may be copying too, which their member records will show within ``DISCOVERY_MS``.
+        """
         if self.phase is BootstrapPhase.RESTORED:
             effects.log(
                 "catching-up", reason="the data is from a backup, so another node may have newer data"
@@ -186,7 +187,7 @@ class Bootstrap:
 
     @property
     def incomplete_reason(self) -> str | None:
-        """Why this node may lack what others hold, to be said after "the node"; None if it is whole."""
+        """Why this node may be missing data, phrased to follow "the node". None if it is complete."""
         if self.phase is BootstrapPhase.COMPLETE:
             return None
         if self.phase is BootstrapPhase.ALONE and (
@@ -197,7 +198,7 @@ class Bootstrap:
 
     @property
     def health_problems(self) -> tuple[str, ...]:
-        """What the other members are to know."""
+        """The health problems to announce in the current phase."""
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 return (STARTING,)
@@ -206,9 +207,9 @@ class Bootstrap:
         return ()
 
     def is_sync_candidate(self, other: Member) -> bool:
-        """True if this node should compare its data with that of ``other``.
+        """Return True if this node should run anti-entropy with ``other``.
 
-        One that copies has little to give. It is of use to a whole node, which has more for it.
+        A bootstrapping peer has little to offer, so only a complete node picks it, in order to send it data.
         """
         is_complete = self.phase in (BootstrapPhase.ALONE, BootstrapPhase.COMPLETE)
         return not ({*other.troubles} - _BOOTSTRAP_PROBLEMS if is_complete else other.troubles)
@@ -234,7 +235,7 @@ class Bootstrap:
     # -- inputs
 
     def start(self, now_ms: int) -> None:
-        """The seeds are known: an empty node begins to look for data."""
+        """Start discovery if this node is empty. Call this once the seeds are set."""
         if self.phase is BootstrapPhase.ALONE and (self._has_seeds() or self._wait_for_seeds_ms):
             self.phase = BootstrapPhase.DISCOVERING
             self.stage_records()
@@ -242,7 +243,7 @@ class Bootstrap:
         self.advance(now_ms)
 
     def handle_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
-        """A node of this cluster has said who it is."""
+        """Handle a Hello from a node of this cluster, and start copying if it announces data."""
         if self.phase is BootstrapPhase.COMPLETE:
             return
         is_first = sender not in self._replica_by_address
@@ -262,11 +263,11 @@ class Bootstrap:
             self._start_copying(sender, now_ms)
 
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
-        """Note the seeds to which a connection is open or still being attempted."""
+        """Record the seeds to which a connection is open or still being attempted."""
         self._pending_seeds = seeds
 
     def handle_members(self, now_ms: int) -> None:
-        """Something has changed among the members."""
+        """Recompute which peers can be a source, after a membership change."""
         if self.phase is BootstrapPhase.COMPLETE:
             return
         self._has_source = self._has_incomplete_peer = False
@@ -276,13 +277,12 @@ class Bootstrap:
                 self._has_incomplete_peer, self._complete_since_ms[address] = True, None
                 if DATA_INCOMPLETE in peer.member.troubles and address not in self._bootstrapping_peers:
                     self._bootstrapping_peers.add(address)
-                    for source in sorted(
-                        self._synced_while_empty
-                    ):  # only this peer may have kept it from counting
+                    # this peer may have been the only blocker
+                    for source in sorted(self._synced_while_empty):
                         self._scheduler.request(source, now_ms)
                 continue
             if self._replica_by_address.get(address) != peer.member.replica:
-                continue  # it has not said Hello, or another one is at its address now
+                continue  # no Hello yet, or another replica has taken over its address
             if not self._is_confirmed(address):
                 self._complete_since_ms[address] = None
                 continue
@@ -295,17 +295,17 @@ class Bootstrap:
                 self._scheduler.request(address, now_ms)
 
     def handle_rejected(self, now_ms: int) -> None:
-        """A node refuses this one, because of its secret for instance. It is no member that is gone."""
+        """Record that a peer rejected this node, for example over its secret, and so is still running."""
         self._rejected_ms = now_ms
 
     def declare_complete(self, now_ms: int) -> None:
-        """Accept the local copy as complete on the word of an operator."""
+        """Accept the local copy as complete at the request of an operator."""
         self._now_ms = now_ms
         if self.phase is not BootstrapPhase.COMPLETE:
             self._finish("an operator has declared this node's copy complete")
 
     def handle_synced(self, peer: Address, at_ms: int) -> None:
-        """This node has all that ``peer`` had at ``at_ms``."""
+        """Record that this node has everything that ``peer`` had at ``at_ms``, and finish if possible."""
         if self.phase is BootstrapPhase.COMPLETE:
             return
         if self.is_incomplete and (self._cluster_check.is_changing or not self._has_same_cluster_id(peer)):
@@ -313,7 +313,7 @@ class Bootstrap:
             return
         replica = self._replica_by_address.get(peer)
         if not any(other.member.replica == replica and _is_complete(other) for other in self._table.live()):
-            self._complete_since_ms[peer] = None  # its member record may still be on its way, and tells
+            self._complete_since_ms[peer] = None  # unknown until its member record arrives
         complete_since_ms = self._complete_since_ms.get(peer, at_ms)
         is_verified = peer not in self._unverified_peers
         is_complete = is_verified and complete_since_ms is not None and at_ms >= complete_since_ms
@@ -331,7 +331,7 @@ class Bootstrap:
                 self._finish("an anti-entropy round with another node has completed")
 
     def advance(self, now_ms: int) -> None:
-        """See what the time has brought. To be called after every input."""
+        """Apply the timeouts and phase transitions that are due. Call this after every input."""
         self._now_ms = now_ms
         joined = self._cluster_check.joined_through
         if joined is not None and joined is not self._handled_join:
@@ -339,9 +339,8 @@ class Bootstrap:
         if self.is_incomplete and now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
             self._confirm_peers(now_ms)
         if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._phase_started_ms + DISCOVERY_MS:
-            if (
-                self._replica_by_address and self._store.tree.root.row_count and not self._has_own_data
-            ):  # by a rumor
+            # via gossip
+            if self._replica_by_address and self._store.tree.root.row_count and not self._has_own_data:
                 self._peers_with_data.update(peer.member.peer for peer in self._table.live())
                 self._start_copying("another node", now_ms)
                 self._scheduler.request_each(now_ms)
@@ -367,14 +366,14 @@ class Bootstrap:
     # -- outputs
 
     def announce(self) -> None:
-        """Tell the other members at once whether this node is whole."""
+        """Publish the current phase in the member record immediately."""
         me = self._table.local_member
         health_problems = tuple(sorted({*me.troubles} - _BOOTSTRAP_PROBLEMS | {*self.health_problems}))
         if health_problems != me.troubles:
             self._table.set_local_member(replace(me, troubles=health_problems))
 
     def stage_records(self) -> None:
-        """Write with the next batch what a restart must know."""
+        """Stage the metadata that a restarted node needs to resume the bootstrap."""
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_DISCOVERING)
@@ -399,10 +398,10 @@ class Bootstrap:
     # -- details
 
     def _must_copy(self) -> bool:
-        """True if this node must copy when it hears that its own cluster holds data.
+        """Return True if this node must bootstrap on learning that its own cluster has data.
 
-        One that has served since the cluster was empty need not, once it holds rows. The news may come from a
-        node that has just joined, and be about these very rows.
+        A node that has served since the cluster was empty need not, once it has rows. The announcement may
+        come from a node that has just joined, and refer to those same rows.
         """
         if self.phase is BootstrapPhase.ALONE:
             return not (self._has_own_data or self._store.tree.root.row_count)
@@ -442,7 +441,7 @@ class Bootstrap:
         )
 
     def _confirm_peers(self, now_ms: int) -> None:
-        """Ask again the peers that are not known to have joined this cluster, since a Hello can be lost."""
+        """Request another Hello from peers not known to be in this cluster, since one can be lost."""
         self._hellos_requested_ms = now_ms
         if self._cluster_check.is_changing:
             return
@@ -476,7 +475,7 @@ class Bootstrap:
         return not any(_is_complete(peer) and self._was_empty(peer) for peer in self._table.live())
 
     def _wait_for_seeds(self, now_ms: int) -> None:
-        """Greet the silent seeds every ``LOOK_MS``, and serve alone when the time is up."""
+        """Send a Hello to the silent seeds every ``DISCOVERY_MS``, and serve alone after the timeout."""
         limit_ms = self._wait_limit_ms()
         has_timed_out = now_ms >= self._phase_started_ms + limit_ms
         if (
@@ -520,7 +519,7 @@ class Bootstrap:
         self._effects.log("catching-up", reason=reason)
 
     def _check_source_timeout(self, now_ms: int) -> None:
-        """Serve without a complete copy if none is in reach for long, and wait again when one is."""
+        """Serve partial data if no source has been reachable for too long, and stop when one returns."""
         if self._has_source:
             self._source_seen_ms, self._has_timed_out, self._has_requested_full_sync = now_ms, False, False
         elif not (self._introducer or self._replica_by_address or self._other_members() or self._has_seeds()):
@@ -538,10 +537,11 @@ class Bootstrap:
             )
 
     def _is_sufficient_source(self, peer: Address) -> bool:
-        """True if ``peer``, to which this node is equal, has all that it was told of.
+        """Return True if being in sync with ``peer`` proves that this node has the announced data.
 
-        If both hold nothing, the cluster has forgotten all that it had, or the first write has not come that
-        far. So the others that hold data are asked, too, unless they copy: they would wait for this node.
+        If both are empty, either all data was deleted and collected, or the first write has not reached
+        ``peer``. This node must then sync with all other peers that announced data, except bootstrapping
+        ones, which would in turn wait for this node.
         """
         if self._store.tree.root.row_count or peer not in self._peers_with_data:
             return peer in self._peers_with_data
@@ -550,11 +550,10 @@ class Bootstrap:
         return (self._peers_with_data & live) - self._bootstrapping_peers <= self._synced_while_empty
 
     def _no_complete_copy_exists(self, at_ms: int) -> bool:
-        """True if no complete copy can exist: all nodes are there, and none that held data first is whole.
+        """Return True if all nodes are accounted for, and none that had data first is complete.
 
-        One whose address another member has taken is gone with its directory. One that has only said Hello
-        may have everything. So may the node that led this one to the cluster: it holds the data, or knows
-        better who does.
+        A member whose address another member has taken is gone with its data. A peer known only from its
+        Hello may have everything. So may the introducer, which either has the data or knows who does.
         """
         if self._awaits_introducer():
             return False
@@ -571,7 +570,7 @@ class Bootstrap:
         )
 
     def _finish_once_synced_with_all(self) -> None:
-        """Each node that is also copying may hold a different part, or writes from before it joined."""
+        """Finish after syncing with every copying peer, each of which may hold different rows."""
         pending = [
             peer.member.peer
             for peer in self._table.live()
@@ -583,22 +582,23 @@ class Bootstrap:
             self._finish("an anti-entropy round with another node has completed")
 
     def _awaits_introducer(self) -> bool:
-        """True if this node joined a cluster with data through one that is not known to be gone for good."""
+        """Return True if the introducer may still supply the data and is not known to be gone."""
         if self._introducer is None:
             return False
         address, replica = self._introducer.address, self._introducer.replica
         peer = self._table.peers.get(replica)
         if peer is not None and peer.is_live and not self._introducer.is_upstream:
-            return False  # each may be the other's guide, so syncing with it has to suffice
+            return False  # each may have introduced the other, so one sync must suffice
         return self._replica_by_address.get(address, replica) == replica and not (
             peer is not None and peer.is_forgotten
         )
 
     def _may_have_unknown_introducer(self) -> bool:
-        """True if this node restarted during its copy, and its guide may still be waiting or out of reach.
+        """Return True if this node restarted while copying, and its introducer may still exist.
 
-        A silent seed that never became a member may be the guide. So may a member that copies, too. That one
-        counts only for ``GIVEN_UP_MS``, or nodes that all restarted would wait for each other for ever.
+        The introducer could be a silent seed that never became a member, or a member that is copying too. The
+        latter counts only for ``SOURCE_TIMEOUT_MS``, or nodes that all restarted would wait for each other
+        forever.
         """
         if not self._is_resumed:
             return False
@@ -609,7 +609,7 @@ class Bootstrap:
         return bool(unknown) or not self._has_timed_out
 
     def _was_empty(self, peer: TrackedMember) -> bool:
-        """True if ``peer`` has said that it held nothing when this node looked for data."""
+        """Return True if the Hello of ``peer`` announced no data."""
         address = peer.member.peer
         return (
             self._replica_by_address.get(address) == peer.member.replica
@@ -617,7 +617,7 @@ class Bootstrap:
         )
 
     def _is_sole_survivor(self, now_ms: int) -> bool:
-        """True if nobody can know better than a backup."""
+        """Return True if no node can be left whose data is newer than the backup."""
         others = self._other_members()
         was_rejected = now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS
         if was_rejected or any(peer.claim.is_present for peer in others):
@@ -627,12 +627,12 @@ class Bootstrap:
         )
 
     def _other_members(self) -> list[TrackedMember]:
-        """All members but one at this node's own address: it was here before."""
+        """Return all members except earlier replicas at this node's own address."""
         own_address = self._table.local_member.peer
         return [peer for peer in self._table.peers.values() if peer.member.peer != own_address]
 
     def _has_seeds(self) -> bool:
-        """True if seeds, or what an operator has asked for, may lead to another node."""
+        """Return True if a seed or the target of a ``join`` may lead to another node."""
         return self._has_remote_address(self._cluster_check.contact_addresses)
 
     def _has_remote_address(self, addresses: Sequence[Address]) -> bool:
@@ -645,7 +645,7 @@ class Bootstrap:
         self.announce()
 
     def _finish(self, reason: str) -> None:
-        """``reason`` is empty if nobody was told that it had begun."""
+        """Mark the copy as complete. ``reason`` is empty if the start of the bootstrap was not logged."""
         self._enter(BootstrapPhase.COMPLETE, self._now_ms)
         self._introducer, self._is_resumed = None, False
         for peers in (

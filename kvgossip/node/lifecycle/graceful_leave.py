@@ -1,23 +1,24 @@
-"""An orderly leave: the node hands what it holds to peers that stay, then announces that it leaves.
+"""Graceful leave: a node hands its data over to the remaining peers, then announces its departure.
 
-Its directory may be deleted afterwards, so it *owes* every write in its clock, also those that it took over
-from others. It asks live peers for their committed clocks, and runs exchanges with them until those clocks
-cover its own. A peer that is leaving itself says so, and does not count. One that begins to leave after it
-has answered owes those writes in its turn. So responsibility for a write is never dropped on the way.
+The data directory may be deleted afterward, so the node must hand over every write in its node clock,
+including those that it received from other nodes. It requests the committed clocks of live peers, and runs
+anti-entropy with them until those clocks cover its own. A peer that is also leaving says so and does not
+count. A peer that starts to leave after responding must hand the same writes over in turn, so some node is
+always responsible for each write.
 
-A peer of release 0.3.0 cannot be asked. What an exchange shows of its clock counts instead, unless its
-member record says that it stops.
+Peers of release 0.3.0 do not support the request. The clock from an exchange with such a peer is used
+instead, unless its member record says that it is stopping.
 
-The node leaves without that confirmation in these cases:
+The node leaves without confirmation in these cases:
 
-* The time is up. ``Left`` then counts the writes that no staying peer has confirmed.
-* All members have left or are leaving: the whole cluster stops, and nobody is owed anything. The latest
-  writes still go to whoever listens, for up to ``GRACE_MS``.
-* After ``GRACE_MS``, if waiting is of no use: earlier exchanges show that *every* member that may stay has
-  everything, or all of them were down before the leave and cannot be connected to.
+* The timeout expires. ``LeaveResult`` then counts the writes that no remaining peer has confirmed.
+* All members have left or are leaving, so the whole cluster is stopping. The latest writes are still gossiped
+  to any live peer for up to ``GRACE_MS``.
+* ``GRACE_MS`` has passed and waiting is pointless: earlier exchanges show that *every* member that may remain
+  has all writes, or all of them were down before the leave and are unreachable.
 
-A node that has met no member yet treats its seeds as such members. A crash announces nothing: a silent member
-is down, and has not left.
+A node that knows no member yet treats its seeds as members. A crashed node announces nothing, so a silent
+member counts as down, not as having left.
 """
 
 from dataclasses import dataclass, field
@@ -39,13 +40,12 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import HandoverAsk, HandoverTold
 
 LEAVE_TIMEOUT_MS = 5_000
-"""How long a node that stops in order waits at most for a staying peer to confirm its writes."""
+"""The maximum time to wait for a remaining peer to confirm this node's writes."""
 GRACE_MS = 1_000
-"""How long it waits if it expects no confirmation."""
+"""The time to wait if no confirmation is expected."""
 RETRY_MS_MIN, RETRY_MS_MAX = 5, 250
-"""The pause between two rounds of questions doubles from the first value to the second."""
+"""The delay between two rounds of requests doubles from the first value up to the second."""
 PEERS_PER_ROUND = 4
-"""Peers that are asked in one round."""
 
 _InstanceId = tuple[ReplicaId, Generation]
 _EMPTY_CLOCK = NodeClock()
@@ -59,17 +59,17 @@ class _LeaveState:
     deadline_ms: int
     retry_at_ms: int
     initially_present: set[Address]
-    """The members that were alive or suspect at the beginning: they may only be pausing."""
+    """The members that were alive or suspect when the leave began. Their silence may be temporary."""
     round_count: int = 0
     peer_clocks: dict[_InstanceId, NodeClock] = field(default_factory=dict)
-    """The clocks of the peers that have said that they stay, in the order of their first answers."""
+    """The node clocks of the peers that are staying, in the order of their first responses."""
     leaving: set[_InstanceId] = field(default_factory=set)
-    """The peers that have said that they do not."""
+    """The peers that responded that they are leaving too."""
     unreachable: set[Address] = field(default_factory=set)
 
 
 class GracefulLeave:
-    """Both sides of a handover. After ``begin`` it adds one ``Done`` to the journal."""
+    """Both sides of the handover protocol. Each ``begin`` results in one ``Done`` effect."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class GracefulLeave:
                 self._peers.send_hello(address)
 
     def handle_response(self, sender: Address, response: HandoverTold) -> None:
-        """Raises ``EncodingError``."""
+        """Record a peer's node clock, or that it is leaving too. Raises ``EncodingError``."""
         leave, replica = self._leave, self._peers.address_book.replica_at(sender)
         if leave is None or replica is None:
             return
@@ -125,7 +125,7 @@ class GracefulLeave:
             self._leave.unreachable.add(to)
 
     def advance(self, now_ms: int) -> None:
-        """Announce the leave if there is nothing more to wait for; else ask again when that is due."""
+        """Announce the leave if the handover is finished. Otherwise repeat the requests when due."""
         leave = self._leave
         if leave is None:
             return
@@ -160,12 +160,12 @@ class GracefulLeave:
             self._request_clocks(leave, now_ms)
 
     def count_unconfirmed(self) -> int:
-        """What ``Left`` reports of a node that cannot ask anybody."""
+        """Count the writes that a member may be missing, based only on earlier exchanges."""
         members = [peer.member.peer for peer in self._table.expected_members()]
         return self._count_by_earlier_exchanges(self._group_commit.committed_clock, members)
 
     def count_backlog(self, to_hand_over: NodeClock) -> int:
-        """How many writes of ``owed`` a leave would still have to hand over, as far as exchanges tell."""
+        """Count the writes in ``to_hand_over`` that earlier exchanges do not show to be replicated."""
         if not self._knows_members():
             return self._count_by_earlier_exchanges(to_hand_over, self._seeds())
         staying = [
@@ -184,7 +184,7 @@ class GracefulLeave:
     def check_invariants(self) -> None:
         assert self._leave is None or not self._is_staying, "a node that leaves tells others that it stays"
 
-    # -- the nodes that answer
+    # -- the responding peers
 
     def handle_request(self, sender: Address) -> None:
         self._exchanges.zone_router.handle_leaving(sender)
@@ -197,14 +197,14 @@ class GracefulLeave:
     # -- details
 
     def _add_own_writes(self, leave: _LeaveState) -> None:
-        """A write that was waiting for a slow disk may be acknowledged after the leave has begun."""
+        """Include local writes that a slow disk committed after the leave began."""
         writer = self._group_commit.writer.id
         own_ranges = self._group_commit.committed_clock.ranges.get(writer)
         if own_ranges is not None:
             leave.to_hand_over = leave.to_hand_over.join(NodeClock({writer: own_ranges}))
 
     def _knows_members(self) -> bool:
-        """False while this node knows nobody, or only by hearsay that some members are gone."""
+        """Return False if this node knows no members, or only departed ones that it never met."""
         return not all(peer.is_evictable for peer in self._table.peers.values())
 
     def _may_stay(self, leave: _LeaveState, member: Member) -> bool:
@@ -216,7 +216,7 @@ class GracefulLeave:
         return [peer.member for peer in self._table.expected_members() if self._may_stay(leave, peer.member)]
 
     def _handover_targets(self, leave: _LeaveState) -> list[Address]:
-        """Where a node that stays may be."""
+        """Return the addresses of the members that may stay, or the seeds if no member is known."""
         if self._knows_members():
             return [member.peer for member in self._staying_members(leave)]
         return self._seeds()
@@ -231,7 +231,7 @@ class GracefulLeave:
         ]
 
     def _confirmed_clock(self, leave: _LeaveState) -> NodeClock | None:
-        """What staying peers have shown to hold since the leave began; None if none has shown anything."""
+        """Return the union of the clocks that staying peers have reported during the leave, if any."""
         confirmed: NodeClock | None = None
         for member in self._staying_members(leave):
             if member.features >= HANDOVER_SINCE:
@@ -243,12 +243,15 @@ class GracefulLeave:
         return confirmed
 
     def _count_by_earlier_exchanges(self, to_hand_over: NodeClock, targets: list[Address]) -> int:
-        """How many writes the closest peer lacks that lacks any. One that has all may have left unnoticed."""
+        """Return the smallest nonzero number of writes that a target is missing, or 0.
+
+        A peer that has every write does not settle the matter, because it may have left unnoticed.
+        """
         counts = (to_hand_over.count_beyond(self._exchanges.peer_clocks.get(address)) for address in targets)
         return min(filter(None, counts), default=0)
 
     def _request_clocks(self, leave: _LeaveState, now_ms: int) -> None:
-        """Ask some staying peers, in turns. The one that answered first is always among them."""
+        """Query a rotating subset of the staying peers, always including the first that responded."""
         live = [peer.member for peer in self._table.live() if self._may_stay(leave, peer.member)]
         offset = leave.round_count * PEERS_PER_ROUND % len(live) if len(live) > PEERS_PER_ROUND else 0
         responded = [
@@ -268,7 +271,7 @@ class GracefulLeave:
         leave.round_count += 1
 
     def _request_exchange(self, partners: list[Address], round_count: int, now_ms: int) -> None:
-        """Bring one of ``partners`` what rumors have not. No exchange with another peer may delay that."""
+        """Run anti-entropy with one of ``partners``, ahead of any other exchange."""
         scheduler = self._exchanges.scheduler
         if scheduler.current is None or scheduler.current.peer not in partners:
             scheduler.request_urgently(partners[round_count % len(partners)], now_ms)

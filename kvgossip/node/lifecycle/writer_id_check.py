@@ -1,12 +1,12 @@
-"""The proof of a start: no member knows a later dot of the id that its directory keeps
-(``node/write_path/writer_id.py``).
+"""Verifies after a restart that the stored writer ID can be reused safely.
 
-Every member is asked, those that are down included, and so are those that others name: a member that was not
-asked may hold a write that this directory has lost, and the next write to its key would cover it unseen. A
-member that has left has handed its writes on, and one whose address another member has taken is gone with its
-directory.
+The ID is safe if no member has seen a later dot under it than this data directory has
+(``node/write_path/writer_id.py``). Every member must confirm this, including members that are down and
+members that only peers know of. Any of them may hold a write that this directory has lost, and the next write
+to that key would supersede it unseen. There are two exceptions: a member that has left has handed its writes
+over, and a member whose address another one has taken is gone with its data.
 
-A member that holds a later dot answers for it; its clock never goes back, so the moment does not matter.
+A node clock never shrinks, so it does not matter when a member responds.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,13 +20,13 @@ from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 from kvgossip.wire.messages import WriterAnswer, WriterAsk
 
 RETRY_MS = 500
-"""Between two rounds of questions while every member that is missing can answer."""
+"""The delay between request rounds while all unconfirmed members are live."""
 MEMBER_DOWN_RETRY_MS = 5_000
-"""Between two rounds while one of them cannot."""
+"""The delay while one of them is not."""
 
 
 class WriterIdCheck:
-    """Asks until all have answered. A start whose id is new needs no proof."""
+    """Polls the members until all have confirmed. A newly created writer ID needs no check."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class WriterIdCheck:
         self._replica_at = replica_at
         self._has_seeds = False
         self._confirmations: dict[ReplicaId, int] = {}
-        """Replicas that know no later dot, each with the fingerprint of the members that it knew then."""
+        """The replicas that know no later dot, each with the fingerprint of its member list at the time."""
         self._next_ms = 0
 
     @property
@@ -54,11 +54,11 @@ class WriterIdCheck:
         return not self._group_commit.writer.is_verified
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
-        """With seeds and without members this node has yet to meet its cluster: that proves nothing."""
+        """Record whether there are seeds. If so, an empty member list does not verify the ID."""
         self._has_seeds = bool(set(seeds) - {self._table.local_member.peer})
 
     def handle_request(self, sender: Address, request: WriterAsk) -> None:
-        """Another start wants to go on with its id."""
+        """Respond with the highest dot counter that this node has seen under the sender's writer ID."""
         counter = self._group_commit.clock.max_counter(request.writer)
         self._outbox.send(
             sender,
@@ -81,7 +81,7 @@ class WriterIdCheck:
             self._try_to_verify(now)
 
     def retry_now(self) -> None:
-        """The members have changed."""
+        """Run the next round immediately, because the membership has changed."""
         self._next_ms = 0
 
     def handle_timer(self, now: Now) -> None:
@@ -104,7 +104,7 @@ class WriterIdCheck:
         )
 
     def _try_to_verify(self, now: Now) -> list[TrackedMember]:
-        """Members that have not answered since the last change among them. If none, the start is proven."""
+        """Return the members yet to confirm under the current member list. If none, accept the ID."""
         fingerprint = self._table.expected_fingerprint()
         live_addresses = {peer.member.peer for peer in self._table.live()} | {self._table.local_member.peer}
         required = [

@@ -1,1 +1,13 @@
-"""What a node makes of other nodes: who belongs to its cluster, and when it has caught up with them."""
+"""Connects SWIM membership to the node: the Hello handshake, cluster identity and persistence.
+
+The failure detector and the member table are in ``protocol/swim/``. ``node/peer_events.py`` passes membership
+changes on to the other components.
+
+* ``local_member.py``: this node's own member record.
+* ``peer_registry.py``: the handshake, and the member table on disk.
+* ``seed_discovery.py``: whether the seeds may still lead this node into another cluster.
+* ``cluster_check.py``: whether a peer belongs to this cluster, and how two clusters merge.
+* ``foreign_nodes.py``: the nodes that were rejected because they belong to another cluster.
+* ``bootstrap_source.py``: the peer through which this node joined a cluster with data.
+* ``zone_members.py``, ``full_disks.py``: views of the member table for replication.
+"""

@@ -1,26 +1,26 @@
-"""Kinship: which other nodes belong to this node's cluster.
+"""Decides whether a peer belongs to this node's cluster, and merges clusters that should be one.
 
-The name and the secret of a cluster may be the defaults, and the address of a node that is gone may belong to
-somebody else today. So neither shows that two nodes belong together. They do if one of these holds:
+The cluster name and secret may be defaults, and the address of a departed node may have been reassigned, so
+neither proves that two nodes belong together. They do if one of these conditions holds:
 
-* Their directories have the same identity of a cluster (``model/cluster_identity.py``).
-* One of them knows the other as a member: they were in one cluster before their identities became different.
-* An operator has asked for it by ``kvgossip join``.
-* A seed leads from one to the other, and one of them still looks for its cluster, or holds nothing
-  (``node/membership/seed_discovery.py``). Two clusters that hold data do not become one by their seeds.
+* Their data directories have the same cluster identity (``model/cluster_identity.py``).
+* One knows the other as a member, so they shared a cluster before their identities diverged.
+* An operator has requested it with ``kvgossip join``.
+* One is a seed of the other, and one of them is empty or has not yet *settled* on a cluster
+  (``node/membership/seed_discovery.py``). Seeds never merge two settled clusters with data.
 
-Then one identity becomes that of both, and of everybody whom they know: that of the cluster which holds data
-and is settled, and of two such the elder one. A *stranger* gets nothing but a Hello, which tells it who this
-node is, in case that it knows more.
+Both nodes and all their members then adopt one identity. A settled cluster with data wins, and between two
+such clusters the older one. A node of a foreign cluster receives only a Hello, in case it has its own reason
+to admit this node.
 
-An established cluster may never have settled, because it has one node or a dead seed. It settles when a
-younger cluster with less than half of its entries would otherwise outrank it, and takes that cluster in.
+An established cluster may never have settled, because it has a single node or a dead seed. If a younger
+cluster with less than half as many entries would outrank it, it settles and absorbs that cluster.
 
-A node first looks who is at its seeds, and then asks one of them. So it never belongs to two clusters, not
-even for a moment. While it takes over an identity, it talks to no new node. That cluster may take another
-identity before the node has become a member. Then the node follows its *guide*, which told it the first one.
+A node first learns who is at its seeds and only then joins one of them, so it never belongs to two clusters.
+It admits no new peer while it is adopting an identity. If the target cluster changes its identity before the
+node has become a member, the node follows its *introducer*, the peer from which it got the first identity.
 
-A directory of release 0.1.0 has no identity, so its first start makes one.
+A data directory of release 0.1.0 has no cluster identity, so its first start creates one.
 """
 
 from collections.abc import Iterable, Sequence
@@ -43,11 +43,14 @@ from kvgossip.wire.messages import NO_START, DiscoveryState, Hello
 
 META_CLUSTER = "cluster"
 META_FORMER_CLUSTER = "former-cluster"
-"""The ID that a node gave up when it settled. Later IDs only get older, so no other one can recur."""
+"""The cluster ID that a node gave up when it settled.
+
+It adopts only older IDs after that, so no other ID can recur.
+"""
 
 
 class ClusterCheck:
-    """The identity of this node's cluster, and who shares it."""
+    """Holds this node's cluster identity, and admits or rejects peers based on their Hello."""
 
     def __init__(
         self,
@@ -61,7 +64,10 @@ class ClusterCheck:
         wall_ms: int,
         table: MemberTable,
     ) -> None:
-        """``is_new``: the directory was empty. Raises ``EncodingError`` for a garbled record."""
+        """Load or create the cluster identity. ``is_new`` is True if the data directory was empty.
+
+        Raises ``EncodingError`` if the record is corrupt.
+        """
         self._store = store
         self._group_commit = group_commit
         self._effects = effects
@@ -71,21 +77,21 @@ class ClusterCheck:
         self._join_targets: list[Address] = []
         self.foreign_nodes = ForeignNodes(effects, self.seed_discovery, cluster_name=name)
         self._last_merged_id = b""
-        """The cluster that joined this one last: one line in the log for it."""
+        """The ID of the last cluster that merged with this one, so that each merge is logged once."""
         self._pending_identity: ClusterIdentity | None = None
-        """An identity that is taken over as soon as no commit is in flight."""
+        """The identity to adopt as soon as no commit is in flight."""
         self._pending_has_data = False
         self.introducer: tuple[Address, ReplicaId] | None = None
-        """The node that told the identity of the cluster with data which this one has joined."""
+        """The peer from which this node adopted the identity of a cluster with data."""
         self.has_joined_cluster_with_data = False
-        """True if this node has given way to a cluster that holds data, since it started."""
+        """True if this node has adopted the identity of a cluster with data since it started."""
         self.joined_through: BootstrapSource | None = None
         """The peer that last led this node into another cluster with data. Each join makes a new object."""
         self._former_id = store.get_meta(META_FORMER_CLUSTER)
         self._newcomer: StartNumber | None = None
-        """The start of the peer that this node settled for, in order to take its cluster in."""
+        """The start number of the peer whose smaller cluster this node settled in order to absorb."""
         self._peers_to_notify: set[Address] = set()
-        """Who has said it. They hear of it once it is durable."""
+        """The peers that get a new Hello once the adopted identity is durable."""
         stored = store.get_meta(META_CLUSTER)
         if stored is not None:
             self.identity = ClusterRecord.decode(stored).identity
@@ -98,27 +104,26 @@ class ClusterCheck:
 
     @property
     def contact_addresses(self) -> Sequence[Address]:
-        """The seeds, and what an operator has asked for."""
+        """The seeds and the targets of ``kvgossip join``."""
         return (*self.seed_discovery.seeds, *self._join_targets)
 
     @property
     def is_changing(self) -> bool:
-        """True from hearing of an identity that this node takes over until that is durable."""
+        """True from the decision to adopt an identity until that identity is durable."""
         return self._pending_identity is not None or bool(self._peers_to_notify)
 
     def add_cluster_info(self, hello: Hello, to: Address, admitted_replica: ReplicaId | None) -> Hello:
-        """``hello`` with what it says of this node's cluster.
+        """Return ``hello`` with the fields that describe this node's cluster filled in.
 
-        ``known``: the replica at ``to`` that was taken in; None if there is none.
+        ``admitted_replica`` is the replica that this node has admitted at ``to``, if any.
         """
         is_definite = self.seed_discovery.is_reached_via(to, self._join_targets) or (
             admitted_replica is not None and self._is_member(admitted_replica)
         )
         is_definite |= hello.receiver_start == self._newcomer
         is_incomplete = DATA_INCOMPLETE in self._table.local_member.troubles
-        is_switching = (
-            self._pending_identity is not None and not self.seed_discovery.is_settled
-        )  # nobody must settle where it was
+        # peers must not join the old ID
+        is_switching = self._pending_identity is not None and not self.seed_discovery.is_settled
         return replace(
             hello,
             cluster=self.identity.id,
@@ -135,16 +140,16 @@ class ClusterCheck:
 
     @property
     def must_drop_members(self) -> bool:
-        """True if this node, which holds nothing, takes over the identity of a cluster that holds data now.
+        """True if this node is empty and is about to adopt the identity of a cluster with data.
 
-        It must not bring those along whom it knows: they may just be joining another cluster.
+        It must not bring its current members along, because they may be joining a different cluster.
         """
         is_empty = not self.seed_discovery.is_settled and not self.seed_discovery.has_ever_had_data
         return self.has_work and self._pending_has_data and is_empty
 
     @property
     def has_work(self) -> bool:
-        """True if an identity can be taken over now, or those who told it can hear that."""
+        """True if ``adopt`` can apply the pending identity, or has peers to notify."""
         if self._pending_identity is not None:
             return not self._group_commit.is_writing
         return bool(self._peers_to_notify) and not self._group_commit.is_meta_staged(META_CLUSTER)
@@ -152,14 +157,14 @@ class ClusterCheck:
     # -- inputs
 
     def add_join_target(self, address: Address) -> None:
-        """An operator wants the node at ``address``, and its cluster, to be one with this node's."""
+        """Record an operator's request to merge with the cluster of the node at ``address``."""
         if address not in self._join_targets:
             self._join_targets.append(address)
 
     def admit(self, sender: Address, hello: Hello, local_start: StartNumber, now_ms: int) -> bool:
-        """True if ``sender`` belongs to this cluster and both name their entries alike.
+        """Handle a Hello. Return True if ``sender`` is in this cluster and uses the same digest seed.
 
-        A Hello that means an earlier start at this address claims nothing about this one.
+        The sender's claim that both belong together is ignored if it addresses an earlier start of this node.
         """
         remote, local = (
             ClusterIdentity(hello.cluster, hello.digest_seed),
@@ -191,13 +196,12 @@ class ClusterCheck:
         return remote.digest_seed == self._store.digest_seed
 
     def notify_after_adoption(self, addresses: Iterable[Address]) -> None:
-        """They are to hear of the identity that is being taken over."""
         self._peers_to_notify.update(addresses)
 
     def adopt(self) -> set[Address]:
-        """Take over the identity that was heard of, if that is possible now.
+        """Adopt the pending identity if no commit is in flight.
 
-        Returns who is to hear of it: those who have said it, once it is durable.
+        Return the peers to notify. The set is empty until a later call finds the new identity durable.
         """
         if not self.has_work:
             return set()
@@ -224,7 +228,7 @@ class ClusterCheck:
         return set()
 
     def stage(self) -> None:
-        """Write the records of the cluster with the next batch."""
+        """Stage the cluster's metadata records for the next commit."""
         self._group_commit.stage_meta(META_CLUSTER, ClusterRecord(self._name, self.identity).encode())
         if self._former_id is not None:
             self._group_commit.stage_meta(META_FORMER_CLUSTER, self._former_id)
@@ -239,11 +243,11 @@ class ClusterCheck:
         is_consistent = self.seed_discovery.is_settled or not self.has_joined_cluster_with_data
         assert is_consistent, "a node that has joined a cluster with data looks for another one"
 
-    # -- who belongs together
+    # -- admission rules
 
     @property
     def _is_settled(self) -> bool:
-        """True if its seeds join this node to no other cluster."""
+        """True if seeds can no longer lead this node into another cluster."""
         return self.seed_discovery.is_settled or self._pending_has_data
 
     @property
@@ -255,7 +259,7 @@ class ClusterCheck:
         return replica in self._table.peers
 
     def _recognizes(self, sender: Address, hello: Hello) -> bool:
-        """True if this node counts ``sender`` to its cluster, whatever that one says."""
+        """Return True if this node has its own reason to treat ``sender`` as part of its cluster."""
         if self._is_member(hello.sender.replica) or self.seed_discovery.is_reached_via(
             sender, self._join_targets
         ):
@@ -274,14 +278,14 @@ class ClusterCheck:
         )
 
     def _accepts_claim(self, hello: Hello) -> bool:
-        """True if this node lets a cluster that counts it in have it.
+        """Return True if this node accepts the sender's claim that both belong together.
 
-        That one may have seen this node before it has joined another cluster.
+        The claim may date from before this node joined a different cluster.
         """
         return not self._is_settled or hello.is_unconditional or hello.discovery is not DiscoveryState.SETTLED
 
     def _should_adopt(self, local: ClusterIdentity, remote: ClusterIdentity, hello: Hello) -> bool:
-        """True if their identity becomes that of both."""
+        """Return True if the remote identity wins over the local one."""
         if remote.id == local.id:
             return remote < local
         local_rank = self._has_data and (
@@ -293,7 +297,7 @@ class ClusterCheck:
     def _is_outranked_by_newcomer(
         self, local: ClusterIdentity, remote: ClusterIdentity, hello: Hello
     ) -> bool:
-        """True if this node would give way to a younger and much smaller cluster."""
+        """Return True if this node would adopt the identity of a younger and much smaller cluster."""
         is_smaller = 0 < 2 * hello.entry_count < self._store.tree.root.row_count
         return is_smaller and local < remote and self._should_adopt(local, remote, hello)
 
@@ -311,7 +315,7 @@ class ClusterCheck:
             self._former_id = self.identity.id
 
     def _log_cluster_merge(self, sender: Address, remote: ClusterIdentity) -> None:
-        """Two clusters that did not know each other become one, which may surprise the people of either."""
+        """Log that two separate clusters with data are merging, which may surprise their operators."""
         if self._store.tree.root.row_count and remote.id != self._last_merged_id:
             self._last_merged_id = remote.id
             self._effects.log(

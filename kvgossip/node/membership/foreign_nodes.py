@@ -1,7 +1,7 @@
-"""Strangers: nodes that were refused, because they belong to another cluster.
+"""Tracks and logs the nodes that were rejected because they belong to another cluster.
 
-A seed may advertise another address than the one at which it was reached. Then its first Hello shows a
-stranger, and the next ones do not. So the log names only who is still one after ``STRANGE_MS``.
+A seed may advertise a different address from the one that was dialed. Its first Hello then looks foreign, but
+later ones do not. A node is therefore logged only if it is still foreign after ``LOG_DELAY_MS``.
 """
 
 from collections.abc import Collection
@@ -18,18 +18,15 @@ LOG_DELAY_MS = 5_000
 
 @dataclass(slots=True)
 class _ForeignNode:
-    """Who was refused."""
-
     cluster: bytes
     log_at_ms: int | None
-    """When the log is to name it; None if it has."""
+    """When to log the node, or None if it has been logged."""
 
 
 class ForeignNodes:
-    """Those who were refused last, by the address that they advertise."""
+    """The most recently rejected nodes, by advertised address."""
 
     def __init__(self, effects: EffectQueue, seed_discovery: SeedDiscovery, *, cluster_name: str) -> None:
-        """``name``: that of this node's cluster."""
         self._effects = effects
         self._seed_discovery = seed_discovery
         self._cluster_name = cluster_name
@@ -37,15 +34,14 @@ class ForeignNodes:
 
     @property
     def addresses(self) -> Collection[Address]:
-        """Where those who were refused last are."""
         return self._nodes.keys()
 
     def is_at(self, address: Address) -> bool:
-        """True if the node that was reached at ``address`` was refused last."""
+        """Return True if dialing ``address`` leads to a node whose last Hello was rejected."""
         return any(self._seed_discovery.is_reached_via(advertised, (address,)) for advertised in self._nodes)
 
     def record(self, sender: Address, cluster: bytes, now_ms: int) -> None:
-        """The node at ``sender``, which belongs to ``cluster``, is refused."""
+        """Record that the node at ``sender`` was rejected because it belongs to ``cluster``."""
         self._effects.count("strangers_met")
         known = self._nodes.get(sender)
         if known is None or known.cluster != cluster:
@@ -54,11 +50,11 @@ class ForeignNodes:
             del self._nodes[next(iter(self._nodes))]
 
     def remove(self, sender: Address) -> None:
-        """The node at ``sender`` belongs to this cluster."""
+        """Stop tracking ``sender``, which has turned out to belong to this cluster."""
         self._nodes.pop(sender, None)
 
     def handle_timer(self, now_ms: int) -> None:
-        """Name those in the log who have stayed strangers."""
+        """Log the nodes that are still foreign after ``LOG_DELAY_MS``."""
         for sender, node in self._nodes.items():
             if node.log_at_ms is not None and now_ms >= node.log_at_ms:
                 node.log_at_ms = None

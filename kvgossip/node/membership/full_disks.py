@@ -10,7 +10,7 @@ from kvgossip.protocol.anti_entropy.full_disk_filter import is_delete
 from kvgossip.wire.messages import RumorPush
 
 _UNTRACKED_SEQUENCE = 0
-"""The sequence of a push whose answer nobody waits for."""
+"""The sequence number of a push whose acknowledgment the sender ignores."""
 
 
 def has_full_disk(peers: PeerRegistry, address: Address) -> bool:
@@ -28,10 +28,10 @@ def has_full_disk(peers: PeerRegistry, address: Address) -> bool:
 
 
 def without_values(push: RumorPush) -> RumorPush | None:
-    """The deletes of a push; None if it has values alone.
+    """Return ``push`` with only its deletes, or None if it has only values.
 
-    A push that loses a value also loses its sequence. So its sender gets no acknowledgement, just as if the
-    peer had received the value and refused it.
+    A push that loses a value also loses its sequence number. The sender then gets no acknowledgment, just as
+    if the peer had received the value and rejected it.
     """
     delete_indexes = [index for index, entry in enumerate(push.entries) if is_delete(entry)]
     if len(delete_indexes) == len(push.entries) and not push.offers:

@@ -1,4 +1,4 @@
-"""Who this node is to others: its member record and its Hello."""
+"""Builds the member record and the Hello identity by which peers know this node."""
 
 from dataclasses import replace
 from random import Random
@@ -12,7 +12,7 @@ from kvgossip.wire.messages import ReplicaInfo
 
 
 class LocalMember:
-    """The identity of this start, and its renewal when the directory turns out to be a copy."""
+    """This node's current identity, which is replaced if its data directory turns out to be a clone."""
 
     def __init__(
         self, identity: Identity, group_commit: GroupCommit, profile: NodeProfile, rng: Random
@@ -23,17 +23,17 @@ class LocalMember:
         self._rng = rng
 
     def stage(self) -> None:
-        """Write the identity with the next batch."""
+        """Stage the identity for the next commit."""
         for name, data in self.identity.records().items():
             self._group_commit.stage_meta(name, data)
 
     def replace_replica_id(self) -> None:
-        """Be another member from now on."""
+        """Continue as a new member with a new replica ID."""
         self.identity = self.identity.with_new_replica_id(self._rng)
         self.stage()
 
     def set_addresses(self, peer: Address, api: str) -> None:
-        """Others reach this node at these addresses from now on."""
+        """Set the addresses that this node advertises."""
         self._profile = replace(self._profile, peer=peer, api=api)
 
     def record(self) -> Member:
@@ -50,7 +50,7 @@ class LocalMember:
         )
 
     def replica_info(self) -> ReplicaInfo:
-        """What a Hello says of this node."""
+        """Return this node's identity and latest dot counter, for a Hello."""
         identity = self.identity
         counter = self._group_commit.committed_clock.max_counter(identity.replica)
         return ReplicaInfo(identity.replica, identity.generation, identity.start_number, counter)

@@ -1,7 +1,7 @@
-"""Peers of one node: which replica answers at which address, which are members, and what the disk keeps.
+"""Tracks which replica is at each address, gates traffic on the handshake, and persists members.
 
-Joins acquaintance (who is at an address) to membership (who belongs to the cluster). A frame counts as a
-proof of life only for the replica that said Hello from its address.
+This module links the address book (the Hello handshake with each address) to SWIM membership. A frame counts
+as a sign of life only for the replica that sent a Hello from its address.
 """
 
 from collections.abc import Sequence
@@ -33,21 +33,23 @@ from kvgossip.wire import messages
 
 META_MEMBERS = "member/"
 BUFFERED_MESSAGES_MAX = 32
-"""Messages that wait until one address has said what it knows of this node. More are dropped; their machines
-send them again."""
+"""How many messages are buffered per address until the handshake completes.
+
+Further messages are dropped, and the components that sent them retry.
+"""
 
 MEMBER_TABLE_MESSAGES = (messages.MemberSyn, messages.MemberAck, messages.MemberAck2, messages.MemberNews)
 MEMBER_MESSAGES = (messages.Ping, messages.Ack, messages.PingReq, messages.Nack, *MEMBER_TABLE_MESSAGES)
 AGGREGATE_MESSAGES = (messages.AggregatePush, messages.AggregateAnswer)
 PRE_HANDSHAKE_MESSAGES = (messages.Hello, *MEMBER_MESSAGES, *AGGREGATE_MESSAGES)
-"""What may be sent before both sides have said what they know of each other. Data may not."""
+"""The messages that may be sent before the Hello handshake is complete. None of them carries data."""
 MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)
 
 _WithRecords = TypeVar("_WithRecords", bound=messages.MemberAck | messages.MemberAck2 | messages.MemberNews)
 
 
 class PeerRegistry:
-    """The other nodes, as this one knows them."""
+    """This node's view of the other nodes."""
 
     def __init__(
         self,
@@ -63,7 +65,7 @@ class PeerRegistry:
         effects: EffectQueue,
         now: Now,
     ) -> None:
-        """Member records on disk that cannot be read are logged; gossip brings them anew."""
+        """Load the member table. Corrupt records are logged and skipped, and gossip restores them."""
         self._local_member = local_member
         self._group_commit = group_commit
         self._clock = clock
@@ -76,9 +78,9 @@ class PeerRegistry:
         self._gone_since_ms = {
             row.member.replica: row.since_wall_ms for row in rows if not row.claim.is_present
         }
-        """Since when each member that is gone is gone."""
+        """The wall time at which each absent member went down, left or was forgotten."""
         self._reported_gone_since_ms: dict[ReplicaId, int] = {}
-        """The same by the word of a peer, for members that this node has only just learned of."""
+        """The same times as reported by a peer, for members that this node has only just learned of."""
         self.membership = Membership(
             local_member.record(), rows, tuning=tuning, rng=rng, outbox=outbox, now_ms=now.monotonic_ms
         )
@@ -96,29 +98,29 @@ class PeerRegistry:
     # -- inputs
 
     def send_hello(self, to: Address) -> None:
-        """Say Hello, as at every new connection."""
+        """Start the handshake, as on every new connection."""
         self.address_book.greet(to, self._local_member.replica_info())
 
     def request_hello(self, to: Address) -> None:
-        """Send a Hello that the peer answers even if the two already know each other."""
+        """Send a Hello that the peer responds to even if the handshake is already complete."""
         hello = self.address_book.hello_for(to, self._local_member.replica_info())
         self._outbox.send(to, replace(hello, has_receiver_report=False))
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
-        """The seeds were resolved again."""
+        """Replace the seeds after their names have been resolved again."""
         self.cluster_check.seed_discovery.set_seeds(seeds)
         self.membership.set_seeds(self.cluster_check.contact_addresses)
 
     def join(self, address: Address) -> None:
-        """An operator wants this cluster and that of the node at ``address`` to be one."""
+        """Merge with the cluster of the node at ``address``, at an operator's request."""
         self.cluster_check.add_join_target(address)
         self.membership.set_seeds(self.cluster_check.contact_addresses)
         self.send_hello(address)
 
     def adopt_identity(self) -> bool:
-        """Take over the identity of another cluster, if it was joined, and tell everybody.
+        """Adopt a pending cluster identity, and announce it to all peers once it is durable.
 
-        True if this node knows nobody now.
+        Return True if this node has dropped all its members in the process.
         """
         drops_members = self.cluster_check.must_drop_members
         if drops_members:
@@ -135,7 +137,11 @@ class PeerRegistry:
         return drops_members
 
     def receive_hello(self, sender: Address, hello: messages.Hello, now_ms: int) -> tuple[bool, str | None]:
-        """(is another start there, how it shows that this node's directory is a copy, or None)."""
+        """Handle a Hello, and return ``(is_new, clone_reason)``.
+
+        ``is_new`` is True if the sender is new at this address or has restarted. ``clone_reason`` is the
+        evidence that this node's data directory is a copy of another, or None.
+        """
         local = self._local_member.replica_info()
         if hello.sender.replica == local.replica:
             return False, f"the node at {sender} has the same replica ID"
@@ -149,23 +155,23 @@ class PeerRegistry:
         if is_new:
             self.membership.handle_handshake(sender, hello.sender.replica)
         if hello.cluster != self.cluster_check.identity.id:
-            self.send_hello(sender)  # it takes over this node's identity when it hears of it
+            self.send_hello(sender)  # the sender will adopt this node's cluster identity
         if self.address_book.is_handshake_complete(sender):
             for message in self._buffered.pop(sender, ()):
                 self._outbox.send(sender, message)
         return is_new, clone_reason
 
     def accepts(self, sender: Address, message: messages.Message) -> bool:
-        """True if whoever is at ``sender`` has said enough of itself for this message."""
+        """Return True if the handshake with ``sender`` is far enough along for this message."""
         if isinstance(message, PRE_HANDSHAKE_MESSAGES):
             return self.address_book.replica_at(sender) is not None
         return self.address_book.is_handshake_complete(sender)
 
     def outgoing(self, to: Address, message: messages.Message) -> list[messages.Message]:
-        """What to send now. A Hello goes first. Data waits until ``to`` has said what it knows of this node.
+        """Return the messages to send now. A Hello goes first, and data waits for the handshake.
 
-        Nothing goes to this node itself. Its own address may belong to a known member: the one that it was
-        before its directory was deleted.
+        Nothing is sent to this node's own address, which may still belong to the member that this node was
+        before its data directory was deleted.
         """
         if to == self.membership.table.local_member.peer:
             return []
@@ -193,10 +199,10 @@ class PeerRegistry:
         ]
 
     def with_downtimes(self, message: _WithRecords, now: Now) -> _WithRecords:
-        """``message``, saying of each member that is gone for how long it has been.
+        """Return ``message`` with the time for which each absent member has been gone.
 
-        Otherwise each new node would begin to count from zero, and a cluster whose nodes are replaced more
-        often than ``forget_after_ms`` would never forget anybody.
+        Otherwise every new node would count from zero, and a cluster whose nodes are replaced more often than
+        ``forget_after_ms`` would never forget a member.
         """
         if all(record.claim.is_present for record in message.records):
             return message
@@ -209,7 +215,6 @@ class PeerRegistry:
         return replace(message, records=tuple(map(with_downtime, message.records)))
 
     def _with_cluster_info(self, to: Address, hello: messages.Hello) -> messages.Hello:
-        """A Hello that says which cluster this node belongs to."""
         return self.cluster_check.add_cluster_info(hello, to, self.address_book.replica_at(to))
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
@@ -226,7 +231,7 @@ class PeerRegistry:
         self.membership.receive(sender, message, now.monotonic_ms)
 
     def _record_downtimes(self, records: Sequence[messages.Record], now: Now) -> None:
-        """Take over how long members have been gone, unless this node knows them and has its own count."""
+        """Accept the downtimes that a peer reports for members that this node does not know yet."""
         table = self.membership.table
         for record in records:
             replica = record.member.replica
@@ -235,17 +240,17 @@ class PeerRegistry:
                 self._reported_gone_since_ms[replica] = max(now.wall_ms - record.gone_ms, 0)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> None:
-        """Any frame came from ``sender``: a proof of life, once it has said what it knows of this node."""
+        """Count a frame from ``sender`` as a sign of life, if the handshake is complete."""
         replica = self.address_book.replica_at(sender)
         if replica is not None and self.address_book.is_handshake_complete(sender):
             self.membership.handle_peer_activity(replica, now_ms)
 
     def vote_on_clock(self, now: Now) -> None:
-        """Correct the wall clock by those of the live peers: the voters or their clocks may have changed."""
+        """Recompute the clock correction, because the live peers or their clocks may have changed."""
         self._clock.vote({peer.member.replica for peer in self.membership.table.live()}, now)
 
     def handle_new_identity(self) -> None:
-        """This node is another member from now on."""
+        """Update the member table and the address book after this node has taken a new replica ID."""
         self.membership.table.set_local_member(self._local_member.record())
         self.address_book.handle_new_identity()
 
@@ -255,7 +260,7 @@ class PeerRegistry:
         self.vote_on_clock(now)
 
     def take_changes(self, now: Now) -> list[MemberChange]:
-        """What changed. It is logged, and the member table on disk follows."""
+        """Drain the membership changes, log them, and stage them for the member table on disk."""
         changes = self.membership.table.take_changes()
         reported, self._reported_gone_since_ms = self._reported_gone_since_ms, {}
         for change in changes:
@@ -274,17 +279,17 @@ class PeerRegistry:
         return changes
 
     def stage(self) -> None:
-        """Write the identities of this node and its cluster, and the whole member table."""
+        """Stage the node's identity, the cluster identity and the entire member table."""
         self._local_member.stage()
         self.cluster_check.stage()
         for replica in self.membership.table.peers:
             self._stage(replica)
 
     def _forget_expired(self, now: Now) -> None:
-        """Forget members that have been gone for long, if most of those that are waited for are present.
+        """Forget members that have been gone for a long time, provided that a majority is present.
 
-        Otherwise this node may be in a minority that is cut off. The claim that a member is forgotten is
-        kept for the same time again, so that a node that was away does not bring the member back.
+        Without a majority, this node may be the one that is partitioned. The record of a forgotten member is
+        kept for the same period again, so that a returning node does not bring the member back.
         """
         if not self._gone_since_ms:
             return
@@ -335,7 +340,7 @@ class PeerRegistry:
     # -- queries
 
     def feature_rejection(self, feature_level: int = TYPES_SINCE) -> Rejected | None:
-        """Why nobody can make a write yet that needs the feature level ``since``; None if that works.
+        """Return a rejection if any member is too old for writes of ``feature_level``, or else None.
 
         A member of release 0.2.0 has no link to this node, but may have one to a node of 0.3.0.
         """
@@ -351,19 +356,19 @@ class PeerRegistry:
         return None
 
     def is_cross_zone(self, address: Address) -> bool:
-        """True if a member of another zone answers at ``address``."""
+        """Return True if the member at ``address`` is in another zone."""
         replica = self.address_book.replica_at(address)
         member = None if replica is None else self.membership.table.find(replica)
         return member is not None and member.zone != self.membership.table.local_member.zone
 
     def shares_zone(self, address: Address) -> bool:
-        """True if this node has a zone, and a member of that zone answers at ``address``."""
+        """Return True if this node has a named zone, and the member at ``address`` is in it."""
         table, replica = self.membership.table, self.address_book.replica_at(address)
         member = None if replica is None else table.find(replica)
         return member is not None and member.zone == table.local_member.zone != ""
 
     def statuses(self, now: Now) -> list[MemberStatus]:
-        """This node first, then the others by name."""
+        """Return the status of this node, followed by the other members sorted by name."""
         table = self.membership.table
         successors = self.membership.successors()
         others = [
@@ -378,7 +383,7 @@ class PeerRegistry:
         ]
 
     def sample(self, now: Now) -> MemberStatus | None:
-        """One live and fit member other than this node, independent of all earlier choices."""
+        """Return a random live and healthy peer, independently of earlier samples."""
         peer = self.membership.sampler.sample()
         return None if peer is None else self._status(peer, now.monotonic_ms)
 
@@ -404,7 +409,10 @@ class PeerRegistry:
 
 
 def _read_members(store: Store, effects: EffectQueue) -> list[MemberRow]:
-    """A row keeps no troubles. So what is read counts as older: the record that it was made from is news."""
+    """Load the stored members with their versions lowered by one.
+
+    Health problems are not stored, so the full record from gossip must win over the loaded one.
+    """
     rows: list[MemberRow] = []
     for name, data in store.scan_meta(META_MEMBERS):
         try:

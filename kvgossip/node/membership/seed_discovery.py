@@ -1,13 +1,13 @@
-"""The search for a cluster: what the seeds of a node may still lead to.
+"""Seed discovery: tracks whether a node's seeds may still lead it into another cluster.
 
-A new node *looks for its cluster*. It joins the first one that holds data and answers at a seed, and is
-*settled* from then on: its other seeds may belong to other clusters. A node that others have joined is
-settled once all its seeds have answered as members, and there is data. Until then the halves of a new cluster
-that was cut apart at its first start still find together.
+A new node joins the first cluster with data that responds at one of its seeds. From then on it is *settled*
+and does not switch again, since its other seeds may belong to other clusters. A node that others have joined
+settles once it has data and all its seeds have responded as members. Until then, the halves of a new cluster
+that started during a network partition can still merge.
 
-The seeds of a settled node lead to its own cluster, and take in whoever looks for one or holds nothing. Those
-of a directory from a backup take in nobody: they may belong to a cluster in which somebody wants to try the
-backup.
+A settled node uses its seeds to reach its own cluster, and admits a seed that is empty or still looking for a
+cluster. A node restored from a backup admits no seed, because its seeds may belong to the cluster in which an
+operator is only trying out the backup.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -23,30 +23,30 @@ ADVERTISED_MAX = 1_024
 
 
 class DiscoveryRecord(Enum):
-    """What the data directory keeps of it."""
+    """The discovery state that is persisted in the data directory."""
 
     NEW = b"new"
     SETTLED = b"settled"
     RESTORED = b"parted"
-    """It was made of a backup."""
+    """The data directory was restored from a backup."""
 
 
 class SeedDiscovery:
     """The seeds of this node, and whether they may still join it to another cluster."""
 
     def __init__(self, store: Store, group_commit: GroupCommit, *, knows_members: Callable[[], bool]) -> None:
-        """``knows_others``: True once this node has met a member."""
+        """``knows_members`` returns True once the member table has another node."""
         self._group_commit = group_commit
         self._knows_members = knows_members
         self._seeds: Sequence[Address] = ()
         self._advertised_by_dialed: dict[Address, Address] = {}
-        """What the node at a seed advertises, if that is another address."""
+        """The address that each dialed node advertises, where the two differ."""
         self._responded: set[Address] = set()
-        """Where members have answered in this start."""
+        """The addresses at which members have responded since startup."""
         stored = store.get_meta(META_DISCOVERY)
         if stored in [record.value for record in DiscoveryRecord]:
             self._record = DiscoveryRecord(stored)
-        else:  # of an earlier release
+        else:  # an earlier release wrote no record
             self._record = DiscoveryRecord.SETTLED if knows_members() else DiscoveryRecord.NEW
             self.stage()
 
@@ -58,22 +58,22 @@ class SeedDiscovery:
 
     @property
     def has_ever_had_data(self) -> bool:
-        """True if this node has ever held a write. Its cluster may be empty now and then."""
+        """True if this node has ever stored a write, even if it is empty now."""
         return bool(self._group_commit.committed_clock.ranges)
 
     @property
     def is_settled(self) -> bool:
-        """True if the seeds of this node join it to no other cluster any more."""
+        """True if seeds can no longer lead this node into another cluster."""
         return self._record is not DiscoveryRecord.NEW
 
     @property
     def admits_seeds(self) -> bool:
-        """True if its seeds may at least bring nodes to its own cluster."""
+        """True if a seed that is not yet a member may be admitted to this cluster."""
         return self._record is not DiscoveryRecord.RESTORED
 
     @property
     def state(self) -> DiscoveryState:
-        """What a Hello says of it."""
+        """The discovery state to announce in a Hello."""
         if self.is_settled:
             return DiscoveryState.SETTLED
         return DiscoveryState.LOOKING if self._has_silent_seeds() else DiscoveryState.ALONE
@@ -83,7 +83,7 @@ class SeedDiscovery:
         return self.is_reached_via(address, self._seeds)
 
     def is_reached_via(self, address: Address, dialed: Sequence[Address]) -> bool:
-        """True if the node that advertises ``address`` is reached at one of ``dialled``."""
+        """Return True if dialing one of ``dialed`` reaches the node that advertises ``address``."""
         return address in dialed or any(
             self._advertised_by_dialed.get(target) == address for target in dialed
         )
@@ -93,7 +93,7 @@ class SeedDiscovery:
         return self.other_than(self._seeds, advertised)
 
     def other_than(self, dialed: Sequence[Address], advertised: Collection[Address]) -> list[Address]:
-        """Those of ``dialled`` that are not known to lead to a node that advertises one of ``advertised``."""
+        """Return the addresses in ``dialed`` that are not known to lead to one in ``advertised``."""
         return [
             s for s in dialed if s not in advertised and self._advertised_by_dialed.get(s) not in advertised
         ]
@@ -104,32 +104,32 @@ class SeedDiscovery:
         self._seeds = tuple(seeds)
 
     def record_advertised(self, dialed: Address, advertised: Address) -> None:
-        """The node that was reached at ``dialled`` calls itself ``advertised``."""
+        """Record that the node reached at ``dialed`` advertises another address."""
         self._advertised_by_dialed[dialed] = advertised
         if len(self._advertised_by_dialed) > ADVERTISED_MAX:
             del self._advertised_by_dialed[next(iter(self._advertised_by_dialed))]
 
     def record_member(self, address: Address) -> None:
-        """A member of this node's cluster answers at ``address``."""
+        """Record that a member of this cluster has responded at ``address``."""
         if not self.is_settled:
             self._responded.add(address)
 
     def settle_if_done(self) -> None:
-        """See whether it is over. To be called after every input."""
+        """Settle if this node has data and members, and all seeds responded. Call after every input."""
         if self.is_settled or not self.has_ever_had_data or not self._knows_members():
             return
         if not self._has_silent_seeds():
             self.settle()
 
     def settle(self) -> None:
-        """This node belongs to a cluster that holds data."""
+        """Commit this node to its current cluster, which has data."""
         if not self.is_settled:
             self._record = DiscoveryRecord.SETTLED
             self._responded.clear()
             self.stage()
 
     def stage(self) -> None:
-        """Write the record with the next batch."""
+        """Stage the discovery state for the next commit."""
         self._group_commit.stage_meta(META_DISCOVERY, self._record.value)
 
     def check_invariants(self) -> None:

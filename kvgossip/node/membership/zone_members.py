@@ -1,4 +1,4 @@
-"""Derives the zone map, which replication between zones works with, from the membership table."""
+"""Derives the zone map for cross-zone replication from the member table."""
 
 from kvgossip.config import GATEWAYS_SINCE, RELAYS_SINCE
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member

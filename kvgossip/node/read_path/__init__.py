@@ -1,1 +1,10 @@
-"""What reads return: views of single keys, and scans over ranges of keys. Nothing here changes any state."""
+"""The read path: turns stored CRDT entries into the values that clients see.
+
+Reads are served from the local replica, and nothing in this package changes any state.
+
+* ``view.py``: the value of one key, after applying expiry and resolving counters and siblings.
+* ``scan.py``: range scans in bounded steps.
+* ``range_delete.py``: turns a scan into a series of deletes.
+
+The rows come from ``node/write_path/committed_rows.py``, and ``service/`` drives the steps.
+"""

@@ -1,13 +1,14 @@
-"""Plans the deletion of all keys with a prefix, or of a whole set or map, as ordinary deletes.
+"""Plans the deletion of all keys with a prefix, or of an entire set or map, as ordinary deletes.
 
-What the node held when the request began is deleted, and every later write stays, wherever it was made. The
-node's version vector decides that, not the time of day: a write is later if its counter is above all those
-that the node had seen of its writer. The delete of a ``kv`` key is conditional on the version that was read,
-and that of an ``mv`` key names the siblings that were read, so a write that comes in between stays too.
+Only data that the node had when the request began is deleted. Every later write survives, on whichever node
+it was made. The node clock decides this, not the wall clock: a write is later if its dot counter is higher
+than any that the node had seen from its writer. The delete of a ``kv`` key is conditional on the version that
+was read, and the delete of an ``mv`` key covers only the siblings that were read, so a write between the read
+and the delete survives too.
 
-A set or map that has a TTL first expires as a whole, which also removes earlier elements that this node has
-not seen. A node that has lost rows rebuilds its version vector when it starts. Until then it may keep more
-than it should, and counts that as kept.
+A set or map with a TTL is first expired as a unit, which also removes earlier elements that this node has not
+seen. A node that has lost rows rebuilds its node clock at startup. Until that finishes, it may delete too
+little, and reports the remainder as kept.
 """
 
 from collections.abc import Sequence
@@ -23,13 +24,13 @@ from kvgossip.node.write_path.operations import Change, Condition, DropCollectio
 
 KEYS_PER_COMMIT = 256
 ELEMENTS_PER_COMMIT = 500
-"""How many are deleted by one commit. Fewer take longer, and more delay other writes."""
+"""Smaller commits make the deletion slower, and larger ones delay other writes."""
 BYTES_PER_COMMIT = 4 << 20
-"""Fewer keys are deleted together once their values have this size, because a delete reads the old row."""
+"""A commit is cut short once its values reach this size, because each delete reads the old row."""
 
 
 class RangeDelete:
-    """One deletion of what ``scan`` covers. Until it ``is_done``, commit each ``plan`` and ``record`` it."""
+    """Deletes the range of ``scan``. Until ``is_done``, call ``plan``, commit it, and call ``record``."""
 
     def __init__(self, scan: Scan, clock: NodeClock) -> None:
         self.deleted = 0
@@ -38,7 +39,7 @@ class RangeDelete:
         self.unrecorded = 0
         """Deletes that a history policy covers, but that could not be recorded. The caller counts them."""
         self.has_dropped = False
-        """True once a set or map has expired as a whole."""
+        """True once the set or map has been expired as a unit."""
         self.seen_dots: list[Dot] = []
         """The writes that the last ``plan`` has read. Earlier deletes among them are part of the result."""
         self._scan = scan
@@ -114,7 +115,7 @@ class RangeDelete:
         return any(dot.counter <= self._clock.max_counter(dot.writer) for dot in dots)
 
     def _clip_to_request(self, version_vector: VersionVector) -> VersionVector:
-        """The dots of ``cover`` that the node had seen or passed when the deletion began."""
+        """Return ``version_vector`` without the dots that are later than the start of the request."""
         clipped = {}
         for writer, intervals in version_vector.intervals.items():
             greatest = self._clock.max_counter(writer)

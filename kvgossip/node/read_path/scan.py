@@ -26,7 +26,7 @@ COUNTED_ROWS = 1_024
 
 class ScanStep(NamedTuple):
     views: list[View]
-    """The live keys, in order. Of each group, only the first one."""
+    """The live keys in order. Each group is represented by its first key."""
     dots: list[Dot]
     """The writes that the step has seen, deletes included."""
 
@@ -88,7 +88,7 @@ class Scan:
         return key[: index + len(self._separator)] if index >= 0 else b""
 
     def position_after(self, key: Key) -> Key:
-        """Where a scan continues that has returned ``key``."""
+        """Return the position at which the scan continues after returning ``key``."""
         group = self.group_of(key)
         if not group:
             return self._just_past(key)
@@ -132,7 +132,7 @@ class Scan:
         return found
 
     def count_step(self, rows: RowSource, wall_ms: int) -> tuple[int, list[Dot]]:
-        """Like ``step``, but return only the number of live keys with the dots."""
+        """Like ``step``, but return only the number of live keys and the dots seen."""
         if not is_element(self.prefix):
             step = self.step(rows, wall_ms)
             return len(step.views), step.dots

@@ -1,7 +1,8 @@
-"""What a read returns, for every data type.
+"""Computes what a read returns, for every data type.
 
-An entry alone does not say that. Values expire, a counter is a sum, and an element of a set or map depends on
-the TTL of its collection, which is another row. ``view_of`` applies these rules for every reader.
+The stored entry alone is not enough. Values expire, a counter is the sum of its shards, and an element of a
+set or map depends on the TTL of its collection, which is a separate row. ``view_of`` applies these rules for
+every reader, and ``response_content_type`` chooses the content type of the result.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,7 +28,7 @@ _new = tuple.__new__
 
 
 class RowSource(Protocol):
-    """The rows to read, as a ``Replica`` offers them. All but ``read_many`` raise ``CorruptRowError``."""
+    """The read methods of a ``Replica``. All but ``read_many`` raise ``CorruptRowError``."""
 
     def get(self, key: Key) -> Entry | None: ...
 
@@ -49,7 +50,7 @@ class View(NamedTuple):
 
     key: Key
     value: Value | None
-    """None if there is none. Of several siblings, this is the latest."""
+    """The live value, if any. With several siblings, it is the latest one."""
     version: str
     """The same on all nodes that hold the same entry. Empty if this node has no row for the key."""
     stamp: Stamp
@@ -100,7 +101,7 @@ class View(NamedTuple):
 def view_of(
     key: Key, entry: Entry | None, version: str, wall_ms: int, collection_expiry: Expiry | None = None
 ) -> View:
-    """Return the view of a row. ``version`` is that of its bytes, and ``end`` that of its collection."""
+    """Return the view of a row. ``version`` is the digest of the encoded entry."""
     if isinstance(entry, LwwRegister):
         dot, stamp, value, _ = entry
         if value is not None and 0 < value.expires_ms <= wall_ms:
@@ -110,7 +111,7 @@ def view_of(
         return _new(View, (key, None, "", STAMP_ZERO, None, None, (), collection_expiry))
     if isinstance(entry, CollectionExpiry):
         return View(key, None, "", entry.stamp, entry.expiry.dot, entry)
-    if isinstance(entry, CounterEntry) or entry.siblings[1:]:  # a single value has no other version
+    if isinstance(entry, CounterEntry) or entry.siblings[1:]:  # expiry cannot alter a lone value's version
         version = entry.version(version, wall_ms)
     if key[0] > _MV and is_element(key):
         value, last_dot = (
@@ -135,7 +136,7 @@ def view_of(
 
 
 def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
-    """Read one key. The time is asked for only if it matters. Raises ``CorruptRowError``."""
+    """Read one key, calling ``wall_ms`` only if the time matters. Raises ``CorruptRowError``."""
     entry, version = rows.read(key) or (None, "")
     if isinstance(entry, LwwRegister) and (entry.value is None or not entry.value.expires_ms):
         return _new(View, (key, entry.value, version, entry.stamp, entry.dot, entry, (), None))
@@ -150,7 +151,7 @@ def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
 
 
 def read_views(rows: RowSource, keys: Sequence[Key], wall_ms: int) -> list[View | RowError]:
-    """Read several keys at half the cost of single reads. An error takes the place of its key."""
+    """Read several keys at half the cost of single reads. A key that fails yields its error."""
     return [
         view_of(key, row[0], row[1], wall_ms)
         if isinstance(row, tuple) and key[0] <= _MV
@@ -194,18 +195,17 @@ def _view_or_error(
         return error
 
 
-# MERGED: The type of a value that is answered as it is.
-#
-# ``curl -d`` calls everything that it sends a form, and that type is stored with the value. A browser would
-# save such a value to a file. So text that came as a form is answered as text. Answers in JSON have the type
-# that is stored: exports and comparisons need it.
-
 FORM = "application/x-www-form-urlencoded"
 TEXT = "text/plain; charset=utf-8"
 
 
 def response_content_type(value: Value) -> str:
-    """What ``Content-Type`` says of the value."""
+    """Return the ``Content-Type`` for a response whose body is the raw value.
+
+    ``curl -d`` labels everything as a form, and that type is stored with the value. A browser would download
+    such a value, so text that was sent as a form is served as plain text. JSON responses report the stored
+    type instead, because exports and comparisons need it.
+    """
     content_type = value.content_type
     if not content_type:
         return DEFAULT_CONTENT_TYPE

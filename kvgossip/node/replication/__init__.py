@@ -1,0 +1,12 @@
+"""Epidemic replication (Demers et al.): gossip for speed, and anti-entropy for completeness.
+
+These modules connect the protocols in ``protocol/gossip/``, ``protocol/anti_entropy/`` and
+``protocol/cross_zone/`` to the node's store and group commit.
+
+* ``disseminator.py``: sends committed updates by replication log, rumor or zone gateway.
+* ``merger.py``: merges entries from peers into the staged state.
+* ``anti_entropy.py``: runs both sides of the Merkle tree exchange.
+* ``repair_limits.py``: the bandwidth limits for repair traffic.
+* ``write_acks.py``: lets a client wait until enough replicas have its write.
+* ``convergence_check.py``: compares the Merkle roots of all members for an operator.
+"""

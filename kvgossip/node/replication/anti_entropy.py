@@ -1,6 +1,8 @@
-"""Exchanges of one node: those it asks for and those it answers, and what they bring into the staging.
+"""Runs Merkle tree anti-entropy on a node, as initiator and as responder.
 
-A node that can take no more writes goes on answering from what is committed, and asks for nothing.
+The protocol is in ``protocol/anti_entropy/``. This module decides when an exchange may run, passes the
+received entries to the merger, and resumes the exchange once they are durable. A node that can no longer
+write still responds from its committed state, but initiates nothing.
 """
 
 from collections.abc import Callable
@@ -33,12 +35,14 @@ from kvgossip.wire import messages
 from kvgossip.wire.messages import InlineEntry, Offer
 
 JOIN_EXCHANGES_MAX = 16
-"""A node that became live exchanges with about this many peers at once, and as many with it. Hundreds would
-overload it, and suspect it while it works through them."""
+"""About this many peers sync with a node that has just become live, and it syncs with as many.
+
+Hundreds of exchanges would overload the node, and its peers would then suspect it.
+"""
 
 
 class ExchangeManager:
-    """Both sides of anti-entropy, joined to the staging by the merge jobs."""
+    """Connects both sides of anti-entropy to the group commit through merge jobs."""
 
     def __init__(
         self,
@@ -80,7 +84,7 @@ class ExchangeManager:
         self._rng = rng
         self._outbox = outbox
         self._horizon_id = horizon_state.effective_id
-        """Names the frontier under which the exchanges under way began."""
+        """The ID of the GC horizon under which the running exchanges started."""
         self._responder = ExchangeResponder(
             store=store,
             load=load,
@@ -98,13 +102,13 @@ class ExchangeManager:
         self.peer_clocks = self.scheduler.peer_clocks
 
     def set_address(self, local_address: Address) -> None:
-        """Others know this node by another address from now on."""
+        """Update this node's advertised address."""
         self._local_address = local_address
 
     def handle_peer_alive(self, peer: Address, now_ms: int) -> None:
-        """A peer became live for this node, and usually this node for it. The lower address opens.
+        """Schedule an exchange with a peer that has become live. The lower address initiates.
 
-        In a large cluster only a few nodes do so.
+        The peer usually does the same for this node. In a large cluster, only a random few nodes take part.
         """
         live_count = self.scheduler.target_count
         if live_count > JOIN_EXCHANGES_MAX and self._rng.random() >= JOIN_EXCHANGES_MAX / live_count:
@@ -117,7 +121,7 @@ class ExchangeManager:
     # -- messages
 
     def receive(self, sender: Address, message: messages.ExchangeMessage, now: Now) -> None:
-        """Raises ``RemoteError`` (the session is broken) or ``CorruptRowError`` (likewise)."""
+        """Handle an anti-entropy message. ``RemoteError`` or ``CorruptRowError`` ends its session."""
         self._abort_if_horizon_changed()
         match message:
             case messages.ExchangeOpen():
@@ -153,7 +157,7 @@ class ExchangeManager:
                     exchange.handle_opened(message, now.monotonic_ms, may_receive=may_fetch, link=link)
                     if exchange.may_receive:
                         self.zone_router.handle_difference(sender, now.monotonic_ms)
-                elif message.fingerprints:  # abandoned meanwhile: it must not keep others waiting there
+                elif message.fingerprints:  # already abandoned here: free the responder for other peers
                     self._outbox.send(sender, messages.ExchangeOver(message.session, is_busy=False))
             case messages.ExchangeOver():
                 exchange = self._find_session(sender, message.session)
@@ -165,28 +169,27 @@ class ExchangeManager:
                 self._handle_response(sender, message, now)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> None:
-        """Any frame came from ``sender``."""
+        """Record that a frame of any kind has arrived from ``sender``."""
         if exchange := self._initiated_with(sender):
             exchange.handle_peer_activity(now_ms)
 
     def handle_chunk_request(self, sender: Address, key: Key, now_ms: int) -> None:
-        """``sender`` fetches a part of the large entry at ``key``."""
+        """Record that ``sender`` is fetching a chunk of the large entry at ``key``."""
         if exchange := self._initiated_with(sender):
             exchange.handle_chunk_requested(key, now_ms)
 
     def handle_connected(self, to: Address, now_ms: int) -> None:
-        """There is a new connection with ``to``."""
         if exchange := self._initiated_with(to):
             exchange.handle_connected(now_ms)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """``to`` may be out of reach. An opening must not keep others waiting, whichever side has sent it."""
+        """Give up half-open exchanges with ``to`` in both roles, so that they do not block other peers."""
         self._responder.handle_send_failed(to, now_ms)
         if exchange := self._initiated_with(to):
             exchange.handle_send_failed()
 
     def handle_peer_restart(self, sender: Address) -> None:
-        """Another start, or another replica, answers at ``sender``: exchanges with the old one are over."""
+        """End all exchanges with ``sender``, which has restarted or been replaced by another replica."""
         self._responder.forget_peer(sender)
         self.peer_clocks.forget(sender)
         exchange = self.scheduler.current
@@ -194,16 +197,16 @@ class ExchangeManager:
             exchange.abort()
 
     def handle_left(self, peer: Address) -> None:
-        """``peer`` has left: an exchange that it opened must not keep others from bringing entries."""
+        """End the sessions that a departed peer initiated, so that they do not block other peers."""
         self._responder.forget_peer(peer)
 
     def abort(self) -> None:
-        """What the exchange under way brought could not be committed."""
+        """Abort the exchange that this node initiated, for example because its commit failed."""
         if self.scheduler.current is not None:
             self.scheduler.current.abort()
 
     def reject_give(self, sender: Address, session: int) -> None:
-        """What ``sender`` gives cannot be committed. End its session, or it and others wait in vain."""
+        """End a session whose entries cannot be committed, so that no peer keeps waiting for it."""
         self._responder.handle_closed(sender, session)
         self._outbox.send(sender, messages.ExchangeOver(session, is_busy=False))
 
@@ -232,7 +235,7 @@ class ExchangeManager:
     # -- merge jobs that are durable
 
     def finish_fetch(self, job: MergeJob, origin: FetchOrigin, now_ms: int) -> bool:
-        """What our exchange fetched is durable. True if it brought little enough to become hot."""
+        """Resume the initiator after its fetched entries are durable. Return True to gossip them."""
         exchange = self._find_session(job.sender, origin.session)
         if exchange is None:
             return self._decide_gossip(job, origin.session, job.update_count, now_ms)
@@ -246,9 +249,9 @@ class ExchangeManager:
         return self._decide_gossip(job, origin.session, exchange.repaired_count, now_ms)
 
     def finish_give(self, job: MergeJob, origin: GiveOrigin, now_ms: int) -> bool:
-        """What a peer gave is durable. True if its exchange brought little enough to become hot.
+        """Acknowledge the entries of a ``Give`` after they are durable. Return True to gossip them.
 
-        Raises ``CorruptRowError``; that exchange is then over.
+        Raises ``CorruptRowError``, which ends that exchange.
         """
         try:
             received_count = self._responder.handle_merged(
@@ -268,15 +271,14 @@ class ExchangeManager:
     # -- private
 
     def _decide_gossip(self, job: MergeJob, session: int, received_count: int, now_ms: int) -> bool:
-        """True if an exchange has brought so little that it is gossiped onward."""
+        """Return True if an exchange has delivered so few entries that they should be gossiped."""
         is_bulk = received_count > self._tuning.hot_after_exchange_max
         if job.updates:
             self.zone_router.handle_merged(job.sender, session, is_bulk=is_bulk, now_ms=now_ms)
         return not is_bulk
 
     def _abort_if_horizon_changed(self) -> None:
-        """End all exchanges that began before the frontier in effect: what they bring may be what this node
-        has forgotten since."""
+        """End exchanges from before the current GC horizon, which could resurrect collected rows."""
         if self._horizon_id != self._horizon_state.effective_id:
             self._horizon_id = self._horizon_state.effective_id
             self._responder.close_all()
@@ -311,7 +313,7 @@ class ExchangeManager:
         )
 
     def _is_busy(self, now_ms: int) -> bool:
-        """True while an exchange of this node's own must wait."""
+        """Return True while this node must not initiate an exchange."""
         return (
             self._tombstone_collector.is_collecting
             or self._is_replaying_log(now_ms)
@@ -323,15 +325,16 @@ class ExchangeManager:
         return self._is_delivering(peer, self._store.tree.root.row_count - row_count, now_ms)
 
     def _may_compare(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> bool:
-        """True if this node and ``sender`` have forgotten the same, or ``sender`` knows that it has not.
+        """Return True if both nodes have the same GC horizon, or ``sender`` knows that it is behind.
 
-        Otherwise the one with the earlier frontier hears of the later one, and opens an exchange itself.
+        Otherwise the node with the older horizon learns of the newer one, and initiates an exchange itself.
+        Requests are also declined during tombstone GC and log replay.
         """
         local = self._horizon_state.effective
         if request.gc_horizon_id > self._horizon_state.effective_id:
             if self.scheduler.has_synced:
                 self.scheduler.request_soon(sender, now_ms)
-            else:  # a new node must not write for long without knowing the frontier
+            else:  # a new node must not write for long without knowing the GC horizon
                 self.scheduler.request(sender, now_ms)
             return False
         if request.gc_horizon_id < local.id and not request.is_behind:
@@ -340,7 +343,7 @@ class ExchangeManager:
         return not self._tombstone_collector.is_collecting and not self._is_replaying_log(now_ms)
 
     def _respond_to_open(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> None:
-        """The initiator paces an exchange. If ``sender`` would not, this node takes that role."""
+        """Accept an exchange, or swap roles if ``sender`` would ignore the bandwidth limit as initiator."""
         limits, root = self._limits, self._store.tree.root
         may_swap = not request.is_behind and not self._admission.is_closed
         if may_swap and request.root != root.sum and limits.would_ignore_limit(sender):
@@ -359,7 +362,7 @@ class ExchangeManager:
         )
 
     def _drop_stale_row(self, peer: Address, item: InlineEntry | Offer) -> None:
-        """Remove an entry that ``peer`` has found dead, unless the row has changed since it was given."""
+        """Remove an entry that ``peer`` identified as deleted, unless it has changed since it was sent."""
         key, group_commit = item.key, self._group_commit
         digest = item.digest if isinstance(item, Offer) else group_commit.digest_of(key, item.data)
         summary = group_commit.find_summary(key, {})
@@ -367,10 +370,10 @@ class ExchangeManager:
             group_commit.stage_removal(key, summary, source=peer)
 
     def _may_receive_from(self, sender: Address) -> bool:
-        """True if an exchange that ``sender`` opens may bring entries here.
+        """Return True if an exchange initiated by ``sender`` may deliver entries to this node.
 
-        Only one exchange at a time may, whoever opened it, or the same entries come many times. If two nodes
-        open at once, both answer, and the opening of the lower address wins.
+        Only one exchange at a time may do so, in either role, or the same entries would arrive repeatedly. If
+        two nodes initiate simultaneously, both respond, and the exchange from the lower address wins.
         """
         exchange = self.scheduler.current
         if exchange is None or exchange.is_finished:
@@ -401,7 +404,7 @@ class ExchangeManager:
             self._horizon_state.handle_stale_row()
         received = exchange.handle_response(response, now.monotonic_ms)
         if isinstance(received, NodeClock):
-            self._group_commit.stage_clock(received)  # every difference is settled
+            self._group_commit.stage_clock(received)  # all differences have been repaired
             self.peer_clocks.record(sender, received, now.monotonic_ms)
         elif received is not None:
             entries, offers = received
@@ -420,7 +423,7 @@ class ExchangeManager:
         if not self._admission.can_merge():
             self.reject_give(sender, request.session)
         elif isinstance(received, NodeClock):
-            self._group_commit.stage_clock(received)  # every difference is settled
+            self._group_commit.stage_clock(received)  # all differences have been repaired
             self.peer_clocks.record(sender, received, now.monotonic_ms)
             self.scheduler.handle_synced_by_peer(sender)
             self.scheduler.record_synced(sender, self._responder.opened_ms(sender, request.session))

@@ -1,4 +1,4 @@
-"""The convergence check of an operator: every member's root, side by side."""
+"""The operator's convergence check, which collects and compares the Merkle roots of all members."""
 
 from collections.abc import Callable
 
@@ -20,7 +20,7 @@ ReplicaAt = Callable[[Address], ReplicaId | None]
 
 
 class ConvergenceChecks:
-    """Checks under way, and the ticket of each."""
+    """Runs this node's convergence checks, and responds to those of its peers."""
 
     def __init__(
         self,
@@ -40,16 +40,16 @@ class ConvergenceChecks:
         self._group_commit = group_commit
         self._checks = RootChecks(outbox)
         self.tickets: dict[int, Ticket] = {}
-        """Of the checks under way, by their sequence numbers."""
+        """The tickets of the running checks, by sequence number."""
         self._synced_ms: dict[ReplicaId, int] = {}
 
     def begin(self, ticket: Ticket, now_ms: int) -> None:
-        """Ask every member that has not left."""
+        """Request the root of every member that has not left."""
         check = self._checks.begin(addresses(self._members_to_check()), now_ms)
         self.tickets[check.sequence] = ticket
 
     def handle_request(self, sender: Address, request: RootAsk) -> None:
-        """Another node checks."""
+        """Respond with the local Merkle root and the hash of the node clock."""
         root = self._store.tree.root
         clock_hash = self._group_commit.committed_clock_hash
         self._outbox.send(sender, RootAnswer(request.sequence, root.sum, root.row_count, clock_hash))
@@ -58,7 +58,7 @@ class ConvergenceChecks:
         self._checks.handle_response(sender, response)
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
-        """This node has all that ``peer`` had at ``at_ms``."""
+        """Record that this node has everything that ``peer`` had at ``at_ms``."""
         replica, table = self._replica_at(peer), self._membership.table
         if replica is not None:
             self._synced_ms[replica] = at_ms
@@ -71,7 +71,7 @@ class ConvergenceChecks:
         return {replica for replica, at_ms in self._synced_ms.items() if at_ms > since_ms}
 
     def finish_due(self, now_ms: int) -> None:
-        """End checks that all have answered, or whose time is up. This node's own root is read then."""
+        """Report the checks that are complete or have timed out. The local root is read at this point."""
         for check in self._checks.take_finished(now_ms):
             report = ConvergenceReport((self._local_root(), *self._peer_roots(check)))
             self._effects.add(Done(self.tickets.pop(check.sequence), report))

@@ -1,13 +1,14 @@
-"""Spreading: which way news takes to the other nodes.
+"""Chooses how each committed update reaches the other nodes: replication log, rumor or gateway.
 
-What a client wrote goes into the log of own writes, if this node sends it to all its peers at once: they are
-of one zone and no more than ``own_fanout``, and rumors are pushed to those who may lack them. All else is a
-rumor: writes in other clusters, large entries, and what came from a peer. But news that came from the log of
-a peer is held back until that one says that all have it.
+A client's write goes into the replication log if this node can send it directly to all peers. That requires a
+single zone, at most ``own_fanout`` peers, and push gossip with informed targets. Everything else spreads by
+rumor mongering: writes in any other kind of cluster, large entries, and updates received from peers. An
+update from a peer's log is deferred instead, and is not gossiped if that peer confirms that all nodes have
+it.
 
 Gossip stays within a zone. The node that accepts a write also sends it to one node in each other zone, which
-gossips it there as if it were its own. Nobody else sends it across, unless the writer asks it to relay the
-write to zones that it cannot reach, or runs release 0.3.0, which relies on its peers to do that.
+gossips it there like a local write. No other node sends it across zones, unless the writer requests a relay
+to zones that it cannot reach, or runs release 0.3.0, which relies on its peers for that.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -49,7 +50,7 @@ _new = tuple.__new__
 
 
 class Disseminator:
-    """The rumors of one node, its log, and what it holds back."""
+    """Coordinates a node's rumors, replication log, deferred rumors and cross-zone sender."""
 
     def __init__(
         self,
@@ -74,9 +75,9 @@ class Disseminator:
         )
         self._live_count = 0
         self._replay_until_ms = 0
-        """Until then a peer is taken to be sending much that this node has missed."""
+        """Until this time, a peer is assumed to be replaying a log backlog to this node."""
         self._expected_replays_ms: dict[Address, int] = {}
-        """The peers that have announced more of that, and until when it is expected."""
+        """The peers that have announced more backlog, and until when it is expected."""
 
     # -- queries
 
@@ -96,17 +97,17 @@ class Disseminator:
 
     @property
     def has_dropped_updates(self) -> bool:
-        """True if a version was dropped for want of room: an exchange has to bring it to the others."""
+        """True if a full queue has dropped an update, which anti-entropy must then deliver."""
         return self._rumors.was_dropped or bool(self._log.peers_to_sync) or bool(self._cross_zone.skipped)
 
     def is_replaying_log(self, now_ms: int) -> bool:
-        """True while logs carry much that this node or a peer has missed."""
+        """True while a large log backlog is being replayed to or from this node."""
         return now_ms < max(
             [self._replay_until_ms, *self._expected_replays_ms.values()]
         ) or self._log.is_replaying(now_ms)
 
     def is_delivering(self, peer: Address, missing_count: int, now_ms: int) -> bool:
-        """True while the ``lacked_count`` entries that ``peer`` lacks are on their way over a slow link."""
+        """Return True while the entries that ``peer`` is missing are in transit over a slow link."""
         return self._log.is_delivering(peer, missing_count, now_ms)
 
     def counters(self) -> dict[str, int]:
@@ -118,21 +119,21 @@ class Disseminator:
             "rumors_spared": self._deferred.suppressed_count,
         }
 
-    # -- news
+    # -- updates
 
     def handle_written(self, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
-        """Spread those of some durable rows that clients wrote here, with what peers have added to them."""
+        """Disseminate the committed rows that local clients wrote, including merged remote changes."""
         rumors, inline_bytes_max = self._rumors, self._tuning.rumor_inline_bytes_max
         has_log, has_rumors = self._log.has_peers, bool(rumors.hot_count)
         if not has_log and not self._table.peers:
-            return  # a node by itself: whoever joins gets them by an exchange
+            return  # a single node: peers that join later get the rows by anti-entropy
         entries: list[InlineEntry] = []
         superseded: dict[int, tuple[Dot, ...]] = {}
         for key, row in rows.items():
             if not row.should_gossip or row.data is None or row.digest is None:
                 continue
             is_logged = has_log and len(row.data) <= inline_bytes_max
-            if is_logged and not (has_rumors and rumors.is_hot(key)):  # else it overtakes that rumor
+            if is_logged and not (has_rumors and rumors.is_hot(key)):  # else replace the active rumor
                 if row.superseded:
                     superseded[len(entries)] = row.superseded
                 entries.append(_new(InlineEntry, (key, row.data)))
@@ -143,7 +144,7 @@ class Disseminator:
             self._log.add(entries, superseded, now_ms)
 
     def handle_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
-        """Spread the news of a message, which is durable with ``rows``."""
+        """Forward the updates from a peer's message, which were committed with ``rows``."""
         origin = job.origin
         confirmation = origin.confirmation if isinstance(origin, RumorOrigin) else None
         if confirmation is not None and _is_replay(confirmation):
@@ -177,7 +178,7 @@ class Disseminator:
             self._rumors.make_hot(key, digest, job.sender, now_ms, _superseded_dots_of(row, digest))
 
     def repair_dropped(self, scheduler: ExchangeScheduler, now_ms: int) -> None:
-        """Let exchanges bring what was dropped."""
+        """Request anti-entropy with the peers for which updates were dropped."""
         if self._rumors.take_dropped():
             scheduler.request_each(now_ms)
         for peer in (*self._log.take_peers_to_sync(), *self._cross_zone.take_skipped()):
@@ -191,13 +192,13 @@ class Disseminator:
         self._log.flush_now(now_ms)
 
     def skip_batching_delay(self, now_ms: int) -> None:
-        """A client waits until peers have its write."""
+        """Send the log without further delay, because a client is waiting for acknowledgments."""
         self._log.end_pause(now_ms)
 
     # -- peers
 
     def handle_members(self, now_ms: int) -> None:
-        """Who is live may have changed, or who this node is."""
+        """Recompute the targets after the live members or this node's identity have changed."""
         table = self._table
         live = list(table.live())
         targets = addresses(live)
@@ -214,7 +215,7 @@ class Disseminator:
             return
         members = sorted((peer.member for peer in live), key=lambda member: (member.peer, member.replica))
         readers = {m.peer: LogPeer(m.peer, m.replica, m.features >= BACKLOG_SINCE) for m in members}
-        readers.pop(table.local_member.peer, None)  # what this node was before its directory was deleted
+        readers.pop(table.local_member.peer, None)  # this node's predecessor, whose directory was deleted
         present = {member.replica for member in members}
         down = [
             peer.member.replica for peer in table.expected_members() if peer.member.replica not in present
@@ -225,7 +226,7 @@ class Disseminator:
     def handle_log_confirmation(
         self, sender: Address, confirmation: DeliveryConfirmation, now_ms: int
     ) -> None:
-        """A push from the log of ``sender`` has come."""
+        """Handle the delivery confirmation or replay marker in a push from the log of ``sender``."""
         if _is_replay(confirmation):
             self._expected_replays_ms = {
                 peer: ms for peer, ms in self._expected_replays_ms.items() if ms > now_ms
@@ -252,13 +253,13 @@ class Disseminator:
             self._cross_zone.handle_route_response(sender, message, now_ms)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
-        """Any frame came from ``sender``. True if it had been left out."""
+        """Record a frame from ``sender``. Return True if it was being skipped as unreachable."""
         was_silent = self._log.handle_peer_activity(sender, now_ms)
         was_silent |= self._cross_zone.handle_peer_activity(sender, now_ms)
         return self._rumors.handle_peer_activity(sender, now_ms) or was_silent
 
     def handle_chunk_request(self, sender: Address, key: Key, now_ms: int) -> None:
-        """``sender`` has asked for a chunk of the large entry at ``key``."""
+        """Record that ``sender`` has requested a chunk of the large entry at ``key``."""
         self._rumors.handle_chunk_requested(sender, key, now_ms)
         self._cross_zone.handle_chunk_requested(sender, now_ms)
 
@@ -292,7 +293,7 @@ class Disseminator:
         self._deferred.check_invariants()
 
     def _gossip_with_zones(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
-        """Gossip what a peer has sent, while other zones are live."""
+        """Gossip a peer's updates in a cluster that has live members in other zones."""
         peer = self._zones.find(sender)
         source = sender if peer is None or peer.zone == self._zones.zone else None
         for key, digest, row in updates:
@@ -318,7 +319,7 @@ def _superseded_dots_of(row: StagedRow | None, digest: int) -> SupersededDots:
 
 
 def _fingerprint(members: Sequence[Member]) -> int:
-    """Names a set of members with their addresses: copies of one directory have one id for a while."""
+    """Hash a set of members. Addresses are included, because clones briefly share a replica ID."""
     names = sorted(f"{member.peer} {member.replica}" for member in members)
     fingerprint: int = xxh3_64_intdigest("\n".join(names).encode())
     return fingerprint

@@ -1,11 +1,11 @@
-"""Merging: entries that came from peers, from their message to the staged state.
+"""Merges the entries that peers send into the staged state.
 
-A fault in one entry concerns that entry alone: it is refused, counted and logged, and the others of its
-message go on. Large entries are fetched first. A job waits until all of its entries are staged, and ends when
-they are durable.
+Each message becomes a merge job. Large entries are only offered in the message, and are fetched first. A job
+waits until all its entries are staged, and finishes when they are durable. An invalid entry is rejected,
+counted and logged without affecting the rest of its message.
 
-While the disk is full, deletes alone are merged: they free space here too. Nobody is told that a rumor with a
-value has come, so its sender tries again, and anti-entropy brings the rest once there is room.
+While the disk is full, only deletes are merged, since they free space. A rumor that contains a value is not
+acknowledged, so its sender retries, and anti-entropy delivers the rest once there is space.
 """
 
 from collections.abc import Callable
@@ -56,14 +56,14 @@ from kvgossip.store.interface import RowSummary
 from kvgossip.wire.messages import Chunk, InlineEntry, Offer, SupersededWrites
 
 OUTLIVED_ROWS_MAX = 1_000
-"""With more rows than this, a set or map counts as one that has outlived an outdated end."""
+"""A set or map with more rows than this is assumed to have outlived an outdated expiry."""
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 _Decoded = tuple[int, InlineEntry, Entry]
 
 
 class Merger:
-    """All merge jobs that are not staged yet, and the way to stage them."""
+    """Stages entries from peers, and holds the merge jobs that are still fetching large entries."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Merger:
         *,
         swept_until_ms: Callable[[int], int],
     ) -> None:
-        """``traceless_ms``: see ``TombstoneCollector.traceless_ms``."""
+        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``."""
         self._swept_until_ms = swept_until_ms
         self._resets = resets
         self._limits = limits
@@ -87,7 +87,7 @@ class Merger:
         self._rumors = rumors
         self._effects = effects
         self._peers_to_sync: list[Address] = []
-        """Who has sent something that was forgotten here."""
+        """The peers that sent writes which this node considers deleted and garbage-collected."""
         self._fetching: list[MergeJob] = []
         self.rejected_count = 0
 
@@ -100,7 +100,7 @@ class Merger:
         now: Now,
         superseded: tuple[SupersededWrites, ...] = (),
     ) -> None:
-        """Merge what a message brought; its job waits in the staging until that is durable.
+        """Merge the entries of a message. Its job finishes when the group commit makes them durable.
 
         Raises ``EncodingError``.
         """
@@ -114,13 +114,12 @@ class Merger:
         self._advance(job)
 
     def handle_chunk(self, sender: Address, chunk: Chunk, now: Now) -> None:
-        """A piece of a large entry came."""
+        """Handle a chunk of a large entry, and merge the entry if it is complete."""
         outcome = self._chunk_fetcher.handle_chunk(sender, chunk, now.monotonic_ms)
         if outcome is not None:
             self._finish_transfer(outcome, now)
 
     def handle_connected(self, peer: Address, now_ms: int) -> None:
-        """There is a new connection with ``peer``."""
         self._chunk_fetcher.handle_connected(peer, now_ms)
 
     def handle_timer(self, now: Now) -> None:
@@ -137,11 +136,10 @@ class Merger:
 
     @property
     def has_peers_to_sync(self) -> bool:
-        """True if ``take_doubted`` has something to return."""
         return bool(self._peers_to_sync)
 
     def take_peers_to_sync(self) -> list[Address]:
-        """Who has sent something that was forgotten here: an exchange tells which of both is right."""
+        """Drain the peers that sent seemingly deleted writes. Anti-entropy decides which side is right."""
         taken, self._peers_to_sync = self._peers_to_sync, []
         return taken
 
@@ -149,12 +147,12 @@ class Merger:
         return self._chunk_fetcher.next_deadline_ms()
 
     def take_unstaged(self) -> list[MergeJob]:
-        """Forget the jobs that wait for large entries: what they staged so far was discarded."""
+        """Drain the jobs that are still fetching, after a failed commit has discarded their other rows."""
         taken, self._fetching = self._fetching, []
         return taken
 
     def _finish_transfer(self, outcome: TransferOutcome, now: Now) -> None:
-        """A transfer ended: stage what it brought for every job that waits for it."""
+        """Pass the result of a chunked transfer to every job that is waiting for it."""
         transfer_id = (outcome.key, outcome.digest)
         if outcome.failure:
             key = repr(outcome.key[1:81])
@@ -165,7 +163,7 @@ class Merger:
             if outcome.data is not None:
                 self._merge(job, [(index, InlineEntry(outcome.key, outcome.data))], now)
             elif isinstance(job.origin, RumorOrigin) and (outcome.failure or not _is_cross_zone(job.origin)):
-                continue  # no answer: to its sender the contact did not happen
+                continue  # send no ack, so the sender treats the push as lost
             else:
                 job.rejected_count += 1
             self._advance(job)
@@ -173,11 +171,11 @@ class Merger:
     def _advance(self, job: MergeJob) -> None:
         if job.fetching:
             self._fetching.append(job)
-        elif not (job.is_disk_full and isinstance(job.origin, RumorOrigin)):  # else it gets no answer
+        elif not (job.is_disk_full and isinstance(job.origin, RumorOrigin)):  # else send no ack
             self._group_commit.stage_job(job)
 
     def _merge(self, job: MergeJob, entries: list[tuple[int, InlineEntry]], now: Now) -> None:
-        """Stage entries, each with its index in the message; a refused one is counted and named."""
+        """Stage entries, each given with its index in the message. Count and log the rejected ones."""
         group_commit = self._group_commit
         unknown = self._without_known(job, self._decode(job, entries))
         if not unknown:
@@ -193,7 +191,7 @@ class Merger:
                 and index not in job.superseded
                 and remote.after_expiry(swept_until_ms) is remote
             ):
-                # Nearly always. ``_stage`` would do the same, for three times the cost.
+                # The common case. ``_stage`` would give the same result at three times the cost.
                 digest = group_commit.stage_value(entry, remote, summaries, job.sender)
                 if digest is not None:
                     job.was_new[index] = 1
@@ -218,7 +216,7 @@ class Merger:
         return decoded
 
     def _without_known(self, job: MergeJob, decoded: list[_Decoded]) -> list[_Decoded]:
-        """Leave out rumors of what this node holds already."""
+        """Filter out the rumors that this node has already applied."""
         if not isinstance(job.origin, RumorOrigin):
             return decoded
         missing = self._group_commit.missing_dots(
@@ -235,16 +233,17 @@ class Merger:
         return unknown
 
     def _may_be_stale(self, origin: Origin) -> bool:
-        """True if even a plain value may be one that was deleted and forgotten here."""
+        """Return True if even a simple LWW value from ``origin`` may have been deleted and collected."""
         return not isinstance(origin, RumorOrigin) and (
             origin.is_behind or origin.horizon_id != self._horizon_state.effective_id
         )
 
     def _is_known(self, job: MergeJob, entry: InlineEntry, remote: Entry) -> bool:
-        """True for a rumor of what this node holds already.
+        """Return True if this node has already applied a rumor.
 
-        The dots of an ``mv`` entry do not decide that: it may have seen more than the one held here. Nor does
-        that of a ``kv`` tombstone: it may be the husk of the value that is held here.
+        The dots alone do not decide this for an ``mv`` entry, whose causal context may be larger than the
+        local one. Nor do they for a ``kv`` tombstone, which shares its dot with the expired value that it
+        replaces.
         """
         if not self._group_commit.has_applied(remote.dots()):
             return False
@@ -315,54 +314,53 @@ class Merger:
         job.updates.append((key, digest))
 
     def _stage_superseded_dots(self, job: MergeJob, index: int) -> None:
-        """This node holds the effect of an entry, so it holds that of all writes which that has overtaken."""
+        """Add the dots that an applied entry has superseded to the node clock."""
         if index in job.superseded:
             self._group_commit.stage_clock(job.superseded[index])
 
     def _without_resurrected(
         self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: Entry
     ) -> Entry | None:
-        """What is to be merged of an entry, as some may be forgotten here; None if nothing is."""
+        """Return ``remote`` without the writes that were deleted and collected here, or None to skip it."""
         origin, has_horizon_changed = job.origin, False
         is_collectable = summary is None and self._horizon_state.can_collect(remote)
         if is_collectable and not isinstance(remote, CollectionExpiry):
             return None
-        if isinstance(origin, RumorOrigin):  # the dot of a plain ``kv`` entry is not known here
+        if isinstance(origin, RumorOrigin):  # an untouched ``kv`` rumor gets here only if its dot is new
             may_be_deleted = not isinstance(remote, LwwRegister) or remote.touch is not None
         else:
-            has_horizon_changed = (
-                origin.horizon_id != self._horizon_state.effective_id
-            )  # a large entry was fetched for so long
+            # during a chunked fetch
+            has_horizon_changed = origin.horizon_id != self._horizon_state.effective_id
             may_be_deleted = origin.is_behind or has_horizon_changed
         deleted = self._find_deleted(key, summary, remote, origin) if may_be_deleted else None
         if not deleted:
             return None if is_collectable else remote
         match origin:
             case FetchOrigin() if not has_horizon_changed:
-                return with_tombstones(remote, deleted)  # the sender is given it back
+                return with_tombstones(remote, deleted)  # these are sent back to the peer
             case GiveOrigin() if not has_horizon_changed:
                 surviving = without_deleted(remote, deleted)
-                if summary is not None and isinstance(
-                    remote, CollectionExpiry
-                ):  # the row here would lose to it
+                # it would beat the local row
+                if summary is not None and isinstance(remote, CollectionExpiry):
                     surviving = with_tombstones(remote, deleted)
                 job.stale_results[index] = (
                     ROW_DELETED if summary is None and surviving is None else ROW_REPLACED
                 )
                 return surviving
-        # Either its sender has missed a frontier, or this node has lost a row. A new exchange tells.
+        # Either the sender is behind the GC horizon, or this node has lost the row. Skip the entry and
+        # request an anti-entropy exchange with the sender, which can tell the two apart.
         self._peers_to_sync.append(job.sender)
         job.rejected_count += has_horizon_changed
         return None
 
     def _without_collected(self, job: MergeJob, index: int, remote: Entry, now: Now) -> Entry:
-        """The husk of an expired value whose row was collected here; the same object for any other entry.
+        """Return a tombstone for an expired value whose row was collected here, or else ``remote``.
 
-        The sender has missed that sweep, usually because it was restarted. If the value were taken for a
-        repair, both nodes would keep returning it to each other. So the sender gets the husk instead.
+        The sender has missed that sweep, usually because it restarted. If the value were accepted as a
+        repair, the two nodes would keep returning it to each other, so the sender gets the tombstone instead.
 
-        A wrong clock alone cannot cause this: the frontier must cover the write, so this node has held it,
-        and its row must be gone.
+        A wrong clock alone cannot cause this. The GC horizon must cover the write, which proves that this
+        node once had it, and its row must be gone.
         """
         tombstone = remote.after_expiry(self._swept_until_ms(now.wall_ms))
         if tombstone is remote or not self._horizon_state.can_collect(tombstone):
@@ -374,7 +372,7 @@ class Merger:
     def _find_deleted(
         self, key: Key, summary: RowSummary | None, remote: Entry, origin: Origin
     ) -> frozenset[Dot]:
-        """The writes in an entry that were deleted here, and forgotten."""
+        """Return the dots in ``remote`` that this node has deleted and garbage-collected."""
         local, is_rumor = self._read_local(key, summary), isinstance(origin, RumorOrigin)
         deleted = find_deleted_dots(
             local, remote, lambda dot: self._group_commit.has_applied((dot,)), is_rumor=is_rumor
@@ -386,9 +384,9 @@ class Merger:
         )
 
     def _may_have_taken_effect(self, collection: Key, row: CollectionExpiry) -> bool:
-        """True if an outdated end may have passed here while it was in force, rather than been removed.
+        """Return True if an outdated expiry may have been reached here, rather than canceled.
 
-        Then its sender keeps it, and so removes what it alone wrote to the set or map before.
+        The sender then keeps it, and so removes the earlier elements that only the sender has.
         """
         gc_horizon = self._horizon_state.effective
         if row.expiry.at_ms > gc_horizon.cleared_ms:
@@ -402,7 +400,7 @@ class Merger:
     def _correct_counter(
         self, job: MergeJob, index: int, key: Key, local: Entry | None, remote: CounterEntry
     ) -> CounterEntry:
-        """A number without the sums and the end of an earlier life, whose row was forgotten here."""
+        """Strip the totals and the expiry that belong to an earlier, collected counter at this key."""
         gc_horizon = self._horizon_state.effective
         corrected = revoke_outdated_expiry(local, self._resets.apply(key, remote, local), gc_horizon)
         if corrected is not remote and isinstance(job.origin, GiveOrigin) and job.origin.is_behind:
@@ -414,7 +412,7 @@ class Merger:
         return None if data is None else decode_entry(key, data)
 
     def _without_expired(self, key: Key, remote: Entry) -> Entry:
-        """An element without what is over for good, as its set or map has ended: it was removed here."""
+        """Drop the writes of an element that its collection's final expiry has already removed here."""
         expired_ms = self._horizon_state.effective.expired_ms
         if not expired_ms or not is_element(key) or not isinstance(remote, MvRegister | CounterEntry):
             return remote
@@ -424,11 +422,14 @@ class Merger:
     def _merge_data(
         self, key: Key, summary: RowSummary | None, remote: Entry, data: bytes, local: Entry | None
     ) -> tuple[tuple[Entry, bytes, bool] | None, bool]:
-        """The merge and its bytes, if that is news, and whether its sender lags behind it. The bool in the
-        news is True if that only renews a value. ``held``: the entry here, if it was decoded already.
+        """Merge ``remote`` with the local entry, and return ``(update, is_sender_outdated)``.
 
-        Of a plain ``kv`` entry the stamp decides nearly always, and ours need not be read for it. But the
-        mark of a number that was added to has no stamp: no write supersedes an add that it has not seen.
+        ``update`` is None if the local entry is unchanged. Otherwise it has the merged entry, its encoding,
+        and whether only the TTL changed. ``local`` is the local entry if the caller has already decoded it.
+
+        For an LWW register, the timestamp in the row summary nearly always decides without reading the row.
+        The summary of a counter has no timestamp, because no write supersedes an increment that it has not
+        seen.
         """
         if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):
             if summary is None or remote.stamp > summary.stamp:
@@ -456,13 +457,13 @@ class Merger:
         job.rejected_count += 1
 
     def _handle_offer(self, job: MergeJob, index: int, offer: Offer, now: Now) -> None:
-        """Fetch an offered entry, unless this node holds its effect already."""
+        """Start fetching an offered entry, unless this node has already applied it."""
         bandwidth = None if isinstance(job.origin, RumorOrigin) else self._limits.bandwidth_to(job.sender)
         if isinstance(job.origin, RumorOrigin) and self._group_commit.has_applied(offer.dots):
             self._rumors.record_known_by(offer.key, offer.digest, job.sender)
-        elif self._has_version(offer):  # it came by another way while the offer was under way
+        elif self._has_version(offer):  # it arrived by another route while the offer was in transit
             return
-        elif self._group_commit.disk_full_reason is not None:  # only values are so large
+        elif self._group_commit.disk_full_reason is not None:  # an entry this large is never a delete
             self._reject_for_full_disk(job)
         elif self._chunk_fetcher.begin(offer, job.sender, now.monotonic_ms, bandwidth):
             job.fetching[(offer.key, offer.digest)] = index
@@ -482,7 +483,7 @@ class Merger:
 
 
 def _is_cross_zone(origin: RumorOrigin) -> bool:
-    """True for a push from another zone. Its sender needs an answer even if an offer was overwritten."""
+    """Return True for a push from another zone, which needs an ack even if an offer was overwritten."""
     return ZONE_SEQUENCE_BASE <= origin.sequence < LOG_SEQUENCE_BASE
 
 

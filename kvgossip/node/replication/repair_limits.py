@@ -1,8 +1,9 @@
-"""Which bandwidth limit applies to repair between this node and each peer.
+"""Determines the bandwidth limit for repair traffic between this node and each peer.
 
-A node announces its ``repair_bytes_per_s`` in its Hello. The limit then binds both ends: whichever node
-drives an exchange or fetches a large entry paces it. It applies to every peer except those in the same named
-zone. A node's own limit is one budget for all its peers; if both nodes have a limit, the lower one counts.
+A node announces its ``repair_bytes_per_s`` in its Hello. The limit then binds both ends, and is enforced by
+whichever node initiates an exchange or fetches a large entry. It applies to every peer except those in the
+same named zone. A node's own limit is one budget shared by all its peers. If both nodes have a limit, the
+lower one applies.
 """
 
 from collections.abc import Callable
@@ -23,7 +24,7 @@ class RepairLimits:
         self._own = BandwidthLimit(bytes_per_s) if bytes_per_s else None
         self._shares_zone = shares_zone
         self._announced: dict[Address, PeerLink] = {}
-        """Only peers with a limit or of an earlier release, the least recently greeted first."""
+        """Only peers that have a limit or run an earlier release, ordered by their last Hello."""
 
     def handle_hello(self, sender: Address, hello: Hello) -> None:
         bandwidth = self._announced.pop(sender, UNLIMITED).bandwidth

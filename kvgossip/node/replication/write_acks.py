@@ -1,11 +1,11 @@
-"""Who has a write: the members are asked, and each one answers from its committed clock.
+"""Write acknowledgments: lets a client wait until enough replicas have its write on disk.
 
-A client that wants copies of its write waits until enough members have said that it is on their disks. A
-member that lacks it answers as soon as that has changed. Whoever only wants to know gets the answers of the
-moment.
+The node sends the write's dot to the members, and each checks it against its committed node clock. A member
+that is missing the write delays its response until the write arrives. A query without a goal only reports the
+current state, so members respond to it immediately.
 
-In a large cluster a write is on a few disks long before it is on all. So only ``FIRST_ASKED`` members are
-asked at once, and the others if that was not enough.
+In a large cluster a write reaches a few disks long before it reaches all. Only ``INITIAL_FANOUT`` members are
+therefore queried at first, and the others only if that was not enough.
 """
 
 from collections.abc import Callable, Iterable
@@ -28,19 +28,18 @@ from kvgossip.wire.codec import WRITE_WAIT_MS_MAX
 from kvgossip.wire.messages import RangeAsk, WriteAsk, WriteTold
 
 INITIAL_FANOUT = 32
-"""Members that are asked at first whether they have a write."""
 RETRY_MS = 500
-"""Whoever has not answered is asked again after this, and whoever was not asked yet is asked."""
+"""After this delay the request goes to all live members that have not acknowledged the write."""
 STATUS_TIMEOUT_MS = 2_000
-"""How long to wait for the answers of the moment."""
+"""The timeout of a query without a goal."""
 WAITING_MAX = 4_096
-"""Questions of others that wait for a write. A further one is answered at once, and comes again."""
+"""How many peer requests may wait for a write. Further ones get an immediate response and are retried."""
 
 ReplicaAt = Callable[[Address], ReplicaId | None]
 
 
 class Quorum(Enum):
-    """How many of the nodes must have a write, if that is not a number."""
+    """A replica count that is relative to the size of the cluster or zone."""
 
     MAJORITY = "majority"
     ALL = "all"
@@ -48,16 +47,19 @@ class Quorum(Enum):
 
 @dataclass(frozen=True, slots=True)
 class AckGoal:
-    """How far a write must have come: to this many nodes, of ``zone`` if one is named."""
+    """The number of replicas that must have a write, optionally counting only those in ``zone``."""
 
     count: int | Quorum
     zone: str | None = None
     first_counter: int = 0
-    """Unless this is 0, a node counts only if it also has the earlier writes of the same writer, from this
-    counter on. A node of release 0.3.0 cannot be asked that."""
+    """If nonzero, a replica counts only if it also has all writes of the same writer from this dot counter
+    on.
+
+    Nodes of release 0.3.0 do not support this.
+    """
 
     def required_count(self, node_count: int) -> int:
-        """How many nodes that is, of ``node_count``."""
+        """Return the required number of replicas, out of ``node_count``."""
         match self.count:
             case Quorum.MAJORITY:
                 return node_count // 2 + 1
@@ -73,17 +75,17 @@ class _AckQuery:
     dot: Dot
     first_counter: int
     eligible: frozenset[ReplicaId]
-    """The members that count."""
+    """The members that count toward the goal."""
     required: int | None
-    """How many of them must say yes; None to hear what each one says."""
+    """How many of them must acknowledge the write. None for a query without a goal."""
     deadline_ms: int
     retry_at_ms: int
     pending: dict[Address, ReplicaId]
-    """The members whose answer has not come."""
+    """The queried members whose response is outstanding."""
     local_count: int
-    """1 if this node counts and has it, else 0."""
+    """1 if this node is eligible and has the write, otherwise 0."""
     responses: dict[ReplicaId, bool] = field(default_factory=dict)
-    """Of other members."""
+    """Whether each responding peer has the write."""
 
     @property
     def is_reached(self) -> bool:
@@ -95,7 +97,7 @@ class _AckQuery:
 
 
 class WriteAckTracker:
-    """Both sides of the question: what this node asks, and what it is asked."""
+    """Collects acknowledgments for this node's clients, and responds to the requests of peers."""
 
     def __init__(
         self,
@@ -109,7 +111,7 @@ class WriteAckTracker:
         rng: Random,
         start_number: StartNumber,
     ) -> None:
-        """``has_met``: False while this node looks for its cluster, and does not know how many there are."""
+        """``has_found_cluster`` returns False during seed discovery, when the cluster size is unknown."""
         self._has_found_cluster = has_found_cluster
         self._table = table
         self._replica_at = replica_at
@@ -119,17 +121,18 @@ class WriteAckTracker:
         self._rng = rng
         self._queries: dict[int, _AckQuery] = {}
         self._next_query_id = start_number >> 1
-        """So an answer to an earlier start answers no question of this one."""
+        """Derived from the start number, so that a response from before a restart matches no query."""
         self._waiting: dict[tuple[Address, int], tuple[WriteAsk | RangeAsk, int]] = {}
-        """What others wait for, and until when."""
+        """The peer requests that are waiting for a write, each with its deadline."""
         self._wake_ms: int | None = None
 
-    # -- the node that asks
+    # -- the requesting node
 
     def begin(self, ticket: Ticket, dot: Dot, goal: AckGoal | None, wait_ms: int, now_ms: int) -> None:
-        """Ask who has ``dot``. ``Done`` carries ``Copies`` once ``goal`` is reached, or after ``wait_ms``.
+        """Query the members for ``dot``. ``Done`` carries a ``WriteAckReport``.
 
-        Without a goal it carries what the members say at once.
+        The report comes when ``goal`` is reached or after ``wait_ms``. Without a goal, it comes as soon as
+        all members have responded.
         """
         local_member, others = self._table.local_member, self._table.expected_members()
         zone = None if goal is None else goal.zone
@@ -159,7 +162,7 @@ class WriteAckTracker:
         )
         if is_size_unknown or (query.required is not None and query.required > len(query.eligible)):
             query.required = len(query.eligible) + 1
-            self._finish(query_id, query)  # no wait would help
+            self._finish(query_id, query)  # the goal is unreachable
         elif not self._finish_if_complete(query_id, query):
             self._send_requests(query_id, query, query.pending, now_ms)
             self._wake_by(min(query.retry_at_ms, query.deadline_ms))
@@ -168,13 +171,13 @@ class WriteAckTracker:
         query = self._queries.get(response.number)
         replica = None if query is None else query.pending.get(sender)
         if query is None or replica is None or self._replica_at(sender) != replica:
-            return  # another replica may answer there: it is asked again
+            return  # another replica may have taken the address; the retry will query it
         if response.has_write or query.required is None:
             query.responses[replica] = response.has_write
             del query.pending[sender]
             self._finish_if_complete(response.number, query)
 
-    # -- the nodes that answer
+    # -- the responding nodes
 
     def handle_request(self, sender: Address, request: WriteAsk | RangeAsk, now_ms: int) -> None:
         has_write = self._has_writes(request)
@@ -185,7 +188,7 @@ class WriteAckTracker:
             self._wake_by(now_ms + request.wait_ms)
 
     def handle_committed(self) -> None:
-        """This node's committed clock may have grown."""
+        """Acknowledge the waiting requests whose writes are now durable."""
         if self._waiting:
             self._respond(
                 request_id for request_id, (request, _) in self._waiting.items() if self._has_writes(request)
@@ -201,7 +204,7 @@ class WriteAckTracker:
                 self._finish(query_id, query)
             elif query.retry_at_ms <= now_ms:
                 query.retry_at_ms = now_ms + RETRY_MS
-                # Also those that have come back meanwhile, and those that did not have it.
+                # Include members that have come back, and those that did not have the write.
                 acknowledged = {replica for replica, has_write in query.responses.items() if has_write}
                 candidates = self._queryable_members(is_range=query.first_counter < query.dot.counter)
                 query.pending |= {
@@ -239,7 +242,7 @@ class WriteAckTracker:
         return contains_all(self._group_commit.committed_clock.ranges.get(writer, ()), ((first, last),))
 
     def _queryable_members(self, *, is_range: bool) -> list[tuple[Address, ReplicaId]]:
-        """The members that can answer."""
+        """Return the live members that support the request."""
         members = [peer.member for peer in self._table.live()]
         return sorted((m.peer, m.replica) for m in members if not is_range or m.features >= RANGES_SINCE)
 
@@ -257,7 +260,7 @@ class WriteAckTracker:
             self._outbox.send(address, request)
 
     def _respond(self, request_ids: Iterable[tuple[Address, int]]) -> None:
-        """Answer some of those that wait."""
+        """Respond to the given waiting requests, and remove them."""
         for request_id in list(request_ids):
             request, _ = self._waiting.pop(request_id)
             sender, query_id = request_id

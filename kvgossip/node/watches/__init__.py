@@ -1,1 +1,9 @@
-"""What clients that follow keys are shown."""
+"""Watches: change feeds on keys and prefixes, which a client can resume on any node.
+
+A watch delivers the latest state of each changed key, and its resume token is a version vector
+(``model/tokens/watch_token.py``). ``api/keys/watch.py`` streams the results over HTTP.
+
+* ``cursor.py``: the state machine of one watch.
+* ``registry.py``: notifies the matching watches of commits and expiries.
+* ``recent_changes.py``: lets a watch resume without a full scan.
+"""

@@ -1,21 +1,21 @@
-"""One watch: a client that follows some keys, and is shown what it has not seen.
+"""The sans-I/O state machine of one watch, which delivers the changes that its client has not seen.
 
-It is a machine without a world. ``note`` tells it that a key has changed, and ``take`` what to show next.
-What is shown is read only then, so a slow client gets the last state of each key and not every step.
+``notify`` reports a changed key, and ``take`` returns the next batch. Rows are read only in ``take``, so a
+slow client gets the latest state of each key and skips intermediate ones.
 
-A watch first walks through the keys. What changes behind it meanwhile waits, and is shown after the walk.
-When nothing waits any more, the client holds what the node holds. That is a mark (``model/tokens/watch_token.py``),
-with which the client can go on at any node:
+A watch first scans its keys. Changes behind the scan cursor are queued and delivered after the scan. When the
+queue is empty, the client has the node's state, and receives a token (``model/tokens/watch_token.py``) with
+which it can resume on any node:
 
-* **The node has seen less than the client,** or others are just removing from it what they had deleted. Then
-  it might show an older state of a key, or leave out a delete. So it waits until it has caught up, and if
-  that takes too long, begins anew.
-* **The node has forgotten something that the client has not seen deleted, or expired.** Then it begins anew.
-* **Otherwise** the client is shown what its mark does not cover: of the keys that changed last
-  (``node/watches/recent_changes.py``), or by a walk through all of them.
+* **If the node has seen less than the client,** or is dropping stale rows after missing a GC horizon, it
+  could deliver an older state or omit a delete. The watch waits for the node to catch up, and resets if that
+  takes too long.
+* **If the node has garbage-collected a delete or expiry that the client has not seen,** the watch resets.
+* **Otherwise** the client receives the changes that its token does not cover. They are found among the
+  recently changed keys (``node/watches/recent_changes.py``) or by a full scan.
 
-To begin anew means that the client drops what it has. It is told why. An incomplete node postpones that until
-its copy is complete, because the client would drop every key that the node has not copied yet.
+A *reset* tells the client to discard its state, and why. An incomplete node postpones a reset until its copy
+is complete, because the client would lose every key that the node has not copied yet.
 """
 
 from collections.abc import Callable, Sequence
@@ -47,9 +47,9 @@ from kvgossip.node.write_path.group_commit import GroupCommit
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
 READ_BATCH_ROWS = 8
-"""Rows that are read at once of the keys that changed."""
+"""How many changed keys are read from the store in one call."""
 PENDING_KEYS_MAX = 10_000
-"""Changed keys that wait for one client. Behind that it is shown what it has not seen by a walk."""
+"""How many changed keys may be queued for one client. Beyond that, the watch falls back to a scan."""
 CATCH_UP_MS_MAX = 10_000
 
 RESET_NODE_BEHIND = "this node lacks writes that you have seen"
@@ -60,31 +60,33 @@ RESET_OTHER_TARGET = "the token belongs to a watch of other keys"
 
 
 class ChangeReason(IntEnum):
-    """Why a key waits to be shown."""
+    """Why a key is queued for delivery. If several reasons apply, the lowest one counts."""
 
     CHANGED = 1
     EXPIRED = 2
-    """A value of it has expired."""
+    """One of the key's values has expired."""
     MAYBE_CHANGED = 3
-    """The client may have seen it as it is."""
+    """The client may already have the current state, so the entry is checked against its token."""
     RENEWED = 4
-    """It expires at another time. That is shown only if the target asks for it."""
+    """Only the TTL has changed. This is delivered only if the target includes renewals."""
 
 
 class WatchTarget(NamedTuple):
-    """The keys that a client follows: all that start with one of ``prefixes``, which are in order."""
+    """The watched keys: all that start with one of ``prefixes``, which must be sorted."""
 
     prefixes: tuple[Key, ...]
     is_key: bool = False
     """True for a single key, which is the only prefix."""
     collection: Key = Key(b"")
-    """The key of the set or map whose elements these are; empty if they are none. It is shown, too, when that
-    ends or is dropped."""
+    """The key of the set or map whose elements are watched, or empty.
+
+    The watch also reports this key when the collection expires or is dropped.
+    """
     includes_renewals: bool = False
 
     @property
     def scope(self) -> int:
-        """Tells this target from others, on every node."""
+        """A hash that identifies this target on every node."""
         return xxh3_64_intdigest(b"\xff".join([*self.prefixes, bytes([self.is_key])]))
 
     def matches(self, key: Key) -> bool:
@@ -93,12 +95,12 @@ class WatchTarget(NamedTuple):
         return key.startswith(self.prefixes) or key == self.collection
 
     def upper_bound(self, prefix: Key) -> Key:
-        """The least bound above the keys of ``prefix``. No UTF-8 goes on with 255."""
+        """Return the exclusive end of the key range of ``prefix``. UTF-8 never contains the byte 0xff."""
         return Key(prefix + (b"\0" if self.is_key else b"\xff"))
 
 
 class KeyUpdate(NamedTuple):
-    """What a key holds now. ``entry`` is None if nothing is left of it."""
+    """The current state of a changed key. ``entry`` is None if its row has been removed."""
 
     key: Key
     entry: Entry | None
@@ -108,19 +110,19 @@ class KeyUpdate(NamedTuple):
 
 
 class WatchStep(NamedTuple):
-    """What a client is shown next, in order."""
+    """The next batch of events for a client, in order."""
 
     reset_reason: str
-    """Why the client must drop all that it has before this; empty if it need not."""
+    """Why the client must discard its state before this step, or empty if it need not."""
     changes: list[KeyUpdate]
     token: WatchToken | None
-    """What the client has seen after this; None between two marks."""
+    """The client's position after this step, or None if it has no resumable position yet."""
     is_caught_up: bool
-    """True if the client then holds what the node holds."""
+    """True if the client has the node's current state after this step."""
     previous_token: WatchToken | None = None
-    """What the client has seen until the last change was shown; None if it had no mark before."""
+    """The client's position until the last change of this step is delivered, if it had one."""
     is_in_order: bool = False
-    """True if ``seen`` holds after each change, for the keys up to that one."""
+    """True if the changes are in key order, so that ``token`` is valid up to each change's key."""
 
     def tokens(
         self,
@@ -129,8 +131,10 @@ class WatchStep(NamedTuple):
         last_token: str,
         checkpoints: Checkpoints | None = None,
     ) -> tuple[list[str], str]:
-        """The token that each change leaves the client with, and the one after the step. ``last``: the one
-        before it."""
+        """Return the encoded token for each change, and the token after the whole step.
+
+        ``last_token`` is the token that the client had before the step.
+        """
         interim = (
             last_token
             if self.previous_token is None
@@ -150,7 +154,7 @@ class WatchStep(NamedTuple):
 
 @dataclass(slots=True)
 class WatchSource:
-    """What a watch reads of its node."""
+    """The parts of the node that a watch reads."""
 
     rows: RowReader
     group_commit: GroupCommit
@@ -159,22 +163,27 @@ class WatchSource:
     recent: RecentChanges
     drift_ms_max: int
     swept_until_ms: Callable[[int], int]
-    """Until when values have expired that may be gone without a trace, at a wall time."""
+    """Given the wall time, returns the latest expiry time of a value that may have been swept."""
     find_expired: Callable[[int, int, Kind], Sequence[Key]]
-    """The keys with a value that expired between two times, of which at most so many are found. For ``mv``
-    there may be others among them."""
+    """Returns a bounded number of keys with a value that expired between two times.
+
+    For ``mv`` keys the result may include false positives.
+    """
     has_gc_index: Callable[[], bool]
-    """False if ``find_expired`` may miss some."""
+    """Returns False while the GC index is incomplete, so that ``find_expired`` may miss keys."""
     track_expiry: Callable[[Key, Entry], None]
-    """Tell of this entry when its values expire, also where the store has no due for them."""
+    """Schedules notifications for those expiry times of an entry that the GC index does not have."""
     may_reset: Callable[[], bool]
     """False while the node's copy is incomplete."""
     expired_ms: int = 0
-    """Watches were told of what had expired by then."""
+    """The watches have been notified of all expiries up to this time."""
 
 
 class Watch:
-    """Not for more than one thread. ``on_news`` is called once when there is something to take again."""
+    """One client's watch. It is not thread-safe.
+
+    After ``take`` has returned None, ``on_update`` is called once when there is more to deliver.
+    """
 
     def __init__(
         self,
@@ -186,8 +195,10 @@ class Watch:
         reset_reason: str = "",
         now: Now,
     ) -> None:
-        """``seen``: what the client has been shown before, by this node or another one. ``anew``: why that is
-        of no use."""
+        """Start a watch, or resume from ``token``, which any node may have issued.
+
+        ``reset_reason`` says why the token that the client presented was unusable.
+        """
         self.target = target
         self._scope = target.scope
         if token is not None and token.scope != self._scope:
@@ -198,22 +209,21 @@ class Watch:
         self._resume_token = token
         self._catch_up_deadline_ms = now.monotonic_ms + CATCH_UP_MS_MAX
         self._reset_reason = ""
-        """What the next step says so."""
+        """The reset to announce in the next step, if any."""
         self._start_token: WatchToken | None = None
-        """What the client had seen when it came."""
+        """The token from which the watch resumed."""
         self._scanned_prefixes = 0
-        """How many prefixes the walk has left behind."""
         self._cursor = target.prefixes[0] if target.prefixes else Key(b"")
         self._delivering: dict[Key, ChangeReason] = {}
         self._pending: dict[Key, ChangeReason] = {}
-        """What changed since ``_showing`` began."""
+        """The keys that have changed since ``_delivering`` was filled."""
         self._batch_rows = READ_BATCH_ROWS
         """How many changed rows are read at once: fewer while values are large."""
         self._clock = NodeClock()
         self._expired_ms = 0
-        """Once ``_showing`` is shown, the client has seen all of this clock, and what had expired by then."""
+        """With ``_clock``, the position that the client reaches once ``_delivering`` is empty."""
         self._unreadable: set[Key] = set()
-        """Keys whose rows cannot be read. No mark moves on until they are repaired, and so have changed."""
+        """Keys with corrupt rows. The token does not advance until a repair changes them."""
         self._is_token_due = False
         self._expires_ms = 0
         self._last_token: WatchToken | None = None
@@ -224,13 +234,13 @@ class Watch:
 
     @property
     def is_behind(self) -> bool:
-        """True while it waits until this node has seen what its client has, or may reset the client."""
+        """True while the watch waits for this node to catch up with the client, or to allow a reset."""
         return self._resume_token is not None or bool(self._reset_reason)
 
     def notify(self, key: Key, reason: ChangeReason) -> None:
-        """A key of the target has changed."""
+        """Queue a changed key of the target for delivery."""
         if self._resume_token is not None or (self._is_scanning and key >= self._cursor):
-            return  # it will be met on the way
+            return  # the scan or the resume will find it
         self._pending[key] = min(reason, self._pending.get(key, reason))
         self._unreadable.discard(key)
         if len(self._pending) > PENDING_KEYS_MAX:
@@ -247,11 +257,11 @@ class Watch:
     # -- outputs
 
     def take(self, now: Now) -> WatchStep | None:
-        """The next step; None if there is nothing to show until ``on_news`` is called.
+        """Return the next step, or None if there is nothing to deliver until ``on_update`` is called.
 
-        Raises ``CorruptRowError`` if the walk meets a row that cannot be read.
+        Raises ``CorruptRowError`` if the scan hits a corrupt row.
         """
-        self._is_idle = False  # whoever asks goes on until there is nothing
+        self._is_idle = False  # the caller continues until it gets None
         if self._resume_token is not None and not self._try_resume(self._resume_token, now):
             self._is_idle = True
             return None
@@ -283,7 +293,7 @@ class Watch:
         return WatchStep(reset_reason, changes, token, is_caught_up, previous_token, is_in_order)
 
     def current_token(self) -> WatchToken | None:
-        """What a client that was shown everything has seen by now; None if there is more to show."""
+        """Return an up-to-date token if the client is caught up, or None if there is more to deliver."""
         if self._resume_token or self._delivering or self._pending or self._is_scanning or self._is_token_due:
             return None
         self._capture_position()
@@ -312,7 +322,7 @@ class Watch:
         self._expires_ms = 0
 
     def _scan_from(self, key: Key) -> None:
-        """Walk through the keys of the target from ``key`` on."""
+        """Position the scan at the first key of the target that is not below ``key``."""
         prefixes, upper_bound = self.target.prefixes, self.target.upper_bound
         self._scanned_prefixes = sum(upper_bound(prefix) <= key for prefix in prefixes)
         self._cursor = max(prefixes[self._scanned_prefixes], key) if self._is_scanning else key
@@ -323,10 +333,13 @@ class Watch:
         self._clock, self._expired_ms = self._source.group_commit.committed_clock, self._source.expired_ms
 
     def _advance_token(self) -> WatchToken | None:
-        """What the client has seen now. Between two marks it is that of the last one, and the node at which
-        it goes on must have what was shown since."""
+        """Return the client's position, advancing it if a consistent point has been reached.
+
+        Between such points the token keeps the last one, but requires the node on which the client resumes to
+        have all writes that were delivered since.
+        """
         after, start_token = self._cursor if self._is_scanning else None, self._start_token
-        is_rescanning = (  # of the keys behind the cursor the client has seen less
+        is_rescanning = (  # a token at the cursor would lose the client's state of the keys beyond it
             after is not None
             and start_token is not None
             and (start_token.after is None or after < start_token.after)
@@ -336,12 +349,12 @@ class Watch:
         return self._with_required_clock(self._last_token)
 
     def _with_required_clock(self, token: WatchToken | None) -> WatchToken | None:
-        """This mark for a client that may have been shown anything that this node has now."""
+        """Return ``token`` with the requirement that the resuming node has all of this node's writes."""
         clock = self._source.group_commit.committed_clock
         return token if token is None or token.clock is clock else replace(token, required=clock)
 
     def _try_resume(self, token: WatchToken, now: Now) -> bool:
-        """Go on where the client is. False if this node must catch up first."""
+        """Resume from ``token`` or reset the client. Return False if this node must catch up first."""
         source = self._source
         is_dropping_stale_rows = source.horizon_state.is_dropping_stale_rows
         if is_dropping_stale_rows or not source.group_commit.committed_clock.includes(
@@ -368,7 +381,7 @@ class Watch:
         self._delivering.clear()
         self._pending.clear()
         recent = self._source.recent.since(token.clock)
-        notified_ms = self._source.expired_ms  # by a clock that was ahead the client was told of more
+        notified_ms = self._source.expired_ms  # the token is later if a fast clock issued it
         kind = Kind.MV if any(kind_of(prefix) is Kind.MV for prefix in self.target.prefixes) else Kind.KV
         expired = (
             self._source.find_expired(min(since_ms, notified_ms), max(token.wall_ms, notified_ms), kind)
@@ -378,7 +391,7 @@ class Watch:
         may_miss_expiries = since_ms < token.expires_ms and not self._source.has_gc_index()
         if recent is None or may_miss_expiries or len(recent) + len(expired) > PENDING_KEYS_MAX:
             self._scan_from(Key(b""))
-            if self.target.collection:  # its row is none of those that are walked over
+            if self.target.collection:  # the scan does not cover the collection's own row
                 self._delivering[self.target.collection] = ChangeReason.MAYBE_CHANGED
             return
         expiry_reason = ChangeReason.EXPIRED if kind is Kind.KV else ChangeReason.MAYBE_CHANGED
@@ -432,7 +445,7 @@ class Watch:
             None if start_token is None else start_token.after,
         )
         if was_delivered and boundary is not None and boundary < end:
-            end = boundary  # so a step has only keys that were shown, or none of them
+            end = boundary  # never mix delivered and undelivered keys in one step
         rows = self._source.rows.scan(
             self._cursor, end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=False
         )
@@ -452,12 +465,12 @@ class Watch:
         return changes
 
     def _was_delivered(self, key: Key) -> bool:
-        """True if the client had been shown all around ``key`` when it came."""
+        """Return True if the client's initial scan had already passed ``key`` when it resumed."""
         start_token = self._start_token
         return start_token is not None and (start_token.after is None or key < start_token.after)
 
     def _is_unseen(self, entry: Entry, wall_ms: int) -> bool:
-        """True if the client has not seen a write of the entry, or saw it before or after a value expired."""
+        """Return True if the client has missed a write or a change in the expiry state of ``entry``."""
         start_token = self._start_token
         assert start_token is not None
         since_ms = start_token.wall_ms - self._source.drift_ms_max
@@ -475,7 +488,7 @@ class Watch:
 
 
 def expiries(entry: Entry | None) -> tuple[int, ...]:
-    """When the values of an entry expire; 0 for those that do not."""
+    """Return the expiry time of each value in an entry, with 0 for a value without a TTL."""
     if entry is None:
         return ()
     if isinstance(entry, LwwRegister):

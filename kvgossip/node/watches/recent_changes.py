@@ -1,10 +1,10 @@
-"""The keys that changed last, so that a client that was away for a moment need not be shown everything.
+"""An index of recently changed keys, so that a watch can resume without a full scan.
 
-The order is that of the commits of this node. Marks say what the node had seen by then. So for a client that
-has seen all of a mark, only what changed after it can be new.
+Changes are numbered in this node's commit order, and periodic checkpoints record the node clock. If a
+client's clock includes a checkpoint, only keys that changed after that checkpoint can be new to the client.
 
-Keys are kept in two generations. When the newer one is full, the older one is dropped as a whole, which costs
-less than to drop one key for each that comes.
+Keys are kept in two generations. When the newer one is full, the older one is dropped entirely, which is
+cheaper than evicting one key per change.
 """
 
 from bisect import bisect_left
@@ -15,32 +15,38 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
 
 KEYS_MAX = 65_536
-"""The keys of a full generation, so at least this many are known. Both take some 12 MB for usual keys."""
+"""The size of a generation, and so the minimum history.
+
+Both generations take about 12 MB for typical keys.
+"""
 CHECKPOINT_INTERVAL = 256
-"""Changes between two marks. A client that goes on is asked about this many more keys than it missed."""
+"""The changes between two checkpoints. A resuming watch examines up to this many extra keys."""
 CHECKPOINTS_MAX = 1_024
-"""Few keys may change without end. Then old marks are thinned out, and old clients are asked about more."""
+"""A few hot keys never fill a generation.
+
+Old checkpoints are then thinned out, so older tokens examine more keys.
+"""
 
 
 class RecentChanges:
-    """The last changes of one node since its start.
+    """The most recent changes on this node since it started.
 
-    Its clocks are None while they lack writes whose effect the node holds.
+    Callers pass None instead of a node clock while that clock is being rebuilt and is still incomplete.
     """
 
     def __init__(self, clock: NodeClock | None) -> None:
         self._newer: dict[Key, int] = {}
-        """For each key the number of the first change of its last commit, in order."""
+        """Maps each key to the first sequence number of the commit that last changed it, oldest first."""
         self._older: dict[Key, int] = {}
         self._newer_from = 0
-        """The number of the first change of the newer generation."""
+        """The sequence number at which the newer generation starts."""
         self._count = 0
         self._checkpoints: list[tuple[int, NodeClock]] = []
-        """(number, clock): what came with this change or a later one, the node had not seen before."""
+        """Pairs of a sequence number and the node clock just before that change."""
         self.record((), clock)
 
     def record(self, keys: Sequence[Key], previous_clock: NodeClock | None) -> None:
-        """``keys`` changed in a commit. ``before`` is the clock of the node until then."""
+        """Record the keys that a commit changed, given the node clock before the commit."""
         if len(self._newer) >= KEYS_MAX:
             self._checkpoints = [
                 checkpoint for checkpoint in self._checkpoints if checkpoint[0] >= self._newer_from
@@ -72,7 +78,7 @@ class RecentChanges:
         )
 
     def since(self, clock: NodeClock) -> list[Key] | None:
-        """All keys that may be news to somebody who has seen ``clock``; None if these are not known."""
+        """Return all keys that may have changed since ``clock``, or None if the history is too short."""
         after = bisect_left(self._checkpoints, True, key=lambda checkpoint: not clock.includes(checkpoint[1]))
         if not after:
             return None

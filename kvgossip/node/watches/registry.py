@@ -1,12 +1,12 @@
-"""All watches of one node: who is concerned by a change, and when a value expires.
+"""Indexes a node's watches, and notifies them of committed changes and expired values.
 
-A change costs its watches, not the number of watches. A watch is found by its key or by its prefix, and there
-are only as many prefixes to look up as there are lengths of them.
+The cost of a change depends on the number of matching watches, not on the total. Watches are indexed by key
+or prefix, and a change needs one lookup per distinct prefix length.
 
-The store knows when the first value of each key expires (``model/gc/deadline.py``). So while there are watches, a
-look at these dues twice a second finds what has expired. When the other values of an ``mv`` key expire is
-remembered here, if watches meet them or they come meanwhile. While rows of an earlier release get their dues,
-that goes for all keys.
+The store's GC index has the earliest expiry time of each key (``model/gc/deadline.py``). While there are
+watches, it is polled twice a second for expired values. The later expiry times of an ``mv`` key are tracked
+in memory, once a watch reads the key or the key changes. While the GC index is being built, all expiry times
+are tracked that way.
 """
 
 from collections import Counter
@@ -40,14 +40,14 @@ from kvgossip.store.interface import Store
 EXPIRY_POLL_MS = 500
 POLL_ROWS = 512
 BACKLOG_POLL_MS = 10
-"""The pause between two looks of this many rows, while there is more."""
+"""The pause between polls while more than ``POLL_ROWS`` expired rows are waiting."""
 UNINDEXED_EXPIRIES_MAX = 65_536
 HORIZONS_KEPT = 8
-"""Frontiers by which this node understands the tokens of others, and its own earlier ones."""
+"""How many recent GC horizons are kept to decode tokens, which are encoded relative to a horizon."""
 
 
 class WatchRegistry:
-    """Begins watches, and tells them what has changed."""
+    """Creates watches and routes changes to them."""
 
     def __init__(
         self,
@@ -61,13 +61,13 @@ class WatchRegistry:
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
-        """``traceless_ms``: until when values have expired that may be gone without a trace, by wall time."""
+        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``."""
         self._store = store
         self._group_commit = group_commit
         self._horizon_state = horizon_state
         self._clock = clock
         self._last_clock = group_commit.committed_clock
-        """As it was after the last commit."""
+        """The node clock after the last commit."""
         self._recent = RecentChanges(self._if_complete(self._last_clock))
         self._source = WatchSource(
             rows,
@@ -89,9 +89,9 @@ class WatchRegistry:
         self._behind: dict[Watch, None] = {}
         self._next_poll_ms = 0
         self._poll_position: tuple[int, Key | None] = (0, None)
-        """The last due that the watches were told of."""
+        """The position in the GC index up to which the watches have been notified."""
         self._unindexed_expiries: SortedSet[tuple[int, Key]] = SortedSet()
-        """When values expire whose due the store may lack."""
+        """The expiry times that may be missing from the GC index."""
         self._recent_horizons: dict[int, NodeClock] = {}
         self.checkpoints = Checkpoints()
 
@@ -106,7 +106,7 @@ class WatchRegistry:
         reset_reason: str,
         now: Now,
     ) -> Watch:
-        """Arguments as those of ``Watch``. ``on_news`` must not raise, and calls nothing of the node."""
+        """Create a ``Watch`` with these arguments. ``on_update`` must not raise or call the replica."""
         if not self._watches:
             self._source.expired_ms, self._next_poll_ms = (
                 self._clock.wall_ms(now),
@@ -143,7 +143,7 @@ class WatchRegistry:
                     del self._prefix_lengths[len(prefix)]
 
     def handle_committed(self, committed: PendingBatch) -> None:
-        """``staged`` is durable, and its rows are shown."""
+        """Notify the watches of the rows in a batch that has become readable."""
         rows, previous_clock = committed.rows, self._last_clock
         self._last_clock = self._group_commit.committed_clock
         changed = [
@@ -169,7 +169,7 @@ class WatchRegistry:
         if not self._watches or now.monotonic_ms < self._next_poll_ms:
             return
         wall_ms, (polled_ms, _) = self._clock.wall_ms(now), self._poll_position
-        if wall_ms < polled_ms:  # the clock was set right, and these values have not expired
+        if wall_ms < polled_ms:  # the clock was moved back, so these values are live again
             for key in self._find_expired(wall_ms, polled_ms, Kind.MV):
                 self._notify(key, ChangeReason.CHANGED)
             self._poll_position = wall_ms, None
@@ -190,12 +190,12 @@ class WatchRegistry:
         return len(self._watches)
 
     def current_token(self, target: WatchTarget, now: Now) -> WatchToken:
-        """The mark of a client that needs to be shown nothing of what is there. Any value may expire."""
+        """Return a token that skips the current state. It assumes that any value may have a TTL."""
         clock = self._group_commit.committed_clock
         return WatchToken(target.scope, clock, self._clock.wall_ms(now), expires_ms=STAMP_MS_MAX)
 
     def find_base_clock(self, horizon_id: int) -> NodeClock | None:
-        """What the frontier or checkpoint with this name had seen; None if this node does not know it."""
+        """Return the node clock of the GC horizon or checkpoint with this ID, or None if it is unknown."""
         if horizon_id < 0:
             return self.checkpoints.find(horizon_id, self._group_commit.committed_clock)
         self._remember_horizon()
@@ -219,11 +219,11 @@ class WatchRegistry:
     # -- details
 
     def _if_complete(self, clock: NodeClock) -> NodeClock | None:
-        """None if the clock began anew, and does not know yet what the rows hold (``node/gc/horizon_state.py``)."""
+        """Return ``clock``, or None while it is being rebuilt (``node/gc/horizon_state.py``)."""
         return clock if self._group_commit.gc_index.is_durably_complete else None
 
     def _poll_expired(self, wall_ms: int) -> bool:
-        """Tell the watches of some values that had expired by ``wall_ms``. True if that was all."""
+        """Notify watches of the next values that expired by ``wall_ms``. Return True if none remain."""
         polled_ms, last = self._poll_position
         first_ms = polled_ms + (last is None)
         if last is None and first_ms <= wall_ms:
@@ -240,7 +240,7 @@ class WatchRegistry:
         return True
 
     def _poll_expired_collections(self, first_ms: int, wall_ms: int) -> None:
-        """Tell the watches of numbers, sets and maps that have ended."""
+        """Notify watches of the counters, sets and maps that expired between the two times."""
         if not self._group_commit.has_extended_types:
             return
         first, last, after = shared_expiry_deadline(first_ms), shared_expiry_deadline(wall_ms), None
@@ -253,11 +253,11 @@ class WatchRegistry:
             first, after = expired[-1]
 
     def _has_gc_index(self) -> bool:
-        """True if the store knows when each value expires."""
+        """Return True if the GC index covers all rows."""
         return self._group_commit.gc_index.is_complete
 
     def _track_expiry(self, key: Key, entry: Entry | None) -> None:
-        """Remember when the values expire for which the store has no due."""
+        """Remember the expiry times of an entry that are not in the GC index."""
         times = sorted({time_ms for time_ms in expiries(entry) if time_ms}) if entry is not None else []
         for time_ms in times[self._has_gc_index() :]:
             if len(self._unindexed_expiries) < UNINDEXED_EXPIRIES_MAX:
@@ -273,7 +273,7 @@ class WatchRegistry:
     def _notify(self, key: Key, reason: ChangeReason) -> None:
         for watch in list(self._matching_watches(key)):
             watch.notify(key, reason)
-            if watch.is_behind:  # too much waits for its client, so it goes on like one that has come back
+            if watch.is_behind:  # its queue overflowed, so it resumes from its last token
                 self._behind[watch] = None
 
     def _matching_watches(self, key: Key) -> Iterator[Watch]:
@@ -282,9 +282,10 @@ class WatchRegistry:
             yield from self._by_prefix.get(Key(key[:length]), ())
 
     def _find_expired(self, after_ms: int, until_ms: int, kind: Kind) -> Sequence[Key]:
-        """At most one key more than may wait for a client.
+        """Return keys that expired between two times. Each scan stops just above ``PENDING_KEYS_MAX``.
 
-        An ``mv`` key has the due of its first value until that has lost its bytes. So all that is due counts.
+        An ``mv`` key is indexed by its earliest expiry until that value is swept, so all earlier deadlines
+        count.
         """
         until_ms = min(until_ms, SHARED_EXPIRY_BIT - 1)
         if until_ms <= after_ms:

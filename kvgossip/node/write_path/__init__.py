@@ -1,1 +1,16 @@
-"""The way of a write to the disk: admission, the entry it makes, and what is staged for the next commit."""
+"""The write path: turns client operations into CRDT entries, and persists them by group commit.
+
+A write gets a dot and an HLC timestamp, is *staged* in the open batch, and is acknowledged and replicated
+only after that batch is durable. ``node/write_dispatch.py`` is the entry point, the CRDTs are in
+``model/crdt/``, and ``node/commit_handler.py`` continues after the commit.
+
+* ``operations.py``, ``admission.py``: the client operations, and whether the node accepts them.
+* ``register_writes.py``: PUT and DELETE on LWW and multi-value registers.
+* ``group_commit.py``, ``staged_row.py``, ``merge_job.py``: the pending batches and their contents.
+* ``writer_id.py``, ``hlc_source.py``: the sources of dots and timestamps.
+* ``counter_writes.py``, ``key_state.py``: counters, elements of sets and maps, and TTL resets.
+* ``collection_expiry.py``, ``scan_hints.py``: the TTL of a set or map.
+* ``transaction.py``: several reads and writes in one commit.
+* ``clock_record.py``, ``gc_index.py``: metadata that is committed with the rows.
+* ``committed_rows.py``: reads the result.
+"""

@@ -1,13 +1,14 @@
-"""Admission: whether a node currently accepts writes, from a client or from a peer.
+"""Admission control: decides whether the node currently accepts writes from clients and peers.
 
-It accepts none after a commit whose outcome is unknown, until a restart; nor while too much waits for the
-disk. A client's write is refused as well while the identity of this start cannot be made durable.
+All writes are rejected while too many bytes are waiting for the disk, and from a commit with an unknown
+outcome until the next restart. Client writes are also rejected while the first commit after startup, which
+persists the node's identity, keeps failing.
 
-When a commit is refused later on, writes are still accepted, because each may be the first that the disk
-takes again. Until it takes one, the node says that it takes no writes.
+If the disk rejects a later commit, writes are still admitted, because any of them may be the first to succeed
+again. Until one does, the node reports itself as read-only.
 
-While the store has no room for values, a client's value is refused before it is staged. Else the deletes that
-are committed with it would be refused too, and nothing could free space.
+While the disk is full, a client's value is rejected before it is staged. Otherwise the deletes in the same
+batch would fail with it, and nothing could free space.
 """
 
 from kvgossip.node.interface.results import Rejected, RejectReason
@@ -15,16 +16,16 @@ from kvgossip.node.write_path.group_commit import GroupCommit
 
 
 class Admission:
-    """Open, not open yet, full for a moment, or closed until a restart."""
+    """Tracks whether the node is starting, open, overloaded, or closed to writes until a restart."""
 
     def __init__(self, group_commit: GroupCommit, staged_bytes_max: int) -> None:
         self._group_commit = group_commit
         self._staged_bytes_max = staged_bytes_max
         self._closed_reason: str | None = None
         self._last_rejection: Rejected | None = None
-        """Why the last commit was refused; None if it was not."""
+        """Why the last commit failed, or None if it succeeded."""
         self.is_started = False
-        """True once the identity of this start is durable."""
+        """True once the first commit, which persists the new generation, is durable."""
 
     # -- inputs
 
@@ -32,11 +33,10 @@ class Admission:
         self.is_started, self._last_rejection = True, None
 
     def handle_commit_rejected(self, reason: RejectReason, detail: str) -> None:
-        """The disk has refused a commit."""
         self._last_rejection = Rejected(reason, detail)
 
     def close(self, reason: str) -> None:
-        """Take no more writes. The first reason stands."""
+        """Reject all further writes. Only the first reason is kept."""
         if self._closed_reason is None:
             self._closed_reason = reason
 
@@ -53,7 +53,7 @@ class Admission:
 
     @property
     def read_only_reason(self) -> str | None:
-        """Why this node refuses writes, or values alone; None if it takes them."""
+        """Why this node rejects all writes, or all except deletes. None if it accepts writes."""
         if self._closed_reason is not None:
             return self._closed_reason
         rejection = self._last_rejection or self.disk_full_rejection()
@@ -61,18 +61,18 @@ class Admission:
 
     @property
     def health_problem(self) -> str | None:
-        """The name of ``read_only_because`` for members and metrics."""
+        """The short code of ``read_only_reason``, for the member record and metrics."""
         if self._closed_reason is not None:
             return RejectReason.READ_ONLY.value
         rejection = self._last_rejection or self.disk_full_rejection()
         return None if rejection is None else rejection.reason.value
 
     def can_merge(self) -> bool:
-        """False while nothing can be staged. The caller drops what came, and its sender tries again."""
+        """Return False while nothing can be staged. The caller drops the message, and its sender retries."""
         return self._closed_reason is None and self._group_commit.bytes_staged <= self._staged_bytes_max
 
     def disk_full_rejection(self) -> Rejected | None:
-        """Why a client's value is not taken now, although a delete may be."""
+        """Return the rejection for a client's value if the disk is full. Deletes are not affected."""
         reason = self._group_commit.disk_full_reason
         if reason is None:
             return None
@@ -83,9 +83,9 @@ class Admission:
         return Rejected(RejectReason.DISK_FULL, detail)
 
     def rejection(self, *, in_transaction: bool = False) -> Rejected | None:
-        """Why a client's write is not taken now.
+        """Return the rejection for a client write, or None if it is admitted.
 
-        A transaction that ``has_begun`` may stage the whole limit once more, so other clients cannot cut it.
+        A running transaction gets twice the byte limit, so that other clients cannot make it fail halfway.
         """
         if self._closed_reason is not None:
             return Rejected(RejectReason.READ_ONLY, self._closed_reason)

@@ -1,10 +1,10 @@
-"""The node clock at rest: in two records, so that a commit writes what has changed and not all of it.
+"""Persists the node clock as a base record and a delta, so that a commit writes only the changes.
 
-A node clock names every replica that ever wrote, also those that are gone for good. ``clock-rest`` has all of
-them, as they were when it was written, and ``clock`` those that have changed since. Of a replica that stands
-in both, ``clock`` counts. ``clock-rest`` is written anew after a while, so the other record stays short.
+A node clock has an entry for every writer that ever existed. The base (``clock-rest``) is a snapshot of all
+of them, and the delta (``clock``) has the writers that have changed since. The delta wins for a writer that
+is in both. The base is rewritten periodically to keep the delta small.
 
-Release 0.1.0 wrote ``clock`` alone.
+Release 0.1.0 wrote only ``clock``.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,11 +17,11 @@ from kvgossip.store.interface import Store
 META_CLOCK = "clock"
 META_CLOCK_BASE = "clock-rest"
 REWRITE_FACTOR = 8
-"""``clock-rest`` is written again when the commits since then wrote this many times as much."""
+"""The base is rewritten once the deltas written since add up to this multiple of its size."""
 
 
 def read_clock(get_record: Callable[[str], bytes | None]) -> NodeClock:
-    """The clock that both records make up. Raises ``EncodingError`` if one is garbled."""
+    """Combine the base and the delta. Raises ``EncodingError`` if either is corrupt."""
     base, delta = get_record(META_CLOCK_BASE), get_record(META_CLOCK)
     return NodeClock(
         {
@@ -32,23 +32,23 @@ def read_clock(get_record: Callable[[str], bytes | None]) -> NodeClock:
 
 
 class ClockRecord:
-    """What is written of the clock with each commit."""
+    """Produces the node clock records for each commit."""
 
     def __init__(self, store: Store) -> None:
-        """Raises ``EncodingError`` for a garbled record."""
+        """Load the node clock. Raises ``EncodingError`` if a record is corrupt."""
         delta = store.get_meta(META_CLOCK)
         self.clock = read_clock(store.get_meta)
-        """As the store holds it."""
+        """The node clock that was stored at startup."""
         self._changed: set[ReplicaId] = set() if delta is None else set(decode_clock(delta).ranges)
         self._written_count = 0
         self._needs_full_write = store.get_meta(META_CLOCK_BASE) is None
 
     def force_full_write(self) -> None:
-        """Nobody knows what the disk has: the next commit writes everything."""
+        """Make the next commit write the full clock, because the stored records are no longer reliable."""
         self._needs_full_write = True
 
     def records(self, clock: NodeClock, changed: Iterable[ReplicaId]) -> dict[str, bytes]:
-        """The records of ``clock``, in which the replicas ``changed`` differ from the last one."""
+        """Return the records that persist ``clock``, given the writers changed since the last call."""
         self._changed.update(changed)
         self._written_count += len(self._changed)
         if self._needs_full_write or self._written_count > REWRITE_FACTOR * len(clock.ranges):

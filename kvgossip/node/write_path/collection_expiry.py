@@ -1,4 +1,4 @@
-"""The ends of sets and maps as a whole: touched, dropped, and removed with the last element."""
+"""Writes the expiry row of a set or map: sets or clears its TTL, or drops the collection."""
 
 from itertools import chain
 
@@ -15,23 +15,25 @@ from kvgossip.node.write_path.key_state import find_collection_expiry
 from kvgossip.node.write_path.operations import DropCollection, Touch
 
 SCAN_BUDGET_ROWS = 10_000
-"""To bound its time, a request reads no more removed or expired elements than this. Beyond that, a set or map
-counts as one with elements."""
+"""The most deleted or expired elements that one request reads, to bound its latency.
+
+Beyond that, the collection is assumed to be nonempty.
+"""
 SCAN_ROWS_MIN = 64
-"""Each search reads this many all the same, so the answer for a small set is always exact."""
+"""Each search may read this many rows regardless of the budget, so small collections get an exact result."""
 DECODING_COST = 5
-"""An element that has to be decoded counts as this many."""
+"""An element that must be decoded counts as this many rows."""
 
 
 def stage_renewal(group_commit: GroupCommit, touch: Touch, now: Now) -> Written | NoChange | Rejected:
-    """Let a set or map end at another time. Nothing is written if it is empty. Raises ``CorruptRowError``."""
+    """Change the expiry time of a collection, unless it is empty. Raises ``CorruptRowError``."""
     if not has_elements(group_commit, touch.key, now):
         return NoChange()
     return stage_collection_expiry(group_commit, touch.key, touch.expires_ms, now)
 
 
 def stage_drop(group_commit: GroupCommit, drop: DropCollection, now: Now) -> Written | NoChange | Rejected:
-    """End a set or map with all that was written to it before. Raises ``CorruptRowError``."""
+    """Expire all earlier writes to a collection that has an expiry row. Raises ``CorruptRowError``."""
     if find_collection_expiry(group_commit, drop.key) is None or not has_elements(
         group_commit, drop.key, now
     ):
@@ -42,7 +44,7 @@ def stage_drop(group_commit: GroupCommit, drop: DropCollection, now: Now) -> Wri
 def stage_collection_expiry(
     group_commit: GroupCommit, collection: Key, at_ms: int, now: Now, *, is_drop: bool = False
 ) -> Written | Rejected:
-    """Give a set or map the end ``at_ms``, 0 for none. ``is_drop``: all before this write is over."""
+    """Set a collection's expiry time, or clear it with 0. ``is_drop`` also expires all earlier writes."""
     old = find_collection_expiry(group_commit, collection)
     above = STAMP_ZERO if old is None else max(old.stamp, old.before)
     dot, stamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=above)
@@ -74,9 +76,9 @@ def stage_collection_expiry(
 
 
 def has_elements(group_commit: GroupCommit, collection: Key, now: Now) -> bool:
-    """True if a read finds an element of a set or map, or may find one. Raises ``CorruptRowError``.
+    """Return True if a collection has a live element, or may have one. Raises ``CorruptRowError``.
 
-    The search goes round the elements from where the last one ended, so the removal of all of them passes
+    The search starts where the last one ended and wraps around, so removing all elements one by one visits
     each row about once.
     """
     expiry, scan_hints = find_collection_expiry(group_commit, collection), group_commit.scan_hints
@@ -98,7 +100,7 @@ def has_elements(group_commit: GroupCommit, collection: Key, now: Now) -> bool:
 
 
 def _check_element(key: Key, data: bytes, cutoff: Stamp, now: Now) -> tuple[bool, int]:
-    """Whether a read shows an element, and what finding that out counts against ``LOOKED_MAX``."""
+    """Return whether an element is live, and the cost of the check in ``SCAN_BUDGET_ROWS``."""
     sibling = peek_sibling(data)
     if sibling is not None:
         _, stamp, has_value = sibling

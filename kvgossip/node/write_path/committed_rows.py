@@ -1,4 +1,4 @@
-"""Committed rows as the rest of a node sees them: entries, versions, and what of them travels."""
+"""Reads rows from a store, as decoded entries for clients or as wire items for peers."""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -14,12 +14,12 @@ from kvgossip.store.interface import StoredRow
 from kvgossip.wire.messages import InlineEntry, Offer
 
 RowError = CorruptRowError | EncodingError
-"""A row that the disk cannot give back, or that is no entry."""
+"""The errors for a row that the disk cannot read or that does not decode."""
 _new = tuple.__new__
 
 
 def _decode_with_version(seed: int, key: Key, data: bytes) -> tuple[Entry, str]:
-    """An entry and its version, which a renewal does not change."""
+    """Return an entry and its version. A TTL reset does not change the version."""
     entry = decode_entry(key, data)
     return entry, entry_version(seed, key, encode_without_touch(entry, data))
 
@@ -40,7 +40,7 @@ class ReadableStore(Protocol):
 
 
 class RowReader:
-    """Reads of one store. Each raises ``CorruptRowError`` for a row that cannot be read."""
+    """Decodes the rows of one store. Its methods raise ``CorruptRowError`` for an unreadable row."""
 
     def __init__(self, store: ReadableStore) -> None:
         self._store = store
@@ -50,17 +50,17 @@ class RowReader:
         return None if data is None else decode_entry(key, data)
 
     def read(self, key: Key) -> tuple[Entry, str] | None:
-        """An entry and its version, which is the same on every node that holds the same."""
+        """Return an entry and its version, which is equal on all nodes that store the same entry."""
         data, seed = self._store.get(key), self._store.digest_seed
         if data is None:
             return None
         entry = decode_entry(key, data)
-        if data[0] == COUNTER_FORMAT or data[1] & TOUCH_FLAG:  # seldom, and cheap to see
+        if data[0] == COUNTER_FORMAT or data[1] & TOUCH_FLAG:  # rare, and cheap to detect
             data = encode_without_touch(entry, data)
         return entry, entry_version(seed, key, data)
 
     def read_many(self, keys: Sequence[Key]) -> list[tuple[Entry, str] | RowError | None]:
-        """The entries and versions of ``keys``, read together; an error stands in the place of its key."""
+        """Read several entries and versions in one batch. A key that fails yields its error."""
         seed = self._store.digest_seed
         try:
             return [
@@ -101,11 +101,11 @@ class RowReader:
         return self._store.scan(start, end, rows_max=rows_max, bytes_max=bytes_max)
 
     def load(self, key: Key, inline_bytes_max: int) -> InlineEntry | Offer | None:
-        """An entry as it travels: whole, or offered if it is larger than that."""
+        """Return an entry for sending: inline, or as an ``Offer`` if it exceeds ``inline_bytes_max``."""
         return self._pack(key, self._store.get(key), inline_bytes_max)
 
     def load_many(self, keys: Sequence[Key], inline_bytes_max: int) -> list[InlineEntry | Offer | None]:
-        """The entries of ``keys`` as they travel, read together. One corrupt row fails all."""
+        """Like ``load``, for several keys in one batch. One corrupt row fails the whole call."""
         found = zip(keys, self._store.get_many(keys), strict=True)
         return [
             _new(InlineEntry, (key, data))

@@ -1,8 +1,8 @@
-"""Writes of numbers that clients add to, and of elements: PUT, DELETE, ``add`` and the touch of a key.
+"""Stages writes to counters and collection elements (PUT, DELETE, increment), and TTL resets.
 
-What each makes of an entry is in ``model/crdt/mutations.py``. Here it is staged, with what follows from it
-for the set or map as a whole: a write whose stamp has passed the end moves that on, and whoever removes the
-last element removes the end.
+``model/crdt/mutations.py`` computes the new entries. This module stages them and maintains the expiry of the
+enclosing set or map: a write whose HLC timestamp is already past the expiry pushes it back, and removing the
+last element clears it.
 """
 
 from kvgossip.errors import CorruptRowError, EncodingError
@@ -27,13 +27,13 @@ from kvgossip.node.write_path.key_state import KeyState
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 
 SHARDS_WARNING_COUNT = 1_000
-"""With this many parts, each add to a number sends 48 kB to each member. So the log names the number."""
+"""A counter with this many shards is logged, because each increment sends 48 kB to every member."""
 
 
 def stage_put(
     group_commit: GroupCommit, write: Write, now: Now, prefetched: PrefetchedRows
 ) -> Written | NoChange | Rejected:
-    """PUT or DELETE an element, or a key that was added to. Raises ``CorruptRowError``."""
+    """PUT or DELETE a collection element or a counter. Raises ``CorruptRowError``."""
     key, value = write.key, write.value
     state = KeyState(group_commit, key, now, prefetched)
     rejection = state.check_condition(write.condition)
@@ -59,7 +59,7 @@ def stage_put(
 def stage_increment(
     group_commit: GroupCommit, increment: Increment, now: Now, effects: EffectQueue
 ) -> Written | Rejected:
-    """Add to a number, or answer a repeat of that. Raises ``CorruptRowError``."""
+    """Increment a counter, or replay the result of a retried increment. Raises ``CorruptRowError``."""
     record_state = (
         None if increment.idempotency_key is None else KeyState(group_commit, increment.idempotency_key, now)
     )
@@ -104,7 +104,7 @@ def stage_increment(
 
 
 def stage_touch(group_commit: GroupCommit, touch: Touch, now: Now) -> Written | NoChange | Rejected:
-    """Let a ``kv`` key expire at another time. Raises ``CorruptRowError``."""
+    """Change the expiry time of a ``kv`` key. Raises ``CorruptRowError``."""
     assert kind_of(touch.key) is Kind.KV, "no other key is renewed by itself"
     state = KeyState(group_commit, touch.key, now)
     if state.entry is None or state.value is None:
@@ -118,7 +118,7 @@ def stage_touch(group_commit: GroupCommit, touch: Touch, now: Now) -> Written | 
 
 
 def _may_have_elements(group_commit: GroupCommit, collection: Key, now: Now) -> bool:
-    """The removal is staged already, so another row that cannot be read must not fail it."""
+    """Like ``has_elements``, but a corrupt row must not fail the removal that is already staged."""
     try:
         return has_elements(group_commit, collection, now)
     except (CorruptRowError, EncodingError):
@@ -130,9 +130,9 @@ def _shard_count(entry: Register | CounterEntry | None) -> int:
 
 
 def _extend_expiry_past_write(group_commit: GroupCommit, state: KeyState) -> KeyState:
-    """What is held, once the end of its set or map comes after the next write.
+    """Ensure that the collection expires after the next write's timestamp. Return the new state.
 
-    The stamps of a node may be ahead of its clock.
+    This is needed because a node's HLC can be ahead of its wall clock.
     """
     if state.collection is None or state.expiry is None or not state.is_hlc_past_expiry:
         return state

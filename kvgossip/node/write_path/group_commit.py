@@ -1,14 +1,15 @@
-"""Staging: group commit, and the state that a writing path sees.
+"""Group commit: batches staged writes, and gives the write path a view that includes them.
 
-Writes gather while a batch is in flight; then one batch goes out with all of them, the node clock and the
-last stamp in it. A path that writes sees the rows staged before it; readers see committed rows only. What was
-decided on staged rows is answered when their batch is durable, even if it was a refusal.
+While one batch is in flight to the disk, new writes collect in the open batch. That batch is then committed
+atomically with the node clock and the last HLC timestamp. The write path sees staged rows, but readers see
+only committed ones. Any result that depends on staged rows, even a rejection, is delivered only when their
+batch is durable.
 
-If a commit fails for certain, everything staged is discarded, because later rows were built on it, and the
-clock goes back to the committed one. If its outcome is unknown, the node takes no more writes.
+If a commit definitely fails, both batches are discarded, because later rows were built on earlier ones, and
+the node clock reverts to the committed one. If the outcome is unknown, the node accepts no more writes.
 
-Invariants: at most one batch is in flight. ``committed_clock`` speaks for committed rows only; ``clock`` for
-the staged ones as well.
+Invariants: at most one batch is in flight. ``committed_clock`` covers only committed rows, and ``clock`` also
+covers staged rows.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -40,19 +41,20 @@ from kvgossip.wire.messages import InlineEntry
 
 META_STAMP = "stamp"
 META_TYPES = "types"
-"""There once this directory has held an entry that release 0.2.0 does not know: a number that was added to, a
-touch, a set or a map."""
+"""Exists once the directory has stored an *extended type*, which release 0.2.0 cannot read: a counter, a
+touch, a set or a map.
+"""
 
 META_HISTORY = "history"
-"""There once this directory has held a row of the history, which release 0.3.0 does not know."""
+"""Exists once the directory has stored a history row, which release 0.3.0 cannot read."""
 
 PrefetchedRows = Mapping[Key, bytes | None]
-"""Committed rows that were read together; None where there is none."""
+"""Committed rows that were read in one batch. None means that the key has no row."""
 NO_PREFETCH: PrefetchedRows = {}
 RowSummaries = Mapping[Key, RowSummary | None]
-"""Their marks."""
+"""The summaries of committed rows that were read in one batch."""
 _UNKNOWN_SUMMARY = RowSummary(0, STAMP_ZERO)
-"""Decides nothing, like the mark of a number that was added to."""
+"""A summary without a timestamp, like a counter's, which forces the slow merge path."""
 SCAN_ROWS_FIRST = 4
 """Most scans end at one of their first rows."""
 SCAN_ROWS = 256
@@ -63,15 +65,15 @@ _KV = int(Kind.KV)
 
 @dataclass(slots=True)
 class PendingBatch:
-    """What becomes durable together, and the answers that wait for it."""
+    """The changes of one commit, and the responses that wait for it."""
 
     clock: NodeClock
     stamp: Stamp = STAMP_ZERO
-    """The last one that was used when the batch went out."""
+    """The last HLC timestamp at the time when the commit began."""
     dots: set[Dot] = field(default_factory=set)
-    """Dots that are to enter the clock: all at once when the batch goes out, which is much cheaper."""
+    """Dots not yet added to ``clock``. Adding them all at commit time is much cheaper."""
     changed_writers: set[ReplicaId] = field(default_factory=set)
-    """The replicas whose part of the clock has grown."""
+    """The writers whose entry in the node clock has grown."""
     rows: dict[Key, StagedRow] = field(default_factory=dict)
     meta: dict[str, bytes | None] = field(default_factory=dict)
     leaf_corrections: list[LeafCorrection] = field(default_factory=list)
@@ -85,22 +87,22 @@ class PendingBatch:
 
 
 class GroupCommit:
-    """The committed state of a store with up to two batches on top: one in flight, one gathering."""
+    """A store's committed state, overlaid with the in-flight batch and the open batch."""
 
     def __init__(
         self, store: Store, make_writer: Callable[[NodeClock], DotIssuer], *, tuning: Tuning
     ) -> None:
-        """``make_writer``: from the clock that the store holds."""
+        """``make_writer`` creates the dot issuer from the stored node clock."""
         self._store = store
         self.digest_seed = store.digest_seed
         stamp = store.get_meta(META_STAMP)
         self._clock_record = ClockRecord(store)
         self.committed_clock = self._clock_record.clock
         self._clock_hash_cache: tuple[NodeClock, int] | None = None
-        """The committed clock for which the hash was computed last, and that hash."""
+        """The committed clock that was hashed last, and its hash."""
         self._is_clock_reset = False
         self.has_extended_types = store.get_meta(META_TYPES) is not None
-        """True if the record ``META_TYPES`` is there or staged."""
+        """True if the record ``META_TYPES`` is committed or staged."""
         self.has_history = store.get_meta(META_HISTORY) is not None
         self.hlc = HlcSource(
             STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
@@ -113,11 +115,11 @@ class GroupCommit:
         self.scan_hints = ScanHints()
         self.gc_index = GcIndex(store, self.stage_meta, self.is_meta_staged)
 
-    # -- what a writing path sees
+    # -- reads that include staged changes
 
     @property
     def clock(self) -> NodeClock:
-        """The clock with all dots staged so far; see ``holds`` for the cheap question."""
+        """The node clock including all staged dots. ``has_applied`` is cheaper for checking a few dots."""
         pending = self._open_batch
         if pending.dots:
             pending.changed_writers.update([writer for writer, _ in pending.dots])
@@ -127,7 +129,10 @@ class GroupCommit:
 
     @property
     def committed_clock_hash(self) -> int:
-        """Computed when it is asked for, because a clock may name thousands of replicas."""
+        """The hash of the committed clock.
+
+        It is computed lazily, as a clock may list thousands of writers.
+        """
         if self._clock_hash_cache is None or self._clock_hash_cache[0] is not self.committed_clock:
             self._clock_hash_cache = (
                 self.committed_clock,
@@ -136,8 +141,10 @@ class GroupCommit:
         return self._clock_hash_cache[1]
 
     def reset_node_clock(self) -> None:
-        """The clock may speak for rows that are lost. Whoever calls this stages the dots of all that are
-        left."""
+        """Reset the node clock after data loss, because it may cover dots whose rows are gone.
+
+        The caller must then stage the dots of all surviving rows.
+        """
         self.committed_clock = self._open_batch.clock = NodeClock()
         self._clock_record.force_full_write()
         self._is_clock_reset = True
@@ -148,13 +155,13 @@ class GroupCommit:
         return pending.dots.issuperset(pending.clock.uncovered(dots))
 
     def missing_dots(self, dots: Iterable[Dot]) -> set[Dot]:
-        """Those of ``dots`` whose effect is neither staged nor committed."""
+        """Return the dots whose effect is neither staged nor committed."""
         pending = self._open_batch
         return set(pending.clock.uncovered(dots)) - pending.dots
 
     @property
     def disk_full_reason(self) -> str | None:
-        """Why the disk has no room for values; None if it has."""
+        """Why the disk has no space for values, or None if it has."""
         return self._store.full_reason
 
     @property
@@ -162,7 +169,7 @@ class GroupCommit:
         return self._open_batch.bytes_count + (self._in_flight.bytes_count if self._in_flight else 0)
 
     def find(self, key: Key, prefetched: PrefetchedRows = NO_PREFETCH) -> bytes | None:
-        """The entry as the staged rows leave it; it may have been read ``ahead``.
+        """Return the encoded entry of ``key``: the staged row, or else the prefetched or stored one.
 
         Raises ``CorruptRowError``.
         """
@@ -172,7 +179,7 @@ class GroupCommit:
         return prefetched[key] if key in prefetched else self._store.get(key)
 
     def find_summary(self, key: Key, prefetched: RowSummaries) -> RowSummary | None:
-        """Digest and stamp of the entry, as the staged rows leave it. Raises ``CorruptRowError``."""
+        """Like ``find``, but return only the row summary. Raises ``CorruptRowError``."""
         row = self._staged_row(key)
         if row is not None:
             if row.data is None or row.digest is None:
@@ -183,15 +190,16 @@ class GroupCommit:
         )
 
     def summary_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
-        """The mark of an entry that was read. Cheaper than ``find_mark``."""
+        """Build the summary of an entry that has already been read. Cheaper than ``find_summary``."""
         if not self.gc_index.is_complete:
             return self.find_summary(key, {}) or RowSummary(digest, entry.stamp)
         return RowSummary(digest, entry.stamp, gc_deadline_of(entry))
 
     def prefetch(self, keys: Sequence[Key]) -> PrefetchedRows:
-        """The committed rows of those ``keys`` that nothing staged replaces: cheaper than one by one.
+        """Read the committed rows of all unstaged ``keys`` in one batch, which is cheaper than ``find``.
 
-        They hold until the next batch is published. Empty if one of them cannot be read: ``find`` says why.
+        The result is valid until the next commit is published. It is empty if any row is corrupt, and
+        ``find`` then raises the error for that key.
         """
         unstaged = self._unstaged(keys)
         try:
@@ -200,7 +208,7 @@ class GroupCommit:
             return NO_PREFETCH
 
     def prefetch_summaries(self, keys: Sequence[Key]) -> RowSummaries:
-        """The marks of the same rows: cheaper still."""
+        """Like ``prefetch``, but read only the row summaries, which is cheaper still."""
         unstaged, seed = self._unstaged(keys), self.digest_seed
         try:
             summaries = self._store.get_summaries([(key_hash(seed, key), key) for key in unstaged])
@@ -209,7 +217,7 @@ class GroupCommit:
         return dict(zip(unstaged, summaries, strict=True))
 
     def scan(self, start: Key, end: Key) -> Iterator[tuple[Key, bytes]]:
-        """Rows with ``start <= key < end`` as the staged rows leave them, in no order, some twice.
+        """Yield the rows with ``start <= key < end``, including staged ones, unordered and with duplicates.
 
         Raises ``CorruptRowError``.
         """
@@ -236,7 +244,7 @@ class GroupCommit:
         return self._staged_row(key) is not None
 
     def staged_keys(self) -> Iterator[Key]:
-        """The keys of all staged rows, in no order, some twice."""
+        """Yield the keys of all staged rows, unordered and possibly with duplicates."""
         yield from self._open_batch.rows
         if self._in_flight is not None:
             yield from self._in_flight.rows
@@ -263,11 +271,12 @@ class GroupCommit:
         is_renewal: bool = False,
         old_size: int = 0,
     ) -> int:
-        """Replace the entry of ``key`` by one that includes it. Its dots are staged by ``stage_dots``.
+        """Stage ``entry``, which must subsume the key's current entry, and return its digest.
 
-        ``replaced`` is the mark of what ``find`` answered. ``keeps_data``: it is the same entry, which lacks
-        its due. ``overtaken``: writes that its sender said it has overtaken. ``old_size``: the bytes of the
-        replaced one, if they are known. Returns the digest of the new entry.
+        The caller stages the entry's dots separately. ``replaced`` is the summary of the row that ``find``
+        returned, and ``old_size`` its size if known. ``keeps_data`` means that the entry is unchanged and
+        only needs its GC deadline indexed. ``superseded`` lists the dots that the sender reported the entry
+        to replace.
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
@@ -308,10 +317,10 @@ class GroupCommit:
     def stage_value(
         self, inline: InlineEntry, entry: LwwRegister, summaries: RowSummaries, source: Address
     ) -> int | None:
-        """``stage_entry`` for the usual entry of a peer: a ``kv`` value without a touch, whose stamp is later
-        than that of the committed row. Returns its digest.
+        """The fast path of ``stage_entry``, for a peer's untouched ``kv`` value that beats the stored row.
 
-        None, and nothing is staged, for any other entry, and if its key is staged or not among the ``marks``.
+        Return the digest. For any other entry, or a key that is already staged or not in ``summaries``, stage
+        nothing and return None.
         """
         (key, data), value, pending = inline, entry.value, self._open_batch
         if value is None or entry.touch is not None or key[0] != _KV or key in pending.rows:
@@ -331,9 +340,10 @@ class GroupCommit:
         return digest
 
     def stage_removal(self, key: Key, replaced: RowSummary, *, source: Address | None = None) -> None:
-        """Remove the row of ``key``, whose mark ``find_mark`` has answered, without a trace.
+        """Remove a row without leaving a tombstone. ``replaced`` must come from ``find_summary``.
 
-        ``source``: the peer that has found its values dead. None if it shows no value, so nobody need know.
+        ``source`` is the peer that identified the row as stale. It is None if the row has no live value, in
+        which case watches need no notification.
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
@@ -347,17 +357,17 @@ class GroupCommit:
         )
 
     def advance_hlc(self, stamp: Stamp) -> None:
-        """Have it durable soon that no later write gets a stamp up to this one."""
+        """Raise the HLC to ``stamp`` and persist it, so that all later writes get a higher timestamp."""
         self.hlc.raise_to(stamp)
         self.stage_meta(META_STAMP, self.hlc.last.to_bytes(8, "big"))
 
     def stage_own_dot(self, dot: Dot) -> None:
-        """A dot of the writer was used."""
+        """Add a dot that this node has just issued to the node clock."""
         self._open_batch.dots.add(dot)
         self.writer.record_issued(dot)
 
     def stage_dots(self, dots: Iterable[Dot]) -> None:
-        """The effect of ``dots``, which came from elsewhere, is held once this batch is durable."""
+        """Add dots from other nodes to the node clock. Their effects must be in the same batch."""
         pending = self._open_batch
         for dot in pending.clock.uncovered(dots):
             if self.writer.is_own(dot.writer) and dot not in pending.dots:
@@ -365,11 +375,11 @@ class GroupCommit:
             pending.dots.add(dot)
 
     def stage_many_dots(self, dots: list[Dot]) -> None:
-        """``stage_dots``, at a lower cost if the clock has no room for most of them."""
+        """Like ``stage_dots``, but cheaper if most of the dots exceed the clock's interval limit."""
         self.stage_dots(self._open_batch.clock.recordable_dots(dots))
 
     def stage_clock(self, clock: NodeClock) -> None:
-        """Take over a peer's clock as a whole: the exchange with it is complete."""
+        """Merge a peer's node clock into the local one, for example after a complete exchange."""
         self.detect_writer_conflict(clock.max_counter)
         previous, pending = self.clock, self._open_batch
         pending.clock = previous.join(clock)
@@ -380,47 +390,50 @@ class GroupCommit:
         )
 
     def detect_writer_conflict(self, greatest: Callable[[ReplicaId], int]) -> None:
-        """Somebody has seen dots of each replica up to ``greatest``: more of this node than it has issued?"""
+        """Switch to a new writer ID if a client or peer has seen dots that this node never issued.
+
+        ``greatest`` returns the highest dot counter that the client or peer has seen from a writer.
+        """
         if self.writer.has_conflict(greatest):
             self.renew_writer("a client or peer has seen later writes under this ID")
 
     def renew_writer(self, reason: str) -> None:
-        """Somebody else issues dots under an id of this node."""
+        """Switch to a new writer ID, because another node has issued dots under the current one."""
         self.writer.renew(reason)
         self.stage_writer()
 
     def stage_writer(self) -> None:
-        """Write the record of the kept id with the next batch."""
+        """Stage the persistent writer ID for the next commit."""
         self.stage_meta(META_WRITER, self.writer.record())
 
     def stage_meta(self, name: str, data: bytes | None) -> None:
         self._open_batch.meta[name] = data
 
     def mark_extended_types(self) -> None:
-        """An entry is staged that release 0.2.0 does not know."""
+        """Record that the directory now has an entry that release 0.2.0 cannot read."""
         if not self.has_extended_types:
             self.has_extended_types = True
             self.stage_meta(META_TYPES, b"\1")
 
     def mark_history(self) -> None:
-        """A record, a policy or a purge marker is staged."""
+        """Record that the directory now has a history record, a policy or a purge marker."""
         if not self.has_history:
             self.has_history = True
             self.stage_meta(META_HISTORY, b"\1")
 
     def is_meta_staged(self, name: str) -> bool:
-        """True if another version of a record is on its way to the disk."""
+        """Return True if a metadata record has an uncommitted change."""
         return name in self._open_batch.meta or (self._in_flight is not None and name in self._in_flight.meta)
 
     def find_meta(self, name: str) -> bytes | None:
-        """A record as the staged batches leave it."""
+        """Return a metadata record, including staged changes."""
         for pending in (self._open_batch, self._in_flight):
             if pending is not None and name in pending.meta:
                 return pending.meta[name]
         return self._store.get_meta(name)
 
     def handle_reseeded(self) -> None:
-        """The store has computed its digests anew, of another seed; no batch was in flight."""
+        """Rehash the open batch after the store has changed its digest seed. No batch may be in flight."""
         self.digest_seed, self._clock_hash_cache = self._store.digest_seed, None
         for key, row in self._open_batch.rows.items():
             row.hash = self.hash_of(key)
@@ -430,7 +443,7 @@ class GroupCommit:
             )
 
     def stage_leaf_correction(self, correction: LeafCorrection) -> None:
-        """Correct the tree, which differs from the rows."""
+        """Stage a correction for a Merkle leaf that does not match its rows."""
         self._open_batch.leaf_corrections.append(correction)
 
     @property
@@ -447,22 +460,22 @@ class GroupCommit:
         )
 
     def stage_result(self, ticket: Ticket, result: Result) -> None:
-        """Answer with the gathering batch: the result was decided on what is staged."""
+        """Deliver ``result`` once the open batch is durable, since it may depend on staged rows."""
         self._open_batch.results.append((ticket, result))
 
     def stage_job(self, job: MergeJob) -> None:
-        """``job`` ends when everything staged so far is durable."""
+        """Finish ``job`` once everything staged so far is durable."""
         self._open_batch.jobs.append(job)
 
     # -- the commit
 
     def begin_commit(self) -> Batch | None:
-        """The next batch for the disk, if one has gathered and none is in flight."""
+        """Close the open batch and return it, unless it is empty or another batch is in flight."""
         pending = self._open_batch
         if self._in_flight is not None or not self._has_changes(pending):
             return None
         clock = self.clock
-        changes: list[RowChange] = [  # a row that was made and removed again is no change
+        changes: list[RowChange] = [  # skip rows that were created and removed in the same batch
             row for row in pending.rows.values() if row.data is not None or row.old_digest is not None
         ]
         batch = Batch(changes, pending.meta, pending.leaf_corrections)
@@ -477,7 +490,7 @@ class GroupCommit:
         return batch
 
     def finish_commit(self, batch: Batch) -> PendingBatch:
-        """The batch in flight is durable: show it to readers. Returns what it held."""
+        """Publish the in-flight batch to readers now that it is durable, and return its contents."""
         pending = self._in_flight
         assert pending is not None
         self._store.publish(batch)
@@ -488,18 +501,18 @@ class GroupCommit:
 
     @property
     def has_ready_responses(self) -> bool:
-        """True if there are answers that need no commit: all that they were decided on is durable already."""
+        """True if responses are waiting that depend only on durable state, and so need no commit."""
         pending = self._open_batch
         return self._in_flight is None and pending.has_waiters and not self._has_changes(pending)
 
     def take_ready_responses(self) -> PendingBatch:
-        """What waits for these answers. Only if there are any."""
+        """Drain those responses. Call this only if ``has_ready_responses`` is True."""
         pending = self._open_batch
         self._open_batch = PendingBatch(pending.clock)
         return pending
 
     def discard(self) -> list[PendingBatch]:
-        """Forget everything staged; the clock goes back to the committed one. Returns what was dropped."""
+        """Drop and return both batches, and revert to the committed node clock, HLC and dot counter."""
         dropped = [pending for pending in (self._in_flight, self._open_batch) if pending is not None]
         self._in_flight = None
         self._clock_record.force_full_write()

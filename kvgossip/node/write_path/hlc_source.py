@@ -1,8 +1,9 @@
-"""The stamps of a node's writes: each is later than all that the node has used or seen (``model/causality/hlc.py``).
+"""The node's hybrid logical clock (``model/causality/hlc.py``), which timestamps local writes.
 
-A stamp is *ahead* if it is beyond the drift limit, so it is not from a clock that is right. One that comes
-from elsewhere does not pull this node along. If this node's own clock was ahead, its stamps are given up once
-that shows. But they never go back to a time up to which others have forgotten tombstones.
+Each timestamp is later than all that the node has used or seen. The exception is a timestamp that is *ahead*:
+further in the future than the drift limit, so that it must come from a wrong clock. A remote one does not
+advance the HLC. If the local clock was wrong, the HLC is reset once that becomes apparent, but never to
+before the time up to which other nodes have collected tombstones.
 """
 
 from collections.abc import Sequence
@@ -12,19 +13,19 @@ from kvgossip.node.interface.effects import Now
 
 
 class HlcSource:
-    """The greatest stamp of a node: as it is on the disk, and with what is staged."""
+    """The highest HLC timestamp of a node, both as committed and including staged writes."""
 
     def __init__(self, committed: Stamp, *, drift_ms_max: int) -> None:
         self._drift_ms_max = drift_ms_max
         self.committed = committed
-        """As the disk has it. No later write gets a stamp up to this one, unless it is given up."""
+        """The persisted timestamp. All later writes get a higher one, unless the HLC is reset."""
         self.last = committed
-        """As it is once all that is staged is durable."""
+        """The timestamp including staged writes."""
         self._gc_floor = STAMP_ZERO
-        """Others have forgotten tombstones up to this stamp."""
+        """Other nodes have collected tombstones up to this timestamp."""
         self.reset_count = 0
         self.ahead_count = 0
-        """Stamps from elsewhere that were ahead."""
+        """How many remote timestamps were beyond the drift limit."""
 
     def is_ahead(self, stamp: Stamp, now: Now) -> bool:
         return stamp_ms(stamp) > now.wall_ms + self._drift_ms_max
@@ -32,40 +33,42 @@ class HlcSource:
     # -- local writes
 
     def next(self, now: Now, *, above: Stamp) -> Stamp:
-        """A stamp for a local write that replaces an entry with the stamp ``above``."""
+        """Return a timestamp for a local write that replaces an entry with the timestamp ``above``."""
         if self.last >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
             self.reset_if_ahead(now)
         return next_stamp(self.last, wall_ms=now.wall_ms, above=above)
 
     def use(self, stamp: Stamp, now: Now) -> None:
-        """A local write has taken ``stamp``. If an entry from a fast clock has raised it, ``last`` stays."""
+        """Advance the HLC to a write's timestamp, unless an entry from a fast clock forced it ahead."""
         if stamp > self.last and stamp >> LOGICAL_BITS <= now.wall_ms + self._drift_ms_max:
             self.last = stamp
 
-    # -- what is heard
+    # -- remote timestamps
 
     def observe(self, remote: Stamp, now: Now) -> None:
-        """A stamp came from elsewhere."""
+        """Advance the HLC to a remote timestamp, unless it is beyond the drift limit."""
         self.ahead_count += self.is_ahead(remote, now)
         self.last = observe_stamp(self.last, remote, wall_ms=now.wall_ms, drift_ms_max=self._drift_ms_max)
 
     def observe_all(self, remote: Sequence[Stamp], now: Now) -> None:
-        """Several did. The latest one is all that counts, unless it is ahead."""
+        """Observe several timestamps. Only the latest matters, unless it is beyond the drift limit."""
         latest = max(remote, default=STAMP_ZERO)
         for stamp in remote if self.is_ahead(latest, now) else (latest,):
             self.observe(stamp, now)
 
     def set_gc_floor(self, until: Stamp) -> None:
-        """Others have forgotten tombstones up to ``until``: a write with an earlier stamp could lose to one
-        that is still somewhere."""
+        """Record that other nodes have collected tombstones up to ``until``.
+
+        A write with an earlier timestamp could lose to such a tombstone on a node that still has it.
+        """
         self._gc_floor = until
 
     def raise_to(self, stamp: Stamp) -> None:
-        """No later write gets a stamp up to this one."""
+        """Ensure that all later writes get a timestamp above ``stamp``."""
         self.last = max(stamp, self.last)
 
     def reset_if_ahead(self, now: Now) -> None:
-        """Begin anew if the last stamp is ahead: the clock was wrong when it was used."""
+        """Reset the HLC if it is beyond the drift limit, which shows that the wall clock was wrong."""
         if self.is_ahead(self.last, now):
             self.last = STAMP_ZERO if self.is_ahead(self._gc_floor, now) else self._gc_floor
             self.reset_count += 1
@@ -73,9 +76,9 @@ class HlcSource:
     # -- the commit
 
     def handle_committed(self, stamp: Stamp) -> None:
-        """``stamp`` was the last one when the batch that is durable now went out."""
+        """Record the timestamp that a commit has persisted."""
         self.committed = stamp
 
     def rollback(self) -> None:
-        """What was staged was discarded."""
+        """Revert to the committed timestamp after the staged writes were discarded."""
         self.last = self.committed

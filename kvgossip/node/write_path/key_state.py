@@ -1,4 +1,4 @@
-"""What the staged rows hold of a key that a client changes, and how the change is staged."""
+"""The read-modify-write helper for counters, collection elements and TTL resets."""
 
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
@@ -15,7 +15,7 @@ from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 
 
 class KeyState:
-    """A ``kv`` key or an element, as this node holds it. Raises ``CorruptRowError``."""
+    """The state of a ``kv`` key or an element, including staged changes. Raises ``CorruptRowError``."""
 
     def __init__(
         self, group_commit: GroupCommit, key: Key, now: Now, prefetched: PrefetchedRows = NO_PREFETCH
@@ -23,24 +23,24 @@ class KeyState:
         self.key = key
         self.now = now
         self.collection = collection_of(key) if is_element(key) else None
-        """The key of the set or map that it is in."""
+        """The key of the enclosing set or map, if any."""
         self.expiry = (
             None
             if self.collection is None
             else find_collection_expiry(group_commit, self.collection, prefetched)
         )
-        """When that ends."""
+        """The expiry of that collection."""
         self.cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(now.wall_ms)
         self.data = group_commit.find(key, prefetched)
         entry = None if self.data is None else decode_entry(key, self.data)
         assert not isinstance(entry, CollectionExpiry), "the row of a whole is no element"
         self.entry: Register | CounterEntry | None = entry
         self.value = visible_value(entry, now.wall_ms, cutoff=self.cutoff)
-        """What a read shows now."""
+        """The value that a read would return now."""
         self._group_commit = group_commit
 
     def check_condition(self, condition: Condition) -> Rejected | None:
-        """Why the change must not be made; None if ``condition`` holds."""
+        """Return a rejection if the precondition fails, or None if it holds."""
         if condition is NO_CONDITION:
             return None
         etag = None
@@ -53,13 +53,13 @@ class KeyState:
 
     @property
     def is_hlc_past_expiry(self) -> bool:
-        """True if a write now would come after the end of its set or map, which is still ahead."""
+        """True if the next write's timestamp is past the collection's expiry, but the wall clock is not."""
         return self.expiry is not None and is_stamp_past_expiry(
             self.expiry, self._next_stamp(), self.now.wall_ms
         )
 
     def next_write_event(self) -> WriteEvent:
-        """The name and stamp of a change of this key."""
+        """Return the dot and timestamp for the next write to this key."""
         return WriteEvent(
             self._group_commit.writer.next_dot(), self._next_stamp(), self.now.wall_ms, self.cutoff
         )
@@ -72,7 +72,7 @@ class KeyState:
         is_renewal: bool = False,
         expires_ms: int = 0,
     ) -> Written | Rejected:
-        """Put ``entry`` in the place of what is held."""
+        """Stage ``entry`` as the key's new state."""
         group_commit, key, data = self._group_commit, self.key, encode_entry(entry)
         if event.stamp > STAMP_MAX:
             detail = "the entry has the highest possible timestamp (year 3000)"
@@ -95,7 +95,7 @@ class KeyState:
         )
 
     def _next_stamp(self) -> Stamp:
-        """Above all stamps of the entry, and of its set or map: a wrong clock may have made them."""
+        """Return a timestamp above those of the entry and its collection, even if a fast clock set them."""
         above = STAMP_ZERO if self.entry is None else self.entry.last_stamp
         if self.expiry is not None:
             above = max(above, self.expiry.stamp, self.expiry.before)
@@ -109,7 +109,7 @@ class KeyState:
 def find_collection_expiry(
     group_commit: GroupCommit, collection: Key, prefetched: PrefetchedRows = NO_PREFETCH
 ) -> Expiry | None:
-    """When a set or map ends, as the staged rows leave it. Raises ``CorruptRowError``."""
+    """Return the expiry of a set or map, including staged changes. Raises ``CorruptRowError``."""
     data = group_commit.find(collection, prefetched)
     if data is None:
         return None

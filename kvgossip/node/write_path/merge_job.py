@@ -1,4 +1,4 @@
-"""A merge job: the entries of one message from a peer, and what waits until they are durable."""
+"""Merge jobs, which track the entries of one peer message until they are durable and acknowledged."""
 
 from dataclasses import dataclass, field
 
@@ -11,7 +11,7 @@ from kvgossip.wire.messages import DeliveryConfirmation, RumorPush
 
 @dataclass(frozen=True, slots=True)
 class RumorOrigin:
-    """Entries came by a rumor push; its sender waits for the feedback."""
+    """The entries came in a gossip push, whose sender is waiting for an acknowledgment."""
 
     sequence: int
     confirmation: DeliveryConfirmation | None = None
@@ -29,10 +29,10 @@ class RumorOrigin:
 
 @dataclass(frozen=True, slots=True)
 class FetchOrigin:
-    """Entries came as an answer in our own exchange.
+    """The entries were fetched in an anti-entropy exchange that this node initiated.
 
-    ``frontier`` names the one that was in effect here then. ``is_behind``: the sender has missed it, so what
-    it brings is judged (``model/gc/resurrection.py``).
+    ``horizon_id`` identifies the local GC horizon at that time. ``is_behind`` is True if the sender has
+    missed that horizon, so that its entries must be checked for deleted data (``model/gc/resurrection.py``).
     """
 
     session: int
@@ -43,10 +43,10 @@ class FetchOrigin:
 
 @dataclass(frozen=True, slots=True)
 class GiveOrigin:
-    """Entries were given to us in an exchange of the sender.
+    """The entries were pushed in a ``Give`` message, in an exchange that the sender initiated.
 
-    ``later``: keys whose stamp, as the sender said, is later than that of our row at the same hash.
-    ``frontier`` and ``is_behind``: as above.
+    ``newer_keys`` are the keys for which the sender reported a later timestamp than the local row with the
+    same hash has. ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
     """
 
     session: int
@@ -61,23 +61,23 @@ Origin = RumorOrigin | FetchOrigin | GiveOrigin
 
 @dataclass(slots=True)
 class MergeJob:
-    """The entries of one message on their way to the disk. ``origin`` says what follows then."""
+    """The merge state of one message. ``origin`` determines the response after the commit."""
 
     sender: Address
     origin: Origin
     was_new: bytearray
-    """One byte an item, in the order of the message: 1 if it changed anything."""
+    """One byte per item, in message order: 1 if the item changed the local state."""
     stale_results: dict[int, int] = field(default_factory=dict)
-    """By index, what is not ``ALIVE`` of an entry that was judged."""
+    """The result of the stale-row check, by index, for the items that did not pass it."""
     rejected_count: int = 0
     is_disk_full: bool = False
-    """True if a value was refused because the disk is full."""
+    """True if a value was rejected because the disk is full."""
     outdated_at_sender: list[Key] = field(default_factory=list)
     """Keys whose merged entry differs from what the sender holds."""
     updates: list[tuple[Key, int]] = field(default_factory=list)
-    """(key, digest) of each merge that was news."""
+    """The key and digest of each entry that the merge changed."""
     superseded: dict[int, NodeClock] = field(default_factory=dict)
-    """By index, the writes that an entry has overtaken, as its sender says."""
+    """The dots that the sender reports each item to have superseded, by index."""
     fetching: dict[tuple[Key, int], int] = field(default_factory=dict)
     """Large entries that were offered and are being fetched: (key, digest) to the item's index."""
 
@@ -87,7 +87,7 @@ class MergeJob:
 
     @property
     def stale_flags(self) -> bytes:
-        """One verdict for each item; empty if all are alive."""
+        """The result of the stale-row check as one byte per item, or empty if all items passed."""
         if not self.stale_results:
             return b""
         return bytes(self.stale_results.get(index, ROW_VALID) for index in range(len(self.was_new)))

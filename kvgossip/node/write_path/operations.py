@@ -1,4 +1,4 @@
-"""What a client asks of its node: to write a key, to add to a number, to move an end, or to end a whole."""
+"""The write operations that a client can submit to a replica, and their preconditions."""
 
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -10,9 +10,9 @@ from kvgossip.model.ids import Key
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """What a client demands of the entry that it replaces, as this node holds it (RFC 9110, section 13.1).
+    """An HTTP-style precondition on the local version of an entry (RFC 9110, section 13.1).
 
-    Versions without quotes; ``("*",)`` means any live value, and None no demand.
+    Versions are ETags without quotes. ``("*",)`` matches any live value, and None disables the check.
     """
 
     if_match: tuple[str, ...] | None = None
@@ -20,15 +20,15 @@ class Condition:
 
     @property
     def is_compare_and_set(self) -> bool:
-        """True if the write may take the place of certain versions only.
+        """True if the write may replace only specific versions.
 
-        Of several such writes one at most succeeds, so each makes a new version. None of them is a repeat:
-        after the first one its version is gone.
+        At most one of several such writes succeeds, and it always creates a new version. They are never
+        treated as retries, because the first one removes the version that the others expect.
         """
         return self.if_match not in (None, ("*",))
 
     def holds(self, etag: str | None, *, is_live: bool) -> bool:
-        """``etag``: the version of the entry; a tombstone's is matched by nothing, as there is no value."""
+        """Evaluate the precondition for the entry with version ``etag``. A tombstone matches nothing."""
         if self.if_match is not None and not _matches(self.if_match, etag, is_live):
             return False
         return self.if_none_match is None or not _matches(self.if_none_match, etag, is_live)
@@ -42,10 +42,10 @@ NO_CONDITION = Condition()
 
 
 class Write(NamedTuple):
-    """A PUT, or with ``value`` None a DELETE.
+    """A PUT, or a DELETE if ``value`` is None.
 
-    A DELETE of an ``mv`` key without a context deletes what this node holds now; a PUT without one is
-    concurrent with everything. A write of an element replaces what this node holds.
+    On an ``mv`` key without a causal context, a DELETE removes the siblings that this node has, and a PUT is
+    concurrent with all of them. A write to a collection element replaces the local state of that element.
     """
 
     key: Key
@@ -53,23 +53,23 @@ class Write(NamedTuple):
     context: VersionVector | None = None
     condition: Condition = NO_CONDITION
     account: str = ""
-    """Who asked for it, for the history. Empty on a node without accounts."""
+    """The account that made the request, for the history. Empty on a node without accounts."""
 
 
 class Increment(NamedTuple):
-    """Add to the number of a ``kv`` key or of a field of a map."""
+    """Add ``amount`` to the counter at a ``kv`` key or map field."""
 
     key: Key
     amount: int
     expires_ms: int = 0
-    """When the number ends, if it begins with this; 0 for never."""
+    """The expiry time to set if this increment creates the counter. 0 means never."""
     condition: Condition = NO_CONDITION
     idempotency_key: Key | None = None
-    """Where to note that this was done, so that a repeat is answered and not done again."""
+    """The row in which to store the result, so that a retry returns it without incrementing again."""
 
 
 class Touch(NamedTuple):
-    """Let a ``kv`` key, or a set or map as a whole, end at another time; 0 for never."""
+    """Set the expiry time of a ``kv`` key, a set or a map. 0 removes the TTL."""
 
     key: Key
     expires_ms: int
@@ -77,9 +77,9 @@ class Touch(NamedTuple):
 
 
 class DropCollection(NamedTuple):
-    """End a set or map that has an end, as a whole: also what this node has not seen of it.
+    """Expire a set or map that has a TTL immediately, including elements that this node has not seen.
 
-    What is left of it afterwards, or if it has no end, is to be deleted element by element.
+    The caller must delete any remaining elements one by one, and all of them if the collection has no TTL.
     """
 
     key: Key

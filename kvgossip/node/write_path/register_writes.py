@@ -1,9 +1,11 @@
-"""Local writes: what a client's PUT or DELETE does to the staged state.
+"""Stages a client's PUT or DELETE on an LWW register (``kv``) or a multi-value register (``mv``).
 
-The rules: a ``kv`` write supersedes what its node had seen, whatever any clock says, because its
-stamp is above that entry's; an ``mv`` write supersedes what its client had seen and nothing else
-(``model/crdt/mv_register.py``); a limit refuses a local write that adds to an entry, and never a merge. Numbers that
-clients add to, sets and maps have rules of their own (``node/write_path/counter_writes.py``, ``ends.py``).
+* A ``kv`` write supersedes the local entry regardless of clock skew, because it gets a higher timestamp.
+* An ``mv`` write supersedes exactly the siblings in its causal context (``model/crdt/mv_register.py``).
+* Size and sibling limits reject only local writes that grow an entry. They never reject a merge.
+
+Operations on counters, sets and maps are passed on to ``node/write_path/counter_writes.py`` and
+``node/write_path/collection_expiry.py``.
 """
 
 from collections.abc import Sequence
@@ -40,7 +42,7 @@ _new = tuple.__new__
 
 
 def keys_read_by(changes: Sequence[Change]) -> list[Key]:
-    """The rows to read ahead: those that are changed, and once each those of their sets and maps."""
+    """Return the keys to prefetch: the changed keys, and the expiry row of each affected collection."""
     keys = [change.key for change in changes]
     return [*keys, *{collection_of(key): None for key in keys if key[0] > _MV and is_element(key)}]
 
@@ -48,7 +50,7 @@ def keys_read_by(changes: Sequence[Change]) -> list[Key]:
 def stage_change(
     group_commit: GroupCommit, change: Increment | Touch | DropCollection, now: Now, effects: EffectQueue
 ) -> Written | NoChange | Rejected:
-    """Refused: nothing was staged. Raises ``CorruptRowError``."""
+    """Stage an increment, touch or drop. A rejection stages nothing. Raises ``CorruptRowError``."""
     match change:
         case Increment():
             return stage_increment(group_commit, change, now, effects)
@@ -63,7 +65,7 @@ def stage_change(
 def stage_write(
     group_commit: GroupCommit, write: Write, now: Now, digest_seed: int, prefetched: PrefetchedRows
 ) -> Written | NoChange | Rejected:
-    """Refused: nothing was staged. ``ahead``: rows that were read for it. Raises ``CorruptRowError``."""
+    """Stage a PUT or DELETE. A rejection stages nothing. Raises ``CorruptRowError``."""
     key, value, context, condition, _ = write
     replaced = group_commit.find(key, prefetched)
     if key[0] == _KV and condition is NO_CONDITION and context is None and group_commit.gc_index.is_complete:
@@ -136,8 +138,11 @@ def stage_write(
 def _stage_simple_write(
     group_commit: GroupCommit, write: Write, replaced: bytes | None, above: Stamp, now: Now
 ) -> Written | None:
-    """The usual write at half the cost: of a ``kv`` key, without a condition, over nothing or over a lasting
-    value with the stamp ``above``. None if there is no stamp left."""
+    """The fast path for an unconditional ``kv`` write, at half the cost of the general one.
+
+    The key must be absent, or have a value without a TTL whose timestamp is ``above``. Return None if
+    timestamps are exhausted.
+    """
     key, dot, stamp = write.key, group_commit.writer.next_dot(), group_commit.hlc.next(now, above=above)
     if stamp > STAMP_MAX:
         return None
@@ -164,8 +169,11 @@ def _stage_simple_write(
 def _stage_removal(
     group_commit: GroupCommit, key: Key, replaced: bytes, now: Now, prefetched: PrefetchedRows
 ) -> Written | None:
-    """The usual removal at a third of the cost: of an element with one lasting value, from a set or map that
-    has no end. None for any other, and then nothing is staged."""
+    """The fast path for removing an element, at a third of the cost of the general one.
+
+    The element must have a single value without a TTL, and its collection no expiry row. Otherwise stage
+    nothing and return None.
+    """
     sibling = peek_sibling(replaced)
     if (
         sibling is None
@@ -186,7 +194,7 @@ def _stage_removal(
 
 
 def _version_digest(seed: int, key: Key, entry: Entry, data: bytes, digest: int) -> int:
-    """The digest by which clients know the version of an entry: a renewal is no other one."""
+    """Return the digest that clients see as the entry's version. A TTL reset does not change it."""
     written = encode_without_touch(entry, data)
     return digest if written is data else entry_digest(seed, key, written)
 
@@ -199,10 +207,10 @@ def _write_mv(
     now: Now,
     old_size: int,
 ) -> tuple[MvRegister, bytes, VersionVector] | Rejected:
-    """The entry, its bytes and what the client has seen; or why there is no room for it.
+    """Return the new entry, its encoding and the client's new context, or a rejection for a limit.
 
-    Only a put that adds to what is there is refused, and not for values that have expired. A delete leaves
-    one tombstone, whatever stands beside it.
+    Only a PUT that grows the entry is rejected, and expired siblings are dropped first to make room. A DELETE
+    always succeeds and adds one tombstone, however many siblings remain.
     """
     rejection = None
     old_count = 0 if current is None else len(current.siblings)

@@ -1,7 +1,7 @@
-"""What the searches for a live element remember, so that many removals from one set take linear time.
+"""Remembers where searches for a live element ended, so that emptying a set takes linear time.
 
-A search begins where the last one in the same set or map ended (``node/write_path/collection_expiry.py``). Positions are only
-hints: each search reads the rows again.
+Each search starts where the last one in the same set or map ended (``node/write_path/collection_expiry.py``).
+The positions are only hints, and every search reads the rows again.
 """
 
 from kvgossip.model.ids import Key
@@ -26,7 +26,7 @@ class ScanHints:
             del self._positions[next(iter(self._positions))]
 
     def spend(self, cost: int, now_ms: int) -> int:
-        """Add to the cost of all searches at ``now_ms``, and return that. One request has one such time."""
+        """Add ``cost`` to the total for ``now_ms`` and return it. A request uses a single ``now_ms``."""
         self._spent = cost + (self._spent if now_ms == self._spent_at_ms else 0)
         self._spent_at_ms = now_ms
         return self._spent

@@ -1,4 +1,4 @@
-"""A staged row: the change for the store, and what the replica needs to know of it once it is durable."""
+"""An uncommitted row change, with the metadata that gossip and watches need after the commit."""
 
 from dataclasses import dataclass
 
@@ -12,16 +12,16 @@ from kvgossip.store.interface import RowChange, RowSummary
 
 @dataclass(slots=True)
 class StagedRow(RowChange):
-    """An entry that waits for the disk, or with None for ``entry``, ``data`` and ``digest`` its removal."""
+    """An uncommitted entry, or a row removal if ``entry``, ``data`` and ``digest`` are None."""
 
     entry: Entry | None = None
     source: Address | None = None
-    """The peer that it came from; None for a client."""
+    """The peer that sent the entry, or None for a local change."""
     should_gossip: bool = False
     superseded: tuple[Dot, ...] = ()
-    """The writes whose place it took before they had reached everybody."""
+    """The writes that this entry replaced before they had reached all nodes."""
     is_renewal: bool = False
-    """True if only the time has changed at which the value expires."""
+    """True if only the expiry time has changed."""
 
     @property
     def superseded_dots(self) -> SupersededDots:
@@ -29,5 +29,5 @@ class StagedRow(RowChange):
 
 
 def old_fields(summary: RowSummary | None) -> tuple[int | None, int]:
-    """``old_digest`` and ``old_due`` of a row that replaces a committed one with ``mark``, or none."""
+    """Return the digest and GC deadline of the committed row that is being replaced, if there is one."""
     return (None, NEVER) if summary is None else (summary.digest, summary.gc_deadline)

@@ -1,8 +1,8 @@
-"""A local transaction: reads and writes that run in one step on the staged rows, and share one commit.
+"""Local transactions: reads and writes that run in one step on the staged rows and share a commit.
 
-Its reads see its own writes, and all others that wait for the disk. So nothing that it has read or written
-may be told to a client before its batch is durable. It is isolated on this node only: peers receive each row
-by itself, like any other write. There is no rollback.
+A transaction sees its own writes and all other uncommitted ones, so none of its results may reach a client
+before its batch is durable. It is isolated only on this node: peers receive each row separately, like any
+other write. There is no rollback.
 """
 
 from bisect import bisect_left
@@ -18,7 +18,7 @@ from kvgossip.store.interface import Store, StoredRow
 
 
 class Transaction:
-    """Valid only during the call that it is passed to."""
+    """The handle that ``Replica.transact`` passes to its callback. It is valid only during that call."""
 
     def __init__(
         self,
@@ -35,14 +35,14 @@ class Transaction:
         self._stage = stage
 
     def write(self, changes: Sequence[Change]) -> list[WriteOutcome]:
-        """Stage changes in order, each for itself."""
+        """Stage changes in order. Each succeeds or fails independently."""
         outcomes = self._stage(changes)
         self.outcomes += outcomes
         return outcomes
 
 
 class StagedStore:
-    """The reads of a store with the staged rows on top of it. ``note`` every change that is staged later."""
+    """A readable store overlaid with the staged rows. Call ``track`` for each change staged later."""
 
     def __init__(self, store: Store, group_commit: GroupCommit) -> None:
         self.digest_seed = group_commit.digest_seed
@@ -86,7 +86,7 @@ class StagedStore:
             start = until
 
     def _staged_keys(self, start: Key, end: Key, count_max: int) -> list[Key]:
-        """No scan covers more than one kind."""
+        """Return the first staged keys in a range, which must lie within one key kind."""
         index, kind = self._sorted_keys.get(start[0]), start[0]
         if index is None:
             index = self._sorted_keys[kind] = sorted(

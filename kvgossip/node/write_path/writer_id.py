@@ -1,24 +1,24 @@
-"""The writer: under which id a start issues its dots. A dot names one write for ever.
+"""Chooses the writer ID (actor) under which a node issues dots, so that no dot is ever reused.
 
-A data directory can be copied, restored, cloned or repaired, and nothing in it says so. Whoever then goes on
-under the old id names two writes by one dot, or covers writes that it has never seen. So the id for dots is
-not that of the member: a start takes a new one unless it can prove that nobody else writes, or has written,
-under the one that is kept in its directory, its *kept id*.
+A data directory can be copied, restored, cloned or repaired without any trace of that in its contents. A node
+that continued under the old ID could give two writes the same dot, or cover writes that it has never seen.
+The writer ID is therefore separate from the replica ID. After a restart, a node reuses the *persistent ID* in
+its directory only if it can verify that no other node has written under it.
 
-* An empty directory, or one that lost rows, has a new id at once. So has one at another *place*: another
-  address, machine or inode than when the id was taken. That shows every copy that was made file by file.
-* Else the start is *proven* once every member has answered that it knows no later dot of the kept id
-  (``node/lifecycle/writer_id_check.py``). Until then it writes under an id of its own, which no later start uses
+* A directory that is empty or has lost rows gets a new ID immediately. So does one whose *location* (address,
+  host or inode) has changed, which detects every file-by-file copy.
+* Otherwise the ID is verified once every member confirms that it knows no later dot under it
+  (``node/lifecycle/writer_id_check.py``). Until then the node writes under a temporary ID that is never used
   again.
-* A proven start begins with the counter that ``first_counter`` gives: above all that was ever issued, also
-  what only a client's context remembers.
-* Whoever hears of a dot under its id that it did not issue takes another one.
+* After verification the dot counter jumps to ``first_counter``, above every dot ever issued, including dots
+  that survive only in a client's causal context.
+* A node that sees a dot under its own ID that it did not issue switches to a new ID.
 
-An id costs 26 bytes in the node clock, and 16 in each ``mv`` key that is written under it. That is why a
-start does not simply take one.
+A node does not simply take a new ID at every start, because each ID costs 26 bytes in the node clock and 16
+bytes in every ``mv`` key written under it.
 
-What cannot be detected is a machine that is rolled back or cloned together with its memory. No start happens
-there.
+A virtual machine that is rolled back or cloned together with its memory cannot be detected, because the node
+does not restart.
 """
 
 import struct
@@ -34,13 +34,16 @@ from kvgossip.store.interface import Store
 
 META_WRITER = "writer"
 RANGES_MAX = 200
-"""Each proven start begins a range in the node clock, which keeps 256 of a replica. Then a new id is due."""
+"""Each verified restart adds an interval to the node clock, which keeps 256 per writer.
+
+At this many, the node takes a new ID.
+"""
 
 _ID = struct.Struct(">Q")
 
 
 class DotIssuer:
-    """Issues the dots of one start. ``id`` is what stands in them now."""
+    """Issues the dots of local writes. ``id`` is the current writer ID."""
 
     def __init__(
         self,
@@ -53,14 +56,17 @@ class DotIssuer:
         lost_rows: bool,
         handle_renewed: Callable[[str], None],
     ) -> None:
-        """``lost_rows``: the store may lack some that it held. Raises ``StoreError`` for a garbled record."""
+        """Choose the initial writer ID. ``lost_rows`` is True if the store may have lost rows.
+
+        Raises ``StoreError`` if the stored record is corrupt.
+        """
         self._rng = rng
         self._location = location
         self._handle_renewed = handle_renewed
         record = store.get_meta(META_WRITER)
         stored_id, stored_location = (None, "") if record is None else _decode(record)
         self.has_moved = not identity.is_new and stored_location not in ("", location)
-        """True if the data directory was last used at another place: it may be a copy."""
+        """True if the data directory was last used at another location, so that it may be a copy."""
         is_reusable = stored_location == location and not lost_rows
         if identity.is_new:
             self.persistent_id, self.is_verified = identity.replica, True
@@ -69,28 +75,27 @@ class DotIssuer:
         else:
             self.persistent_id, self.is_verified = stored_id, False
         self.persistent_counter = clock.max_counter(self.persistent_id)
-        """The greatest of the kept id when this start began."""
+        """The highest dot counter of the persistent ID at startup."""
         self.id = self.persistent_id if self.is_verified else new_replica_id(rng)
         self.counter = clock.max_counter(self.id)
-        """The greatest that was issued under ``id``, staged writes included."""
+        """The highest dot counter issued under ``id``, including staged writes."""
         self.issued_count = 0
-        """In this start, under whatever id; those of a commit that failed count."""
+        """The number of dots issued since startup under any ID, including those of failed commits."""
         self.history_count = 0
-        """How many of these went to rows of the history, and not to writes of clients."""
+        """How many of these dots were for history rows rather than client writes."""
         self._counter_floor = 1
 
     def record(self) -> bytes:
-        """What the directory keeps."""
+        """Encode the persistent ID and the location for the data directory."""
         return _ID.pack(self.persistent_id) + self._location.encode()
 
     def next_dot(self) -> Dot:
-        """A dot that was never issued. It is committed with its entry, or no other node has seen it."""
-        return tuple.__new__(
-            Dot, (self.id, max(self.counter + 1, self._counter_floor))
-        )  # a third of the time
+        """Return the next unused dot. No other node sees a dot until it is committed with its entry."""
+        # 3x as fast as Dot()
+        return tuple.__new__(Dot, (self.id, max(self.counter + 1, self._counter_floor)))
 
     def record_issued(self, dot: Dot) -> None:
-        """A write has taken the next dot."""
+        """Record that a write has used the dot from ``next_dot``."""
         self.counter = dot.counter
         self.issued_count += 1
 
@@ -98,9 +103,9 @@ class DotIssuer:
         return replica == self.id or replica == self.persistent_id
 
     def has_conflict(self, greatest: Callable[[ReplicaId], int]) -> bool:
-        """True if somebody has seen a dot under an id of this node that this node did not issue.
+        """Return True if a client or peer has seen a dot under this node's IDs that it did not issue.
 
-        ``greatest``: the last counter of a replica that they have seen.
+        ``greatest`` returns the highest dot counter that the client or peer has seen from a writer.
         """
         if greatest(self.id) > self.counter:
             return True
@@ -113,25 +118,25 @@ class DotIssuer:
         )
 
     def rollback(self, clock: NodeClock) -> None:
-        """What was staged above ``clock`` was discarded, and no other node has seen its dots."""
+        """Reuse the dots above ``clock``, whose writes were discarded before any other node saw them."""
         self.counter = clock.max_counter(self.id)
 
     def mark_verified(self, wall_ms: int) -> None:
-        """Nobody else has written under the kept id. Go on with it, if the clock can be believed."""
+        """Switch to the persistent ID now that it is verified, unless the wall clock is implausible."""
         if not self.is_verified and wall_ms < START_WALL_MS_MAX:
             self.is_verified = True
             self.id, self.counter = self.persistent_id, self.persistent_counter
             self._counter_floor = first_counter(self.counter, wall_ms)
 
     def renew(self, reason: str) -> None:
-        """Somebody else writes, or has written, under an id of this node: take a new one."""
+        """Switch to a new random ID, because another node has written under one of this node's IDs."""
         self.id = self.persistent_id = new_replica_id(self._rng)
         self.is_verified, self._counter_floor, self.counter, self.persistent_counter = True, 1, 0, 0
         self._handle_renewed(reason)
 
 
 def without_location(record: bytes | None) -> bytes | None:
-    """The record of a directory that may now be used anywhere. The next start takes a new id."""
+    """Strip the location from a record, so that it is usable anywhere. The next start takes a new ID."""
     return record and record[: _ID.size]
 
 

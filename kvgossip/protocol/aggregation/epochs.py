@@ -1,16 +1,16 @@
-"""Aggregation: which epoch of push-sum this node is in, when the next one begins, and what the last one gave.
+"""Schedules push-sum epochs and keeps the estimate that the last one produced.
 
-An epoch is a bounded number of rounds, then there is rest: nothing is sent. A node that hears of a later
-epoch joins it with its own values. The live member with the least replica id begins one each
-``aggregate_interval_ms`` by its own clock; when it does not, the next one does a little later, and so on. So
-what was lost with a crashed node is lost for one epoch, and members that come or go are counted in the next
-(restarts by epochs: Jelasity, Montresor, Babaoglu, "Gossip-based Aggregation in Large Dynamic Networks",
-2005).
+An epoch is a bounded number of rounds, and nothing is sent between epochs. The live member with the lowest
+replica ID starts one every ``aggregate_interval_ms`` by its own clock. If it fails to, the next member takes
+over a little later, and so on. A node that learns of a later epoch joins it with its own values. Mass lost in
+a crash therefore affects one epoch only, and the next epoch reflects membership changes (Jelasity, Montresor,
+Babaoglu, "Gossip-based Aggregation in Large Dynamic Networks", 2005).
 
-What one bad member can do is limited. Numbers jump by at most ``JUMP_MAX``, and a node joins at most
-``JOINS_MAX`` epochs in an interval. While a member begins new epochs all the time, the last estimate stays,
-and its age shows that. A node that was led into an epoch without the others counts fewer than half of the
-members that it knows. It then forgets its epoch and joins the next one that it hears of, whatever its number.
+A faulty member can do limited damage. Epoch numbers jump by at most ``EPOCH_JUMP_MAX``, and a node joins at
+most ``JOINS_MAX`` epochs per interval. While a member keeps restarting epochs, the last estimate is retained,
+and its age reveals the problem. A node that was drawn into an epoch without the others counts fewer than half
+of its known members. It then discards its epoch ID and joins the next epoch that it learns of, regardless of
+the number.
 """
 
 from collections import deque
@@ -33,23 +33,25 @@ ROUND_MS = 250
 """The length of a round. It should be longer than a share takes to arrive."""
 ROUNDS_BASE = 16
 ROUNDS_PER_DOUBLING = 3
-"""Rounds of an epoch: half as many again as an error of 1 % takes, see docs/PROTOCOL.md."""
+"""An epoch has 1.5 times the rounds needed for an error of 1%. See docs/PROTOCOL.md."""
 START_DELAY_MS = 3_000
-"""How long a node waits after its start, or after it heard of a later epoch, until it begins one itself. It
-will probably hear of one before."""
+"""The delay before a node starts an epoch, after startup or after learning of a later epoch.
+
+It will probably be invited to one sooner.
+"""
 TAKEOVER_DELAY_MS = 3_000
-"""How long a node waits for each live node whose turn is before its own: an epoch reaches all meanwhile."""
+"""The extra delay per live node with a lower ID. It lets that node's epoch reach all members."""
 EPOCH_JUMP_MAX = 10_000
-"""By how much the number of an epoch may be ahead of this node's own: the epochs of a week."""
+"""How far an epoch number may be ahead of the local one: about a week of epochs."""
 JOINS_MAX = 3
-"""Epochs that a node joins in an interval. More can only come from a member that begins them all the time."""
+"""The most epochs that a node joins per interval. Only a faulty member starts more."""
 
 _NO_REPLICA = ReplicaId(0)
 _NO_EPOCH = EpochId(0, _NO_REPLICA)
 
 
 class Aggregation:
-    """Takes part in epochs; ``aggregate`` reads the last one that ended."""
+    """Participates in push-sum epochs. ``aggregate`` returns the result of the last finished one."""
 
     def __init__(
         self,
@@ -64,7 +66,10 @@ class Aggregation:
         read_load: Callable[[], Load],
         now_ms: int,
     ) -> None:
-        """``read_live``: the other members that can be reached; ``count_members``: all, with this node."""
+        """``read_live`` returns the reachable peers.
+
+        ``count_members`` counts all members, including this node.
+        """
         self._interval_ms = tuning.aggregate_interval_ms
         self._outbox = outbox
         self._read_local_id = read_local_id
@@ -74,15 +79,15 @@ class Aggregation:
         self._read_load = read_load
         self._epoch = _NO_EPOCH
         self._reported_epoch = _NO_EPOCH
-        """An epoch, later than its own, that this node has only heard of."""
+        """A later epoch that a peer has reported, but that this node has not joined."""
         self._running: PushSum | None = None
         self._estimate: Estimate | None = None
         self._sequences = count(rng.randrange(1 << 24))
-        """Random, so that shares of an earlier start are not taken for these."""
+        """Starts at a random number, so that shares are not confused with those sent before a restart."""
         self._sampled_ms = now_ms
-        """When the epoch began here, and this node's values were read."""
+        """When this node joined the epoch and sampled its own values."""
         self._live_at_start: frozenset[ReplicaId] = frozenset()
-        """The live members when the epoch began here."""
+        """The members that were live when this node joined the epoch."""
         self._next_round_ms = now_ms
         self._next_epoch_ms = now_ms + START_DELAY_MS
         self._is_taking_over = False
@@ -124,10 +129,10 @@ class Aggregation:
             assert self._running.epoch == self._epoch
             self._running.check_invariants()
 
-    # -- which epoch
+    # -- epoch selection
 
     def _handle_epoch_due(self, now_ms: int) -> None:
-        """An interval has passed without a later epoch."""
+        """Start the next epoch, or first give the members with lower IDs time to do so."""
         local_id, live = self._read_local_id(), self._read_live()
         rank = sum(replica < local_id for replica in live)
         if not live and self._count_members() > 1:
@@ -145,8 +150,8 @@ class Aggregation:
     def _handle_push(self, sender: Address, push: AggregatePush, now_ms: int) -> None:
         epoch = EpochId(push.epoch, push.starter)
         if push.remaining_ms and self._may_join(epoch, now_ms):
-            # A node that joins late only passes on what it gets: its own values would not spread in time, and
-            # it has not seen which members came and went before.
+            # A node that joins late only relays mass. Its own values would not spread in time, and it has not
+            # tracked the membership changes since the epoch started.
             is_early = 2 * push.remaining_ms >= epoch_ms(self._count_members())
             mass = initial_mass(self._read_load(), is_starter=False) if is_early else NO_MASS
             self._join(epoch, mass, push.remaining_ms, now_ms)
@@ -183,7 +188,7 @@ class Aggregation:
         return oldest_ms is None or now_ms - oldest_ms >= self._interval_ms
 
     def _on_epoch_reported(self, epoch: EpochId, now_ms: int) -> None:
-        """A peer is in another epoch. If that is a later one, this node gives up its own."""
+        """Abandon the running epoch if a peer reports a later one."""
         if not self._may_join(epoch, now_ms):
             return
         self._running = None

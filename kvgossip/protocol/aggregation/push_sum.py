@@ -1,13 +1,14 @@
-"""One epoch of push-sum at one node: each round it halves what it holds and sends one half.
+"""One epoch of push-sum: in each round, a node sends half of its mass to a random peer.
 
-Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate Information" (2003), protocol Push-Sum with
-uniform gossip. We leave the paper where it takes the network for reliable. A lost share would bias the
-epoch, the worse the earlier it is lost, so a share is sent again until it is answered, and taken once,
-however often it comes. One that nobody answers for is taken back: it was sent to a node that is gone.
+This is Push-Sum with uniform gossip, from Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate
+Information" (2003). Unlike the paper, we do not assume a reliable network. A lost share would bias the
+result, especially early in the epoch, so the sender retransmits each share until it is acknowledged, and the
+receiver ignores duplicates. If no acknowledgment arrives, the sender assumes that the peer is gone and
+reclaims the share.
 
-Invariant: all mass of an epoch is held by a node, or is in an unanswered share, or was held by a node that
-has crashed since. There is one exception: a share counts twice if its receiver took it and all answers were
-lost.
+Invariant (mass conservation): all mass of an epoch is on a node, is in an unacknowledged share, or was on a
+node that has since crashed. The one exception is that a share counts twice if the receiver accepted it and
+every acknowledgment was lost.
 """
 
 from collections import deque
@@ -22,29 +23,28 @@ from kvgossip.wire.codec import EPOCH_MAX
 from kvgossip.wire.messages import AggregateAnswer, AggregatePush
 
 ACK_TIMEOUT_MS = 500
-"""A share that is unanswered for this long is sent again: two round trips around the world."""
+"""The retransmission timeout of a share: two round trips around the world."""
 TRIES_MAX = 6
-"""Sends of one share until it is taken back."""
+"""The number of times that a share is sent before it is reclaimed."""
 SHARES_MAX = 4_096
-"""Shares that one node takes in an epoch. Honest peers send it about one in each round."""
+"""The most shares that a node accepts per epoch. Correct peers send it about one per round."""
 EPOCH_MODULUS = EPOCH_MAX + 1
 SAMPLES_MAX = 16
-"""Masses that the spread of the estimates is taken from: those held and received in eight rounds."""
+"""The number of masses used to measure the estimate's spread: eight rounds of local and received ones."""
 
 
 class EpochId(NamedTuple):
-    """The name of an epoch: its number, and the node that began it, because two may use one number.
+    """Identifies an epoch by its number and its starter, since two nodes may pick the same number.
 
-    Numbers wrap around (serial numbers, RFC 1982). So there is no last one, with which a lying node could end
-    all epochs.
+    Numbers wrap around (serial numbers, RFC 1982), so a faulty node cannot block all future epochs by
+    announcing the highest number.
     """
 
     number: int
     starter: ReplicaId
 
     def is_later(self, other: "EpochId") -> bool:
-        """Compare numbers. If they are equal, the epoch of the lesser starter is the later one, because that
-        node begins when all goes well."""
+        """Compare epoch numbers. A tie goes to the lower starter ID, which normally starts the epochs."""
         ahead = self.ahead_of(other)
         return 0 < ahead < EPOCH_MODULUS // 2 or (not ahead and self.starter < other.starter)
 
@@ -57,7 +57,7 @@ class EpochId(NamedTuple):
 
 @dataclass(slots=True)
 class _Share:
-    """Mass on its way."""
+    """Mass that has been sent but not yet acknowledged."""
 
     to: Address
     mass: Mass
@@ -66,7 +66,7 @@ class _Share:
 
 
 class PushSum:
-    """What this node holds of an epoch, and the shares that it has sent and that are not answered yet."""
+    """This node's mass in one epoch, and its unacknowledged shares."""
 
     def __init__(
         self, epoch: EpochId, mass: Mass, *, ends_ms: int, sequences: Iterator[int], outbox: Outbox
@@ -81,7 +81,7 @@ class PushSum:
         self._accepted: set[tuple[Address, int]] = set()
 
     def handle_round(self, to: Address | None, now_ms: int) -> None:
-        """Send one half of the mass to ``to``. Without a live peer (None) the round passes."""
+        """Send half of the mass to ``to``, which is None if there is no live peer."""
         self._retransmit(now_ms)
         if to is not None:
             self.mass = self.mass.halved()
@@ -91,7 +91,7 @@ class PushSum:
         self.samples.append(self.mass)
 
     def accept_share(self, sender: Address, push: AggregatePush) -> bool:
-        """Add a share of this epoch. False if it is refused. One that comes again changes nothing."""
+        """Add a received share to the local mass, ignoring duplicates. Return False if it is rejected."""
         share_id = (sender, push.sequence)
         if share_id in self._accepted:
             return True
@@ -104,9 +104,9 @@ class PushSum:
         return True
 
     def handle_response(self, sender: Address, response: AggregateAnswer) -> bool:
-        """Take an answer. False if it belongs to no share of this epoch.
+        """Process the response to a share. Return False if it matches no share of this epoch.
 
-        If the peer has not taken the share, it is added again here.
+        If the peer is in another epoch, it has not accepted the share, so this node reclaims it.
         """
         share = self._unacked.get(response.sequence)
         if share is None or share.to != sender:

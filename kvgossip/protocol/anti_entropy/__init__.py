@@ -1,1 +1,18 @@
-"""Anti-entropy: two nodes find what differs, and settle it."""
+"""Merkle tree anti-entropy: two nodes compare their data and repair every difference.
+
+Sources: Demers et al. 1987, section 1.3 (anti-entropy); Merkle 1987 (hash trees). One session between two
+nodes is called an exchange. In reading order:
+
+* ``scheduler``: decides when to run an exchange, and with which peer.
+* ``initiator``: the side that drives an exchange. Its docstring describes the protocol.
+* ``responder``: the other side, which is almost stateless.
+* ``hash_ranges``, ``local_ranges``: encode and compare ranges of the tree.
+* ``merkle_diff``, ``repair_queue``: turn responses into repair work, and that work into requests.
+* ``in_flight``, ``request_window``: loss detection and congestion control.
+* ``full_disk_filter``: withholds values from a peer whose disk is full.
+* ``peer_clocks``: the peers' node clocks, as learned from exchanges.
+* ``root_check``: compares the Merkle roots of all members on demand.
+
+The tree is in ``store/merkle_tree.py``. ``node/replication/anti_entropy.py`` connects exchanges to the
+replica, which merges the received entries.
+"""

@@ -1,12 +1,12 @@
-"""What an exchange sends to a peer whose disk is full: its tombstones, and one value as a probe.
+"""Limits anti-entropy with a peer whose disk is full to tombstones and one probe value.
 
-Such a peer discards values, so it would otherwise be sent all that it lacks in every exchange. The probe is
-for a peer whose last commit was refused: it reports a full disk until a commit succeeds, and without any
-value it would have nothing to commit.
+Such a peer discards values, so without this filter every exchange would resend all of its missing data. The
+probe helps a peer whose last commit failed: it reports a full disk until a commit succeeds, and needs at
+least one value to attempt that commit.
 
-The sender's knowledge may be out of date, and then the peer refuses nothing and cannot tell that entries are
-missing. So the sender alone keeps the session from counting as settled: once it has withheld an entry, it
-does not share its clock.
+The report may be stale, in which case the peer rejects nothing and cannot detect that entries are missing.
+The sender is therefore responsible for marking the repair as incomplete: once it has withheld an entry, it
+does not share its node clock.
 """
 
 from collections.abc import Callable
@@ -32,7 +32,7 @@ def is_delete(entry: InlineEntry) -> bool:
 
 
 class FullDiskFilter:
-    """The filter of one session. It is applied to finished messages, so the work for each stays bounded."""
+    """Filters one session's messages after they are built, which bounds the work per message."""
 
     def __init__(self, is_peer_full: Callable[[], bool]) -> None:
         self._is_peer_full = is_peer_full
@@ -46,7 +46,7 @@ class FullDiskFilter:
         return replace(response, entries=entries, offers=tuple(filter(self._allows, response.offers)))
 
     def filter_give(self, give: Give) -> Give:
-        """The result may be empty. It is sent all the same, because its answer paces the session."""
+        """Filter a ``Give``. Even an empty result must be sent, because its response paces the session."""
         if not self._is_peer_full():
             return give
         items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)

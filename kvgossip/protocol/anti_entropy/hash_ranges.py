@@ -1,12 +1,13 @@
-"""Ranges of key hashes, and how two nodes describe theirs to each other.
+"""Ranges of key hashes (Merkle tree nodes) and their encoding in anti-entropy messages.
 
-A range is all hashes with given first bits. It is described in one of two ways: by the fingerprints of its
-children, or by its rows, where that costs no more or saves a round. Fingerprints and digests are truncated to
-32 bits and blinded by the salt of the exchange. A false match hides a difference for one period, because the
-next exchange has another salt. Only equal roots, of 128 bits, end the search for good.
+A range contains all hashes with a given bit prefix. A node describes it by the fingerprints of its children,
+or lists its rows if that is no larger or saves a round trip. Fingerprints and digests are salted per exchange
+and truncated to 32 bits. A false match hides a difference only until the next exchange, which uses another
+salt. Only equal 128-bit roots prove that two nodes are in sync.
 
-The levels are at 0, 8, 12, 16, … bits: with a fan-out of 16 a difference is found in fewer messages than with
-one of 4, for about the same bytes (``docs/adr/0005``; figures by ``python -m bench exchange``).
+The tree levels are at 0, 8, 12, 16, … bits. A fan-out of 16 finds a difference in fewer messages than a
+fan-out of 4, for about the same number of bytes (``docs/adr/0005``, measured by ``python -m bench
+exchange``).
 """
 
 import struct
@@ -28,7 +29,7 @@ _DIGEST_AND_MS_BYTES = (DIGEST_BITS + _MS_BITS) // 8
 BREAK_EVEN_ROW_COUNT = FINGERPRINT_BYTES * (1 << BITS_PER_LEVEL) // (_DIGEST_AND_MS_BYTES + 7)
 
 RowListing = dict[int, dict[int, int]]
-"""Listed rows: at each hash the salted digests, each with the milliseconds of its stamp (0: it has none)."""
+"""Maps key hash to salted digest to the row's HLC timestamp in milliseconds (0 if it has none)."""
 
 
 class HashRange(NamedTuple):
@@ -47,7 +48,7 @@ class HashRange(NamedTuple):
 
     @property
     def child_bits(self) -> int:
-        """The next level below; 64 is the last."""
+        """The prefix length of the next level down, at most 64."""
         return FIRST_LEVEL_BITS if self.bits == 0 else min(self.bits + BITS_PER_LEVEL, HASH_BITS)
 
     @property
@@ -66,12 +67,12 @@ def pack_ranges(ranges: list[HashRange]) -> bytes:
 
 
 def unpack_ranges(packed: bytes) -> list[HashRange]:
-    """Raises ``RemoteError``."""
+    """Decode a list of ranges. Raises ``RemoteError`` if one is invalid."""
     return [checked_range(prefix, bits) for prefix, bits in _RANGE.iter_unpack(packed)]
 
 
 def pack_bounds(pairs: list[tuple[int, int]]) -> bytes:
-    """Bounds of hashes, as a ``Fetch`` names them."""
+    """Encode inclusive ``(first, last)`` hash bounds for a ``Fetch``."""
     return pack_hashes(bound for pair in pairs for bound in pair)
 
 
@@ -89,14 +90,14 @@ def unpack_hashes(packed: bytes) -> list[int]:
 
 
 def checked_range(prefix: int, bits: int) -> HashRange:
-    """The range that a peer named. Raises ``RemoteError`` if no level of the tree has it."""
+    """Validate a range received from a peer. Raises ``RemoteError`` if it is not a node of the tree."""
     if bits > HASH_BITS or bits % BITS_PER_LEVEL or bits == BITS_PER_LEVEL or prefix >> bits:
         raise RemoteError(f"not a range of the tree: prefix {prefix} of {bits} bits")
     return HashRange(prefix, bits)
 
 
 def pack_rows(hash_range: HashRange, rows: Iterable[tuple[int, int, int]]) -> bytes:
-    """Rows of a range: the hash, the salted digest and the milliseconds of each."""
+    """Encode the rows of a range, each given as (key hash, salted digest, timestamp in ms)."""
     length, first = _row_bytes(hash_range), hash_range.first
     return b"".join(
         ((key_hash - first) << (DIGEST_BITS + _MS_BITS) | digest << _MS_BITS | ms).to_bytes(length, "big")
@@ -105,7 +106,7 @@ def pack_rows(hash_range: HashRange, rows: Iterable[tuple[int, int, int]]) -> by
 
 
 def unpack_rows(hash_range: HashRange, packed: bytes) -> RowListing:
-    """The rows that a peer listed. Raises ``RemoteError``."""
+    """Decode a peer's row listing. Raises ``RemoteError`` if it is malformed."""
     length, first = _row_bytes(hash_range), hash_range.first
     if len(packed) % length:
         raise RemoteError(f"a list of {len(packed)} bytes is not a list of rows of {length} bytes")
@@ -120,15 +121,15 @@ def unpack_rows(hash_range: HashRange, packed: bytes) -> RowListing:
 
 
 def _row_bytes(hash_range: HashRange) -> int:
-    """The length of a listed row. Of its hash, it has only the bytes that the range leaves open."""
+    """Return the encoded size of a listed row. The hash bytes implied by the range are omitted."""
     return (HASH_BITS - hash_range.bits + 7) // 8 + _DIGEST_AND_MS_BYTES
 
 
 def is_newer(rows: dict[int, int], other_rows: dict[int, int]) -> bool:
-    """True if the one row of ``these`` at a hash supersedes the one of ``those``, by the milliseconds.
+    """Return True if each side lists one row at a hash, and ``rows`` has the later timestamp.
 
-    That holds if both rows are of one key. A list does not show this, so whoever gets the later row compares
-    the keys. Where a side lists more than one row, the answer is False.
+    The newer row supersedes the other only if both have the same key. A listing contains no keys, so the node
+    that receives the newer row must check for a hash collision.
     """
     if len(rows) != 1 or len(other_rows) != 1:
         return False

@@ -1,19 +1,20 @@
-"""Requests in flight: what one session has asked and is not done with, and when to ask it again.
+"""Tracks the outstanding requests of an anti-entropy session and retransmits lost ones.
 
-A timeout cannot tell a lost response from one that is still on a narrow link, and a needless retransmission
-makes that link slower yet. So after a timeout the session sends a *probe*, as TCP does (RFC 8985): an empty
-``Fetch`` or ``Give``, which every release answers. A connection keeps the order of these requests and of
-their responses. If the probe is answered and an earlier request is not, that request is lost, and only then
-is it sent again. The opening and the clocks are small, and are simply retransmitted.
+A timeout cannot distinguish a lost response from one that is queued on a slow link, and a spurious
+retransmission slows that link further. After a timeout the session therefore sends a loss probe, as TCP does
+(RFC 8985): an empty ``Fetch`` or ``Give``, which every release supports. A connection delivers these requests
+and their responses in order. If the probe gets a response and an earlier request has none, that request was
+lost, and only then is it resent. ``ExchangeOpen`` and ``ClockShare`` are small, so they are retransmitted
+without a probe.
 
-Probes also keep the session alive at the peer while this node waits for its disk, for large entries or for
-its bandwidth limit.
+Probes also act as keepalives while this node waits for its disk, for large entries or for its bandwidth
+limit.
 
-The peer is given up after ``exchange_tries_max`` timeouts in silence. A peer may also talk and still be out
-of reach: its frames arrive here, and ours do not get there. So its talk counts for nothing once a send has
-failed, and never for longer than ``UNANSWERED_MS_MAX``.
+The session fails after ``exchange_tries_max`` timeouts without any frame from the peer. In an asymmetric
+partition, the peer's frames arrive although ours do not. Other traffic from the peer therefore stops
+extending the deadline once a send has failed, and never extends it beyond ``UNANSWERED_MS_MAX``.
 
-Invariant: at most ``exchange_requests_max`` requests are unanswered or wait for their merge.
+Invariant: at most ``exchange_requests_max`` requests are waiting for a response or for its merge.
 """
 
 from collections.abc import Mapping
@@ -41,43 +42,45 @@ from kvgossip.wire.messages import (
 )
 
 KEEPALIVE_MS = 1_500
-"""A session never stays quiet for longer. After twice this time, the peer would let other sessions begin."""
+"""The longest pause between sends. After twice this time, the peer would admit other sessions."""
 UNANSWERED_MS_MAX = 60_000
-"""A peer that talks and answers nothing for this long is given up."""
+"""The session fails after this long without a response, even if other frames arrive."""
 OPENING_MS_MAX = 16_000
-"""The same for an opening."""
+"""Replaces ``UNANSWERED_MS_MAX`` while the session waits for the response to ``ExchangeOpen``."""
 OPENING_SEQUENCE = 0
 OPENING_TRIES_MAX = 3
-"""How often an opening is sent into silence. The peer may be out of reach, and others are waiting."""
+"""Attempts to open a session with a silent peer. Kept low, because other peers are waiting."""
 SENDS_MAX = 32
-"""A peer that answers probes, and leaves one request unanswered this often, will never answer it."""
+"""The most transmissions of one request to a peer that responds only to the probes."""
 SLOWEST_BYTES_PER_MS = 16
-"""Nothing else arrives while a batch does. Silence is excused for as long as that takes at 128 kbit/s."""
+"""A batch blocks the link, so the deadline is extended by its transfer time at 128 kbit/s."""
 OFFER_TIMEOUTS = 3
-"""A ``Give`` with a large entry is answered only after the peer has fetched that. It is not considered lost
-until the peer has requested no chunk for this many timeouts."""
+"""The peer responds to a ``Give`` that offers a large entry only after fetching the entry.
+
+The ``Give`` is not considered lost until the peer has requested no chunk for this many timeouts.
+"""
 PROBES_MAX = 128
 
 KeysByHash = Mapping[int, Key]
-"""The keys that this node has where an answer may bring entries, by hash; one key for each hash."""
+"""One local key for each hash at which a response may return entries. Used to detect collisions."""
 NO_KEYS: KeysByHash = {}
 
 
 @dataclass(slots=True)
 class PendingRequest:
-    """One request that is unanswered or, ``is_merging``, whose answer is on its way to the disk."""
+    """A request that awaits its response or, if ``is_merging``, the commit of the returned entries."""
 
     message: ExchangeOpen | ExchangeRequest
     local_keys: KeysByHash
     sent_ms: int
     """When it was first sent."""
     reservation: WindowReservation | None
-    """None for the opening and the clocks."""
+    """None for ``ExchangeOpen`` and ``ClockShare``, which bypass the window."""
     first_probe_sequence: int
     """Probes with this sequence number or a later one were sent after it."""
     send_count: int = 1
     was_lost: bool = False
-    """True if a probe showed that the previous copy was lost. The next timeout then does without a probe."""
+    """True if a probe showed that the previous copy was lost. The next timeout then skips the probe."""
     is_merging: bool = False
 
     @property
@@ -99,12 +102,12 @@ class InFlightRequests:
         self._timeout_at_ms = now_ms
         self._last_sent_ms = now_ms
         self._last_response_ms = now_ms
-        """When an answer came last, or when there was none to wait for."""
+        """When the last response arrived, or when the session last started to wait for one."""
         self._last_frame_ms = now_ms
         self._fetching_until_ms = now_ms
         """Until then the peer is assumed to be fetching the large entries that it was offered."""
         self._has_send_failed = False
-        """True from a failed send until the next answer."""
+        """True from a failed send until the next response."""
         self.next_sequence = OPENING_SEQUENCE
         self.window = RequestWindow(tuning, UNLIMITED, round_trip_ms=0)
 
@@ -120,11 +123,11 @@ class InFlightRequests:
 
     @property
     def is_comparing(self) -> bool:
-        """True while an answer may name further differences."""
+        """True while an outstanding ``Compare`` may reveal further differences."""
         return any(isinstance(request.message, Compare) for request in self._requests.values())
 
     def is_silent(self, now_ms: int) -> bool:
-        """True if nothing has come from the peer for a whole timeout."""
+        """Return True if no frame has arrived from the peer for a full timeout."""
         return now_ms >= self._last_frame_ms + self._tuning.exchange_timeout_ms
 
     def send(
@@ -149,7 +152,7 @@ class InFlightRequests:
             )
 
     def handle_opened(self, link: PeerLink, now_ms: int, *, missing_count: int) -> None:
-        """The opening was answered. One side lacks at least ``lacked_count`` entries."""
+        """Size the window once the session is open. One side lacks at least ``missing_count`` entries."""
         opening = self._requests.pop(OPENING_SEQUENCE)
         round_trip_ms = now_ms - opening.sent_ms
         self.window = RequestWindow(
@@ -158,9 +161,9 @@ class InFlightRequests:
         self._record_response(now_ms)
 
     def match_response(self, response: ExchangeResponse, now_ms: int) -> PendingRequest | None:
-        """The request of an answer, which ``end`` removes later.
+        """Return the request that ``response`` belongs to. The caller must ``remove`` it later.
 
-        None if the answer is late, duplicated or that to a probe.
+        Return None if the response is late, is a duplicate, or belongs to a probe.
         """
         probed_ms = self._probes.pop(response.sequence, None)
         if probed_ms is not None:
@@ -185,12 +188,12 @@ class InFlightRequests:
         return self._requests.pop(sequence, None) is not None
 
     def handle_peer_activity(self, now_ms: int) -> None:
-        """Any frame from the peer: it is alive, so answers may just be waiting in its queue."""
+        """Record that some frame arrived. The peer is alive, so its responses may merely be queued."""
         if not self._has_send_failed:
             self._last_frame_ms = now_ms
 
     def handle_chunk_requested(self, key: Key, now_ms: int) -> None:
-        """The peer fetches a large entry. If this session offered it, that is progress."""
+        """Count a chunk request as progress if this session offered the entry."""
         if any(key in request.offered_keys for request in self._requests.values()):
             self._record_response(now_ms)
             self._expect_fetching(now_ms)
@@ -199,12 +202,12 @@ class InFlightRequests:
         self._has_send_failed = True
 
     def handle_connected(self, now_ms: int) -> None:
-        """There is a new connection: find out at once what was lost with the old one."""
+        """After a reconnect, probe immediately for requests that were lost with the old connection."""
         if self._is_repairing:
             self._timeout_at_ms = min(self._timeout_at_ms, now_ms)
 
     def handle_timer(self, now_ms: int) -> bool:
-        """Probe or retransmit, if that is due. False if the peer is given up."""
+        """Probe or retransmit if a timeout has expired. Return False if the session should fail."""
         unanswered = self._unanswered()
         if unanswered and now_ms >= self._give_up_deadline_ms(unanswered):
             return False
@@ -232,7 +235,7 @@ class InFlightRequests:
 
     @property
     def _is_repairing(self) -> bool:
-        """True between the opening and the clocks, each of which is alone in flight."""
+        """True unless ``ExchangeOpen`` or ``ClockShare`` is in flight. Each of those is always sent alone."""
         return all(request.reservation is not None for request in self._requests.values())
 
     def _unanswered(self) -> list[PendingRequest]:
@@ -247,7 +250,7 @@ class InFlightRequests:
         self._fetching_until_ms = max(self._fetching_until_ms, until_ms)
 
     def _give_up_deadline_ms(self, unanswered: list[PendingRequest]) -> int:
-        """When the peer is given up if nothing more comes from it."""
+        """Return the time at which the session fails if nothing more arrives from the peer."""
         tries, limit_ms = self._tuning.exchange_tries_max, UNANSWERED_MS_MAX
         if OPENING_SEQUENCE in self._requests:
             tries, limit_ms = min(tries, OPENING_TRIES_MAX), OPENING_MS_MAX
@@ -259,7 +262,7 @@ class InFlightRequests:
         return min(self._last_frame_ms + silence_ms, self._last_response_ms + limit_ms)
 
     def _probe(self, unanswered: list[PendingRequest], now_ms: int) -> None:
-        """A ``Give`` travels in another queue than the other requests, so it needs a probe of its own."""
+        """Send loss probes. ``Give`` uses a separate send queue, so it needs its own probe."""
         self._send_probe(Fetch(self._session, self.next_sequence, b"", b""), now_ms)
         if any(isinstance(request.message, Give) for request in unanswered):
             self._send_probe(Give(self._session, self.next_sequence, (), ()), now_ms)
@@ -272,7 +275,7 @@ class InFlightRequests:
         self._transmit(probe, now_ms)
 
     def _resend_lost(self, response: ExchangeResponse, probed_ms: int, now_ms: int) -> None:
-        """Retransmit the requests whose answers would have arrived before this answer to a probe."""
+        """Retransmit the requests whose responses should have arrived before this probe response."""
         for request in self._unanswered():
             is_same_queue = isinstance(response, Given if isinstance(request.message, Give) else Fetched)
             if (

@@ -1,53 +1,51 @@
-"""Anti-entropy, the asking side: one session that finds and settles every difference with one peer.
+"""The initiator of an anti-entropy exchange: finds and repairs every difference with one peer.
 
-Source: Demers et al. 1987, section 1.3 (anti-entropy); Merkle 1987 (hash trees). The asking node opens with
-its root and drives everything after; each request has exactly one answer, is sent again when none comes, and
-may be answered twice without harm, so the answering side (``protocol/anti_entropy/responder.py``) keeps next to no
-state, a lost frame costs that frame, and a broken connection is resumed where it was.
+Sources: Demers et al. 1987, section 1.3 (anti-entropy); Merkle 1987 (hash trees). The initiator sends its
+Merkle root and then drives the session. Each request is idempotent, has exactly one response, and is
+retransmitted if none arrives. As a result, the responder (``responder.py``) is almost stateless, a lost frame
+costs only that frame, and a session survives a reconnect.
 
-    open           roots equal? then done
-    compare        descend where fingerprints differ, many ranges and several levels in flight
-    fetch, give    entries that the peer has other or more; entries that it lacks
-    share clocks   when every difference is settled
+    ExchangeOpen   compare the roots; if they are equal, there is nothing to repair
+    Compare        descend where fingerprints differ, with many ranges and levels in flight
+    Fetch, Give    pull entries that differ or are missing here; push those that the peer lacks
+    ClockShare     swap node clocks, once every difference is repaired
 
-A peer's entry is merged first; ours is given back only if the merge is not what the peer holds already, so an
-entry crosses the wire once. Where one side has nothing, rows are streamed instead of walked.
+The peer's entry is merged first, and the result is pushed back only if it differs from the peer's version, so
+an entry crosses the wire once. A range that is empty on one side is streamed without descending.
 
-**Two keys with one hash.** A list of rows names hashes, not keys. Where each side has one row at a hash, they
-pass for versions of one key, and one entry crosses: the later one, or the peer's. So whoever gets an entry
-compares keys before the difference counts as settled:
+**Hash collisions.** A row listing contains hashes, not keys. If each side has one row at a hash, they are
+assumed to be versions of one key, and only one entry is sent: the newer one, or else the peer's. Its receiver
+compares the keys before the difference counts as repaired:
 
-    an answer brings an entry     if this side had another key at the hash, it gives all that it has there
-    this side gives a later one   it says so; the peer looks for other keys at the hash, names the hash in
-                                  its answer if there are any, and all that it has there is fetched
+* If a response carries a different key than the local one, the initiator pushes all its rows at that hash.
+* If the initiator pushes an entry that it marks as newer, the peer reports whether it has other keys at
+  that hash, and the initiator then fetches all rows there.
 
-After that both sides hold the rows of both. The peer looks at its committed rows after the merge. So it does
-not matter what came by other ways meanwhile, whether the entry was refused, or whether an answer was lost and
-the same is given again. Where one side lists fewer rows at a hash than the other, it gets all of them anyway.
+Both sides then have all the rows. The peer checks its committed rows after the merge, so concurrent updates,
+a rejected entry and a retransmitted push are all harmless. A side that lists fewer rows at a hash than the
+other always receives all of them.
 
-**Clock take-over.** The clocks that are shared are those that both nodes had, committed, at the *opening*.
-Whatever their entries did since, every comparison was with a later state, so a settled difference settles
-the opening state too: at every hash the rows were equal, or were versions of one key whose merge is held, or
-were all exchanged. A clock that is read any later speaks for entries that were never compared. It is taken
-over only if this side merged, durably, all that it fetched, and shared only if the peer did so with all that
-it was given.
+**Adopting the peer's node clock.** The nodes share the clocks that they had committed when the session
+*opened*. Every comparison used that state or a later one, so the repair covers it: at every hash, the rows
+were equal, were versions of one key that are now merged, or were all transferred. A clock read any later
+could cover entries that were never compared. The initiator adopts the peer's clock only if it durably merged
+everything that it fetched, and sends its own only if the peer durably merged everything that was pushed.
 
-**Frontiers.** Both nodes must have forgotten the same, or what the one has forgotten would look like
-something that it lacks. So an exchange begins only between nodes with the same frontier in effect
-(``model/gc/horizon.py``). A node that has missed one, and has not seen enough to take it over, opens its
-exchanges itself, and the peer judges each entry that it is given: what is dead is removed here. If the peer
-has missed the frontier of this node as well, both have forgotten what the other one may hold. Then this node
-judges what it fetches, and gives a tombstone back for what is dead.
+**GC horizons.** Both nodes must have collected the same tombstones, or a collected row would look like a
+missing one. An exchange therefore normally requires the same GC horizon on both sides
+(``model/gc/horizon.py``). A node that has missed a horizon, and has not seen enough writes to adopt it,
+initiates its exchanges itself. The peer checks each pushed entry, and the initiator drops those that turn out
+to be deleted. If each node has missed the other's horizon, the initiator also checks the entries that it
+fetches, and pushes tombstones for the deleted ones.
 
-**A full disk.** A peer that reports one is sent only tombstones (``protocol/anti_entropy/full_disk_filter.py``).
+**Full disks.** A peer that reports a full disk is sent only tombstones (``full_disk_filter.py``).
 
-This file is the session itself, from its opening to its end, and its clocks. Beside it: what an answer says
-of the differences (``protocol/anti_entropy/merkle_diff.py``), what is to be done about them and the requests that
-do it (``protocol/anti_entropy/repair_queue.py``), the requests in flight (``protocol/anti_entropy/in_flight.py``), and how
-many of them the link takes (``protocol/anti_entropy/request_window.py``).
+This module implements the session's phases and the clock swap. It delegates to ``merkle_diff.py`` (finding
+differences), ``repair_queue.py`` (building requests), ``in_flight.py`` (retransmission) and
+``request_window.py`` (congestion control).
 
-Invariant: a session that is not over always has a request in flight, has a merge under way, or waits for its
-turn under a bandwidth limit.
+Invariant: an unfinished session always has a request in flight, has a merge in progress, or is waiting for
+the bandwidth limit.
 """
 
 from collections.abc import Callable, Iterator
@@ -90,7 +88,7 @@ from kvgossip.wire.messages import (
 CLOCK_PART_REPLICAS = 128
 """Replicas in one part of a clock. With ``CLOCK_RANGES_MAX`` ranges each they fill half a frame."""
 CLOCK_PARTS_MAX = 1_024
-"""No clock has more parts. A peer that claims more would keep the session open for ever."""
+"""The most parts in a clock. Without a limit, a peer could keep the session open forever."""
 
 
 class ExchangePhase(Enum):
@@ -104,7 +102,7 @@ class ExchangePhase(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ExchangeSnapshot:
-    """This node's committed state, read in one moment before the first comparison."""
+    """This node's committed state, read atomically before the first comparison."""
 
     session: int
     salt: int
@@ -113,17 +111,17 @@ class ExchangeSnapshot:
     clock: NodeClock
     clock_hash: int
     gc_horizon: GcHorizon = INITIAL_HORIZON
-    """The one in effect."""
+    """The GC horizon in effect."""
     is_behind: bool = False
-    """True if a later one was heard of."""
+    """True if this node knows of a later GC horizon that it has not adopted."""
 
 
 DropEntry = Callable[[InlineEntry | Offer], None]
-"""Removes an entry that a peer has found dead, if the row is still that."""
+"""Removes an entry that a peer reports as deleted, unless the row has changed since."""
 
 
 class Exchange:
-    """One session, from opening to COMPLETE, BROKEN or PUT_OFF (one side is busy with another)."""
+    """One anti-entropy session. It ends as COMPLETE, FAILED or POSTPONED (one side is busy)."""
 
     def __init__(
         self,
@@ -147,7 +145,7 @@ class Exchange:
         self.repaired_count = 0
         self.roots_differ_at_end = False
         self.is_peer_behind = False
-        """True if the peer has not seen what the frontier of this node asks for: they were apart for long."""
+        """True if the peer lacks writes within this node's GC horizon, which indicates a long partition."""
         self._snapshot = snapshot
         self._store = store
         self._outbox = outbox
@@ -183,7 +181,7 @@ class Exchange:
 
     @property
     def has_started(self) -> bool:
-        """True once the peer has answered the opening."""
+        """True once the session has left the OPENING phase."""
         return self.phase is not ExchangePhase.OPENING
 
     @property
@@ -196,14 +194,14 @@ class Exchange:
         return self.phase is ExchangePhase.REPAIRING and self.found_difference
 
     def has_open_timed_out(self, now_ms: int) -> bool:
-        """True if the opening has timed out, and nothing else has come from the peer either."""
+        """Return True if ``ExchangeOpen`` has timed out and no other frame has arrived from the peer."""
         return self.phase is ExchangePhase.OPENING and self._in_flight.is_silent(now_ms)
 
     @property
     def common_clock(self) -> NodeClock | None:
-        """The clock that both nodes had committed at the opening; None unless complete with equal clocks.
+        """The clock that both nodes had committed at the start, or None unless complete with equal clocks.
 
-        A clock that was given to the peer proves nothing: the peer answers before it has committed it.
+        Having sent a clock to the peer proves nothing, because the peer responds before committing it.
         """
         return (
             self._snapshot.clock if self.phase is ExchangePhase.COMPLETE and not self._clocks_differ else None
@@ -214,10 +212,10 @@ class Exchange:
     def handle_opened(
         self, opened: ExchangeOpened, now_ms: int, *, may_receive: bool = True, link: PeerLink = UNLIMITED
     ) -> None:
-        """The peer has answered with its root and, if the roots differ, its first level.
+        """Process the peer's Merkle root and, if the roots differ, the first level of its tree.
 
-        With ``may_bring`` False (another exchange brings entries just now) a difference puts this one off.
-        Raises ``RemoteError`` or ``CorruptRowError``; the session is then broken.
+        ``may_receive`` is False while another exchange is receiving entries. A difference then postpones this
+        one. Raises ``RemoteError`` or ``CorruptRowError``, which fails the session.
         """
         if self.phase is not ExchangePhase.OPENING:
             return
@@ -237,11 +235,10 @@ class Exchange:
     def handle_response(
         self, response: ExchangeResponse, now_ms: int
     ) -> tuple[tuple[InlineEntry, ...], tuple[Offer, ...]] | NodeClock | None:
-        """Take an answer. Returns what the replica is to merge: entries (then it calls ``handle_merged``), a
-        clock, or nothing.
+        """Process a response, and return the entries or the clock that the replica must merge, if any.
 
-        Raises ``RemoteError`` for an answer that does not fit its request, or ``CorruptRowError``: the
-        session is then broken.
+        After merging entries, the caller must call ``handle_merged``. Raises ``RemoteError`` if the response
+        does not match its request, or ``CorruptRowError``. Either fails the session.
         """
         if self.is_finished or self.phase is ExchangePhase.OPENING:
             return None
@@ -254,9 +251,10 @@ class Exchange:
     def handle_merged(
         self, sequence: int, *, changed_count: int, rejected_count: int, stale_on_peer: list[Key], now_ms: int
     ) -> None:
-        """What an answer brought is durable. The peer lacks what the merge made of the ``lagging`` keys.
+        """Continue once the entries of a response are durable.
 
-        Raises ``CorruptRowError``; the session is then broken.
+        ``stale_on_peer`` lists the keys whose merged state must be pushed back. Raises ``CorruptRowError``,
+        which fails the session.
         """
         if not self._in_flight.remove(sequence) or self.is_finished:
             return
@@ -268,40 +266,37 @@ class Exchange:
             self._advance(now_ms)
 
     def abort(self) -> None:
-        """Give the session up. What was merged stays merged, and no clock is taken over.
-
-        For instance because the peer does not know the session: it restarted, or answers too many already.
-        """
+        """Fail the session. Entries that were already merged are kept, but no clock is adopted."""
         if not self.is_finished:
             self._finish(ExchangePhase.FAILED)
 
     def handle_closed(self, *, is_busy: bool) -> None:
-        """The peer says that it has no such session."""
+        """End the session because the peer has declined it or no longer knows it."""
         if not self.is_finished:
             self.phase = ExchangePhase.POSTPONED if is_busy else ExchangePhase.FAILED
 
     def handle_peer_activity(self, now_ms: int) -> None:
-        """Any frame from the peer: it is alive and busy, so it is not given up soon."""
+        """Extend the timeout, because some frame has arrived from the peer."""
         self._in_flight.handle_peer_activity(now_ms)
 
     def handle_chunk_requested(self, key: Key, now_ms: int) -> None:
-        """The peer fetches a part of the large entry at ``key``."""
+        """Record that the peer requested a chunk of the large entry at ``key``."""
         self._in_flight.handle_chunk_requested(key, now_ms)
 
     def handle_connected(self, now_ms: int) -> None:
-        """There is a new connection with the peer."""
+        """Probe for lost requests after a reconnect."""
         self._in_flight.handle_connected(now_ms)
 
     def handle_send_failed(self) -> None:
-        """Frames for the peer were dropped. That ends an opening, because other peers are waiting."""
+        """Record that frames were dropped. An unopened session fails, because other peers are waiting."""
         if self.phase is ExchangePhase.OPENING:
             self._finish(ExchangePhase.FAILED)
         self._in_flight.handle_send_failed()
 
     def resume(self, now_ms: int) -> None:
-        """Send the requests that have waited for the bandwidth limit, if their turn has come.
+        """Send the requests that were throttled, if the bandwidth limit now allows them.
 
-        Raises ``CorruptRowError``; the session is then broken.
+        Raises ``CorruptRowError``, which fails the session.
         """
         if (
             self.phase is ExchangePhase.REPAIRING
@@ -312,7 +307,7 @@ class Exchange:
                 self._advance(now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
-        """Look for lost requests, and give up a peer that does not answer."""
+        """Detect lost requests, and fail the session if the peer is unresponsive."""
         if self.is_finished:
             return
         if not self._in_flight.handle_timer(now_ms):
@@ -329,7 +324,7 @@ class Exchange:
         can_progress = not self._in_flight.is_empty or self._resume_at_ms is not None
         assert self.is_finished or can_progress, "a session that nothing will move again"
 
-    # -- answers
+    # -- responses
 
     def _start_repair(self, opened: ExchangeOpened) -> None:
         self._clocks_differ = opened.clock_hash != self._snapshot.clock_hash
@@ -375,21 +370,21 @@ class Exchange:
         return None
 
     def _record_undelivered(self) -> None:
-        """The peer has not merged an entry, and so has not judged it either.
+        """Record that the peer did not merge an entry, and so did not check whether it was deleted.
 
-        With the peer's clock, a node that is behind would take over the frontier while it may still hold a
-        value that was deleted, which nobody would judge after that.
+        A node that is behind the GC horizon must not adopt the peer's clock in that case. It would advance to
+        the horizon while it may still store a deleted value, which no peer would check afterward.
         """
         self._may_send_clock = False
         self._may_adopt_clock &= not self._snapshot.is_behind
 
     def _drop_deleted(self, give: Give, decisions: bytes) -> None:
-        """Remove what the peer has found dead, and fetch what it holds instead."""
+        """Drop the entries that the peer reports as deleted, and fetch those that it has replaced."""
         items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)
         for item, decision in zip(items, decisions, strict=False):
             if decision == ROW_DELETED or (decision == ROW_REPLACED and _is_lww_register(item)):
                 self._drop(item)
-            if decision == ROW_REPLACED:  # of any other entry a part may be alive: the merge keeps that
+            if decision == ROW_REPLACED:  # other types may be partly live; the merge keeps that part
                 key_hash = self._hash_key(item.key)
                 self._repair_queue.fetch(key_hash, key_hash, local_key=item.key)
 
@@ -408,7 +403,7 @@ class Exchange:
 
     @contextmanager
     def _fail_on_error(self) -> Iterator[None]:
-        """A session whose peer breaks the protocol, or whose rows cannot be read, ends; it never hangs."""
+        """Fail the session on a protocol violation or an unreadable row, so that it never hangs."""
         try:
             yield
         except (RemoteError, CorruptRowError):
@@ -467,7 +462,7 @@ class Exchange:
 
 
 def _is_lww_register(item: InlineEntry | Offer) -> bool:
-    """True for a plain ``kv`` entry. What is large is one, too, for its value."""
+    """Return True for an LWW register. An offered ``kv`` entry counts as one, since it has a large value."""
     is_register = isinstance(item, Offer) or bool(peek_stamp(item.key, item.data))
     return kind_of(item.key) is Kind.KV and is_register
 

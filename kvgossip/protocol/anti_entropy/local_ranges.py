@@ -1,7 +1,7 @@
-"""The committed rows of this node, as one exchange describes them and compares them with a peer's.
+"""Describes ranges of the local Merkle tree to a peer, and compares them with the peer's.
 
-All rows that a message needs are read together, with one iterator for all its ranges. No entry is read: the
-rows in order of hash have the stamps.
+All ranges of a message are read from the committed rows with one iterator. No entry needs to be loaded,
+because the hash-ordered index contains the timestamps.
 """
 
 import struct
@@ -34,9 +34,9 @@ _SUM_AND_COUNT = struct.Struct(">16sQ")
 
 
 class RangeComparison(NamedTuple):
-    """A range that a peer listed, with the rows that this node has there.
+    """The remote and local row listings of one range.
 
-    ``others``: the rows here whose digest the peer did not list.
+    ``unmatched_rows`` contains the local rows whose digests the peer did not list.
     """
 
     range: HashRange
@@ -47,7 +47,7 @@ class RangeComparison(NamedTuple):
 
 
 class RangeDescriptions(NamedTuple):
-    """Ranges as they are described to a peer. ``listed``: the rows that ``rows`` was made from."""
+    """Range descriptions for one message. ``listed`` contains the rows that ``rows`` encodes."""
 
     children: tuple[RangeChildren, ...]
     rows: tuple[RangeRows, ...]
@@ -55,7 +55,7 @@ class RangeDescriptions(NamedTuple):
 
 
 def colliding_hashes(store: Store, positions: Sequence[TreePosition]) -> list[int]:
-    """The hashes of those ``places`` beside which there is another key with the same hash."""
+    """Return the hashes in ``positions`` at which the store also has a different key."""
     found = store.scan_ranges([(key_hash, key_hash) for key_hash, _ in positions], rows_max=2)
     return [
         key_hash
@@ -85,15 +85,15 @@ class RangeView:
         )
 
     def row_digest(self, row: HashRow) -> int:
-        """The digest of a row, salted and cut from 128 to 32 bits."""
+        """Return a row's digest, salted and truncated from 128 to 32 bits."""
         digest: int = xxh3_64_intdigest(row.digest.to_bytes(16, "big"), self._salt) >> (64 - DIGEST_BITS)
         return digest
 
     def describe(self, ranges: Sequence[HashRange]) -> RangeDescriptions:
-        """Describe each range by its children or by its rows.
+        """Describe each range by the fingerprints of its children or by a listing of its rows.
 
-        Rows settle a range in this round. But if any range is too large for that, a further round follows
-        anyway. Then a range is described by its rows only if that costs no more than its children.
+        A listing resolves a range in this round trip. If any range is too large to list, another round trip
+        is needed anyway, so the others are listed only if that takes no more bytes than their fingerprints.
         """
         tree = self._store.tree
         rows_by_range = self._read(
@@ -127,7 +127,10 @@ class RangeView:
         return RangeDescriptions(children, rows, [rows_by_range[hash_range] for hash_range in to_list])
 
     def differing_children(self, hash_range: HashRange, remote: bytes) -> list[tuple[HashRange, bool]]:
-        """Each child that differs from ``theirs``, and whether theirs is empty. Raises ``RemoteError``."""
+        """Return each child that differs from ``remote``, and whether it is empty on the peer.
+
+        Raises ``RemoteError`` if the number of fingerprints is wrong.
+        """
         if hash_range.bits == HASH_BITS or len(remote) != FINGERPRINT_BYTES * hash_range.child_count:
             raise RemoteError(
                 f"a range of {hash_range.bits} bits does not have {len(remote) // FINGERPRINT_BYTES} children"
@@ -145,10 +148,10 @@ class RangeView:
     def compare_listings(
         self, described: Sequence[RangeRows], *, read_all_listed: bool = False
     ) -> list[RangeComparison]:
-        """The rows here of each range that a peer listed, beside the peer's. Raises ``RemoteError``.
+        """Pair each of the peer's row listings with the local rows. Raises ``RemoteError``.
 
-        Of a range that is too large to be listed here, only the first rows are read. With ``reads_on`` those
-        at all the hashes that the peer listed are read, too.
+        If a local range is too large to list, only its first rows are read. ``read_all_listed`` also reads
+        the rows at every hash that the peer listed.
         """
         ranges = [checked_range(listed.prefix, listed.bits) for listed in described]
         listings = [
@@ -173,7 +176,7 @@ class RangeView:
         return comparisons
 
     def _read_remaining_listed(self, rows: list[HashRow], remote: RowListing) -> list[HashRow]:
-        """The first ``rows`` of a range, and those at the hashes behind them that a peer listed."""
+        """Extend the first ``rows`` of a range with the rows at any later hashes that the peer listed."""
         end = rows[-1].hash
         remaining = [(key_hash, key_hash) for key_hash in remote if key_hash >= end]
         rest = self._store.scan_ranges(remaining, rows_max=COLLIDING_ROWS_MAX)
@@ -183,7 +186,7 @@ class RangeView:
         return pack_rows(hash_range, ((row.hash, self.row_digest(row), stamp_ms(row.stamp)) for row in rows))
 
     def _read(self, ranges: Iterable[HashRange]) -> dict[HashRange, list[HashRow]]:
-        """All rows of ranges that are small enough to be listed; one row too many of a larger one."""
+        """Read each range, stopping one row past the listing limit so that callers can detect overflow."""
         found: dict[HashRange, list[HashRow]] = {}
         divisible = []
         for hash_range in ranges:

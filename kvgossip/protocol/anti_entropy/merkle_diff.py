@@ -1,7 +1,7 @@
-"""Findings of one session: the differences that the peer's answers show go onto the agenda.
+"""Finds the differences in a peer's anti-entropy responses and adds them to the repair queue.
 
-A difference is taken as it was when the peer answered. Rows that have changed since then are found by the
-next exchange, or already travel as rumors. An answer that breaks the protocol raises ``RemoteError``.
+The comparison reflects the moment at which the peer responded. Later changes are spread by gossip or found by
+the next exchange. A response that violates the protocol raises ``RemoteError``.
 """
 
 from collections.abc import Callable
@@ -26,11 +26,11 @@ from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire.messages import Compared, ExchangeOpened, Fetch, Fetched, Given
 
 HashKey = Callable[[Key], int]
-"""The hash of a key, which is its place in the tree."""
+"""Returns the hash of a key, which is its position in the Merkle tree."""
 
 
 class MerkleDiff:
-    """Compares what the peer describes with the committed rows of this node."""
+    """Compares the peer's fingerprints and row listings with the committed local rows."""
 
     def __init__(self, view: RangeView, repair_queue: RepairQueue, hash_key: HashKey, tuning: Tuning) -> None:
         self._view = view
@@ -39,7 +39,7 @@ class MerkleDiff:
         self._tuning = tuning
 
     def handle_opened(self, opened: ExchangeOpened, *, row_count: int, stream_count: int) -> None:
-        """The roots differ. ``row_count``: how many rows this node had at the opening.
+        """Queue the initial work when the roots differ. ``row_count`` is the local count at the start.
 
         An empty node copies ``stream_count`` ranges in parallel, each with one request at a time.
         """
@@ -75,16 +75,16 @@ class MerkleDiff:
         self._push_collisions(response, local_keys)
 
     def handle_given(self, response: Given) -> None:
-        """Fetch the other keys that the peer has at the hashes of what it was given."""
+        """Fetch the peer's keys whose hashes collide with those of the pushed entries."""
         for key_hash in unpack_hashes(response.collisions):
             self._repair_queue.fetch(key_hash, key_hash)
 
     def handle_fetched(
         self, request: Fetch, response: Fetched, local_keys: KeysByHash, *, is_filtered: bool
     ) -> None:
-        """Fetch next what the answer left out.
+        """Queue the remainder of a truncated fetch, and push the rows that the peer turns out to lack.
 
-        ``is_filtered``: the peer may have withheld values, so a row that is missing has not vanished there.
+        If ``is_filtered``, the peer may have withheld values, so an absent row may still exist there.
         """
         self._push_collisions(response, local_keys)
         if not is_filtered:
@@ -103,7 +103,7 @@ class MerkleDiff:
         )
 
     def _push_collisions(self, response: Compared | Fetched, local_keys: KeysByHash) -> None:
-        """Give the rows at hashes where the answer brought another key than ours: the peer may lack ours."""
+        """Push the local rows at hashes where the peer returned a different key, since it may lack ours."""
         if not local_keys:
             return
         keys = [entry.key for entry in response.entries] + [offer.key for offer in response.offers]
@@ -114,14 +114,14 @@ class MerkleDiff:
             self._repair_queue.push(key_hash, key_hash)
 
     def _push_vanished(self, request: Fetch, response: Fetched, local_keys: KeysByHash) -> None:
-        """Give our rows at hashes where the peer had one when it was compared, and has forgotten it since.
+        """Push the local rows at hashes whose remote row was garbage collected after the comparison.
 
-        No merge will show that the peer lacks ours.
+        No entry arrives for such a hash, so no merge would reveal that the peer lacks our row.
         """
         if not local_keys:
             return
         done = unpack_bounds(request.ranges)[: response.done_count]
-        if request.after:  # an earlier answer has brought rows of this one
+        if request.after:  # an earlier response returned rows of the first range
             done = done[1:]
         keys = [entry.key for entry in response.entries] + [offer.key for offer in response.offers]
         received = {self._hash_key(key) for key in keys}
@@ -137,17 +137,18 @@ class MerkleDiff:
                 self._repair_queue.compare([child])
 
     def _diff_rows(self, comparison: RangeComparison) -> None:
-        """The peer listed a whole range: fetch what is different or additional there, give what is later
-        here."""
+        """Fetch the rows that differ or exist only on the peer, and push those that are newer or only
+        local.
+        """
         hash_range, remote, local = comparison.range, comparison.remote, comparison.local
         unmatched_keys = {row.hash: row.key for row in comparison.unmatched_rows}
         for key_hash, remote_rows in sorted(remote.items()):
             local_rows = local.get(key_hash, {})
             if key_hash in unmatched_keys and is_newer(local_rows, remote_rows):
                 self._repair_queue.push_newer(unmatched_keys[key_hash])
-            elif not remote_rows.keys() <= local_rows.keys():  # the merge shows whether the peer lags
+            elif not remote_rows.keys() <= local_rows.keys():  # the merge will show if the peer is stale
                 self._repair_queue.fetch(key_hash, key_hash, local_key=unmatched_keys.get(key_hash))
-            if len(local_rows) > len(remote_rows):  # two keys with one hash, of which the peer has fewer
+            if len(local_rows) > len(remote_rows):  # a hash collision, and the peer lacks a key
                 self._repair_queue.push(key_hash, key_hash)
         if comparison.row_count > self._tuning.rows_listed_max or not local.keys() <= remote.keys():
             self._repair_queue.push(hash_range.first, hash_range.last, excluded=set(remote))

@@ -1,14 +1,14 @@
-"""What exchanges have shown of the clocks of peers: a lower bound of what each one has committed."""
+"""The peers' node clocks as learned from anti-entropy: a lower bound on what each has committed."""
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address
 
 PEERS_MAX = 128
-"""Peers whose clock is kept. The one noted longest ago is dropped first."""
+"""The most clocks to keep. The least recently updated one is evicted first."""
 
 
 class PeerClocks:
-    """By address, for the start that answers there now."""
+    """Node clocks by peer address. Each is valid only for the process now running at that address."""
 
     def __init__(self) -> None:
         self._clocks: dict[Address, tuple[NodeClock, int]] = {}
@@ -19,7 +19,7 @@ class PeerClocks:
         return NodeClock() if known is None else known[0]
 
     def get_if_updated_since(self, peer: Address, at_ms: int) -> NodeClock | None:
-        """The same, or None unless an exchange has shown some of it at ``at_ms`` or later."""
+        """Return the peer's clock, or None unless an exchange updated it at ``at_ms`` or later."""
         known = self._clocks.get(peer)
         return None if known is None or known[1] < at_ms else known[0]
 

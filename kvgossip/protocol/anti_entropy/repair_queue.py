@@ -1,7 +1,8 @@
-"""The agenda of one session: what is known to differ and is not settled yet, and the requests that settle it.
+"""Queues the outstanding work of an anti-entropy session and batches it into requests.
 
-Ranges are compared depth first, and what is found is fetched before more is looked for. So the agenda stays
-short even if everything differs. What is to be given waits a little, so that more can go in the same message.
+There are three kinds of work: ranges to compare (``Compare``), rows to pull (``Fetch``) and rows to push
+(``Give``). Ranges are compared depth first, and comparison pauses while there is a backlog of repairs, so the
+queue stays short even if everything differs. Pushes are deferred briefly so that they can share a message.
 """
 
 from collections import deque
@@ -21,28 +22,32 @@ from kvgossip.wire.messages import Compare, Fetch, Give, InlineEntry, Offer
 COMPARED_RANGES_MAX = 128
 """A request compares no more ranges than this, to bound the time that either side spends on it."""
 FETCH_WEIGHT_MAX = 512
-"""Ranges in one ``Fetch``. While this many wait to be fetched or given, no more are compared."""
+"""The most ranges in one ``Fetch``. Comparison pauses while this many fetches or pushes are queued."""
 COMPARED_RANGE_BYTES = 256
 FETCHED_HASH_BYTES = 384
-"""What a range or a hash is assumed to add to a response. A request for a small batch names fewer of them,
-because the rest would have to be requested again."""
+"""The estimated response bytes per range or hash.
+
+A request for a small batch includes fewer of them, because the excess would have to be requested again.
+"""
 DEFERRED_PUSHES_MAX = 64
-"""Keys or ranges to give that wait for the comparisons to end."""
+"""The most keys or ranges whose push is deferred until the comparisons finish."""
 INITIAL_READ_COUNT = 4
-"""How many entries are read together at first, while it is unknown how large they are. Each further group is
-twice as large, so if few fit into a message, few are read in vain."""
+"""The number of entries in the first read for a message, when their sizes are unknown.
+
+Each further read doubles it, so little work is wasted if only a few entries fit.
+"""
 _PUSH_SCAN_ROWS = 256
 
 ReadRows = Callable[[Sequence[Key]], list[InlineEntry | Offer | None]]
-"""Reads committed entries, each as it travels. Raises ``CorruptRowError``."""
+"""Reads committed entries in their wire form. Raises ``CorruptRowError``."""
 
 
 @dataclass(frozen=True, slots=True)
 class _FetchRange:
-    """A range to fetch; if its first rows have come already, from behind the key ``after``.
+    """A range to fetch, resuming after the key ``after`` if its first rows have already arrived.
 
-    ``weight`` decides how many ranges share a request. ``held`` is for a range of a single hash: the key that
-    this node has there.
+    ``weight`` determines how many ranges share a request. If the range is a single hash, ``local_key`` is
+    this node's key at that hash.
     """
 
     first: int
@@ -54,7 +59,7 @@ class _FetchRange:
 
 @dataclass(slots=True)
 class _PushRange:
-    """Rows to give: those of a range, except at the hashes in ``but``, and from behind the key ``after``."""
+    """A range to push, skipping the hashes in ``excluded`` and resuming after the key ``after``."""
 
     first: int
     last: int
@@ -63,7 +68,7 @@ class _PushRange:
 
 
 class RepairQueue:
-    """What is to be compared, fetched and given. ``next_request`` decides the order."""
+    """The ranges and keys to compare, fetch and push. ``next_request`` decides the order."""
 
     def __init__(
         self, session: int, *, store: Store, load: ReadRows, view: RangeView, tuning: Tuning
@@ -81,26 +86,26 @@ class RepairQueue:
         self._newer_keys: deque[Key] = deque()
 
     def __len__(self) -> int:
-        """How many ranges and single entries wait."""
+        """Return the number of queued ranges and keys."""
         return len(self._to_compare) + len(self._to_fetch) + self._push_count
 
-    # -- what was found
+    # -- queuing work
 
     def compare(self, ranges: list[HashRange]) -> None:
         self._to_compare += ranges
 
     def fetch(self, first: int, last: int, *, local_key: Key | None = None) -> None:
-        """Fetch a range, or a single hash at which this node has ``held``."""
+        """Queue a fetch of a range, or of a single hash at which this node stores ``local_key``."""
         self._to_fetch.append(_FetchRange(first, last, _weight(first, last), local_key=local_key))
 
     def stream(self, first: int, last: int) -> None:
-        """Fetch a range that is full of rows: it goes alone in its request."""
+        """Queue a fetch of a densely populated range, which gets a request of its own."""
         self._to_fetch.append(_FetchRange(first, last, FETCH_WEIGHT_MAX))
 
     def resume_fetch(
         self, remaining: list[tuple[int, int]], *, from_hash: int, after: bytes, local_keys: KeysByHash
     ) -> None:
-        """The answer to a fetch was cut: go on with its first range at a position, then with the others."""
+        """Requeue the remainder of a truncated fetch, resuming its first range at the given position."""
         for first, last in reversed(remaining[1:]):
             self._to_fetch.appendleft(
                 _FetchRange(first, last, _weight(first, last), local_key=local_keys.get(first))
@@ -111,14 +116,14 @@ class RepairQueue:
         )
 
     def push(self, first: int, last: int, *, excluded: set[int] | None = None) -> None:
-        """Give the rows of a range, but not those at some hashes."""
+        """Queue a push of the rows in a range, except those at the ``excluded`` hashes."""
         self._to_push.append(_PushRange(first, last, excluded or set()))
 
     def push_keys(self, keys: list[Key]) -> None:
         self._keys_to_push.extend(keys)
 
     def push_newer(self, key: Key) -> None:
-        """Give an entry whose stamp is later than that of the peer's row at its hash."""
+        """Queue a push of an entry whose timestamp is later than the peer's at the same hash."""
         self._newer_keys.append(key)
 
     # -- requests
@@ -126,10 +131,10 @@ class RepairQueue:
     def next_request(
         self, sequence: int, *, is_comparing: bool, batch_bytes: int, may_push: bool, may_pull: bool
     ) -> tuple[Compare | Fetch | Give, KeysByHash] | None:
-        """The next request, or None for now. ``is_comparing``: an answer in flight may name more to give.
+        """Return the next request, or None if nothing can be sent now.
 
-        ``may_give`` and ``may_ask`` say in which directions entries may travel now. Raises
-        ``CorruptRowError``.
+        ``is_comparing`` means that an outstanding response may reveal more rows to push. ``may_push`` and
+        ``may_pull`` say which directions the bandwidth limit allows. Raises ``CorruptRowError``.
         """
         if may_push and self._push_count and not self._should_defer_push(is_comparing):
             give = self._build_give(sequence, batch_bytes)
@@ -148,7 +153,7 @@ class RepairQueue:
         return max(self._push_count, sum(fetch.weight for fetch in self._to_fetch)) >= FETCH_WEIGHT_MAX
 
     def _bytes_max(self, batch_bytes: int) -> int:
-        """The size to request. A full batch needs no mention."""
+        """Return the size limit to put in a request, where 0 stands for a full batch."""
         return batch_bytes if batch_bytes < self._tuning.batch_bytes_max else 0
 
     @property
@@ -156,7 +161,7 @@ class RepairQueue:
         return len(self._newer_keys) + len(self._keys_to_push) + len(self._to_push)
 
     def _should_defer_push(self, is_comparing: bool) -> bool:
-        """True while comparisons may still add to a small give: a second one would cost two more messages."""
+        """Return True while comparisons may still add to a small push. A second one costs two messages."""
         if self._push_count >= DEFERRED_PUSHES_MAX:
             return False
         return is_comparing or bool(self._to_compare)
@@ -184,7 +189,7 @@ class RepairQueue:
         return Give(self._session, sequence, tuple(entries), tuple(offers), newer_count)
 
     def _next_keys_to_push(self) -> deque[Key]:
-        """The queue whose keys are next: first those of ``give_later``. Empty if nothing is left to give."""
+        """Return the key queue to drain next, newer keys first. It is empty if nothing is left to push."""
         if self._newer_keys:
             return self._newer_keys
         while self._to_push and not self._keys_to_push:
@@ -225,10 +230,10 @@ class RepairQueue:
 
 
 def _count_for(bytes_max: int, item_bytes: int, count_max: int) -> int:
-    """How many items a request names whose response is full at ``bytes_max``, or as usual if that is 0."""
+    """Return how many items to request for a response of ``bytes_max`` (0 means a full batch)."""
     return min(bytes_max // item_bytes + 1, count_max) if bytes_max else count_max
 
 
 def _weight(first: int, last: int) -> int:
-    """What a range counts against ``FETCH_WEIGHT_MAX``: 1 for a single hash, more for a larger range."""
+    """Return a range's share of ``FETCH_WEIGHT_MAX``: 1 for a single hash, more for a larger range."""
     return 1 if first == last else FETCH_WEIGHT_MAX // 16

@@ -1,15 +1,15 @@
-"""The window of one session: how many requests may be outstanding, how large they are, and when they may go.
+"""Congestion control for an anti-entropy session: the number, size and timing of its requests.
 
-The window is a number of bytes, requests and expected responses together. It follows the delay, as in TCP
-Vegas (Brakmo, Peterson 1995). Each response shows how many bytes were delivered while it was outstanding, and
-so how many the link carries in two round trips plus ``QUEUE_MS``. The window moves toward that amount. It
-grows on a long link until the link is full, and shrinks on a narrow one until the queue is short. Batches are
-a fraction of the window, so that a single one cannot block a narrow link for seconds.
+The window counts the bytes of requests and of their expected responses. It is delay-based, as in TCP Vegas
+(Brakmo, Peterson 1995). The bytes delivered while a request was outstanding give an estimate of how many the
+link carries in two round trips plus ``QUEUE_DELAY_MS``, and the window moves toward that amount. It grows on
+a high-latency link until the link is saturated, and shrinks on a low-bandwidth link until the queue is short.
+A batch is a fraction of the window, so that it cannot block a slow link for seconds.
 
-With a bandwidth limit (``protocol/flow_control/token_bucket.py``), each request also waits for its turn.
+A bandwidth limit (``protocol/flow_control/token_bucket.py``) can delay requests further.
 
-Invariant: the batches of all outstanding requests fit the peer's send queue, which holds 4 MiB in every
-release and drops what does not fit.
+Invariant: the batches of all outstanding requests fit in the peer's send queue, which holds 4 MiB in every
+release and drops any excess.
 """
 
 from dataclasses import dataclass
@@ -22,11 +22,14 @@ from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fe
 WINDOW_BYTES_MIN = 32 << 10
 """One second at 256 kbit/s."""
 INITIAL_BYTES_MIN = 128 << 10
-"""The first window on a short link."""
+"""The initial window on a low-latency link."""
 INITIAL_BYTES_MAX = 512 << 10
 INITIAL_BYTES_PER_RTT_MS = 3_500
-"""The first window grows with the round trip by this much, up to ``DISTANT_BYTES_FIRST``, because each step
-of growth costs a round trip. On a narrow link the excess waits in the send queue, behind new writes."""
+"""The initial window scales with the round-trip time, up to ``INITIAL_BYTES_MAX``, because each growth step
+costs a round trip.
+
+On a slow link the excess waits in the send queue, behind new writes.
+"""
 WINDOW_BYTES_MAX = 2 << 20
 QUEUE_DELAY_MS = 300
 """The delay that the window may add to a link beyond one more round trip. It also absorbs the jitter of busy
@@ -35,8 +38,10 @@ BATCHES_PER_WINDOW = 4
 """Under a bandwidth limit, this is also the least number of batches per second."""
 BATCH_BYTES_MIN = 2 << 10
 LAN_REQUESTS = 8
-"""Enough on a local network, where more only delay the node's clients. A large transfer has this many whole
-batches in flight (``protocol/flow_control/repair_batch.py``)."""
+"""Enough concurrent requests for a LAN, where more would only delay clients.
+
+A large transfer keeps this many full batches in flight (``protocol/flow_control/repair_batch.py``).
+"""
 ROUND_TRIP_MS_PER_REQUEST = 4
 FULL_BATCH_REQUESTS = 12
 """The limit for a peer that always responds with full batches."""
@@ -45,10 +50,10 @@ _ITEM_OVERHEAD_BYTES = 6
 
 @dataclass(frozen=True, slots=True)
 class PeerLink:
-    """What is known about the peer and the link to it."""
+    """The peer's capabilities and the bandwidth limit that applies to it."""
 
     supports_size_limit: bool = True
-    """False for releases up to 0.3.0, which do not know ``bytes_max`` of a request."""
+    """False for releases up to 0.3.0, which do not support a request's ``bytes_max``."""
     bandwidth: BandwidthLimit | None = None
 
 
@@ -71,11 +76,13 @@ class RequestWindow:
     """Sizes and paces the ``Compare``, ``Fetch`` and ``Give`` requests of one session."""
 
     def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int, missing_count: int = 0) -> None:
-        """``round_trip_ms``: how long the opening took. ``lacked_count``: how many entries one side lacks at
-        least."""
+        """``round_trip_ms`` was measured on ``ExchangeOpen``.
+
+        One side lacks at least ``missing_count`` entries.
+        """
         is_large = link.supports_size_limit and missing_count > LAN_REQUESTS * tuning.batch_rows_max
         self.lan_requests = LAN_REQUESTS * (exchange_parts(tuning).per_batch if is_large else 1)
-        """How many requests a local network takes, and how many responses may wait for their merge."""
+        """The request limit on a LAN, and the most responses that may be waiting to be merged."""
         self._tuning = tuning
         self._supports_size_limit = link.supports_size_limit
         self.bandwidth = link.bandwidth
@@ -116,14 +123,14 @@ class RequestWindow:
         return self.bandwidth is None or now_ms >= self.bandwidth.request_at_ms
 
     def next_allowed_ms(self, now_ms: int) -> int | None:
-        """When the bandwidth limit next allows something that it forbids now; None if it forbids nothing."""
+        """Return when a throttled direction is next allowed, or None if neither is throttled."""
         if self.bandwidth is None:
             return None
         allowed_times = (self.bandwidth.send_at_ms, self.bandwidth.request_at_ms)
         return min((at_ms for at_ms in allowed_times if at_ms > now_ms), default=None)
 
     def reserve(self, request: Compare | Fetch | Give, now_ms: int) -> WindowReservation:
-        """``request`` is being sent."""
+        """Reserve window space and bandwidth for ``request`` and its expected response."""
         batch_bytes = self.batch_bytes if self._supports_size_limit else self._tuning.batch_bytes_max
         request_bytes, response_bytes = size_of(request), int(batch_bytes * self._fill_ratios[type(request)])
         self._reserved_bytes += request_bytes + response_bytes
@@ -143,14 +150,17 @@ class RequestWindow:
         elapsed_ms: int | None,
         now_ms: int,
     ) -> None:
-        """A request was answered. ``took_ms`` is None if its duration says nothing about the link."""
+        """Release a reservation and adjust the window.
+
+        ``elapsed_ms`` is None if it is not a valid RTT sample.
+        """
         response_bytes = size_of(response)
         self._reserved_bytes -= reservation.request_bytes + reservation.response_bytes
         self._reserved_count -= 1
         if self.bandwidth is not None:
             self.bandwidth.received.charge(response_bytes - reservation.response_bytes, now_ms)
         kind = type(request)
-        decay = 31 / 32 if kind is Fetch else 7 / 8  # full batches follow the short ends of streamed ranges
+        decay = 31 / 32 if kind is Fetch else 7 / 8  # streams resume full batches after a short one
         self._fill_ratios[kind] = max(
             response_bytes / reservation.batch_bytes, self._fill_ratios[kind] * decay
         )
@@ -166,13 +176,11 @@ class RequestWindow:
         target_size = (self._delivered_bytes - reservation.delivered_before) * target_ms // max(elapsed_ms, 1)
         if elapsed_ms <= target_ms:
             self._size = max(self._size, min(target_size, self._size + 2 * delivered, WINDOW_BYTES_MAX))
-        elif not _is_fingerprints_only(
-            request
-        ):  # step by step, because a single lost packet also delays a response
+        elif not _is_fingerprints_only(request):  # shrink gradually: one lost packet also adds delay
             self._size = min(self._size, max(target_size, self._size * 3 // 4, WINDOW_BYTES_MIN))
 
     def _update_base_delay_ms(self, elapsed_ms: int, *, is_push: bool) -> int:
-        """The time that such a request takes without a queue."""
+        """Record a sample, and return the delay of this type of request without queuing."""
         self._round_trip_ms = min(self._round_trip_ms, elapsed_ms)
         if not is_push:
             return self._round_trip_ms
@@ -183,7 +191,7 @@ class RequestWindow:
 
 
 def _is_fingerprints_only(request: ExchangeMessage) -> bool:
-    """True for a comparison of fingerprints alone. Its delay is mostly the time that both sides compute."""
+    """Return True for a ``Compare`` without row listings, whose delay is mostly CPU time."""
     return isinstance(request, Compare) and not request.rows
 
 

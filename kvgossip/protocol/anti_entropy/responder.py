@@ -1,12 +1,12 @@
-"""Anti-entropy, the answering side: every request is answered from the committed rows of that moment.
+"""The responder of an anti-entropy exchange: serves each request from the current committed rows.
 
-All that is kept of a session is the answer to its opening: the committed root and clock that this node had
-before the first comparison. An opening that comes twice gets the same answer; otherwise the clock could be
-later than the fingerprints that are compared. See ``protocol/anti_entropy/initiator.py`` for the protocol and its
-argument.
+The only protocol state of a session is the Merkle root and node clock that this node had committed before the
+first comparison. A duplicate ``ExchangeOpen`` gets the original response, because a fresh clock could be
+newer than the fingerprints already compared. See ``initiator.py`` for the protocol and why it is correct.
 
-Invariants: at most ``exchange_sessions_max`` sessions, idle ones ended after ``SESSION_IDLE_MS``; one answer
-holds at most one batch of entries and ``DESCRIBED_MAX`` descriptions.
+Invariants: there are at most ``exchange_sessions_max`` sessions, and idle ones expire after
+``SESSION_IDLE_MS``. A response contains at most one batch of entries and ``DESCRIBED_RANGES_MAX`` range
+descriptions.
 """
 
 from collections.abc import Callable, Sequence
@@ -57,15 +57,15 @@ from kvgossip.wire.messages import (
 )
 
 SESSION_IDLE_MS = 30_000
-"""A session that asked nothing for this long is forgotten."""
+"""A session expires after this long without a request."""
 ACTIVE_MS = 3_000
-"""A session that asked nothing for this long no longer keeps others away, and gives way if room is short."""
+"""After this long without a request, a session stops blocking others and may be evicted."""
 DESCRIBED_RANGES_MAX = 128
-"""Ranges that one ``Compared`` describes. It only names the others that differ."""
+"""The most ranges that one ``Compared`` describes. Further differing ranges are only identified."""
 OFFERS_MAX = 4
-"""Offers of large entries in one answer."""
+"""The most offers of large entries in one response."""
 SCANNED_ROW_BYTES = 256
-"""For a small answer, one row is looked up at a time for every this many bytes."""
+"""The assumed row size, which limits how many rows are scanned at once for a small response."""
 
 ReadClock = Callable[[], tuple[NodeClock, int]]
 """The committed node clock and its hash."""
@@ -73,18 +73,18 @@ ReadClock = Callable[[], tuple[NodeClock, int]]
 
 @dataclass(slots=True)
 class _Session:
-    """What this node keeps of an exchange that another one opened."""
+    """The state of an exchange that a peer initiated."""
 
     opened: ExchangeOpened
     view: RangeView
     clock: NodeClock
     expires_at_ms: int
     may_push: bool
-    """True while it may give entries to this node."""
+    """True while the initiator may push entries to this node."""
     active_ms: int
     opened_ms: int
     is_behind: bool
-    """The asking node has missed a frontier: what it gives is judged."""
+    """True if the initiator is behind the GC horizon, so its entries may have been deleted since."""
     full_disk_filter: FullDiskFilter
     is_limited: bool
     """True if a bandwidth limit applies, so that it may take very long."""
@@ -93,7 +93,7 @@ class _Session:
 
 @dataclass(slots=True)
 class _ResponseBatch:
-    """Entries of one answer, closed at the limits of a batch."""
+    """Collects the entries of one response, up to the batch limits."""
 
     rows_max: int
     bytes_max: int
@@ -109,11 +109,11 @@ class _ResponseBatch:
             self.offers.append(item)
 
     def add_until_full(self, items: list[InlineEntry | Offer | None]) -> int:
-        """Returns how many were added."""
+        """Add items until the batch is full, and return how many were added."""
         carried = [item for item in items if isinstance(item, InlineEntry)]
         size = self.size + bytes_of(carried)
         has_capacity = len(self.entries) + len(items) <= self.rows_max and not self.is_full
-        if has_capacity and len(carried) == len(items) and size < self.bytes_max:  # nearly always
+        if has_capacity and len(carried) == len(items) and size < self.bytes_max:  # the common case
             self.entries += carried
             self.size = size
             return len(items)
@@ -124,7 +124,7 @@ class _ResponseBatch:
         return len(items)
 
     def add_all(self, items: list[InlineEntry | Offer | None]) -> bool:
-        """False, and nothing is added, if they would not fit one batch together."""
+        """Add all items, or add none and return False if they do not all fit."""
         carried = [item for item in items if isinstance(item, InlineEntry)]
         size = bytes_of(carried)
         offers_count = sum(isinstance(item, Offer) for item in items)
@@ -164,12 +164,12 @@ class ExchangeResponder:
         self._is_full = is_full
         self._sessions: dict[tuple[Address, int], _Session] = {}
         self._evicted: dict[tuple[Address, int], int] = {}
-        """Sessions that were ended for want of room, and until when that is remembered."""
+        """Sessions that were evicted to admit another one, and when each of these records expires."""
 
     # -- inputs
 
     def is_receiving(self, now_ms: int, *, include_limited: bool = True) -> bool:
-        """True while an active session may bring entries. There must not be a second such exchange."""
+        """Return True while an active session may push entries. Only one may do so at a time."""
         return any(
             s.may_push and now_ms < s.active_ms + ACTIVE_MS and (include_limited or not s.is_limited)
             for s in self._sessions.values()
@@ -185,11 +185,11 @@ class ExchangeResponder:
         is_limited: bool = False,
         uses_own_limit: bool = False,
     ) -> None:
-        """Answer an opening. The answer is "busy" if it may bring entries while another exchange brings some.
+        """Open a session, or respond "busy" if it could push entries while another exchange is doing so.
 
-        ``may_receive`` is False while an exchange of this node's own brings entries. A session under a
-        bandwidth limit (``is_limited``) may take hours, so it keeps only its like waiting. Those that share
-        this node's limit (``uses_own_limit``) take turns even if they only fetch.
+        ``may_receive`` is False while an exchange that this node initiated is receiving entries. A session
+        under a bandwidth limit (``is_limited``) may take hours, so it blocks only other limited sessions.
+        Sessions that share this node's limit (``uses_own_limit``) run one at a time even if they only fetch.
         """
         session = self._sessions.get((sender, message.session))
         if session is not None:
@@ -211,10 +211,11 @@ class ExchangeResponder:
             if is_busy or (sender, message.session) in self._evicted:
                 self._outbox.send(sender, ExchangeOver(message.session, is_busy))
                 return
-            if not self._ensure_capacity(now_ms):  # an empty node needs any peer, and turns to another one
+            if not self._ensure_capacity(now_ms):  # an empty node should try another peer, not wait
                 self._outbox.send(sender, ExchangeOver(message.session, is_busy=message.row_count > 0))
                 return
-            # With equal clocks the asker shares none, so it could not be told that something was withheld.
+            # If the clocks are equal, the initiator sends no ``ClockShare``, so it could not learn that
+            # entries were withheld.
             clocks_differ = clock_hash != message.clock_hash
             full_disk_filter = FullDiskFilter(lambda: clocks_differ and self._is_full(sender))
             self._sessions[(sender, message.session)] = _Session(
@@ -234,9 +235,10 @@ class ExchangeResponder:
     def handle_request(
         self, sender: Address, request: ExchangeRequest, now_ms: int
     ) -> Give | NodeClock | None:
-        """Answer, or return what the replica is to merge: entries (then ``handle_merged``), or a clock.
+        """Serve a request, and return the entries or the clock that the replica must merge, if any.
 
-        Raises ``RemoteError`` for a request that breaks the protocol; it is then not answered.
+        After merging a ``Give``, the caller must call ``handle_merged``. Raises ``RemoteError``, without
+        responding, if the request violates the protocol.
         """
         session = self._sessions.get((sender, request.session))
         if session is None:
@@ -257,7 +259,7 @@ class ExchangeResponder:
                 self._outbox.send(sender, ExchangeOver(request.session, is_busy=False))
             case ClockShare():
                 clock = decode_clock(request.clock) if request.clock else None
-                session.may_push = False  # every difference is settled
+                session.may_push = False  # every difference is repaired
                 shared = self._share_clock(session, request)
                 if request.index == 0 and shared.part_count <= 1:  # nearly always the last request
                     session.active_ms = now_ms - ACTIVE_MS
@@ -276,11 +278,11 @@ class ExchangeResponder:
         newer: Sequence[TreePosition] = (),
         stale_decisions: bytes = b"",
     ) -> int:
-        """What a ``Give`` brought is durable. ``later``: where it brought entries later than the rows here.
-        ``dead``: the verdicts on what was judged.
+        """Acknowledge a ``Give`` once it is durable. Return the session's total of repaired entries.
 
-        Returns how many entries that were news this session has brought so far. Raises ``CorruptRowError``;
-        nothing is then answered.
+        ``newer`` contains the tree positions of the entries that were marked as newer than the local rows.
+        ``stale_decisions`` tells an initiator that is behind the GC horizon which of its entries were deleted
+        or replaced. Raises ``CorruptRowError``, without responding.
         """
         collisions = colliding_hashes(self._store, newer)
         self._outbox.send(
@@ -293,31 +295,31 @@ class ExchangeResponder:
         return session.repaired_count
 
     def handle_closed(self, sender: Address, session_id: int) -> None:
-        """The asking node has ended its session."""
+        """Remove a session that its initiator has closed."""
         self._sessions.pop((sender, session_id), None)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """``to`` may not hear the answers. Its sessions keep nobody waiting unless it continues them."""
+        """Mark the sessions of a possibly unreachable peer as inactive, so that they block no others."""
         for (initiator, _), session in self._sessions.items():
             if initiator == to:
                 session.active_ms = min(session.active_ms, now_ms - ACTIVE_MS)
 
     def is_behind(self, sender: Address, session_id: int) -> bool:
-        """True if the asking node of a session has missed a frontier."""
+        """Return True if the session's initiator is behind the GC horizon."""
         session = self._sessions.get((sender, session_id))
         return session is not None and session.is_behind
 
     def opened_ms(self, sender: Address, session_id: int) -> int:
-        """When a session began that is not over."""
+        """Return the start time of an open session."""
         return self._sessions[sender, session_id].opened_ms
 
     def forget_peer(self, sender: Address) -> None:
-        """The peer has started anew: its sessions are gone."""
+        """Remove the sessions of a peer that has restarted."""
         for session_key in [session_key for session_key in self._sessions if session_key[0] == sender]:
             del self._sessions[session_key]
 
     def close_all(self) -> None:
-        """Whoever goes on with an earlier session is answered that it is over."""
+        """Remove all sessions. Any further request for one of them gets ``ExchangeOver``."""
         self._sessions.clear()
 
     def handle_timer(self, now_ms: int) -> None:
@@ -337,9 +339,10 @@ class ExchangeResponder:
         assert len(self._sessions) <= self._tuning.exchange_sessions_max
 
     def _ensure_capacity(self, now_ms: int) -> bool:
-        """True if there is room for one more session. If need be, an idle or a finished one is ended for it.
+        """Return True if another session fits, evicting an idle or finished one if necessary.
 
-        Its opening is not answered again, because the clock could then be later than what was compared.
+        An evicted session cannot be reopened, because its new clock could cover rows that were never
+        compared.
         """
         if len(self._sessions) < self._tuning.exchange_sessions_max:
             return True
@@ -353,12 +356,12 @@ class ExchangeResponder:
         return True
 
     def _supersede_sessions_of(self, sender: Address) -> None:
-        """A peer opens one exchange at a time, so its earlier ones are over, even if it has not said so."""
+        """Stop expecting pushes in a peer's earlier sessions, since it runs one exchange at a time."""
         for (initiator, _), session in self._sessions.items():
             if initiator == sender:
                 session.may_push = False
 
-    # -- answers
+    # -- responses
 
     def _new_batch(self, request: Compare | Fetch, *, rows_max: int) -> _ResponseBatch:
         bytes_max = self._tuning.batch_bytes_max
@@ -397,10 +400,10 @@ class ExchangeResponder:
         outdated: list[int],
         differing: list[HashRange],
     ) -> None:
-        """Compare a listed range. The parcel gets what is later, different or additional here.
+        """Compare a listed range, and add the local entries that are newer, different or extra to ``batch``.
 
-        ``lacked`` and ``earlier`` get the hashes at which this node lacks a row, or has an earlier one. If
-        the entries do not fit into the answer, the range is described instead, and the other side settles it.
+        ``missing`` and ``outdated`` collect the hashes at which this node lacks a row or has an older one. If
+        the entries do not fit, the range is added to ``differing`` instead, and the initiator resolves it.
         """
         if batch.is_full or comparison.row_count > self._tuning.rows_listed_max:
             differing.append(comparison.range)
@@ -423,7 +426,7 @@ class ExchangeResponder:
         for index, (first, last) in enumerate(ranges):
             next_hash = first
             while True:
-                rows_max = batch.rows_max + 1 - len(batch.entries)  # one more shows a rest
+                rows_max = batch.rows_max + 1 - len(batch.entries)  # an extra row detects truncation
                 rows_max = min(rows_max, batch.bytes_max // SCANNED_ROW_BYTES + 2)
                 rows = self._store.scan_positions(next_hash, last, rows_max=rows_max, after=after)
                 added_count = self._fill(batch, rows)
@@ -439,9 +442,9 @@ class ExchangeResponder:
         return self._build_fetched(request, batch, len(ranges), 0, None)
 
     def _fill(self, batch: _ResponseBatch, rows: Sequence[TreePosition]) -> int:
-        """Add the entries of ``rows`` until the parcel is full. Returns how many were added.
+        """Add the entries of ``rows`` until the batch is full, and return how many were added.
 
-        They are read in groups, each twice as large as the one before. So if few fit, few are read in vain.
+        The read size doubles each time, so little work is wasted if only a few entries fit.
         """
         added_count, read_count = 0, INITIAL_READ_COUNT
         while added_count < len(rows) and not batch.is_full:

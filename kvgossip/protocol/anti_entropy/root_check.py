@@ -1,4 +1,4 @@
-"""Convergence check: ask every member for its root, and wait a bounded time for the answers."""
+"""Convergence check: requests every member's Merkle root and collects the responses."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -8,12 +8,12 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RootAnswer, RootAsk
 
 CHECK_TIMEOUT_MS = 2_000
-"""How long a check of all roots waits for answers."""
+"""How long a check waits for responses."""
 
 
 @dataclass(slots=True)
 class RootCheck:
-    """One question to all, and the answers so far."""
+    """One convergence check and the responses received so far."""
 
     sequence: int
     queried: tuple[Address, ...]
@@ -26,7 +26,7 @@ class RootCheck:
 
 
 class RootChecks:
-    """The convergence checks that wait for answers."""
+    """The convergence checks in progress."""
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
@@ -47,7 +47,7 @@ class RootChecks:
             check.responses[sender] = response
 
     def take_finished(self, now_ms: int) -> list[RootCheck]:
-        """Checks that are answered by all, or whose time is up."""
+        """Remove and return the checks that are complete or have timed out."""
         finished = [c for c in self._checks.values() if c.is_complete or c.deadline_ms <= now_ms]
         for check in finished:
             del self._checks[check.sequence]

@@ -1,16 +1,16 @@
-"""When to exchange, and with whom: one exchange at a time, so that bulk is pulled from one peer at a time.
+"""Schedules anti-entropy exchanges, one at a time, so that bulk data is pulled from only one peer.
 
-An exchange begins periodically (jittered) with a random live peer. It begins at once with a peer that is
-*wanted*: at a start, a join, a heal, when a rumor was dropped, and once more after an exchange that ended
-with different roots (writes arrived meanwhile: they cost a repeat at most). One that was put off is tried
-again soon.
+A periodic, jittered timer starts an exchange with a random live peer. An immediate exchange is requested at
+startup, after a join, when a partition heals, and when a rumor was dropped. An exchange that ends with
+different roots, because of concurrent writes, is repeated at most once. One that was postponed because either
+side was busy is retried soon.
 
-After an exchange that broke, one with another peer follows at once. The peer of the broken one is tried again
-after longer and longer pauses, in turns with those that are wanted, and is not chosen at random while there
-are others. For a member may be alive, as its neighbours say, and yet out of this node's reach. A node that
-waited for such members would not get to those that answer.
+After a failed exchange, another peer is tried immediately. The failed peer is retried with exponential
+backoff, alternating with requested exchanges, and is not chosen at random while other peers are available. It
+may be alive according to the other members but unreachable from this node, and waiting for it would starve
+the reachable peers.
 
-In a cluster with zones, a ``Router`` may delay an exchange with another zone, or replace it with another one.
+In a cluster with zones, an ``ExchangeRouter`` may delay or replace an exchange with another zone.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -26,22 +26,22 @@ from kvgossip.protocol.peer_selection import choose_by_zone
 
 SMALL_CLUSTER_PEERS = 2
 BUSY_RETRY_MS = 100
-"""A peer that was busy is tried again after this, and up to twice as long."""
+"""The retry delay for a busy peer. Jitter can double it."""
 FAILURE_RETRY_MS = 500
-"""A broken exchange is tried again after this, and up to twice as long."""
+"""The initial retry delay after a failed exchange. Jitter can double it."""
 BACKOFF_DOUBLINGS_MAX = 4
-"""How often ``BROKEN_MS`` is doubled while more exchanges with the same peer break in a row."""
+"""How many times consecutive failures with one peer double ``FAILURE_RETRY_MS``."""
 
 StartExchange = Callable[[Address, int], Exchange]
-"""Open an exchange with a peer, at a time."""
+"""Opens an exchange, given the peer and the current time."""
 IsReceiving = Callable[[int], bool]
-"""True while an exchange that a peer opened brings entries: one of this node's own must wait for its end."""
+"""Returns True while a peer's exchange is pushing entries here. Local exchanges must wait for it."""
 OnSynced = Callable[[Address, int], None]
-"""Told that this node has all that a peer had at a time."""
+"""Called when this node has all the data that a peer had at the given time."""
 
 
 class ExchangeRouter(Protocol):
-    """Has a say in which exchanges begin, and is told how they end (``protocol/cross_zone/router.py``)."""
+    """Approves exchanges and observes their outcomes (``protocol/cross_zone/router.py``)."""
 
     def may_open(self, address: Address, now_ms: int) -> bool: ...
 
@@ -54,15 +54,15 @@ class ExchangeRouter(Protocol):
 
 @dataclass(slots=True)
 class _Backoff:
-    """A peer with which the last exchange broke."""
+    """The retry state of a peer whose last exchange failed."""
 
     failure_count: int
     retry_at_ms: int | None
-    """When to try again; None: now, when it is its turn."""
+    """When to retry, or None if the retry is already due."""
 
 
 class ExchangeScheduler:
-    """The exchange under way, and those that are to follow."""
+    """Tracks the current exchange and chooses the next one."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class ExchangeScheduler:
     ) -> None:
         self._router = router
         self._urgent: Address | None = None
-        """The peer of ``want_first``, for which the router is not asked."""
+        """The peer passed to ``request_urgently``, which bypasses the router."""
         self._tuning = tuning
         self._rng = rng
         self._start_exchange = start_exchange
@@ -87,29 +87,28 @@ class ExchangeScheduler:
         self._same_zone: Sequence[Address] = ()
         self._other_zone: Sequence[Address] = ()
         self._requested: dict[Address, bool] = {}
-        """The peers that are wanted, the longest wanted first. True marks a repeat, which is not repeated."""
+        """Peers with a requested exchange, oldest first. True marks a repeat, which is not repeated again."""
         self._postponed: dict[Address, int] = {}
-        """When to try again a peer with which an exchange was put off, because one side was busy."""
+        """The retry time of each peer whose exchange was postponed."""
         self._backoffs: dict[Address, _Backoff] = {}
         self._is_repeat = False
         self._was_retry = False
         self._next_at_ms = self._next_round_ms(now_ms)
         self.current: Exchange | None = None
         self._started_ms = now_ms
-        """When the current exchange began."""
         self.synced_ms: int | None = None
-        """The last moment of which this node has all that some peer had then; None before the first."""
+        """The latest time up to which this node has all the data of some peer, or None."""
         self.has_synced = False
-        """True once an exchange, whoever opened it, has left this node and its peer equal."""
+        """True once an exchange, initiated by either side, has brought this node in sync with a peer."""
         self.peer_clocks = PeerClocks()
         self.completed_count = 0
         self.failed_count = 0
         self.postponed_count = 0
 
     def set_targets(self, targets: Sequence[Address], other_zone: Collection[Address] = ()) -> None:
-        """Set the live peers. ``far`` are those of them in other zones.
+        """Set the live peers, of which ``other_zone`` are in other zones.
 
-        Breaks off an exchange with a peer that is not live, because the others wait for its end.
+        Aborts the current exchange if its peer is no longer live, because it blocks all others.
         """
         self._targets = tuple(targets)
         self._same_zone = tuple(address for address in targets if address not in other_zone)
@@ -128,57 +127,57 @@ class ExchangeScheduler:
         return len(self._targets)
 
     def request(self, peer: Address, now_ms: int) -> None:
-        """Exchange with ``peer`` as soon as the one under way is over."""
+        """Request an exchange with ``peer``, to start when the current one finishes."""
         self._requested[peer] = False
         self.handle_progress(now_ms)
 
     def request_urgently(self, peer: Address, now_ms: int) -> None:
-        """Exchange with ``peer`` before all others, and break off the exchange under way for that."""
+        """Abort the current exchange and start one with ``peer`` ahead of all others."""
         if self.current is not None:
             self.current.abort()
             self._record_outcome(self.current, now_ms)
             self.current = None
         self._requested = {peer: False} | self._requested
         self._urgent = peer
-        self._was_retry = True  # so it is the turn of the wanted peers
+        self._was_retry = True  # so that a requested peer goes next
         self.handle_progress(now_ms)
 
     def request_soon(self, peer: Address, now_ms: int) -> None:
-        """Exchange with ``peer`` after a short time, unless an exchange that ``peer`` opens settles it first.
+        """Request an exchange after a short delay, unless ``peer`` initiates and completes one first.
 
-        Of two nodes that meet, one opens at once and the other one calls this.
+        When two nodes connect, one initiates immediately and the other calls this.
         """
         self._postponed.setdefault(peer, self._jittered_retry_ms(now_ms, BUSY_RETRY_MS))
 
     def request_at(self, peer: Address, at_ms: int) -> None:
-        """Exchange with ``peer`` at ``at_ms``, unless one is planned already. This starts no exchange."""
+        """Schedule an exchange for ``at_ms``, unless one is already planned. Never starts one directly."""
         if peer not in self._requested:
             self._postponed.setdefault(peer, at_ms)
 
     def handle_synced_by_peer(self, peer: Address) -> None:
-        """After an exchange that ``peer`` opened, both sides are equal: none is wanted with it any more."""
+        """Cancel planned exchanges with ``peer``, because its own exchange has synced both sides."""
         self.has_synced = True
         self._requested.pop(peer, None)
         self._postponed.pop(peer, None)
         self._backoffs.pop(peer, None)
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
-        """This node has all that ``peer`` had at ``at_ms``."""
+        """Record that this node has all the data that ``peer`` had at ``at_ms``."""
         self.synced_ms = at_ms if self.synced_ms is None else max(self.synced_ms, at_ms)
         self._on_synced(peer, at_ms)
         if self._router is not None:
             self._router.handle_synced(peer, at_ms)
 
     def request_any(self, now_ms: int) -> None:
-        """Exchange with some live peer as soon as the one under way is over."""
+        """Request an exchange with a random live peer, unless one is already requested."""
         if self._targets and not self._requested:
             for peer in self._choose_without_backoff() or self._choose():
                 self.request(peer, now_ms)
 
     def request_each(self, now_ms: int) -> None:
-        """Exchange with a random peer; if there are at most ``FEW_PEERS``, with each.
+        """Request an exchange with every peer in a small cluster, and otherwise with a random one.
 
-        One of them may have what nobody else has, and in a small cluster nobody else would exchange with it
+        A peer may have the only copy of a write, and in a small cluster no other node would sync with it
         soon.
         """
         if len(self._targets) > SMALL_CLUSTER_PEERS:
@@ -190,13 +189,13 @@ class ExchangeScheduler:
 
     @property
     def has_next(self) -> bool:
-        """True if the current exchange is over, or there is none and somebody waits for one."""
+        """True if the current exchange has finished, or none is running and one is pending."""
         if self.current is not None:
             return self.current.is_finished
         return bool(self._requested or self._backoffs or self._recheck_at_ms is not None)
 
     def handle_progress(self, now_ms: int) -> None:
-        """The current exchange may be over: see what follows."""
+        """Start the next exchange, unless the current one is still running."""
         ended = self.current
         if ended is not None:
             if not ended.is_finished:
@@ -261,7 +260,7 @@ class ExchangeScheduler:
             assert not is_due, "an exchange is wanted, and does not begin"
 
     def _next_peer(self) -> Address | None:
-        """The next peer to exchange with. Wanted peers and those to be tried again take turns."""
+        """Return the next peer, alternating between requested exchanges and retries."""
         requested = next(iter(self._requested), None)
         retry = next((peer for peer, backoff in self._backoffs.items() if backoff.retry_at_ms is None), None)
         return requested if retry is None or (requested is not None and self._was_retry) else retry
@@ -299,7 +298,7 @@ class ExchangeScheduler:
         return self._choose(lambda peer: peer not in self._backoffs)
 
     def _choose(self, is_eligible: Callable[[Address], bool] = lambda _: True) -> list[Address]:
-        """One of the live peers for which ``is_open`` is true, or none."""
+        """Return a list of one random eligible peer, or an empty list."""
         share = self._tuning.cross_zone_share
         return choose_by_zone(
             self._rng,
@@ -311,7 +310,9 @@ class ExchangeScheduler:
         )
 
     def _jittered_retry_ms(self, now_ms: int, delay_ms: int) -> int:
-        """A random time ``delay_ms`` to twice that from now, so that two nodes do not collide for ever."""
+        """Return a random time 1 to 2 times ``delay_ms`` from now, so that two nodes do not keep
+        colliding.
+        """
         return now_ms + delay_ms + self._rng.randrange(delay_ms + 1)
 
     def _next_round_ms(self, now_ms: int) -> int:

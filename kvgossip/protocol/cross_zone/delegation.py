@@ -1,13 +1,13 @@
-"""How a node has its own zone's gateway run anti-entropy with another zone in its place.
+"""Delegates anti-entropy with another zone to the gateway of the local zone.
 
-The node first syncs with the gateway, so that the gateway has everything that the node has. It then sends a
-``GatewayAsk`` every ``POLL_MS`` until the gateway reports the outcome. The node may *bypass* the gateway, and
-exchange with the other zone directly, in two cases. That is why a partial partition cannot stop convergence.
+The node first syncs with the gateway, so that the gateway has all of its data. It then sends a ``GatewayAsk``
+every ``POLL_MS`` until the gateway reports the outcome. So that a partial partition cannot prevent
+convergence, the node may *bypass* the gateway and exchange with the other zone directly in two cases:
 
 * The gateway does not respond.
-* The gateway cannot reach the other zone, although this node has heard from that zone. If nobody can reach
-  it, the request waits for the first frame from there. Otherwise all nodes would be bypassing the gateway at
-  the moment when a partition heals.
+* The gateway cannot reach the other zone, although this node has heard from it. If neither can reach
+  it, the request waits for the first frame from that zone. Otherwise all nodes would be bypassing the
+  gateway when a partition heals.
 
 Invariant: there is at most one request per zone.
 """
@@ -22,12 +22,12 @@ from kvgossip.wire.messages import GATEWAY_WAIT_MS_MAX, GatewayAnswer, GatewayAs
 
 POLL_MS = 250
 SILENT_TIMEOUTS = 2
-"""A gateway that answers no ``GatewayAsk`` for this many times ``exchange_timeout_ms`` is bypassed."""
+"""A gateway is bypassed after this many times ``exchange_timeout_ms`` without a response."""
 
 SyncWith = Callable[[Address, int], None]
 """Starts an exchange with a peer soon."""
 HandleOutcome = Callable[[str, bool, int], None]
-"""Told the zone, whether the gateway has synced with it (or else is to be bypassed), and the time."""
+"""Called with the zone, whether the gateway synced with it (False means bypass), and the time."""
 
 
 @dataclass(slots=True)
@@ -45,7 +45,7 @@ class _Request:
 
 
 class Delegation:
-    """The requests that this node has made of its gateway."""
+    """This node's outstanding requests to its gateway."""
 
     def __init__(
         self, tuning: Tuning, outbox: Outbox, sync_with: SyncWith, handle_outcome: HandleOutcome
@@ -60,7 +60,7 @@ class Delegation:
         """After a failed exchange with the gateway, no request starts another one before this."""
 
     def set_gateway(self, gateway: Address | None) -> list[str]:
-        """Returns the zones whose requests were made of another gateway, and are now void."""
+        """Set the gateway. If it changed, cancel all requests and return their zones."""
         if gateway == self._gateway:
             return []
         zones, self._gateway, self._requests, self._retry_ms = list(self._requests), gateway, {}, 0
@@ -70,7 +70,7 @@ class Delegation:
         self._requests = {zone: request for zone, request in self._requests.items() if zone in zones}
 
     def request(self, zone: str, now_ms: int) -> bool:
-        """Have the gateway sync with ``zone``. False if it is already being asked to."""
+        """Ask the gateway to sync with ``zone``. Return False if such a request is already active."""
         request = self._requests.get(zone)
         if request is not None and request.poll_ms is not None:
             return False
@@ -78,7 +78,7 @@ class Delegation:
         return True
 
     def handle_contact(self, zone: str, now_ms: int) -> None:
-        """A frame has arrived from ``zone``."""
+        """Record that a frame arrived from ``zone``, and resume a request that was waiting for one."""
         request = self._requests.get(zone)
         if request is not None and request.poll_ms is None:
             self._requests[zone] = _Request(now_ms, now_ms, contact_ms=now_ms)
@@ -86,13 +86,13 @@ class Delegation:
             request.contact_ms = now_ms
 
     def handle_synced(self, peer: Address, at_ms: int) -> None:
-        """An exchange with ``peer`` that began at ``at_ms`` has left no differences."""
+        """Record that an exchange with ``peer``, started at ``at_ms``, left no differences."""
         for request in self._requests.values() if peer == self._gateway else ():
             if not request.is_synced and at_ms >= request.since_ms:
                 request.is_synced, request.poll_ms = True, at_ms
 
     def handle_failed(self, peer: Address, now_ms: int) -> None:
-        """An exchange with ``peer`` has failed."""
+        """Fail all requests if the failed exchange was with the gateway."""
         if peer != self._gateway:
             return
         self._retry_ms = now_ms + POLL_MS

@@ -1,6 +1,6 @@
-"""Which peers this node has recently reached or failed to reach.
+"""Tracks which peers this node has recently reached or failed to reach.
 
-Membership cannot tell: in a partial partition a member is alive, as its neighbors confirm, although this node
+Membership cannot provide this: in a partial partition, indirect probes keep a member alive although this node
 cannot reach it. There is at most one record of each kind per live peer.
 """
 
@@ -12,7 +12,7 @@ from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 
 
 class Reachability:
-    """Evidence from exchanges and received frames, which counts for ``memory_ms``."""
+    """Observations from exchanges and received frames, each valid for ``retention_ms``."""
 
     def __init__(self, retention_ms: int, rng: Random) -> None:
         self._retention_ms = retention_ms
@@ -42,7 +42,7 @@ class Reachability:
         return self._is_recent(self._failed_ms.get(peer), now_ms)
 
     def choose(self, members: Sequence[ZoneMember], now_ms: int) -> Address | None:
-        """A random one of ``members`` that has not failed, preferably one that has sent a frame."""
+        """Pick a random bootstrapped member that has not failed, preferring those heard from recently."""
         candidates = [
             m.address for m in members if m.is_bootstrapped and not self.has_failed(m.address, now_ms)
         ]

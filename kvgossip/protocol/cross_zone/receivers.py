@@ -1,10 +1,10 @@
-"""Which node of another zone receives this node's writes, and how the next one is found when it fails.
+"""Selects the node of another zone that receives this node's writes, and fails over if necessary.
 
-The receiver is normally the zone's gateway. When it fails to acknowledge a push, it and a few other nodes of
-the zone are sent an empty push as a probe, and no data is sent until one of them answers. If only others do,
+The receiver is normally the zone's gateway. If it fails to acknowledge a push, this node probes it and a few
+other nodes of the zone with empty pushes, and sends no data until one responds. If only the others respond,
 the failed node is avoided for ``AVOID_MS``. If none does, the zone is *unreachable* until a frame arrives
-from it. Probing first keeps a node from sending data into a partition, where it would arrive together with
-the anti-entropy round that follows the heal.
+from it. Probing first avoids sending data into a partition, where it would be delivered after the heal and
+duplicate the work of anti-entropy.
 """
 
 from collections.abc import Sequence
@@ -17,9 +17,9 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RumorPush
 
 ZONE_SEQUENCE_BASE = 1 << 61
-"""Pushes to other zones have sequence numbers from here on, so their answers differ from those to gossip."""
+"""The first sequence number of cross-zone pushes, which distinguishes their acks from gossip acks."""
 PROBE = RumorPush(ZONE_SEQUENCE_BASE, (), ())
-"""Every release answers it, unless the node cannot accept entries."""
+"""Every release acknowledges this, unless the node cannot accept entries."""
 BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, (), ())
 """Precedes a large push, so that the receiver does not fetch the same entries while it is in transit."""
 PROBED_MAX = 4
@@ -29,10 +29,8 @@ AVOID_MS = 30_000
 
 
 class ProbeResult(Enum):
-    """The result of probing."""
-
     RECOVERED = "recovered"
-    """The node that had failed answers, so the network was at fault."""
+    """The failed node has responded, so the network was at fault."""
     REPLACED = "replaced"
     UNREACHABLE = "unreachable"
 
@@ -60,7 +58,7 @@ class ZoneReceivers:
 
     @property
     def probing_until_ms(self) -> int | None:
-        """When ``take_verdict`` is due; None unless probes are unanswered."""
+        """When ``poll_probes`` is next due, or None if no probing is in progress."""
         return None if self._probing is None else self._probing.deadline_ms
 
     def set_members(self, members: Sequence[Address]) -> None:
@@ -74,7 +72,7 @@ class ZoneReceivers:
         return self._by_preference(now_ms)[0] if self._avoided_until_ms else self.members[0]
 
     def handle_failed(self, address: Address, now_ms: int) -> None:
-        """``address`` has not acknowledged a push. The first probes go out with the next ``take_verdict``."""
+        """Start probing because a push was not acknowledged. ``poll_probes`` sends the first probes."""
         if self._probing is None and not self.is_unreachable:
             self._probing = _ProbeState(address, now_ms + self._tuning.rumor_interval_ms)
 
@@ -86,11 +84,11 @@ class ZoneReceivers:
             probing.deadline_ms = min(probing.deadline_ms, now_ms + wait_ms)
 
     def stop_probing(self) -> None:
-        """A relay has taken over, so no verdict is needed."""
+        """Cancel probing, because a relay has taken over."""
         self._probing = None
 
     def handle_peer_activity(self) -> bool:
-        """A frame has arrived from the zone. True if it was unreachable."""
+        """Mark the zone as reachable, because a frame arrived. Return True if it was unreachable."""
         was_unreachable, self.is_unreachable = self.is_unreachable, False
         return was_unreachable
 
@@ -116,7 +114,7 @@ class ZoneReceivers:
         return ProbeResult.REPLACED
 
     def _probe(self, probing: _ProbeState, now_ms: int) -> None:
-        """Each round probes the failed node, and other nodes than the last round if there are enough."""
+        """Probe the failed node and a few others, preferring those that have not been probed yet."""
         others = [address for address in self._by_preference(now_ms) if address != probing.failed]
         others.sort(key=lambda address: address in probing.probed)
         for address in (probing.failed, *others[: PROBED_MAX - 1]):

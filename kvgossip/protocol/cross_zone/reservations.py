@@ -1,11 +1,12 @@
-"""Which transfers between this node and other zones are under way, so that no other exchange repeats them.
+"""Tracks running transfers with other zones, so that no other exchange duplicates them.
 
-An exchange with another zone *reserves* that zone for its peer. Exchanges with the zone's other nodes wait
-until it has ended, and then a little longer, so that they get the data from that peer instead. Exchanges also
-wait while a zone is pushing a backlog of writes, which they would fetch a second time.
+An anti-entropy exchange with another zone *reserves* that zone for its peer. Exchanges with the zone's other
+nodes wait until shortly after it has finished, so that those nodes get the data from that peer instead.
+Exchanges also wait while a zone is pushing a backlog of writes, which they would otherwise fetch a second
+time.
 
-Every wait ends by itself: a reservation expires when its peer falls silent, and a backlog delays anti-entropy
-by at most ``BACKLOG_MS_MAX``. There is at most one record of each kind per zone.
+Every wait is bounded: a reservation expires when its peer falls silent, and a backlog delays anti-entropy by
+at most ``BACKLOG_MS_MAX``. There is at most one record of each kind per zone.
 """
 
 from dataclasses import dataclass
@@ -15,7 +16,7 @@ from kvgossip.model.ids import Address
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 
 OPENED_TIMEOUTS = 2
-"""How long a reservation lasts after the opening, in multiples of ``exchange_timeout_ms``."""
+"""How long a reservation lasts after an exchange opens, in multiples of ``exchange_timeout_ms``."""
 IDLE_TIMEOUTS = 8
 """How long it lasts after any later message, and how long an announced push is expected."""
 ENDED_TIMEOUTS = 2
@@ -71,7 +72,7 @@ class ZoneReservations:
         return self.is_reserved(peer.zone, now_ms) and self._reservations[peer.zone].peer != peer.address
 
     def reserve(self, peer: ZoneMember, now_ms: int) -> None:
-        """An exchange with ``peer`` has found that the roots differ."""
+        """Reserve the zone of ``peer``, because an exchange with it found different Merkle roots."""
         until_ms = now_ms + OPENED_TIMEOUTS * self._timeout_ms
         if not self.is_reserved(peer.zone, now_ms):
             self._reservations[peer.zone] = _Reservation(peer.address, until_ms)
@@ -95,7 +96,7 @@ class ZoneReservations:
         self._backlogs.pop(peer.zone, None)  # anti-entropy has had its turn
 
     def expect_backlog(self, writer: ZoneMember, now_ms: int) -> None:
-        """``writer`` has announced a large push."""
+        """Delay exchanges with the zone of ``writer``, which has announced a large push."""
         backlog = self._backlogs.get(writer.zone)
         since_ms = backlog.since_ms if backlog is not None and now_ms < backlog.until_ms else now_ms
         self._backlogs[writer.zone] = _Backlog(
@@ -103,7 +104,7 @@ class ZoneReservations:
         )
 
     def record_push(self, writer: ZoneMember, now_ms: int) -> None:
-        """A push has arrived. If the backlog goes on, the next announcement follows shortly."""
+        """Shorten the delay once the push arrives. If more follow, the writer soon announces them."""
         backlog = self._backlogs.get(writer.zone)
         if backlog is not None and backlog.writer == writer.address:
             backlog.until_ms = min(backlog.until_ms, now_ms + self._timeout_ms)

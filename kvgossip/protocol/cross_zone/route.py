@@ -1,9 +1,9 @@
-"""Whether writes go to another zone directly or through a *relay*: a third zone that reaches both.
+"""Decides whether writes go to another zone directly or through a *relay*, a third zone.
 
 When a zone stays silent after a push, the writer probes it and sends a ``RouteAsk`` to a few other zones.
-Each of them probes it too, and responds once it has answered. If such a response arrives while the zone is
-still silent, the link is at fault rather than the receiver, and the responder's zone becomes the relay. A
-receiver that is merely slow is just as slow for the others, so it is not sent a second copy.
+Each of them probes it too, and responds once its probe is acknowledged. If such a response arrives while the
+zone is still silent, the link is at fault rather than the receiver, and the responder's zone becomes the
+relay. A receiver that is merely slow is just as slow for the others, so it is not sent a second copy.
 
 Any frame from the zone restores the direct route.
 """

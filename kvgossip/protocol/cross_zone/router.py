@@ -1,16 +1,20 @@
 """Routes anti-entropy between zones through their gateways, so that an entry enters each zone once.
 
-A node receives entries from one exchange at a time. If only gateways exchange with other zones, a zone does
-too. So whenever a node wants an exchange with a peer in another zone, for whatever reason:
+A node receives entries from one exchange at a time. If only gateways exchange with other zones, the same is
+true of a zone. So whenever a node needs an exchange with a peer in another zone:
 
 * a gateway runs it with the gateway of that zone, or with another of its nodes if that fails;
-* any other node asks its own gateway to run it (``delegation.py``), and does the same before it accepts one;
-* a node that is bootstrapping tries better sources first (``bootstrap.py``).
+* any other node delegates it to its own gateway (``delegation.py``), and does so before accepting one too;
+* a node that is bootstrapping tries better sources first (``choose_source``).
 
 A node that receives many entries from another zone then syncs with each peer in its own zone.
 
-The router only delays and redirects exchanges, and a route that fails is replaced by another. In a cluster
-with one zone it allows everything, sends nothing and draws no random numbers.
+A bootstrapping node prefers a complete copy in its own zone. Without one, all new nodes try the gateways of
+the other zones in the same order. They therefore meet at one gateway, which serves them one at a time
+(``reservations.py``), and those that waited find a complete copy in their own zone.
+
+The router only delays and redirects exchanges, and replaces a route that fails. In a cluster with one zone it
+allows everything, sends nothing and draws no random numbers.
 """
 
 from collections.abc import Callable
@@ -72,7 +76,7 @@ class ZoneRouter:
         self._bypassed: set[str] = set()
         """The zones for which this node bypasses its gateway, until it has synced or tried every node."""
         self._accepts_until_ms: dict[str, int] = {}
-        """Until when it accepts exchanges although it is not the gateway, by zone."""
+        """For each zone, the time until which this node accepts exchanges although it is not the gateway."""
         self._synced_ms: dict[str, int] = {}
         """When the last complete exchange with each zone's gateway began."""
         self._failed_ms: dict[str, int] = {}
@@ -81,7 +85,7 @@ class ZoneRouter:
         """The peers whose data this node has copied while bootstrapping."""
         self._leaving: set[Address] = set()
         self._swapped: set[Address] = set()
-        """The peers whose accepted exchange this node opens in their place, in order to pace it."""
+        """Peers with which this node takes over the initiator role, in order to apply its bandwidth limit."""
         self._opened_ms = 0
         self._rejoin_until_ms = 0
         self._cascades_left = 0
@@ -121,12 +125,12 @@ class ZoneRouter:
             self._resync_after_member_loss(previous, now_ms)
 
     def handle_leaving(self, peer: Address) -> None:
-        """``peer`` has only seconds to hand over its writes, so its exchanges do not wait."""
+        """Exempt a leaving peer from all delays, because it has only seconds to hand over its writes."""
         if self._map.find_in_other_zone(peer) is not None:
             self._leaving.add(peer)
 
     def handle_swap(self, peer: Address) -> None:
-        """This node has accepted an exchange with ``peer``, but will open it itself."""
+        """Allow the next exchange with ``peer``: it was already accepted, but this node will initiate it."""
         if self._map.find_in_other_zone(peer) is not None:
             self._swapped.add(peer)
 
@@ -164,13 +168,13 @@ class ZoneRouter:
         """True if ``sender``, whose data differs from this node's, may start an exchange now."""
         peer = self._map.find(sender)
         if peer is None:
-            return not self._map.zone  # its member record, which names its zone, is on its way
+            return not self._map.zone  # its member record, which gives its zone, has not arrived yet
         if peer.zone == self._map.zone or sender in self._leaving:
             return True
         if self._reservations.is_blocked(peer, now_ms):
             return False
         if not (peer.supports_gateways and self._read_local_member().is_healthy):
-            return True  # a node whose disk has failed can answer, but cannot sync with its gateway
+            return True  # a node with a failed disk can respond, but cannot sync with its gateway
         if self._find_delegate(now_ms) is not None and now_ms >= self._accepts_until_ms.get(peer.zone, 0):
             self._delegate(peer.zone, now_ms)
             self._delegation.handle_contact(peer.zone, now_ms)
@@ -197,7 +201,7 @@ class ZoneRouter:
             self._schedule_zones([zones[self._round_count % len(zones)]], now_ms)
 
     def handle_difference(self, address: Address, now_ms: int) -> None:
-        """An exchange with ``address`` has started, and the roots differ."""
+        """Reserve the peer's zone, because an exchange with it found different Merkle roots."""
         peer = self._map.find_in_other_zone(address)
         if peer is not None:
             self._reservations.reserve(peer, now_ms)
@@ -227,7 +231,7 @@ class ZoneRouter:
                 self._reservations.record_ended(peer, now_ms)
 
     def handle_synced(self, address: Address, at_ms: int) -> None:
-        """An exchange with ``address`` that either side began at ``at_ms`` has left no differences."""
+        """Record that an exchange, started by either side at ``at_ms``, left no differences."""
         peer = self._map.find(address) if self._map.has_other_zones else None
         if peer is None:
             return
@@ -243,7 +247,7 @@ class ZoneRouter:
             self._synced_ms[peer.zone] = max(at_ms, self._synced_ms.get(peer.zone, at_ms))
 
     def handle_ended(self, address: Address, phase: ExchangePhase, now_ms: int) -> None:
-        """An exchange that this node opened has ended."""
+        """Record the outcome of an exchange that this node initiated, and fail over if it failed."""
         peer = self._map.find(address) if self._map.has_other_zones else None
         if peer is None:
             return
@@ -264,7 +268,7 @@ class ZoneRouter:
             self._bypass_any(now_ms)
 
     def handle_merged(self, sender: Address, session: int, *, is_bulk: bool, now_ms: int) -> None:
-        """An exchange has brought new entries. ``is_bulk``: too many to be gossiped onward."""
+        """Schedule exchanges that pass on newly repaired entries. ``is_bulk`` means too many to gossip."""
         if not self._map.has_other_zones:
             return
         source = self._map.find_in_other_zone(sender)
@@ -318,7 +322,7 @@ class ZoneRouter:
         return messages.GatewayOutcome.PENDING
 
     def _resync_after_member_loss(self, previous: ZoneMap, now_ms: int) -> None:
-        """A writer may have died before its writes crossed, or a gateway before it passed them on."""
+        """Sync with other zones, because a lost writer or gateway may not have forwarded its writes."""
         if not set(previous.same_zone) <= set(self._map.same_zone):
             self._schedule_zones(list(self._map.other_zones), now_ms)
             return
@@ -333,7 +337,7 @@ class ZoneRouter:
         for zone in zones:
             self._schedule_exchange(self._map.other_zones[zone][0].address, now_ms)
 
-    # -- as another node
+    # -- as a node other than the gateway
 
     def _find_delegate(self, now_ms: int) -> Address | None:
         """The gateway that exchanges on this node's behalf; None if this node does so itself.
@@ -347,7 +351,7 @@ class ZoneRouter:
         return delegate
 
     def _delegate(self, zone: str, now_ms: int) -> None:
-        """Turn to the gateway, and meanwhile find out whether this node could reach ``zone`` itself."""
+        """Delegate to the gateway, and meanwhile probe whether this node could reach ``zone`` itself."""
         members = self._map.other_zones.get(zone, [])
         if self._delegation.request(zone, now_ms):
             for member in self._rng.sample(members, min(PROBED_MAX, len(members))):
@@ -363,7 +367,7 @@ class ZoneRouter:
             self._schedule_exchange(gateway.address, now_ms)
 
     def _bypass_any(self, now_ms: int) -> None:
-        """This node cannot reach its gateway, or no neighbor at all, so it syncs with another zone."""
+        """Sync directly with some other zone, because the gateway or all neighbors are unreachable."""
         members = [member for zone in self._map.other_zones.values() for member in zone]
         address = self._reachability.choose(members, now_ms)
         peer = None if address is None else self._map.find(address)
@@ -390,15 +394,8 @@ class ZoneRouter:
         return False
 
 
-# MERGED: Where a node that is bootstrapping in a cluster with zones gets its copy of the data.
-#
-# It prefers a complete copy in its own zone. Without one, all new nodes try the gateways of the other zones in
-# the same order. They therefore meet at one gateway, which serves them one at a time (``reservations.py``), and
-# those that waited find a complete copy in their own zone.
-
-
 def choose_source(zone_map: ZoneMap, is_untried: Callable[[Address], bool]) -> Address | None:
-    """The best source that has not been tried yet; None if any peer is as good as another."""
+    """Return the best untried bootstrap source, or None if all peers are equally good."""
     gateways = [members[0] for members in zone_map.other_zones.values()]
     sources = (peer.address for peer in (*zone_map.same_zone, *gateways) if peer.is_bootstrapped)
     return next(filter(is_untried, sources), None)

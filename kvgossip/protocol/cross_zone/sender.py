@@ -171,7 +171,7 @@ class ZoneSender:
     ) -> None:
         """Relay a durable push from ``sender`` to ``zones``.
 
-        If this node has no direct link either, ``sender`` is told to drop its route, which ends any loop.
+        If this node has no direct link either, it tells ``sender`` to drop the route, which breaks any loop.
         """
         for name in sorted(self._zones.keys() & zones):
             zone = self._zones[name]
@@ -197,7 +197,7 @@ class ZoneSender:
             self._drop_route(zone, now_ms)
 
     def record_replaced(self, key: Key, superseded_dots: SupersededDots) -> None:
-        """A peer's version has replaced the entry, and is what a queued update of ``key`` will carry."""
+        """Extend the superseded dots of a queued update, because a peer's version has replaced its entry."""
         for zone in self._zones.values():
             update = zone.updates.get(key)
             if update is not None:
@@ -213,7 +213,7 @@ class ZoneSender:
             self._flush_by(now_ms)
 
     def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
-        """An answer that is late, duplicated or of the wrong length is ignored."""
+        """Process an acknowledgment, ignoring one that is late, duplicated or of the wrong length."""
         zone = self._zone_by_address.get(sender)
         if zone is None:
             return
@@ -242,14 +242,14 @@ class ZoneSender:
         self._flush(zone, now_ms)
 
     def handle_chunk_requested(self, sender: Address, now_ms: int) -> None:
-        """``sender`` has asked for a chunk, so it is working on what it was offered."""
+        """Restart the timeouts of the offers to ``sender``, because it is fetching their chunks."""
         zone = self._zone_by_address.get(sender)
         for push in () if zone is None else zone.offers.pushes.values():
             if push.to == sender:
                 push.started_ms = push.heard_ms = now_ms
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
-        """A frame has arrived from ``sender``. True if its zone has missed writes."""
+        """Record that a frame arrived from ``sender``. Return True if its zone has missed writes."""
         zone = self._zone_by_address.get(sender)
         if zone is None:
             return False
@@ -379,7 +379,7 @@ class ZoneSender:
                 size += SUPERSEDED_DOT_BYTES * len(update.superseded_dots.superseded)
         if not batch:
             return
-        batch.sort(key=lambda pair: isinstance(pair[1], Offer))  # the order of the answer
+        batch.sort(key=lambda pair: isinstance(pair[1], Offer))  # acks list entries before offers
         updates, items = [update for update, _ in batch], [item for _, item in batch]
         sequence = next(self._sequences)
         window.pushes[sequence] = _Push(to, updates, size, now_ms, now_ms)

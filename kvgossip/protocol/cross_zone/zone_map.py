@@ -1,4 +1,4 @@
-"""Which members are in which zone, and which of them is each zone's gateway.
+"""Groups the members by zone and determines each zone's gateway.
 
 There is no election. Every node ranks the live members of a zone by the same rule, and the first is the
 gateway. While two nodes have different membership tables they may disagree, which can cost a second copy of
@@ -13,7 +13,7 @@ from kvgossip.model.ids import Address
 
 @dataclass(frozen=True, slots=True)
 class ZoneMember:
-    """What replication between zones needs to know about a member."""
+    """The properties of a member that matter for cross-zone replication."""
 
     address: Address
     zone: str

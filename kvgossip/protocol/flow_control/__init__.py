@@ -1,0 +1,10 @@
+"""Flow control shared by gossip, anti-entropy and chunked transfers.
+
+* ``congestion_window``: a delay-based limit on the bytes in flight.
+* ``retransmission``: timers that distinguish a slow link from a lost message.
+* ``token_bucket``: the bandwidth limit for repair traffic.
+* ``repair_batch``: splits repair batches so that they do not stall clients.
+
+Anti-entropy has its own window in ``protocol/anti_entropy/request_window.py``. The send queues are in
+``runtime/transport/``.
+"""

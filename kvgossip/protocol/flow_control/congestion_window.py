@@ -1,8 +1,9 @@
-"""A delay-based window: how many bytes may be in flight to or from one peer.
+"""A delay-based congestion window: how many bytes may be in flight to or from one peer.
 
-The shortest response time seen so far stands for an empty link. While responses take at most ``QUEUE_MS``
-longer, the window doubles every round trip; otherwise it shrinks at the same pace. It therefore fills a link
-with a long round trip, and queues little on a narrow one. TCP below it handles loss and fairness.
+The shortest response time so far is taken as the delay of an idle link. While responses take at most
+``QUEUE_DELAY_MS`` longer, the window doubles every round trip; otherwise it shrinks at the same rate. It
+therefore saturates a high-latency link and keeps the queue short on a low-bandwidth one. The underlying TCP
+connection handles loss and fairness.
 """
 
 from kvgossip.config import CHUNK_BYTES
@@ -13,7 +14,7 @@ INITIAL_WINDOW_BYTES = 4 * CHUNK_BYTES
 QUEUE_DELAY_MS = 250
 """The queueing delay that a window may cause."""
 HIGH_LATENCY_MS = 50
-"""A peer is distant if none of its responses has taken less than this."""
+"""A link has high latency if no response has taken less than this."""
 
 
 class CongestionWindow:
@@ -32,11 +33,13 @@ class CongestionWindow:
 
     @property
     def is_low_latency(self) -> bool:
-        """False if the peer is distant, and before its first response."""
+        """Like ``is_high_latency``, this is False until the first response has been measured."""
         return self._min_delay_ms is not None and self._min_delay_ms < HIGH_LATENCY_MS
 
     def handle_response(self, size: int, *, delay_ms: int, in_flight: int) -> None:
-        """``size`` bytes of ``in_flight`` have been delivered, ``delay_ms`` after their only request."""
+        """Adjust the window after ``size`` of the ``in_flight`` bytes were delivered without
+        retransmission.
+        """
         self.delay_ms = delay_ms
         self._min_delay_ms = delay_ms if self._min_delay_ms is None else min(self._min_delay_ms, delay_ms)
         if delay_ms > self._min_delay_ms + QUEUE_DELAY_MS:

@@ -1,8 +1,8 @@
-"""How many entries one message carries when a node repairs or bootstraps a peer.
+"""Limits the entries per message when a node repairs or bootstraps a peer.
 
-A node serves no client while it reads or merges a message, and such a transfer consists of nothing else for
-seconds or minutes. So each batch is split into several messages. In a large transfer, that many more messages
-are in flight, so that a round trip and a commit carry as many entries as they would with whole batches.
+A node serves no clients while it reads or merges a message, and a repair can keep it busy for seconds or
+minutes. Each batch is therefore split into several messages. A large transfer keeps proportionally more
+messages in flight, so a round trip and a commit carry as many entries as they would with unsplit batches.
 """
 
 from typing import NamedTuple
@@ -25,12 +25,12 @@ class BatchSplit(NamedTuple):
 
 
 def backlog_parts(tuning: Tuning) -> BatchSplit:
-    """For the writes that a returning peer has missed."""
+    """Return the split for replaying the writes that a returning peer has missed."""
     return _split(tuning.batch_rows_max, BACKLOG_PARTS_MAX)
 
 
 def exchange_parts(tuning: Tuning) -> BatchSplit:
-    """For the entries that anti-entropy fetches or gives."""
+    """Return the split for the entries that anti-entropy fetches or pushes."""
     return _split(tuning.batch_rows_max, EXCHANGE_PARTS_MAX)
 
 

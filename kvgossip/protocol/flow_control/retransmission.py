@@ -1,9 +1,9 @@
-"""Tells a slow link from a lost message, so that data which is still on its way is not sent again.
+"""Distinguishes a slow link from a lost message, to avoid retransmitting data that is still in transit.
 
-The core cannot see the queues of a link. ``Backlog`` estimates how long they would stay busy with the large
-frames of both directions if the link carried only 256 kbit/s. On an idle link, a timeout means that the
-message is lost. On a busy one, ``PushTimer`` lets the sender wait longer. That costs little time, because the
-runtime reports the usual cause of loss, a broken connection, as soon as it happens.
+The sans-I/O core cannot see a link's queues. ``LinkBacklog`` estimates how long the large frames of both
+directions would occupy a link of only 256 kbit/s. On an idle link, a timeout means that the message is lost.
+On a busy one, ``PushTimer`` lets the sender wait longer. That rarely delays recovery, because the runtime
+immediately reports the usual cause of loss, a broken connection.
 """
 
 from kvgossip.model.ids import Address
@@ -23,7 +23,7 @@ class LinkBacklog:
         self._busy_until_ms: dict[Address, int] = {}
 
     def record_frame(self, peer: Address, size: int, now_ms: int) -> None:
-        """A frame was sent to ``peer``, or came from it."""
+        """Account for a frame sent to or received from ``peer``."""
         if size < LARGE_BYTES:
             return
         if peer not in self._busy_until_ms:
@@ -50,12 +50,12 @@ class PushTimer:
         self.deadline_ms = 0
 
     def restart(self, now_ms: int) -> None:
-        """The first push was sent, or one was acknowledged."""
+        """Restart the timer after sending the first push or receiving an acknowledgment."""
         self._started_ms = now_ms
         self.deadline_ms = now_ms + self._timeout_ms
 
     def extend(self, now_ms: int) -> bool:
-        """At the deadline, wait for another timeout if the pushes may still be queued. False if not."""
+        """Extend an expired deadline if the pushes may still be queued. Return False if they are lost."""
         is_stalled = now_ms - self._started_ms >= STALL_MS_MAX
         if is_stalled or not self._backlog.is_busy(self._peer, self.deadline_ms - self._timeout_ms):
             return False

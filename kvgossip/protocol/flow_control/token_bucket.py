@@ -1,18 +1,18 @@
-"""A bandwidth limit for repair: one token bucket for each direction of a link.
+"""A bandwidth limit for repair traffic: one token bucket for each direction of a link.
 
-Nothing is queued here. Whoever wants to send or request data asks whether its turn has come, and is charged
-afterwards. A message of any size can therefore go, and the next one waits until it has been paid for. Because
-a request is not made before its turn, no timeout runs while it waits.
+Nothing is queued here. The caller checks whether it may send or request data, and charges the bucket
+afterward. The bucket can go into debt, so a message of any size can be sent, and the next one waits until the
+debt is repaid. A throttled request has not been sent yet, so it cannot time out.
 """
 
 BURST_MS = 250
-"""How much unused time a bucket saves up."""
+"""The bucket's capacity, as time at the configured rate."""
 REVERSE_DEBT_MS = 1_000
-"""Every transfer also causes some traffic in the reverse direction, which may be this far behind."""
+"""The debt tolerated in the reverse direction, in which every transfer also causes some traffic."""
 
 
 class TokenBucket:
-    """One direction."""
+    """A token bucket, represented by the time at which its debt is repaid."""
 
     def __init__(self, bytes_per_s: int) -> None:
         self._bytes_per_s = bytes_per_s
@@ -20,7 +20,7 @@ class TokenBucket:
 
     @property
     def available_at_ms(self) -> int:
-        """When everything that was charged will have been paid for."""
+        """When the bucket is out of debt, rounded up."""
         return -(-self._available_at_us // 1_000)
 
     def charge(self, size: int, now_ms: int) -> None:
@@ -39,10 +39,10 @@ class BandwidthLimit:
 
     @property
     def send_at_ms(self) -> int:
-        """From when on data may be sent."""
+        """The earliest time at which data may be sent."""
         return max(self.sent.available_at_ms, self.received.available_at_ms - REVERSE_DEBT_MS)
 
     @property
     def request_at_ms(self) -> int:
-        """From when on data may be requested."""
+        """The earliest time at which data may be requested."""
         return max(self.received.available_at_ms, self.sent.available_at_ms - REVERSE_DEBT_MS)

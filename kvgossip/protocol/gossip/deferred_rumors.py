@@ -1,15 +1,17 @@
-"""News that a node holds back, because the node that wrote it sends it to everybody.
+"""Defers gossip about updates that their writer is already sending to every peer.
 
-That node says in its later pushes which of its writes all have (``protocol/gossip/replication_log.py``). The word counts
-only if both nodes know the same live members. News of which it comes is dropped here. All other news becomes
-a rumor, so no write depends on the node that took it:
+The writer's later pushes carry a delivery confirmation (``DeliveryConfirmation``): the log positions that all of its live
+peers have acknowledged (``replication_log.py``). It is valid only if both nodes have the same set of live
+members. Confirmed updates need no gossip and are dropped. So that no write depends on its writer alone, an
+unconfirmed update becomes a rumor:
 
-* after ``rumor_interval_ms`` without such a push, or as long as the last one asked for: it may have died.
-* after ``rumor_timeout_ms`` in any case: it may not reach everybody, and not know that yet.
+* after ``rumor_interval_ms`` without a push, or longer if the last push requested it, because the
+  writer may have crashed;
+* after ``rumor_timeout_ms`` at the latest, because the writer may be unaware that a peer is unreachable.
 
-A busy cluster is slow to answer, and rumors would only make it slower. That is why pushes extend the wait.
+Each push extends the wait, because a busy cluster acknowledges slowly and gossip would add to its load.
 
-Invariant: at most ``rumors_hot_max`` versions are held back.
+Invariant: at most ``rumors_hot_max`` updates are deferred.
 """
 
 from collections import deque
@@ -25,7 +27,7 @@ T = TypeVar("T")
 
 
 class _DeferredBatch(NamedTuple, Generic[T]):
-    """The news of one push, which had the positions from ``start`` to before ``end``."""
+    """The updates from one push, which covered the log positions ``[start, end)``."""
 
     start: int
     end: int
@@ -35,27 +37,27 @@ class _DeferredBatch(NamedTuple, Generic[T]):
 
 @dataclass(slots=True)
 class _Origin(Generic[T]):
-    """What came from one node."""
+    """The deferred updates from one writer."""
 
     wait_until_ms: int = 0
     batches: deque[_DeferredBatch[T]] = field(default_factory=deque)
 
 
 class DeferredRumors(Generic[T]):
-    """``pass_on`` gets the sender and the news that was held back in vain, and the time."""
+    """Buffers updates, and calls ``forward(sender, updates, now_ms)`` for those left unconfirmed."""
 
     def __init__(self, tuning: Tuning, forward: Callable[[Address, Sequence[T], int], None]) -> None:
         self._tuning = tuning
         self._forward = forward
         self._origins: dict[Address, _Origin[T]] = {}
         self.members_fingerprint = NOT_ALL_REACHABLE
-        """The fingerprint of the live members, this node among them."""
+        """The fingerprint of the live members, including this node."""
         self.deferred_count = 0
         self.suppressed_count = 0
-        """Versions that were not passed on, because all had them."""
+        """The number of updates that were never gossiped, because their delivery was confirmed."""
 
     def matches_membership(self, confirmation: DeliveryConfirmation) -> bool:
-        """True if the sender of ``note`` reaches exactly those who are live here."""
+        """Return True if the sender of ``confirmation`` reaches exactly the members that are live here."""
         return confirmation.members == self.members_fingerprint != NOT_ALL_REACHABLE
 
     def defer(
@@ -68,7 +70,7 @@ class DeferredRumors(Generic[T]):
         end: int,
         now_ms: int,
     ) -> None:
-        """A push that this node trusts is durable, and had ``news``."""
+        """Defer the updates of a committed push, or forward them now if the buffer is full."""
         if self.deferred_count + len(updates) > self._tuning.rumors_hot_max:
             self._forward(sender, updates, now_ms)
             return
@@ -80,7 +82,7 @@ class DeferredRumors(Generic[T]):
         self.deferred_count += len(updates)
 
     def handle_confirmation(self, sender: Address, confirmation: DeliveryConfirmation, now_ms: int) -> None:
-        """A push has come that says what all have."""
+        """Drop the deferred updates that ``confirmation`` reports as delivered to all peers."""
         origin = self._origins.get(sender)
         if origin is None or not self.matches_membership(confirmation):
             return
@@ -96,7 +98,7 @@ class DeferredRumors(Generic[T]):
             del self._origins[sender]
 
     def forward_all(self, now_ms: int) -> None:
-        """Wait no longer, because this node is about to leave."""
+        """Forward all deferred updates now, because this node is about to leave."""
         for origin in self._origins.values():
             origin.wait_until_ms = now_ms
         self.handle_timer(now_ms)

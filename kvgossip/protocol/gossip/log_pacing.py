@@ -1,8 +1,9 @@
-"""The pace of a log: in a cluster that is slow to answer, a busy node sends fewer and larger pushes.
+"""Paces the replication log: when peers respond slowly, a busy node sends fewer, larger pushes.
 
-A frame and its answer cost both nodes as much as some ten entries. Slow answers show that the peers lack
-processor time, wait for their disks, or are far away. Then a node pauses between two rounds of pushes, and
-its writes arrive later by up to that pause. It never pauses with few writes, or if a client waits for copies.
+A frame and its acknowledgment cost both nodes about as much as ten entries. Slow acknowledgments mean that
+the peers are short of CPU, are waiting for their disks, or are far away. The node then pauses between rounds
+of pushes, which delays its writes by up to that pause. It never pauses at a low write rate, or while a client
+waits for replica acknowledgments.
 """
 
 from collections.abc import Collection
@@ -11,16 +12,16 @@ from statistics import median_low
 from kvgossip.config import Tuning
 
 BUSY_WRITES = 8
-"""A node is busy if it takes this many writes within ``rumor_interval_ms``."""
+"""A node is busy if it accepts this many writes within ``rumor_interval_ms``."""
 SLOW_MS = 20
-"""A cluster is slow if the answers of more than half of the peers take this long."""
+"""A cluster is slow if more than half of the peers take this long to acknowledge."""
 PAUSE_ROUND_TRIPS = 2
 PAUSE_PERCENT_MAX = 80
-"""Of ``rumor_interval_ms``, for which peers hold news back."""
+"""The longest pause, as a percentage of ``rumor_interval_ms``, for which peers defer gossip."""
 
 
 class LogPacer:
-    """Says when the next round of pushes may begin."""
+    """Decides when the next round of pushes may start."""
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
@@ -33,7 +34,7 @@ class LogPacer:
         self.pause_ends_ms = 0
 
     def record_writes(self, count: int, now_ms: int) -> None:
-        """Writes wait for the next round. A full batch ends the pause."""
+        """Count writes that are queued for the next round. A full batch ends the pause."""
         interval_ms = self._tuning.rumor_interval_ms
         if now_ms >= self._window_ends_ms:
             self._window_ends_ms, self._window_count = now_ms + interval_ms, 0
@@ -45,7 +46,7 @@ class LogPacer:
             self.pause_ends_ms = 0
 
     def record_round(self, round_trips_ms: Collection[int], now_ms: int) -> None:
-        """Pushes go out to peers whose answers have taken this long."""
+        """Set the pause that follows a round of pushes, given the peers' round-trip times."""
         self._waiting_count = 0
         if not round_trips_ms or not self._suspended_until_ms <= now_ms < self._busy_until_ms:
             return
@@ -55,6 +56,6 @@ class LogPacer:
             self.pause_ends_ms = now_ms + min(PAUSE_ROUND_TRIPS * round_trip_ms, pause_ms_max)
 
     def suspend(self, now_ms: int) -> None:
-        """Somebody waits until peers have a write: do not pause for a while."""
+        """Disable pacing for a while, because a client is waiting for replica acknowledgments."""
         self.pause_ends_ms = 0
         self._suspended_until_ms = now_ms + self._tuning.rumor_interval_ms

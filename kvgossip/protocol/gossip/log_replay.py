@@ -1,18 +1,18 @@
-"""The backlog of a returning peer: the writes of this node that it has missed (``protocol/gossip/replication_log.py``).
+"""Replays the local writes that a returning peer has missed (see ``replication_log.py``).
 
-The peer gets the last version of each key. If there are few, it forwards them like any rumor. If there are
-many, each node sends its own share and nobody forwards anything. Both ends then postpone anti-entropy, which
-would carry the same entries again, until the last push has arrived.
+The peer receives the latest version of each key. It gossips a small backlog onward like any other rumor. A
+large backlog is not forwarded, because each node replays its own writes. Both sides then postpone
+anti-entropy, which would send the same entries again, until the last push has arrived.
 
-The pushes in flight and their size follow a window (``protocol/flow_control/congestion_window.py``). After a timeout on a busy link,
-an empty push follows them as a probe. The peer acknowledges in order, so the pushes are lost only if the
-probe is acknowledged before them.
+A congestion window (``protocol/flow_control/congestion_window.py``) limits the number and size of the pushes.
+After a timeout on a busy link, an empty push is sent as a probe. The peer acknowledges in order, so the
+pushes are lost only if the probe is acknowledged before them.
 
-Each batch of a large backlog is split into several pushes (``protocol/flow_control/repair_batch.py``). That many more may
-be in flight, so a round trip carries as much as it would with whole batches.
+Each batch of a large backlog is split into several pushes (``protocol/flow_control/repair_batch.py``).
+Proportionally more may be in flight, so a round trip carries as much as it would with unsplit batches.
 
-A peer often counts as live before there is a link to it, so lost pushes are sent again when the peer is
-heard. After ``TRIES_MAX`` tries in a row without an acknowledgment, the rest is left to anti-entropy.
+A peer is often marked live before it is connected, so lost pushes are resent when a frame arrives from it.
+After ``TRIES_MAX`` consecutive attempts without an acknowledgment, the rest is left to anti-entropy.
 """
 
 from collections import deque
@@ -29,18 +29,18 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import REPLAY_MARKER, InlineEntry, RumorAnswer, RumorPush
 
 LOG_BYTES_MAX = 32 << 20
-"""The most that a node keeps of its own writes for its peers, and that it sends one of them on its return."""
+"""The size limit of the replication log, and of a replay to one peer."""
 REPLAY_SEQUENCE_BASE = 1 << 63
-"""The sequences of these pushes begin here."""
+"""The first sequence number of replay pushes."""
 PUSHES_MAX = 4
 HIGH_LATENCY_PUSHES_MAX = 16
-"""Unacknowledged pushes to a distant peer, as far as the window allows."""
+"""The most unacknowledged pushes on a high-latency link, if the window allows them."""
 WINDOW_BYTES_MAX = 2 << 20
 TRIES_MAX = 3
 CONNECT_GRACE_MS = 1_500
-"""Exchanges wait this long for the first answer: a link is tried about once a second."""
+"""How long anti-entropy waits for the first acknowledgment. Reconnects happen about once a second."""
 REPLAY_GRACE_MS = 200
-"""And this long after the last push has arrived."""
+"""How long anti-entropy waits after the last push was acknowledged."""
 
 
 class _Push(NamedTuple):
@@ -50,7 +50,10 @@ class _Push(NamedTuple):
 
 
 class LogReplay:
-    """``takes_wait`` is False for release 0.3.0, which would forward a push that announces further ones."""
+    """Replays missed writes to one peer.
+
+    ``supports_wait_hint`` is False for release 0.3.0, which would gossip a push that announces further ones.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,7 @@ class LogReplay:
         self._timer = PushTimer(to, tuning.rumor_timeout_ms, outbox.backlog)
         self._unsent: deque[InlineEntry] = deque()
         self._pushes: dict[int, _Push] = {}
-        """Those that are unanswered, by sequence."""
+        """The unacknowledged pushes, by sequence number."""
         self._last_probe = 0
         self._split = backlog_parts(tuning)
         self._part_count = 1
@@ -79,10 +82,13 @@ class LogReplay:
         self._postpones_exchanges = False
         self._tries_left = 0
         self._has_acked = True
-        """False from a return until the first answer. A peer that is heard and never reached gets one push
-        at a time, and holds up exchanges only once."""
+        """False from the peer's return until its first acknowledgment.
+
+        In an asymmetric partition, the peer therefore gets one push at a time, and postpones anti-entropy
+        only once.
+        """
         self.busy_until_ms = 0
-        """Exchanges wait until then."""
+        """Anti-entropy is postponed until this time."""
         self.sent_count = 0
 
     def __len__(self) -> int:
@@ -93,12 +99,12 @@ class LogReplay:
         return self._timer.deadline_ms if self._pushes else None
 
     def begin(self, missed: Sequence[InlineEntry], now_ms: int, *, is_limited: bool = False) -> None:
-        """The peer is back, and has not answered for ``lacked``.
+        """Start replaying the entries that a returning peer has not acknowledged.
 
-        Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy. That takes it from
-        one peer at a time, whereas all peers would send their own shares at once.
+        Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy, which transfers
+        from one peer at a time. Replay would have all peers send their writes at once.
         """
-        if self._has_acked or not len(self):  # else a narrow link would get the same again and again
+        if self._has_acked or not len(self):  # otherwise a slow link would get endless retransmissions
             self._tries_left = TRIES_MAX
         self._requeue_unacked()
         latest = list({entry.key: entry for entry in chain(self._unsent, missed)}.values())
@@ -119,7 +125,7 @@ class LogReplay:
             self._send(now_ms)
 
     def handle_ack(self, ack: RumorAnswer, now_ms: int) -> bool:
-        """False if it answers no push that waits for it."""
+        """Process an acknowledgment. Return False if it matches no outstanding push."""
         push = self._pushes.pop(ack.sequence, None)
         if push is None:
             is_probe = not ack.was_new and ack.sequence <= self._last_probe
@@ -138,7 +144,7 @@ class LogReplay:
         return True
 
     def handle_lost(self) -> None:
-        """The pushes that are unanswered will stay so."""
+        """Requeue the unacknowledged pushes, or abandon the replay after the last attempt."""
         if self._pushes:
             self._requeue_unacked()
             self._tries_left -= 1
@@ -187,7 +193,7 @@ class LogReplay:
         return len(self._pushes) < pushes_max and self._bytes_in_flight() < self._window.size
 
     def _next_push(self, now_ms: int) -> _Push:
-        """Take a batch of at most half the window, so that new writes do not wait long on a narrow link."""
+        """Take a batch of at most half the window, so that new writes do not wait long on a slow link."""
         bytes_max = min(self._tuning.batch_bytes_max, self._window.size // 2)
         entries: list[InlineEntry] = []
         size = 0

@@ -1,25 +1,26 @@
-"""The log of own writes: in a small cluster a node sends what its clients wrote to every peer, in order.
+"""The in-memory replication log: in a small cluster, a node sends its writes to every peer, in order.
 
-A rumor keeps track of each version and each peer. The log keeps one *position* for each peer, and an answer
-moves it. So a write costs the same however many peers there are, apart from the frames.
+Rumor mongering tracks each update for each peer. The log keeps only one position per peer, which
+acknowledgments advance, so the bookkeeping per write does not grow with the number of peers.
 
-**All have it.** Each push says up to which position all live peers have answered, and names them by a
-fingerprint. Whoever knows the same members need not pass those writes on (``protocol/gossip/deferred_rumors.py``). If no
-push follows soon, an empty one says it.
+**Delivery confirmations.** Each push carries a ``DeliveryConfirmation`` with the positions that all live peers have
+acknowledged, and a fingerprint of those peers. A receiver with the same live members need not gossip these
+writes (``deferred_rumors.py``). If no push follows soon, an empty one carries the confirmation.
 
-**Healing.** The position of a peer that is silent or down stays, and so does the log behind it. When the peer
-is back, it goes on at the end, and gets what it has missed beside the new writes (``protocol/gossip/log_replay.py``). An
-exchange follows in any case, so the log may be too short, or lost with a restart.
+**Replay.** The position of an unresponsive or down peer is retained, together with the entries after it. When
+the peer returns, it resumes at the end of the log, and the missed entries are replayed alongside new writes
+(``log_replay.py``). Anti-entropy always follows, so the log may safely be truncated, or lost in a restart.
 
-**Slow links.** A distant peer may have more pushes in flight, within a window (``protocol/flow_control/congestion_window.py``). After
-a timeout on a busy link (``protocol/flow_control/retransmission.py``), an empty push follows them as a probe. The peer
-acknowledges in order, so the pushes are sent again only if the probe is acknowledged before them.
+**Slow links.** A high-latency link may have more pushes in flight, within a congestion window
+(``protocol/flow_control/``). After a timeout on a busy link, an empty push is sent as a probe. The peer
+acknowledges in order, so the pushes are retransmitted only if the probe is acknowledged before them.
 
-A push is a ``RumorPush`` whose sequence is the position behind its last entry. Positions begin at a number
-that differs for each start, far above the sequences of rumors. So no answer is taken for another one.
+A push is a ``RumorPush`` whose sequence number is the position after its last entry. The first position
+differs for each process start and is far above the sequence numbers of rumors, so acknowledgments cannot be
+confused.
 
-Invariants: the log has at most ``rumors_hot_max`` entries and ``LOG_BYTES_MAX`` bytes. Of a live peer,
-``began <= answered <= sent <= end``, and it has answered for every position from ``began`` to ``answered``.
+Invariants: the log has at most ``rumors_hot_max`` entries and ``LOG_BYTES_MAX`` bytes. For a live peer,
+``start <= acked <= sent <= end``, and it has acknowledged every position from ``start`` to ``acked``.
 """
 
 from collections import deque
@@ -58,17 +59,17 @@ from kvgossip.wire.messages import (
 )
 
 LOG_SEQUENCE_BASE = 1 << 62
-"""Sequences from this one on belong to the log, and the last of them to what peers have missed."""
+"""The first sequence number of log pushes. Those from ``REPLAY_SEQUENCE_BASE`` on are for replay."""
 COALESCE_MS = 20
-"""While a push is unanswered, further writes gather for this long, unless they fill a batch."""
+"""While a push is unacknowledged, new writes are coalesced for this long, unless they fill a batch."""
 WAIT_ROUND_TRIPS = 4
-"""Peers are asked to wait for the word that all have a write for this many round trips to the slowest one."""
+"""Peers are asked to wait for a delivery confirmation for this many round trips to the slowest peer."""
 SLOW_MS = 500
-"""A peer whose answers take this long is on a slow link, however near it is."""
+"""A link is slow if acknowledgments take this long, whatever its base latency."""
 BURST_MS_MAX = 60_000
 """A burst of writes postpones anti-entropy with a slow peer for at most this long."""
 CONFIRM_DELAY_DIVISOR = 5
-"""That all have a write waits for the next push, for one part in this many of ``rumor_interval_ms``."""
+"""A confirmation waits ``rumor_interval_ms`` divided by this for a push to piggyback on."""
 
 
 class LogPeer(NamedTuple):
@@ -77,12 +78,12 @@ class LogPeer(NamedTuple):
     address: Address
     replica: ReplicaId
     supports_wait_hint: bool = False
-    """True if it understands a note that announces more of what it has missed."""
+    """True if the peer understands a ``DeliveryConfirmation`` that announces further replay pushes."""
 
 
 @dataclass(slots=True)
 class _Push:
-    """An unanswered push, or one behind an unanswered one."""
+    """A push that is unacknowledged, or that follows an unacknowledged one."""
 
     sequence: int
     count: int
@@ -93,7 +94,7 @@ class _Push:
 
 @dataclass(slots=True)
 class _PeerCursor:
-    """How far one peer is in the log."""
+    """One peer's positions in the log, and its pushes in flight."""
 
     peer: LogPeer
     replay: LogReplay
@@ -102,18 +103,18 @@ class _PeerCursor:
     acked: int
     sent: int
     confirmed: int = 0
-    """The last position of which it was told that all have it."""
+    """The end position of the last delivery confirmation sent to this peer."""
     pushes: deque[_Push] = field(default_factory=deque)
     window: CongestionWindow = field(default_factory=lambda: CongestionWindow(WINDOW_BYTES_MAX))
     probed: int = 0
     """The position at which the last probe was sent, if the pushes before it were not repeated since."""
     round_trip_ms: int = 0
-    """How long its answers have taken lately. A slow one counts at once, quick ones little by little."""
+    """The smoothed acknowledgment delay. It rises immediately and decays gradually."""
     timeouts: int = 0
     behind_since_ms: int | None = None
     """When it fell behind by more than a batch; None once it has nearly caught up."""
     retry_at_ms: int = 0
-    """No push goes to it before this time."""
+    """No push is sent before this time."""
 
     @property
     def is_unresponsive(self) -> bool:
@@ -133,7 +134,7 @@ class _PeerCursor:
 
 
 class ReplicationLog:
-    """The writes of one start that some peer may lack, and how far each peer is."""
+    """The writes of this process that some peer may still lack, and each peer's position in them."""
 
     def __init__(
         self,
@@ -148,21 +149,21 @@ class ReplicationLog:
         self._outbox = outbox
         self._entries: list[InlineEntry] = []
         self._superseded: dict[int, tuple[Dot, ...]] = {}
-        """By position, for the few entries that took the place of others within one commit."""
+        """The superseded dots, by position, of the few entries that overwrote others within one commit."""
         self._first = self._end = LOG_SEQUENCE_BASE + (start_number >> 3)
         self._bytes_count = 0
         self._replay_sequences = count(REPLAY_SEQUENCE_BASE + (start_number >> 3))
         self._cursors: dict[Address, _PeerCursor] = {}
         self._down_positions: dict[ReplicaId, int] = {}
-        """Where the members stand that are down."""
+        """The retained positions of the members that are down."""
         self._members_fingerprint = NOT_ALL_REACHABLE
         self._acked_by_all = self._end
-        """Up to this position all live peers have answered."""
+        """All live peers have acknowledged the log up to this position."""
         self._pacer = LogPacer(tuning)
         self._send_at_ms: int | None = None
         self._confirm_at_ms: int | None = None
         self.peers_to_sync: list[Address] = []
-        """Live peers that will not get some entries, until ``take_skipping``."""
+        """Live peers that have skipped entries and need anti-entropy. Drained by ``take_peers_to_sync``."""
         self.added_count = self.useful_count = 0
         self._sent_count = 0
 
@@ -172,13 +173,13 @@ class ReplicationLog:
 
     @property
     def hot_count(self) -> int:
-        """How many entries are on their way to a peer that answers."""
+        """The number of entries that some responsive peer has not acknowledged."""
         positions = [cursor.acked for cursor in self._cursors.values() if not cursor.is_unresponsive]
         return self._end - min(positions, default=self._end)
 
     @property
     def unreplicated_count(self) -> int:
-        """How many entries the live peer lacks that is furthest, of those that have skipped none of them."""
+        """The number of entries missing on the most up-to-date live peer that has skipped none of them."""
         cursors = [
             cursor
             for cursor in self._cursors.values()
@@ -191,7 +192,7 @@ class ReplicationLog:
         return self._sent_count + sum(cursor.replay.sent_count for cursor in self._cursors.values())
 
     def is_replaying(self, now_ms: int) -> bool:
-        """True while some peer gets much that it has missed."""
+        """Return True while a large backlog is being replayed to some peer."""
         return any(now_ms < cursor.replay.busy_until_ms for cursor in self._cursors.values())
 
     def is_delivering(self, address: Address, missing_count: int, now_ms: int) -> bool:
@@ -211,8 +212,10 @@ class ReplicationLog:
     def set_peers(
         self, live: Sequence[LogPeer], *, down: Collection[ReplicaId], members: int, now_ms: int
     ) -> None:
-        """Who gets the log, and for whom it is kept. ``members`` is the fingerprint of ``live`` and this
-        node."""
+        """Set the peers that receive the log, and the ``down`` members for which it is retained.
+
+        ``members`` is the fingerprint of ``live`` and this node.
+        """
         previous, self._cursors, self._members_fingerprint = self._cursors, {}, members
         positions = self._down_positions | {cursor.peer.replica: cursor.acked for cursor in previous.values()}
         for peer in live:
@@ -238,7 +241,7 @@ class ReplicationLog:
     def add(
         self, entries: Sequence[InlineEntry], superseded: Mapping[int, tuple[Dot, ...]], now_ms: int
     ) -> None:
-        """Writes of this node's clients are durable. ``overtaken`` goes by the index in ``entries``."""
+        """Append committed local writes. ``superseded`` is keyed by the index in ``entries``."""
         for index, dots in superseded.items():
             self._superseded[self._end + index] = dots
         self._entries += entries
@@ -251,14 +254,14 @@ class ReplicationLog:
             self._enforce_size_limit(now_ms)
 
     def close(self, now_ms: int) -> None:
-        """The log is not used any more, until ``set_peers``."""
+        """Disable the log until the next ``set_peers``, leaving undelivered entries to anti-entropy."""
         self.peers_to_sync += [
             address for address, cursor in self._cursors.items() if cursor.acked < self._end
         ]
         self.set_peers((), down=(), members=NOT_ALL_REACHABLE, now_ms=now_ms)
 
     def take_peers_to_sync(self) -> list[Address]:
-        """The peers to which an exchange has to bring what the log does not."""
+        """Drain the peers that need anti-entropy for entries that the log will not deliver."""
         taken, self.peers_to_sync = self.peers_to_sync, []
         return taken
 
@@ -267,13 +270,13 @@ class ReplicationLog:
         self._schedule_send(now_ms)
 
     def end_pause(self, now_ms: int) -> None:
-        """A client waits until peers have its write."""
+        """Suspend pacing, because a client is waiting for replica acknowledgments."""
         self._pacer.suspend(now_ms)
         if self._send_at_ms is not None:
             self._schedule_round(now_ms)
 
     def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
-        """Ignored if it is late, doubled or of another length than the push."""
+        """Advance the peer's position. An ack that is late, duplicated or of the wrong length is ignored."""
         cursor = self._cursors.get(sender)
         if cursor is None:
             return
@@ -302,7 +305,7 @@ class ReplicationLog:
             self._schedule_round(now_ms)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
-        """Any frame came from ``sender``: it is reachable. True if it had been left out."""
+        """Resume sending to a peer from which a frame arrived. Return True if it was unresponsive."""
         cursor = self._cursors.get(sender)
         if cursor is None:
             return False
@@ -314,7 +317,7 @@ class ReplicationLog:
         return True
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """What was on its way to ``to`` may be lost."""
+        """Schedule a retransmission, because frames to ``to`` may have been lost."""
         cursor = self._cursors.get(to)
         if cursor is not None:
             cursor.replay.handle_lost()
@@ -333,9 +336,8 @@ class ReplicationLog:
                 self._send(cursor, now_ms)
         if self._confirm_at_ms is not None and self._confirm_at_ms <= now_ms:
             self._confirm_at_ms = None
-            if (
-                self._send_at_ms is None or self._send_at_ms != self._pacer.pause_ends_ms
-            ):  # else that round says it
+            # a paced round carries it
+            if self._send_at_ms is None or self._send_at_ms != self._pacer.pause_ends_ms:
                 self._send_confirmations()
 
     def next_deadline_ms(self) -> int | None:
@@ -370,7 +372,7 @@ class ReplicationLog:
         self._schedule_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pacer.pause_ends_ms))
 
     def _send(self, cursor: _PeerCursor, now_ms: int) -> None:
-        """Send a peer as much as it may have unanswered."""
+        """Send a peer as many pushes as its window allows."""
         rows_max = self._tuning.batch_rows_max
         if self._end - cursor.acked <= self._tuning.hot_after_exchange_max:
             cursor.behind_since_ms = None
@@ -397,10 +399,10 @@ class ReplicationLog:
             )
 
     def _batch_at(self, start: int) -> tuple[tuple[InlineEntry, ...], list[tuple[int, tuple[Dot, ...]]]]:
-        """The entries of one push, and by their index the writes that they have overtaken."""
+        """Return the entries of one push, and their superseded dots by index."""
         index, bytes_max = start - self._first, self._tuning.batch_bytes_max
         entries = self._entries[index : index + self._tuning.batch_rows_max]
-        if not self._superseded and self._bytes_count < bytes_max:  # nearly always
+        if not self._superseded and self._bytes_count < bytes_max:  # the common case
             return tuple(entries), []
         superseded: list[tuple[int, tuple[Dot, ...]]] = []
         size = 0
@@ -421,13 +423,13 @@ class ReplicationLog:
             self._rewind(cursor, now_ms)
 
     def _rewind(self, cursor: _PeerCursor, retry_at_ms: int) -> None:
-        """A push was not answered. It is sent once more, and after that the peer is silent."""
+        """Rewind to the acknowledged position. After one failed retry, the peer counts as unresponsive."""
         cursor.pushes.clear()
         cursor.sent, cursor.retry_at_ms, cursor.probed = cursor.acked, retry_at_ms, 0
         cursor.timeouts += 1
         self._schedule_send(retry_at_ms)
 
-    # -- all have it
+    # -- delivery confirmations
 
     def _build_confirmation(self) -> DeliveryConfirmation:
         cursors = self._cursors.values()
@@ -439,7 +441,7 @@ class ReplicationLog:
         )
 
     def _update_acked_by_all(self, now_ms: int) -> None:
-        """Positions have moved: see what all live peers have, and drop what nobody needs."""
+        """Recompute the position that all live peers have acknowledged, and truncate unneeded entries."""
         acked_by_all = min((cursor.acked for cursor in self._cursors.values()), default=self._end)
         if acked_by_all > self._acked_by_all and self._confirm_at_ms is None and len(self._cursors) > 1:
             self._confirm_at_ms = now_ms + self._tuning.rumor_interval_ms // CONFIRM_DELAY_DIVISOR
@@ -447,7 +449,7 @@ class ReplicationLog:
         self._drop_before(min([acked_by_all, *self._down_positions.values()]))
 
     def _send_confirmations(self) -> None:
-        """Tell those who were sent nothing since that all have some writes."""
+        """Send an empty push to each peer that has not received the latest delivery confirmation."""
         if len(self._cursors) < 2:
             return
         confirmation = self._build_confirmation()
@@ -456,19 +458,19 @@ class ReplicationLog:
                 cursor.confirmed = confirmation.acked_to
                 self._outbox.send(address, RumorPush(0, (), (), (), confirmation))
 
-    # -- what a peer has missed
+    # -- replay
 
     def _resume_peer(self, cursor: _PeerCursor, now_ms: int) -> None:
-        """A peer goes on at the end of the log. What lies before is sent beside that."""
+        """Move a returning peer to the end of the log, and replay the entries that it missed."""
         missed_entries = self._entries[cursor.acked - self._first :]
         cursor.start = cursor.acked = cursor.sent = self._end
         cursor.timeouts = cursor.retry_at_ms = 0
         cursor.replay.begin(missed_entries, now_ms, is_limited=self._is_limited(cursor.peer.address))
 
-    # -- room
+    # -- truncation
 
     def _enforce_size_limit(self, now_ms: int) -> None:
-        """The log is too long. Those who are furthest behind skip all of it, and get it by an exchange."""
+        """Shrink an oversized log. The peers furthest behind skip to its end and rely on anti-entropy."""
         while len(self._entries) > self._tuning.rumors_hot_max or self._bytes_count > LOG_BYTES_MAX:
             self._down_positions = {
                 replica: position

@@ -1,36 +1,40 @@
-"""Rumor mongering: news is pushed to a few peers at once, and loses interest as they turn out to know it.
+"""Rumor mongering: a node pushes each update to a few peers until they turn out to know it already.
 
 Source: Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry, "Epidemic Algorithms for
-Replicated Database Maintenance" (1987), section 1.4. The default is push, feedback, counter. The counter
-belongs to a *version* and returns to zero on a useful contact; otherwise the residue, the share of nodes that
-a rumor misses, would rise by half. A time-out is neither useful nor useless; otherwise a partition would end
-hot rumors. The other variants of the paper are choices of policy: pull and push-pull (who begins a contact),
-blind (every contact counts as useless), coin (interest is lost with probability 1/k), uniform targets.
+Replicated Database Maintenance" (1987), section 1.4. An update is *hot* while this node is spreading it. A
+contact is *useful* if the update was new to the peer.
 
-We leave the paper in three places:
+The default variant is push with feedback and a counter. The counter of useless contacts is kept per *version*
+and is reset by a useful contact; otherwise the residue (the fraction of nodes that a rumor misses) would be
+50% higher. A timeout counts as neither useful nor useless, so that a partition does not end hot rumors. The
+paper's other variants are configurable: pull and push-pull (which side initiates), blind (every contact
+counts as useless), coin (interest is lost with probability 1/k) and uniform targets.
 
-* A rumor is not offered to a peer that sent it or answered for it. So it is also over once every reachable
+We depart from the paper in three ways:
+
+* A rumor is not sent to a peer that sent or acknowledged it. It therefore also ends once every reachable
   peer is known to have it.
-* Contacts are driven by events. A round begins a few milliseconds after the first fresh news and takes along
-  all other fresh news. So the round interval bounds cost, not latency.
-* The node that took a write sends it to ``own_fanout`` peers at once, as direct mail does (section 1.2), but
-  in addition to mongering. Where that reaches every peer, the others begin a round later, and most writes
-  never become rumors (``protocol/gossip/replication_log.py``).
+* Rounds are event-driven. One starts a few milliseconds after the first new update and includes all
+  others that have arrived, so the round interval bounds cost, not latency.
+* The node that accepted a write also sends it to ``own_fanout`` peers immediately, as in direct mail
+  (section 1.2). If that reaches every peer, the others start a round later, and most writes never become
+  rumors (``replication_log.py``).
 
-A peer that let two pushes in a row time out is left out until any frame comes from it. Its return starts an
-exchange, which brings it what it missed. Direct mail is kept for it until it is down, because only the origin
-sends it.
+After two consecutive timeouts, a peer is skipped until any frame arrives from it. Its return triggers
+anti-entropy, which repairs what it missed. In direct-mail mode only the origin sends an update, so it retains
+the update until the peer is declared down.
 
-On a slow link, a push is not repeated while it may still be queued, or while the peer fetches what it offers
-(``protocol/flow_control/retransmission.py``). An empty push follows it as a probe, and shows that it was lost if the peer answers
-the probe first. Offers of a chunk or more have pushes of their own, so that other rumors overtake them.
+On a slow link, a push is not retransmitted while it may still be queued, or while the peer is fetching the
+entries that it offers (``protocol/flow_control/retransmission.py``). An empty push is sent as a probe
+instead, and the original was lost if the probe is acknowledged first. Offers of a chunk or more use separate
+pushes, so that they do not block other rumors.
 
-Gossip stays within a zone. ``protocol/cross_zone/sender.py`` carries writes to the other zones.
+Gossip stays within a zone. ``protocol/cross_zone/sender.py`` carries writes to the other zones. This module
+never merges entries: the replica decides whether a version is new locally, and acknowledgments report whether
+it was new to the peer.
 
-"Was it news" is an input (the answer message); whether a version is news here is the replica's business.
-
-Invariants: at most ``rumors_hot_max`` versions are hot; the oldest is dropped first, and ``take_dropped``
-says so. At most ``PUSHES_MAX`` pushes to one peer are unanswered, besides ``LARGE_PUSHES_MAX`` with large
+Invariants: at most ``rumors_hot_max`` versions are hot; the oldest is dropped first, which ``take_dropped``
+reports. Each peer has at most ``PUSHES_MAX`` unacknowledged pushes, plus ``LARGE_PUSHES_MAX`` with large
 offers, and a version is in at most one of them.
 """
 
@@ -52,16 +56,16 @@ from kvgossip.protocol.peer_selection import choose_at_random
 from kvgossip.wire.messages import InlineEntry, Offer, RumorAnswer, RumorPull, RumorPush, SupersededWrites
 
 PUSHES_MAX = 2
-"""Unanswered pushes to one peer."""
+"""The most unacknowledged pushes per peer."""
 LARGE_PUSHES_MAX = 4
-"""Further ones that offer entries of a chunk or more. They are answered only after their transfers."""
+"""A separate limit for pushes with large offers, which are acknowledged only after the transfer."""
 SUPERSEDED_DOT_BYTES = 28
-"""About what an overtaken write takes in a push."""
+"""The approximate encoded size of one superseded dot."""
 TIMEOUTS_MAX = 2
-"""After this many time-outs in a row a peer gets no more rumors until a frame comes from it."""
+"""After this many consecutive timeouts, a peer gets no rumors until a frame arrives from it."""
 
 ReadRow = Callable[[Key], InlineEntry | Offer | None]
-"""The committed entry of a key, as it travels; None if there is none that can be read."""
+"""Returns a key's committed entry in wire form, or None if it is missing or unreadable."""
 
 
 @dataclass(slots=True)
@@ -73,29 +77,28 @@ class Rumor:
     known_by: set[Address]
     useless_count: int = 0
     pending_peers: set[Address] = field(default_factory=set)
-    """Peers that it is queued for or was sent to, unanswered."""
+    """The peers for which this rumor is queued or unacknowledged."""
     is_scheduled: bool = False
     is_unsent_local_write: bool = False
-    """A client wrote it here, and it was not sent to anybody yet."""
     superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS
 
 
 @dataclass(slots=True)
 class _Push:
-    """An unanswered message."""
+    """An unacknowledged push."""
 
     to: Address
     rumors: list[Rumor]
     timer: PushTimer
     offered: dict[Key, Rumor]
-    """Those of ``rumors`` that the peer has to fetch."""
+    """The rumors that were sent as offers, which the peer has to fetch."""
     is_large: bool
     is_being_fetched: bool = False
 
 
 @dataclass(slots=True)
 class _PeerState:
-    """What is on its way to one address."""
+    """The queued rumors and the push counters of one peer."""
 
     queue: deque[Rumor] = field(default_factory=deque)
     large_queue: deque[tuple[Rumor, Offer]] = field(default_factory=deque)
@@ -106,7 +109,7 @@ class _PeerState:
 
 
 class RumorMonger:
-    """The hot versions of a node and their contacts."""
+    """Spreads this node's hot rumors and tracks their delivery to each peer."""
 
     def __init__(self, tuning: Tuning, rng: Random, outbox: Outbox, load: ReadRow) -> None:
         self._tuning = tuning
@@ -115,9 +118,9 @@ class RumorMonger:
         self._load = load
         self._hot: OrderedDict[Key, Rumor] = OrderedDict()
         self._first_rounds: deque[tuple[int, Rumor]] = deque()
-        """When to send fresh rumors, in order of time."""
+        """The send times of new rumors, in ascending order."""
         self._later_rounds: deque[tuple[int, Rumor]] = deque()
-        """When to send other rumors again, in order of time."""
+        """The send times of all other rumors, in ascending order."""
         self._peers: dict[Address, _PeerState] = {}
         self._pushes: dict[int, _Push] = {}
         self._next_sequence = 1
@@ -130,7 +133,7 @@ class RumorMonger:
         """Peers that are offered one large entry at a time: up to release 0.3.0, a node that fetches several
         over a slow link lets them time out behind each other."""
         self.was_dropped = False
-        """True if a version was dropped for want of room since the last ``take_dropped``."""
+        """True if a rumor was evicted by ``rumors_hot_max`` since the last ``take_dropped``."""
         self.sent_count = 0
         self.useful_count = 0
         self._made_hot_count = 0
@@ -141,12 +144,12 @@ class RumorMonger:
 
     @property
     def removed_count(self) -> int:
-        """Versions that are no longer hot: known by enough, overwritten or given up."""
+        """The number of versions that are no longer hot: widely known, overwritten or dropped."""
         return self._made_hot_count - len(self._hot)
 
     @property
     def unreplicated_count(self) -> int:
-        """How many hot versions no peer is known to have. Takes a step for each hot version."""
+        """The number of hot versions that no peer is known to have. Takes linear time."""
         return sum(not rumor.known_by for rumor in self._hot.values())
 
     def is_hot(self, key: Key) -> bool:
@@ -185,9 +188,10 @@ class RumorMonger:
         *,
         was_deferred: bool = False,
     ) -> None:
-        """A version is news here. ``source`` is the peer that sent it, None if a client or another zone did.
+        """Start spreading a version that is new to this node.
 
-        ``was_held``: it has waited for a round already, and a later version may have come meanwhile.
+        ``source`` is the peer that sent it, or None for a client or another zone. ``was_deferred`` means that
+        it has already waited for a round, so a later version may have arrived in the meantime.
         """
         old = self._hot.get(key)
         if (
@@ -204,12 +208,12 @@ class RumorMonger:
                 self.record_known_by(key, version, source)
             return
         if old is not None and old.is_unsent_local_write:
-            source = None  # the new version has a write of this node, which ``source`` lacks
+            source = None  # the merged version includes a local write that ``source`` lacks
         targets = self._targets
         if self._skips_informed_peers and not self._uses_pull and len(targets) == 1 and targets[0] == source:
             return  # the only peer has sent it
         if self._uses_direct_mail and source is not None and old is None:
-            return  # only its origin mails it; but a key that was hot here goes out in its merged version
+            return  # only the origin sends direct mail, unless the key was already hot here
         self._made_hot_count += 1
         if old is not None and any(address not in old.known_by for address in targets):
             superseded_dots = superseded_dots.superseding(old.superseded_dots)
@@ -219,7 +223,7 @@ class RumorMonger:
         )
         self._hot[key] = rumor
         if source is not None and not was_deferred and len(targets) <= self._tuning.own_fanout:
-            # Its origin sends it to everybody just now. To make sure, this node joins in a round later.
+            # The origin is sending it to every peer right now. As a backup, this node joins in a round later.
             self._schedule(rumor, self._later_rounds, now_ms + self._tuning.rumor_interval_ms)
         else:
             self._schedule(rumor, self._first_rounds, now_ms + self._tuning.rumor_coalesce_ms)
@@ -228,12 +232,12 @@ class RumorMonger:
             self.was_dropped = True
 
     def take_dropped(self) -> bool:
-        """True if a version was dropped since the last call: an exchange has to bring it to the others."""
+        """Return True if a rumor was dropped since the last call, so that anti-entropy must deliver it."""
         was_dropped, self.was_dropped = self.was_dropped, False
         return was_dropped
 
     def record_known_by(self, key: Key, version: int, peer: Address) -> None:
-        """``peer`` showed that it holds this version: do not offer it there."""
+        """Record that ``peer`` has this version, so that it is not sent there."""
         rumor = self._hot.get(key)
         if rumor is not None and rumor.version == version:
             rumor.known_by.add(peer)
@@ -241,7 +245,7 @@ class RumorMonger:
                 self._drop_if_idle(rumor)
 
     def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
-        """Feedback on a push. Ignored if it is late, doubled or of another length than the push."""
+        """Apply a peer's feedback on a push, unless it is late, duplicated or of the wrong length."""
         push = self._pushes.get(ack.sequence)
         if push is None and not ack.was_new:
             self._handle_probe_ack(sender, ack.sequence, now_ms)
@@ -252,7 +256,7 @@ class RumorMonger:
             rumor.pending_peers.discard(sender)
             rumor.known_by.add(sender)
             if self._hot.get(rumor.key) is not rumor:
-                continue  # overwritten or over meanwhile
+                continue  # overwritten or no longer hot
             self.useful_count += was_new
             if self._loses_interest(rumor, was_new=bool(was_new)):
                 del self._hot[rumor.key]
@@ -261,7 +265,7 @@ class RumorMonger:
         self._flush_peer(sender, now_ms)
 
     def handle_chunk_requested(self, sender: Address, key: Key, now_ms: int) -> None:
-        """``sender`` has asked for a chunk of ``key``. What was offered after it is waiting for its turn."""
+        """Restart the timers of the push that offered ``key`` and of the later offers queued behind it."""
         pushes = [(s, push) for s, push in self._pushes.items() if push.to == sender and push.offered]
         first = min((sequence for sequence, push in pushes if key in push.offered), default=None)
         for sequence, push in pushes:
@@ -271,7 +275,7 @@ class RumorMonger:
                 self._pushes[sequence] = self._pushes.pop(sequence)
 
     def handle_pull(self, sender: Address, now_ms: int) -> None:
-        """``sender`` asks for news: push it the hot versions that it may lack."""
+        """Respond to a pull by pushing the hot versions that ``sender`` may lack."""
         if sender in self._targets:
             for rumor in list(islice(self._hot.values(), self._tuning.batch_rows_max)):
                 if self._may_send_to(rumor, sender):
@@ -279,13 +283,13 @@ class RumorMonger:
         self._flush_peer(sender, now_ms)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
-        """Any frame came from ``sender``: it is reachable. True if it had been left out."""
+        """Mark ``sender`` as reachable, because a frame arrived. Return True if it was unresponsive."""
         peer = self._peers.get(sender)
         if peer is None or peer.timeouts == 0:
             return False
         was_unresponsive = peer.timeouts >= TIMEOUTS_MAX
         peer.timeouts = 0
-        if was_unresponsive and self._uses_direct_mail:  # its mail was kept
+        if was_unresponsive and self._uses_direct_mail:  # send the updates retained for it
             for rumor in self._hot.values():
                 if self._may_send_to(rumor, sender):
                     self._enqueue(rumor, sender)
@@ -293,7 +297,7 @@ class RumorMonger:
         return was_unresponsive
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """What was on its way to ``to`` may be lost: neither useful nor useless; try again later."""
+        """Reschedule the pushes to ``to``, which may be lost. They count as neither useful nor useless."""
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == to]:
             self._fail_push(sequence, push, now_ms)
 
@@ -348,19 +352,19 @@ class RumorMonger:
             rumor.useless_count = 0
             return False
         if self._uses_direct_mail:
-            return False  # it is sent until every peer has answered, or is silent
+            return False  # direct mail continues until every peer has acknowledged or is unresponsive
         rumor.useless_count += 1
         if self._tuning.rumor_coin:
             return self._rng.randrange(self._tuning.rumor_k) == 0
         return rumor.useless_count >= self._tuning.rumor_k
 
     def _may_send_to(self, rumor: Rumor, address: Address) -> bool:
-        """True if ``address`` may lack a version. Uniform targets do not ask who knows it already."""
+        """Return True if the rumor may be queued for ``address``. Uniform targeting ignores ``known_by``."""
         return address not in rumor.pending_peers and not (
             self._skips_informed_peers and address in rumor.known_by
         )
 
-    # -- contacts
+    # -- sending
 
     def _schedule(self, rumor: Rumor, rounds: deque[tuple[int, Rumor]], at_ms: int) -> None:
         rumor.is_scheduled = True
@@ -373,15 +377,15 @@ class RumorMonger:
             self._spread(rumor, now_ms)
 
     def _spread(self, rumor: Rumor, now_ms: int) -> None:
-        """Queue a version for some peers. It is no longer hot if no peer is left that may lack it.
+        """Run one round: queue a rumor for some peers, or retire it if no peer may still lack it.
 
-        While one is left, a further round follows. Otherwise peers that do not answer would keep the version
-        from others.
+        While eligible peers remain, the next round is scheduled without waiting for acknowledgments.
+        Otherwise unresponsive peers would keep the rumor from the others.
         """
         if self._tuning.rumor_direction is RumorDirection.PULL:
-            return  # it waits to be asked for
+            return  # the rumor is sent only in response to a pull
         if not self._targets and not rumor.pending_peers:
-            del self._hot[rumor.key]  # there is nobody to send it to
+            del self._hot[rumor.key]  # there are no peers
             return
 
         def is_eligible(address: Address) -> bool:
@@ -390,7 +394,7 @@ class RumorMonger:
         for address in self._choose_targets(rumor, is_eligible):
             self._enqueue(rumor, address)
         rumor.is_unsent_local_write = False
-        # Few peers know a version that is hot here, so ``any`` looks at few of many targets.
+        # Few peers are known to have a hot rumor, so ``any`` stops early even with many targets.
         if any(map(is_eligible, self._targets)):
             self._schedule(rumor, self._later_rounds, now_ms + self._tuning.rumor_interval_ms)
         elif not rumor.pending_peers and not self._awaits_unresponsive_peer(rumor):
@@ -415,13 +419,13 @@ class RumorMonger:
         self._peers.setdefault(address, _PeerState()).queue.append(rumor)
 
     def _awaits_unresponsive_peer(self, rumor: Rumor) -> bool:
-        """True if it is mail for a peer that is silent: sent on its return, dropped when it is down."""
+        """Return True if direct mail is retained until an unresponsive peer returns or is declared down."""
         return self._uses_direct_mail and any(
             a not in rumor.known_by and self._is_unresponsive(a) for a in self._targets
         )
 
     def _drop_if_idle(self, rumor: Rumor) -> None:
-        """Drop mail when the silent peers that it was kept for know it, or are down."""
+        """Drop retained direct mail once its unresponsive peers have it or are down."""
         if not (rumor.is_scheduled or rumor.pending_peers or self._awaits_unresponsive_peer(rumor)):
             del self._hot[rumor.key]
 
@@ -441,10 +445,9 @@ class RumorMonger:
             self._push_large(address, peer, now_ms)
 
     def _push(self, address: Address, peer: _PeerState, now_ms: int) -> None:
-        """Send one batch of entries and offers, up to the limits.
+        """Send one batch of entries and offers, up to the batch limits.
 
-        An offer counts with the size of the entry that it offers, because the peer fetches that before it
-        answers.
+        An offer counts with the full size of its entry, because the peer fetches that before acknowledging.
         """
         entries: list[tuple[Rumor, InlineEntry]] = []
         offers: list[tuple[Rumor, Offer]] = []
@@ -465,7 +468,7 @@ class RumorMonger:
             size += item.size if isinstance(item, Offer) else len(item.key) + len(item.data)
             size += SUPERSEDED_DOT_BYTES * len(rumor.superseded_dots.superseded)
             if count and size > 2 * self._tuning.batch_bytes_max:
-                break  # a large one goes alone
+                break  # a large entry gets a push of its own
             peer.queue.popleft()
             count += 1
             if isinstance(item, Offer):
@@ -512,7 +515,7 @@ class RumorMonger:
     ) -> None:
         sequence = self._next_sequence
         self._next_sequence += 1
-        rumors = [rumor for rumor, _ in (*entries, *offers)]  # in the order of the answer
+        rumors = [rumor for rumor, _ in (*entries, *offers)]  # acks use the same order
         timer = PushTimer(address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
         timer.restart(now_ms)
         self._pushes[sequence] = _Push(address, rumors, timer, {r.key: r for r, _ in offers}, is_large)
@@ -522,7 +525,7 @@ class RumorMonger:
         self._outbox.send(address, RumorPush(sequence, carried, offered, superseded))
 
     def _skip(self, rumor: Rumor, address: Address, now_ms: int) -> None:
-        """A version no longer waits for ``address``. If it is still hot, another round follows."""
+        """Cancel a rumor's delivery to ``address``, and schedule another round if it is still hot."""
         rumor.pending_peers.discard(address)
         if self._hot.get(rumor.key) is rumor and not rumor.is_scheduled:
             self._schedule(rumor, self._later_rounds, now_ms + self._tuning.rumor_interval_ms)
@@ -536,9 +539,9 @@ class RumorMonger:
             peer.pushes -= 1
 
     def _time_out(self, sequence: int, push: _Push, now_ms: int) -> None:
-        """Give a push up, unless it may still be queued or its entries are being fetched.
+        """Fail a push, unless it may still be queued or its entries are being fetched.
 
-        The offer of an overwritten version is usually not answered, because its transfer ends early.
+        The offer of an overwritten version is usually not acknowledged, because its transfer ends early.
         """
         is_current = all(self._hot.get(key) is rumor for key, rumor in push.offered.items())
         if not (is_current and push.timer.extend(now_ms)):
@@ -551,7 +554,7 @@ class RumorMonger:
             self._next_sequence += 1
 
     def _handle_probe_ack(self, sender: Address, probe: int, now_ms: int) -> None:
-        """A probe was answered, so the unanswered pushes before it are lost."""
+        """Fail the unacknowledged pushes that were sent before an acknowledged probe."""
         peer = self._peers.get(sender)
         if peer is None or probe > peer.last_probe:
             return
@@ -561,7 +564,7 @@ class RumorMonger:
         self._flush_peer(sender, now_ms)
 
     def _fail_push(self, sequence: int, push: _Push, now_ms: int) -> None:
-        """A push was not answered: treat it as if it had not been sent."""
+        """Count a timeout against the peer, and reschedule the push's rumors."""
         self._remove_push(sequence, push)
         peer = self._peers.get(push.to)
         if peer is not None:
@@ -572,7 +575,7 @@ class RumorMonger:
             self._skip(rumor, push.to, now_ms)
 
     def _forget_peer(self, address: Address) -> None:
-        """A peer is no longer live: nothing waits for it."""
+        """Cancel all queued and outstanding pushes to a peer that is no longer live."""
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == address]:
             self._fail_push(sequence, push, 0)
         self._skip_queued(self._peers.pop(address), address, 0)
@@ -585,7 +588,7 @@ class RumorMonger:
 
 
 def encode_superseded(by_index: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[SupersededWrites, ...]:
-    """The writes that the items of a push have overtaken, as they travel."""
+    """Encode the dots that each item of a push has superseded."""
     return tuple(
         SupersededWrites(index, encode_clock(NodeClock().with_dots(dots))) for index, dots in by_index if dots
     )

@@ -1,1 +1,18 @@
-"""Membership: who is in the cluster, who is probed, and who is down."""
+"""Cluster membership and failure detection: SWIM with Lifeguard and phi accrual.
+
+Sources: Das, Gupta, Motivala 2002 (SWIM); Dadgar, Phillips, Currey 2017 (Lifeguard); Hayashibara et al. 2004
+(phi accrual). In reading order:
+
+* ``membership``: the facade that connects the parts below.
+* ``member_table``: merges member records and claims (alive, suspect, down, left, forgotten).
+* ``failure_detector``: direct and indirect probes. ``bridges`` finds helpers without a full mesh.
+* ``suspicion``, ``local_health``, ``phi_accrual``: adaptive timeouts that reduce false positives.
+* ``dissemination``: gossips membership updates.
+* ``state_sync``: anti-entropy for the member table.
+* ``address_book``: the handshake that maps addresses to replica IDs.
+* ``replaced_members``: detects members that a new replica has replaced.
+* ``peer_sampling``, ``random_set``: random selection of live members.
+
+The data types and their merge order are in ``model/member.py``. ``node/membership/`` persists the table and
+reacts to its changes.
+"""

@@ -1,11 +1,12 @@
-"""Acquaintance: which replica answers at which address. The first message of a connection says it.
+"""The ``Hello`` handshake: maps peer addresses to replica IDs and detects cloned data directories.
 
-The runtime has proven only that the other side holds the cluster secret. A ``Hello`` says which replica it
-is, which start of it, and what its sender knows of the other one. Nothing else is accepted from an address
-before its Hello. A frame that comes earlier is answered by our Hello, so a lost Hello costs one frame.
+The transport proves only that a peer has the cluster secret. The first message, ``Hello``, carries the
+sender's identity (replica ID, generation and a start number that identifies the process) and its *view* of
+the receiver: what it knew about that replica beforehand. Nothing else is accepted from an address before its
+``Hello``. An earlier frame gets a ``Hello`` in response, so a lost ``Hello`` costs one frame.
 
-This node runs on a copy of a data directory if a peer knows its replica id with a higher generation, or with
-the same generation and another start number.
+This node runs on a clone of a data directory if a peer knows its replica ID with a higher generation, or with
+the same generation and a different start number.
 """
 
 from collections.abc import Callable
@@ -16,25 +17,27 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import NO_START, Hello, ReplicaInfo
 
 REPLICAS_MAX = 4_096
-"""Replicas whose previous start is remembered. Those met first are forgotten first."""
+"""The most replicas whose previous process is remembered. The oldest record is evicted first."""
 CLONES_GREETED_MAX = 4
-"""How many other addresses under the same replica id are greeted at a new start. Usually there are none.
-There are one or two while copies of a directory have not noticed each other."""
+"""The most other addresses with the same replica ID to greet when a new process appears.
+
+There are none unless clones of a data directory have yet to detect each other.
+"""
 
 ReadMaxCounter = Callable[[ReplicaId], int]
-"""The greatest counter of a replica that this node has seen."""
+"""Returns the highest dot counter that this node has seen from a replica."""
 
 
 @dataclass(slots=True)
 class _Handshake:
-    """Which replica is at an address, and whether it has said what it knows of this node (its *word*)."""
+    """The identity of the peer at one address, and whether it has sent its view of this node."""
 
     identity: ReplicaInfo | None = None
     has_peer_view: bool = False
 
 
 class AddressBook:
-    """All addresses that this start has received from or sent to."""
+    """The handshake state of every address that this process has communicated with."""
 
     def __init__(self, outbox: Outbox, read_max_counter: ReadMaxCounter) -> None:
         self._outbox = outbox
@@ -44,23 +47,23 @@ class AddressBook:
         self._prior_views: dict[ReplicaId, ReplicaInfo] = {}
 
     def replica_at(self, address: Address) -> ReplicaId | None:
-        """The replica that said Hello from ``address``; None if none has since the last connection."""
+        """Return the ID of the replica that last sent a ``Hello`` from ``address``, if any."""
         handshake = self._handshakes.get(address)
         return None if handshake is None or handshake.identity is None else handshake.identity.replica
 
     def is_handshake_complete(self, address: Address) -> bool:
-        """True once the replica at ``address`` has said what it knows of this node. Data waits for that."""
+        """Return True once the peer has sent its view of this node. No data is exchanged before that."""
         handshake = self._handshakes.get(address)
         return handshake is not None and handshake.has_peer_view
 
     def is_unknown(self, address: Address) -> bool:
-        """True if nothing was ever received from ``address`` or sent there: a Hello must then go first."""
+        """Return True if there has been no contact with ``address``, so a ``Hello`` must be sent first."""
         return address not in self._handshakes
 
     def former_replica_id(self, address: Address, identity: ReplicaInfo) -> ReplicaId | None:
-        """The former replica id of ``known``, if it has taken a new one because it is a copy; else None.
+        """Return the peer's former replica ID if it has replaced it after detecting a clone, or None.
 
-        That shows by a new replica id with the start number that is known at ``address``.
+        Such a peer presents a new replica ID with the start number that is already known at ``address``.
         """
         handshake = self._handshakes.get(address)
         old = None if handshake is None else handshake.identity
@@ -69,30 +72,30 @@ class AddressBook:
         return old.replica
 
     def handle_new_identity(self) -> None:
-        """This node has taken a new replica id: no peer has said yet what it knows of it."""
+        """Invalidate all handshakes, because this node has taken a new replica ID."""
         for handshake in self._handshakes.values():
             handshake.has_peer_view = False
 
     def forget(self, address: Address) -> None:
-        """Whoever is at ``address`` has to say Hello again."""
+        """Require a new ``Hello`` from ``address``."""
         self._handshakes.pop(address, None)
 
     def reject(self, sender: Address, hello: Hello, local: ReplicaInfo) -> None:
-        """Whoever is at ``sender`` does not belong here, as far as is known. Tell it once who this is."""
+        """Reject a peer that does not appear to belong to the cluster, and send it our identity once."""
         self.forget(sender)
         if hello.receiver_start != local.start_number:
             self._outbox.send(sender, Hello(local, None, False, hello.sender.start_number))
 
     def greet(self, to: Address, local: ReplicaInfo) -> None:
-        """Send a Hello, as at every new connection.
+        """Send a ``Hello``, as on every new connection.
 
-        The replica at ``to`` stays known until another start says Hello from there. That is safe, because a
-        new start knows nobody, so a Hello is the first message that it sends.
+        The identity at ``to`` is retained until another process sends a ``Hello`` from there. This is safe
+        because a new process knows no peers, so its first message is always a ``Hello``.
         """
         self._outbox.send(to, self.hello_for(to, local))
 
     def hello_for(self, to: Address, local: ReplicaInfo) -> Hello:
-        """A Hello with what is known of the replica at ``to``."""
+        """Build a ``Hello`` that includes this node's view of the replica at ``to``."""
         handshake = self._handshakes.setdefault(to, _Handshake())
         identity = handshake.identity
         if identity is None:
@@ -100,9 +103,9 @@ class AddressBook:
         return Hello(local, self._prior_view(identity), handshake.has_peer_view, identity.start_number)
 
     def handle_hello(self, sender: Address, hello: Hello, local: ReplicaInfo) -> bool:
-        """Note who is at ``sender``, and answer until both sides have said what they know of each other.
+        """Record the sender's identity, and respond until both sides have exchanged their views.
 
-        Returns True if this start was not known at ``sender`` before.
+        Return True if this process was not previously known at ``sender``.
         """
         handshake = self._handshakes.setdefault(sender, _Handshake())
         old, handshake.identity = handshake.identity, hello.sender
@@ -112,9 +115,7 @@ class AddressBook:
         )
         if is_new:
             handshake.has_peer_view = False
-        is_for_this_process = (
-            hello.receiver_start == local.start_number
-        )  # and not an earlier start of this node
+        is_for_this_process = hello.receiver_start == local.start_number  # not for one before a restart
         if is_for_this_process and hello.receiver is not None and hello.receiver.replica == local.replica:
             handshake.has_peer_view = True
         peer_view = self._prior_view(hello.sender)
@@ -127,7 +128,7 @@ class AddressBook:
         return is_new
 
     def _greet_clones(self, sender: Address, identity: ReplicaInfo, local: ReplicaInfo) -> None:
-        """Greet other addresses under the same replica id, so that a copy there hears of this start."""
+        """Greet other addresses with the same replica ID, so that a clone there learns of this process."""
         clones = [
             address
             for address, other in self._handshakes.items()
@@ -137,15 +138,15 @@ class AddressBook:
             self.greet(address, local)
 
     def _prior_view(self, identity: ReplicaInfo) -> ReplicaInfo:
-        """What was known of a replica before its present start was first heard of.
+        """Return what was known about a replica before its current process first made contact.
 
-        Only that can show a copy: what became known later may come from the present start itself.
+        Only that can reveal a clone, because later knowledge may come from the current process itself.
         """
         latest = self._latest.get(identity.replica)
         if latest is not None and latest.start_number == identity.start_number:
             return self._prior_views[identity.replica]
         if latest is not None and identity.generation < latest.generation:
-            return latest  # an older start than the one that is known: certainly a copy
+            return latest  # an older generation than the known one, so certainly a clone
         prior = latest or ReplicaInfo(identity.replica, Generation(0), StartNumber(0), 0)
         counter = max(prior.counter, self._read_max_counter(identity.replica))
         self._prior_views[identity.replica] = replace(prior, counter=counter)
@@ -157,7 +158,7 @@ class AddressBook:
 
 
 def indicates_clone(local: ReplicaInfo, peer_view: ReplicaInfo) -> bool:
-    """True if ``you``, which a peer knows of this replica, is another start of it and not an earlier one."""
+    """Return True if a peer knows another process with this replica ID and no older generation."""
     return (
         peer_view.replica == local.replica
         and peer_view.start_number != local.start_number

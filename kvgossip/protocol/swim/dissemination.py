@@ -1,10 +1,11 @@
-"""News of members: spreads what changed in the member table, behind other messages and in rounds of its own.
+"""SWIM dissemination: gossips membership updates, piggybacked on other messages and in rounds.
 
-Each item is sent a bounded number of times, ``news_mult`` times log10 of the cluster's size. Those sent least
-go first, and claims before records (SWIM: Das, Gupta, Motivala 2002, section 4.1). A later item about a
-member replaces an earlier one. If an item is lost all the same, digests find the difference.
+Each update is transmitted ``news_mult`` times log10 of the cluster size. The least transmitted ones go first,
+and claims go before records (Das, Gupta, Motivala 2002, section 4.1). A later update about a member replaces
+an earlier one. If an update is lost anyway, ``state_sync.py`` repairs the difference.
 
-A round goes to ``news_fanout`` members while there is any news, so an idle cluster is silent.
+A gossip round goes to ``news_fanout`` members. Rounds run only while updates are queued, so they cost an idle
+cluster nothing.
 """
 
 from collections.abc import Callable, Sequence
@@ -18,28 +19,26 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import Claim, MemberNews, Record
 
 COALESCE_MS = 10
-"""How long the first news waits, so that other news can travel with it."""
+"""How long the first update waits, so that others can share its message."""
 CLAIM_BYTES = 34
-"""The most that a claim takes on the wire."""
+"""The maximum encoded size of a claim."""
 RECORD_FIXED_BYTES = 150
-"""The most that a record takes besides its texts."""
+"""The maximum encoded size of a record, excluding its strings."""
 QUEUED_MEMBERS_MAX = 1_024
-"""Members with news at a time. Of more, the oldest news is dropped, and digests find the difference."""
+"""The most members with queued updates. Beyond that the oldest are dropped and left to state sync."""
 
 ChooseAddresses = Callable[[int], Sequence[Address]]
-"""The addresses of this many random live members."""
+"""Returns the addresses of the given number of random live members."""
 
 
 @dataclass(slots=True)
 class _QueuedUpdate:
-    """An item of news, and how often it was sent."""
-
     update: Record | Claim
     transmit_count: int = 0
 
 
 class MemberUpdateQueue:
-    """The news that is still to be sent, by member."""
+    """The membership updates that still have to be transmitted, by member."""
 
     def __init__(self, tuning: Tuning, outbox: Outbox, choose_peers: ChooseAddresses) -> None:
         self._tuning = tuning
@@ -54,9 +53,9 @@ class MemberUpdateQueue:
         return sum(map(len, self._items.values()))
 
     def add(self, update: Record | Claim) -> None:
-        """Queue an item. It replaces those that it makes obsolete.
+        """Queue an update, replacing those that it makes obsolete.
 
-        Claims of several nodes that suspect the same incarnation are all kept.
+        Suspicions of the same incarnation by different nodes are all kept, because each is a confirmation.
         """
         replica = update.member.replica if isinstance(update, Record) else update.replica
         if replica not in self._items and len(self._items) >= QUEUED_MEMBERS_MAX:
@@ -93,7 +92,7 @@ class MemberUpdateQueue:
         return self._next_round_ms
 
     def take(self, bytes_max: int, member_count: int) -> MemberNews | None:
-        """The items sent least, as many as fit; None if there are none."""
+        """Build a message from the least transmitted updates that fit, or return None if there are none."""
         if not self._items:
             return None
         limit = self._tuning.news_mult * max(ceil(log10(member_count + 1)), 1)
@@ -124,7 +123,7 @@ class MemberUpdateQueue:
 
 
 def item_bytes(item: Record | Claim) -> int:
-    """The most bytes that ``item`` takes on the wire."""
+    """Return an upper bound on the encoded size of ``item``."""
     return CLAIM_BYTES if isinstance(item, Claim) else record_bytes(item.member)
 
 

@@ -1,27 +1,28 @@
-"""The probe of SWIM: ping a member, ask others to ping it, and blame it only if all of that was in vain.
+"""The SWIM failure detector: pings a member directly, then through helpers, and only then suspects it.
 
-There is one probe in each interval. Its target is in turns the successor in the ring of replica ids, and the
-next member of a shuffled list (Das, Gupta, Motivala 2002, section 4.3). So each member is probed in every
-other interval by one node that knows its rhythm, and by every other node at random times, within two passes
-of its list. No node becomes a hub. (With random probes alone, a dead member of a large cluster would not be
-probed for four intervals in one of fifty cases.) Members of other zones have a list of their own, and
-``cross_zone_share`` of the turns.
+    ping -- no frame within probe_timeout --> ping-req to probe_helpers peers -- no ack --> failed
 
-Two kinds of member are probed before their turn: one that is late by its own history (phi), and one that
-another node suspects. In the second case each node decides at random, so that only a few of all nodes check
-it themselves.
+There is one probe per interval. Its target alternates between this node's successor on the ring of replica
+IDs and the next member of a shuffled list (Das, Gupta, Motivala 2002, section 4.3). Each member is therefore
+probed every second interval by one node that knows its heartbeat history, and by every other node within two
+passes of that node's list. The load is spread evenly. With random probes alone, a dead member of a large
+cluster would go unprobed for four intervals in 2% of cases. Members of other zones have a separate list,
+which gets ``cross_zone_share`` of the probes.
 
-    ping -- no frame within probe_timeout --> ping-req to probe_helpers others -- none by the end --> failed
+A member is probed out of turn if phi accrual considers it overdue, or if another node suspects it. In the
+second case each node decides at random, so that only a few nodes verify the suspicion.
 
-Proof of life is any frame from the target itself, or a helper's ack. A helper that hears nothing answers with
-a nack. So the asking node knows whether the target is silent or it is deaf itself (Lifeguard 2017, IV.A). A
-failed probe blames nobody if the member's history is long enough and says that it is not late yet.
+A probe succeeds on any frame from the target, or on a helper's ack. A helper that gets no response sends a
+nack, which lets the prober distinguish a dead target from a problem of its own (Lifeguard 2017, IV.A). A
+failed probe raises no suspicion if the member's heartbeat history is reliable and its phi is below the
+threshold.
 
 Random helpers are of little use without a full mesh, so a second round follows (``bridges.py``).
 
-In a large cluster a newcomer has to open dozens of links at once, and answers late. A suspicion of it would
-be news for all, and cost more links. So there a member that this node has never heard is probed several
-times before it is blamed. Whoever has heard it, or a suspicion of it, still blames it at once.
+A node that joins a large cluster has to open dozens of connections at once, and responds slowly. A suspicion
+would be gossiped to all members and cause even more connections. In a large cluster, a member from which this
+node has never received a frame therefore gets several probes before it is suspected, unless another node
+already suspects it.
 """
 
 from collections import deque
@@ -38,29 +39,29 @@ from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember, clai
 from kvgossip.wire.messages import Ack, MemberNews, Nack, Ping, PingReq
 
 RELAYED_MAX = 64
-"""Pings that this node does for others at a time."""
+"""The most concurrent pings on behalf of other nodes."""
 LARGE_CLUSTER = 33
 NEWCOMER_PROBES = 5
-"""Among more than ``LARGE_CLUSTER`` members, one that was never heard gets up to this many probes."""
+"""With more than ``LARGE_CLUSTER`` members, a never-contacted member gets up to this many probes."""
 NEWCOMER_GRACE_WINDOW_MS = 60_000
-"""The time in which a node excuses the probes of one newcomer. More would hide dead members for long."""
+"""The grace is granted for one newcomer's probes per window. More would hide dead members for too long."""
 SEQUENCE_MASK = (1 << 32) - 1
 REPLICA_MASK = (1 << 64) - 1
 
 ChooseHelpers = Callable[[int, ReplicaId], Sequence[TrackedMember]]
-"""At most this many live members, other than the given one."""
+"""Returns up to the given number of live members, excluding the given replica."""
 
 
 @dataclass(slots=True)
 class Probe:
-    """The probe that is under way."""
+    """The probe in progress."""
 
     sequence: int
     target: ReplicaId
     address: Address
     started_ms: int
     indirect_ms: int
-    """When to ask helpers."""
+    """When to start the indirect probe."""
     deadline_ms: int
     helpers: tuple[Address, ...] = ()
     nack_count: int = 0
@@ -79,7 +80,7 @@ class _RelayedPing:
 
 
 class FailureDetector:
-    """Who is asked for a sign of life, and what came of it."""
+    """Probes one member at a time, and acts as a helper for other nodes' probes."""
 
     def __init__(
         self,
@@ -104,13 +105,16 @@ class FailureDetector:
         self._is_successor_turn = False
         """True if the last turn was the successor's."""
         self._cross_zone_credit = rng.random()
-        """Grows by ``cross_zone_share`` a turn; at 1 it is the turn of another zone."""
+        """Grows by ``cross_zone_share`` per probe. When it reaches 1, another zone is probed."""
         self._urgent: dict[ReplicaId, None] = {}
         self._ignored_failures_ms: deque[int] = deque(maxlen=NEWCOMER_PROBES - 1)
-        """When this node last excused failed probes of newcomers."""
+        """The most recent times at which a newcomer's failed probe was ignored."""
         self._probe: Probe | None = None
         self._rtt_probe: Probe | None = None
-        """The last probe, until its ack comes: any frame ends a probe, only the ack gives a round trip."""
+        """The last probe, until its ack arrives.
+
+        Any frame ends a probe, but only the ack measures the RTT.
+        """
         self._relayed: dict[int, _RelayedPing] = {}
         self._sequence = rng.getrandbits(31)
         self._next_probe_ms = now_ms + rng.randrange(tuning.probe_interval_ms)
@@ -120,13 +124,13 @@ class FailureDetector:
     # -- inputs
 
     def prioritize(self, replica: ReplicaId) -> None:
-        """A member is suspected: perhaps probe it soon. The chance is such that a few of all nodes do."""
+        """Probe a suspect next, with a probability chosen so that only a few nodes in the cluster do."""
         probability = 2 * (self._tuning.probe_helpers + 1) / max(self._table.present_count, 1)
         if self._rng.random() < probability:
             self._urgent[replica] = None
 
     def handle_ping(self, sender: Address, ping: Ping) -> None:
-        """Answer, unless the ping is for another replica that had this address before."""
+        """Send an ack, unless the ping is for another replica that previously had this address."""
         if ping.target == self._table.local_member.replica:
             self._outbox.send(sender, Ack(ping.sequence, self._table.fingerprint))
 
@@ -159,17 +163,17 @@ class FailureDetector:
             self._probe.nack_count += 1
 
     def handle_peer_activity(self, replica: ReplicaId) -> None:
-        """Any frame came from ``replica`` itself."""
+        """Complete the probe of ``replica``, because a frame arrived directly from it."""
         if self._probe is not None and self._probe.target == replica:
             self._succeed()
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """If the link to the target is lost, ask helpers at once."""
+        """Start the indirect probe immediately if the connection to the target is lost."""
         if self._probe is not None and self._probe.address == to:
             self._probe.indirect_ms = min(self._probe.indirect_ms, now_ms)
 
     def handle_timer(self, now_ms: int) -> ReplicaId | None:
-        """Do what is due. Returns the member to be suspected if a probe has failed."""
+        """Advance the probe. If it has failed, return the member to suspect, if any."""
         self._send_due_nacks(now_ms)
         probe, suspect = self._probe, None
         if probe is not None and now_ms >= probe.indirect_ms and not probe.helpers:
@@ -184,7 +188,7 @@ class FailureDetector:
         return suspect
 
     def ping_now(self, target: TrackedMember) -> None:
-        """Ping a member outside of its turn. Any frame from it is an answer."""
+        """Ping a member outside the probe schedule. Any frame from it counts as a response."""
         sequence = self._next_sequence()
         self._ping(target, sequence)
         if target.suspicion is not None:  # a bridge's ack starts the table sync that brings the refutation
@@ -192,7 +196,7 @@ class FailureDetector:
                 self._outbox.send(address, PingReq(sequence, target.member.replica))
 
     def handle_local_stall(self) -> None:
-        """This node stood still: give up its probe, because what it did not hear says nothing."""
+        """Cancel all probes after a local stall, because the missing responses prove nothing."""
         self._probe = self._rtt_probe = None
         self._relayed.clear()
 
@@ -230,7 +234,7 @@ class FailureDetector:
         self._ping(target, self._probe.sequence)
 
     def _ping(self, target: TrackedMember, sequence: int) -> None:
-        if target.suspicion is not None:  # it cannot refute what it has not heard
+        if target.suspicion is not None:  # inform the suspect, so that it can refute
             self._outbox.send(target.member.peer, MemberNews((), (claim_about(target),)))
         self._outbox.send(target.member.peer, Ping(sequence, target.member.replica))
 
@@ -257,14 +261,13 @@ class FailureDetector:
         )
 
     def _cross_zone_share(self) -> float:
-        """While a member of another zone is suspected, its zone may be cut off: it gets half of the turns."""
+        """Return the share of cross-zone probes: at least half while a suspect's zone may be partitioned."""
         peers = self._table.peers
         has_other_zone_suspect = any(self._is_other_zone(peers[replica]) for replica in self._table.suspects)
         return max(self._tuning.cross_zone_share, 0.5 * has_other_zone_suspect)
 
     def _successor(self) -> TrackedMember | None:
-        """The live member with the next replica id, of this zone if there is one. So every member is the
-        successor of one other."""
+        """Return the live member with the next replica ID on the ring, preferring the local zone."""
         local_member, table = self._table.local_member, self._table
         pool = table.same_zone.order or table.other_zone.order
         if not pool:
@@ -284,7 +287,7 @@ class FailureDetector:
         return None
 
     def _most_overdue(self, now_ms: int) -> TrackedMember | None:
-        """The member that is latest by its own history, if any is late and not suspected yet."""
+        """Return the unsuspected member with the highest phi above the threshold, if any."""
         overdue_ms = now_ms - 2 * self._tuning.probe_interval_ms
         overdue: tuple[float, TrackedMember] | None = None
         for peer in self._table.peers.values():
@@ -305,14 +308,14 @@ class FailureDetector:
         probe.helpers = tuple(helpers) or (probe.address,)
         for address in helpers:
             self._outbox.send(address, PingReq(probe.sequence, probe.target))
-        if not helpers:  # nobody to ask: ask the target once more
+        if not helpers:  # without helpers, retry the direct ping
             self._outbox.send(probe.address, Ping(probe.sequence, probe.target))
 
     def _start_second_round(self, probe: Probe, now_ms: int) -> None:
-        """Start the second round.
+        """Send ping requests to a second set of helpers.
 
-        If every helper has sent a nack, the target is most likely dead. The round then does not delay the
-        verdict, and a large cluster skips it.
+        If every helper has sent a nack, the target is most likely dead. The round then does not extend the
+        probe's deadline, and a large cluster skips it.
         """
         probe.second_round_ms = None
         target = self._table.peers.get(probe.target)
@@ -331,7 +334,7 @@ class FailureDetector:
 
     def _handle_probe_failure(self, probe: Probe, now_ms: int) -> ReplicaId | None:
         self.failed_count += 1
-        # Each helper owes an ack or a nack: if none of them answers, this node may be deaf itself.
+        # Every helper must send an ack or a nack. If none did, this node itself may be unhealthy.
         if probe.helpers != (probe.address,) and not probe.nack_count:
             self._health.record_failure()
         target = self._table.peers.get(probe.target)
@@ -345,7 +348,7 @@ class FailureDetector:
         return probe.target if is_overdue or not target.phi.is_reliable(self._tuning) else None
 
     def _use_newcomer_grace(self, now_ms: int) -> bool:
-        """True if one more failed probe of a newcomer is excused."""
+        """Return True, and use up one allowance, if another failed probe of a newcomer may be ignored."""
         ignored_ms = self._ignored_failures_ms
         if len(ignored_ms) == ignored_ms.maxlen and now_ms < ignored_ms[0] + NEWCOMER_GRACE_WINDOW_MS:
             return False
@@ -356,7 +359,7 @@ class FailureDetector:
         self._probe = None
         self._health.record_success()
 
-    # -- pings for others
+    # -- acting as a helper
 
     def _send_due_nacks(self, now_ms: int) -> None:
         for sequence in [s for s, relayed in self._relayed.items() if now_ms >= relayed.nack_ms]:

@@ -1,15 +1,15 @@
-"""Local health multiplier: a node that is slow itself waits longer before it blames others.
+"""Lifeguard's local health multiplier: a node that is slow itself takes longer to suspect others.
 
 Source: Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection"
-(2017), section IV.A. A failed probe without a nack, and a stall of this node, raise the multiplier; an
-answered probe lowers it. Intervals and time-outs of this node's probes are multiplied by it.
+(2017), section IV.A. A failed probe without a nack, or a local stall, raises the multiplier, and a successful
+probe lowers it. It scales this node's probe interval and probe timeout.
 """
 
 from kvgossip.config import Tuning
 
 
 class LocalHealth:
-    """The multiplier: from 1 (this node is well) to ``health_multiplier_max``."""
+    """The multiplier, which ranges from 1 (healthy) to ``health_multiplier_max``."""
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning

@@ -1,16 +1,23 @@
-"""The member table of one node: records and standings, merged from any sender, and what changed by that.
+"""The member table: merges member records and claims from any sender, and reports the changes.
 
-Invariants: this node alone writes its own record and raises its own incarnation. The standing of a member is
-one of the generation of its record. Nobody is declared down on another's word: such a claim makes it a
-suspect here, and hastens a suspicion that is under way. ``fingerprint`` is the sum of the hashes of all rows,
-so two nodes that agree on every member (forgotten ones do not count) have the same one.
+A *record* is the metadata that a member publishes about itself. A *claim* is its SWIM state (alive, suspect,
+down, left or forgotten) with a generation and an incarnation number. A member is *present* if it is alive or
+suspect. It is *live* if it is also confirmed: this process has evidence of it, rather than just a row loaded
+from disk.
 
-There are at most ``MEMBERS_MAX`` others. Beyond that a stranger that is present takes the place of a *ghost*:
-a member that is gone, and that this node knows only from others. Without ghosts it takes the place of a
-member that has left or is forgotten. Otherwise the stranger is refused and counted. So a node that invents
-members without end pushes out none that this node has met and still waits for.
+Invariants:
 
-A member is *live* here when it is present (alive or suspect) and proven: heard of since this start.
+* Only this node changes its own record and raises its own incarnation.
+* A member's claim has the same generation as its record.
+* A peer's claim never marks a present member as down. It makes the member a suspect, with the minimum
+  suspicion timeout.
+* ``fingerprint`` is the sum of the hashes of all rows except forgotten ones, so it is equal on two nodes
+  that agree about every member.
+
+The table holds at most ``MEMBERS_MAX`` peers. When it is full, a new member that is present evicts an absent
+member known only second-hand, or else one that has left or is forgotten. If there is none, the new member is
+rejected and counted. A faulty node that invents members therefore cannot evict any member that this node has
+contacted and expects to return.
 """
 
 import struct
@@ -29,7 +36,7 @@ from kvgossip.protocol.swim.suspicion import Suspicion
 from kvgossip.wire.messages import Claim, Record
 
 MEMBERS_MAX = 4_096
-"""Other members that a node remembers, those that are gone among them: some 1 KiB each."""
+"""The most peers in the table, including absent ones. Each takes about 1 KiB."""
 NO_REPLICA = ReplicaId(0)
 _ROW = struct.Struct(">QIQIB")
 _ID = struct.Struct(">Q")
@@ -44,19 +51,19 @@ class TrackedMember:
     claim: MemberClaim
     is_confirmed: bool
     change_sequence: int
-    """The table's count of changes when this row last changed. Rows that changed last are sent first."""
+    """The table's change count when this row last changed. Recently changed rows are synced first."""
     suspicion: Suspicion | None = None
     is_second_hand: bool = False
-    """True if this start learned of it from others, and no frame of its own has come yet."""
+    """True if this process learned of the member from other nodes, and has received no frame from it."""
     heard_ms: int | None = None
     joined_ms: int | None = None
-    """When this node learned of it; None if that was before this start."""
+    """When this node learned of the member, or None if that was before the last restart."""
     redirects_to: Address | None = None
-    """What the node that answered at its address advertises, if that is another address."""
+    """The address advertised by the node that now responds at the member's address, if it differs."""
     notified_ms: int | None = None
-    """When it last got a notice that it is gone here, although it speaks."""
+    """When the member was last notified that this node considers it absent, so that it can refute."""
     round_trip_ms: int | None = None
-    """How long the last probe took that it answered itself."""
+    """The round-trip time of the last probe that the member acknowledged directly."""
     phi: PhiHistory = field(default_factory=PhiHistory)
 
     @property
@@ -69,18 +76,18 @@ class TrackedMember:
 
     @property
     def is_evictable(self) -> bool:
-        """True if it is gone, and this node knows only from others that it ever existed."""
+        """True if the member is absent and known only second-hand. A full table evicts these first."""
         return self.is_second_hand and not self.claim.is_present
 
     @property
     def needs_reconnect(self) -> bool:
-        """True if this node keeps trying to reach it: it is down, or was not heard of in this start."""
+        """True if this node keeps trying to reach the member, because it is down or unconfirmed."""
         return self.claim.state is MemberState.DOWN or (self.claim.is_present and not self.is_confirmed)
 
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """``kind``: ``joined`` (new here), ``restarted``, ``changed`` (its record), or its new state."""
+    """A membership event. ``kind`` is ``joined``, ``restarted``, ``changed`` (its record), or a state."""
 
     kind: str
     member: Member
@@ -88,7 +95,7 @@ class MemberChange:
 
 
 class MemberTable:
-    """Merges records and claims. News goes to ``spread``, which passes it on, and to ``take_changes``."""
+    """Merges records and claims. Changes are passed to ``disseminate`` and queued for ``take_changes``."""
 
     def __init__(
         self,
@@ -105,15 +112,15 @@ class MemberTable:
         self.present_count = 1
         """How many members are alive or suspect, this node included."""
         self.same_zone, self.other_zone = ReplicaPool(), ReplicaPool()
-        """The live members of this node's zone, and those of the others."""
+        """The live members of the local zone, and of all other zones."""
         self.to_reconnect: dict[ReplicaId, TrackedMember] = {}
         self.suspects: dict[ReplicaId, Suspicion] = {}
         self._evictable: dict[ReplicaId, TrackedMember] = {}
         self._departed: dict[ReplicaId, TrackedMember] = {}
-        """Those that have left or are forgotten."""
+        """The members that have left or are forgotten."""
         self._dropped: list[ReplicaId] = []
         self.clone_detected = False
-        """True if a later start of this node's own replica id was heard of since ``take_found_copy``."""
+        """True if another process is using this node's replica ID. Reset by ``take_clone_detected``."""
         self.refuted_count = 0
         self.rejected_count = 0
         self._is_leaving = False
@@ -132,7 +139,7 @@ class MemberTable:
         return None if peer is None else peer.member
 
     def live(self) -> Iterator[TrackedMember]:
-        """The live members, but none at this node's own address: it had the address before."""
+        """Yield the live peers, except any previous owner of this node's address."""
         local_address = self.local_member.peer
         return (peer for peer in self.peers.values() if peer.is_live and peer.member.peer != local_address)
 
@@ -141,26 +148,28 @@ class MemberTable:
         return bool(self.same_zone) or bool(self.other_zone)
 
     def has_capacity_for(self, claim: MemberClaim) -> bool:
-        """True if a stranger of that standing would be remembered. A full table takes none that is gone."""
+        """Return True if a new member with this claim would be added. A full table rejects absent ones."""
         return len(self.peers) < MEMBERS_MAX or (bool(self._evictable or self._departed) and claim.is_present)
 
     def expected_members(self) -> list[TrackedMember]:
-        """All members but those that have left: what must not go wrong for them waits until they are
-        there."""
+        """Return the peers that have not left, including those that are down and expected to return.
+
+        Operations that must be safe for every member, such as tombstone GC, wait for all of them.
+        """
         return [peer for peer in self.known() if peer.claim.state < MemberState.LEFT]
 
     @property
     def has_majority(self) -> bool:
-        """True if more than half of the members that are waited for are present, this node included."""
+        """True if more than half of the expected members are present, counting this node."""
         return 2 * self.present_count > 1 + len(self.peers) - len(self._departed)
 
     def expected_fingerprint(self) -> int:
-        """The fingerprint of the set of members that are waited for, this node among them."""
+        """Return the fingerprint of the set of expected members, including this node."""
         replicas = [self.local_member.replica, *(peer.member.replica for peer in self.expected_members())]
         return xxh3_64_intdigest(b"".join(map(_ID.pack, sorted(replicas))))
 
     def known(self) -> Iterator[TrackedMember]:
-        """All that are not forgotten."""
+        """Yield all peers that are not forgotten."""
         return (peer for peer in self.peers.values() if not peer.is_forgotten)
 
     def record_of(self, replica: ReplicaId) -> Record | None:
@@ -171,21 +180,21 @@ class MemberTable:
 
     @property
     def has_changes(self) -> bool:
-        """True if there are changes or dropped members to take, or a copy was found."""
+        """True if there are changes or dropped members to drain, or a clone was detected."""
         return bool(self._changes or self._dropped or self.clone_detected)
 
     def take_clone_detected(self) -> bool:
-        """True if this node's directory turned out to be a copy since the last call."""
+        """Return True if this node's data directory was found to be a clone since the last call."""
         clone_detected, self.clone_detected = self.clone_detected, False
         return clone_detected
 
     def take_changes(self) -> list[MemberChange]:
-        """What changed since the last call, for the log, the table on disk, and whoever reacts to a heal."""
+        """Drain the changes, which the caller logs, persists and reacts to."""
         taken, self._changes = self._changes, []
         return taken
 
     def take_dropped(self) -> list[ReplicaId]:
-        """Members that were removed from the table since the last call."""
+        """Drain the IDs of the members that were removed from the table."""
         taken, self._dropped = self._dropped, []
         return taken
 
@@ -219,7 +228,7 @@ class MemberTable:
     # -- this node
 
     def set_local_member(self, local_member: Member) -> None:
-        """Replace this node's own record and raise its version. A new replica id begins at version 1."""
+        """Replace this node's record and increment its version. A new replica ID starts at version 1."""
         if local_member.replica != self.local_member.replica:
             existing = self.peers.pop(local_member.replica, None)
             assert existing is None, "a new replica id is nobody's"
@@ -230,11 +239,11 @@ class MemberTable:
         self._disseminate(Record(self.local_member, self.claim))
 
     def set_local_load(self, local_member: Member) -> None:
-        """Replace this node's own record if only load and root differ. Digests spread that, not news."""
+        """Update the load and Merkle root in this node's record. State sync spreads these, not gossip."""
         self._set_local_row(replace(local_member, version=self.local_member.version + 1), self.claim)
 
     def leave(self) -> Claim:
-        """This node leaves. Returns the claim that says so."""
+        """Mark this node as having left, and return the claim that announces it."""
         self._is_leaving = True
         self._set_local_row(self.local_member, self.claim.worsened(MemberState.LEFT))
         message = Claim(self.local_member.replica, self.claim, NO_REPLICA)
@@ -244,7 +253,7 @@ class MemberTable:
     # -- merges
 
     def merge_record(self, record: Record, now_ms: int) -> None:
-        """Merge a member's record, whoever sent it."""
+        """Merge a member's record, regardless of which node sent it."""
         member, claim = record.member, record.claim
         if member.replica == self.local_member.replica:
             self.handle_report_about_self(member.version, claim, member)
@@ -260,7 +269,7 @@ class MemberTable:
             self.merge_claim(Claim(member.replica, claim, NO_REPLICA), now_ms)
 
     def merge_claim(self, message: Claim, now_ms: int) -> None:
-        """Merge a claim about a member, whoever sent it. One about a stranger or another start is ignored."""
+        """Merge a claim from any sender. One about an unknown member or another generation is ignored."""
         if message.replica == self.local_member.replica:
             self.handle_report_about_self(0, message.claim)
             return
@@ -283,10 +292,10 @@ class MemberTable:
     def handle_report_about_self(
         self, version: int, claim: MemberClaim, member: Member | None = None
     ) -> None:
-        """A peer has a record or standing of this node itself, which only this node may change.
+        """Handle a peer's version of this node's record or claim, which only this node may change.
 
-        If it is newer than this node's own, this node answers with a still newer one. If it is of a later
-        start, this node's directory was copied.
+        If it outranks the local one, refute it with a higher version or incarnation. If it has a later
+        generation, this node's data directory is a clone.
         """
         if claim.generation != self.local_member.generation:
             self.clone_detected |= claim.generation > self.local_member.generation
@@ -301,7 +310,7 @@ class MemberTable:
             self._disseminate(Record(self.local_member, self.claim))
 
     def confirm(self, replica: ReplicaId) -> None:
-        """The member was heard, or a peer's digest agrees with our row: if it is present, it is now live."""
+        """Confirm a member after a frame from it or a matching digest. If present, it becomes live."""
         peer = self.peers.get(replica)
         if peer is not None and not peer.is_confirmed:
             peer.is_confirmed = True
@@ -309,17 +318,17 @@ class MemberTable:
             if peer.claim.is_present:
                 self._record_change("alive", peer)
 
-    # -- own evidence
+    # -- local observations
 
     def record_heard(self, peer: TrackedMember, now_ms: int) -> None:
-        """A frame came from ``peer`` itself."""
+        """Record that a frame arrived directly from ``peer``."""
         peer.heard_ms, peer.redirects_to = now_ms, None
         if peer.is_second_hand:
             peer.is_second_hand = False
             self._reindex(peer)
 
     def suspect(self, replica: ReplicaId, now_ms: int) -> None:
-        """This node's probe of a member has failed."""
+        """Suspect a member, because this node's probe of it failed."""
         peer = self.peers.get(replica)
         if peer is not None and peer.claim.is_present:
             self._merge_suspicion(
@@ -327,10 +336,10 @@ class MemberTable:
             )
 
     def declare(self, replica: ReplicaId, state: MemberState) -> None:
-        """Set a worse state that this node has found itself.
+        """Declare a member down or forgotten on this node's own evidence. Never improves its state.
 
-        The member is down, because nobody refuted that in time or another replica answers at its address, or
-        it is forgotten.
+        A member is down if it did not refute a suspicion in time, or if another replica responds at its
+        address.
         """
         peer = self.peers.get(replica)
         if peer is not None and peer.claim.state < state:
@@ -342,7 +351,7 @@ class MemberTable:
         self._remove(self.peers[replica])
 
     def clear(self) -> None:
-        """Know nobody any more, and say nothing of it."""
+        """Remove all peers without disseminating or reporting any change."""
         for peer in list(self.peers.values()):
             self.same_zone.discard(peer.member.replica)
             self.other_zone.discard(peer.member.replica)
@@ -352,16 +361,16 @@ class MemberTable:
         self._changes.clear()
 
     def restart_suspicion(self, replica: ReplicaId, now_ms: int) -> None:
-        """The suspect was heard meanwhile, but has not refuted: its time begins anew."""
+        """Restart the suspicion timeout of a suspect that has sent a frame but has not yet refuted."""
         peer = self.peers[replica]
         peer.suspicion = self.suspects[replica] = self._new_suspicion(self.local_member.replica, now_ms)
 
-    # -- details
+    # -- internals
 
     def _refute(self, claimed: MemberClaim) -> None:
         try:
             refuted = claimed.refuted()
-        except EncodingError:  # a peer lies: only this node raises its incarnation
+        except EncodingError:  # a bogus incarnation, since only this node raises it
             self.clone_detected = True
             return
         self.refuted_count += 1
@@ -375,7 +384,7 @@ class MemberTable:
         self.local_member, self.claim = local_member, claim
 
     def _add_member(self, record: Record, now_ms: int) -> None:
-        """Add a stranger, unless it is forgotten or there is no room for it."""
+        """Add a previously unknown member, unless it is forgotten or the table is full."""
         claim = record.claim
         if claim.state is MemberState.FORGOTTEN:
             return
@@ -400,7 +409,7 @@ class MemberTable:
             self._merge_suspicion(peer, claim, NO_REPLICA, now_ms)
 
     def _update(self, peer: TrackedMember, member: Member) -> None:
-        """Take over a later record of ``peer``."""
+        """Apply a newer record of ``peer``."""
         old = peer.member
         is_restart = member.is_restart_of(old)
         differs = member.differs_durably(old) or member.troubles != old.troubles
@@ -455,7 +464,7 @@ class MemberTable:
         self._touch(peer)
 
     def _insert(self, peer: TrackedMember) -> None:
-        if peer.claim.state is MemberState.SUSPECT:  # a suspicion of an earlier start, which is void
+        if peer.claim.state is MemberState.SUSPECT:  # a suspicion from before the restart is obsolete
             peer.claim = replace(peer.claim, state=MemberState.ALIVE)
         self.peers[peer.member.replica] = peer
         self.present_count += peer.claim.is_present
@@ -472,7 +481,7 @@ class MemberTable:
         self._dropped.append(replica)
 
     def _reindex(self, peer: TrackedMember) -> None:
-        """Put ``peer`` into the pools from which members are chosen, and take it out of the others."""
+        """Update the secondary indexes to match the current state of ``peer``."""
         replica = peer.member.replica
         pools = (
             (self.same_zone, self.other_zone)
@@ -509,7 +518,7 @@ class MemberTable:
 
 
 def _hash(member: Member, claim: MemberClaim) -> int:
-    """The hash of what two nodes must agree on; 0 for a member that is forgotten."""
+    """Return a row's contribution to the table fingerprint, which is 0 for a forgotten member."""
     if claim.state is MemberState.FORGOTTEN:
         return 0
     row = _ROW.pack(member.replica, claim.generation, member.version, claim.incarnation, claim.state)
@@ -517,7 +526,7 @@ def _hash(member: Member, claim: MemberClaim) -> int:
 
 
 def claim_about(peer: TrackedMember) -> Claim:
-    """The claim that passes on the standing of ``peer`` as this node knows it."""
+    """Build a ``Claim`` message with this node's current view of ``peer``."""
     accuser = min(peer.suspicion.accusers) if peer.suspicion is not None else NO_REPLICA
     return Claim(peer.member.replica, peer.claim, accuser)
 

@@ -1,17 +1,19 @@
-"""Membership of one node: the table, who is probed, what is spread, and who is given up.
+"""A node's membership protocol: connects the member table, the failure detector and dissemination.
 
-SWIM (Das, Gupta, Motivala 2002) with Lifeguard's corrections (Dadgar, Phillips, Currey 2017) and phi accrual
-(Hayashibara et al. 2004). Each part is a state machine in a file of its own. A member becomes a suspect when
-a probe of it has failed, helpers included, unless its own history says that it is not late yet. It is down
-when it has not refuted the suspicion in time and was not heard meanwhile.
+This is SWIM (Das, Gupta, Motivala 2002) with the Lifeguard extensions (Dadgar, Phillips, Currey 2017) and phi
+accrual (Hayashibara et al. 2004). A member becomes a suspect when a direct and an indirect probe have failed,
+unless phi accrual shows that it is not overdue yet. It is declared down if it neither refutes the suspicion
+in time nor sends any frame.
 
-    frames, acks  -> table.phi, Probing   news, digests -> MemberTable -> MemberNewsQueue, MemberChange
-    failed probes -> MemberTable.accuse   Suspicion     -> MemberTable.declare
+    frames, acks       -> PhiHistory, FailureDetector
+    failed probes      -> MemberTable.suspect
+    expired suspicions -> MemberTable.declare
+    updates, digests   -> MemberTable -> MemberUpdateQueue, MemberChange
 
-A node that was itself asleep blames nobody: what fell due meanwhile is excused, not acted upon.
+If this node itself stalls, it discounts the stall from all timeouts rather than suspecting its peers.
 
-Members that are down, and seeds, are tried again and again, one in each probe interval, so that islands find
-each other.
+In each probe interval the node tries to reconnect to one seed or down member, so that the sides of a healed
+partition find each other.
 """
 
 from collections.abc import Iterable, Sequence
@@ -32,16 +34,18 @@ from kvgossip.protocol.swim.suspicion import Suspicion
 from kvgossip.wire import messages
 
 STALL_MS = 500
-"""A deadline met later than this means that this node was asleep or starved."""
+"""A timer that fires this late means that the node was suspended or starved of CPU."""
 NOTIFY_INTERVAL_MS = 200
-"""The least time between two notices to a member that speaks although it is down here."""
+"""The minimum time between notifications to a member that is marked absent but still sends frames."""
 FINAL_PINGS = 12
-"""How many pings each node sends to a suspect itself, two in each probe timeout, before it gives it up. They
-are many because half of all frames may be lost. The first answer ends them."""
+"""The number of direct pings to a suspect before it is declared down, at two per probe timeout.
+
+It is high enough to tolerate 50% frame loss. The first response stops them.
+"""
 FINAL_PINGS_AFTER_DEADLINE = 4
-"""How many of the ``LAST_WORDS`` pings are sent after the suspect's time is up."""
+"""How many of the ``FINAL_PINGS`` are sent after the suspicion timeout has expired."""
 RECONNECT_FANOUT = 3
-"""Seeds and silent members that a node without any live peer asks in a round."""
+"""The number of seeds and unreachable members contacted per round by a node without live peers."""
 
 MemberMessage = (
     messages.Ping
@@ -56,7 +60,7 @@ MemberMessage = (
 
 
 class Membership:
-    """The member table of a node, its probes and its news. All times are of the monotonic clock."""
+    """The facade of the SWIM protocol. All times come from the monotonic clock."""
 
     def __init__(
         self,
@@ -96,11 +100,11 @@ class Membership:
         return addresses(self.table.live())
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:
-        """For each member that is an earlier instance of a live one, that live member."""
+        """Map each replaced member to the live member that has replaced it."""
         return self._replaced.successors()
 
     def phi(self, replica: ReplicaId, now_ms: int) -> float:
-        """How unlikely the member's silence is; 0 for one that was never heard in this start."""
+        """Return the member's phi suspicion level, or 0 if this process has never heard from it."""
         peer = self.table.peers.get(replica)
         return 0.0 if peer is None else peer.phi.phi(now_ms, self._tuning)
 
@@ -110,18 +114,18 @@ class Membership:
         self._seeds = tuple(seeds)
 
     def leave(self) -> None:
-        """Announce to all live peers, and to whoever asks later, that this node leaves."""
+        """Announce that this node is leaving, directly to all live peers and by gossip."""
         message = messages.MemberNews((), (self.table.leave(),))
         for address in self.live_addresses():
             self._outbox.send(address, message)
 
     def reset(self) -> None:
-        """Know nobody any more: this node moves to another cluster, and leads nobody there."""
+        """Discard all members before joining another cluster, so that the two clusters do not merge."""
         self.table.clear()
         self.updates.clear()
 
     def forget(self, replica: ReplicaId) -> bool:
-        """Take a member that is gone out of the table, everywhere. False if it is present, or unknown."""
+        """Remove an absent member cluster-wide. Return False if it is present or unknown."""
         peer = self.table.peers.get(replica)
         if peer is None or peer.is_forgotten or peer.claim.is_present:
             return False
@@ -131,7 +135,7 @@ class Membership:
     # -- inputs: peers
 
     def handle_handshake(self, address: Address, replica: ReplicaId) -> None:
-        """``replica`` answers at ``address``, so any other replica that was known there is down."""
+        """Record that ``replica`` is at ``address``, and declare any other replica known there down."""
         for other in [p.member.replica for p in self.table.peers.values() if p.member.peer == address]:
             if other != replica:
                 self.table.declare(other, MemberState.DOWN)
@@ -140,13 +144,13 @@ class Membership:
             self.state_sync.begin(address)
 
     def handle_advertised(self, dialed: Address, advertised: Address) -> None:
-        """The node that was reached at ``dialled`` calls itself ``advertised``."""
+        """Record that the node reached at ``dialed`` advertises another address."""
         for peer in self.table.peers.values():
             if peer.member.peer == dialed:
                 peer.redirects_to = advertised
 
     def handle_peer_activity(self, replica: ReplicaId, now_ms: int) -> None:
-        """Any frame came from ``replica``."""
+        """Treat any frame from ``replica`` as a heartbeat. If it is marked absent, prompt it to refute."""
         peer = self.table.peers.get(replica)
         if peer is None:
             return
@@ -180,21 +184,23 @@ class Membership:
                 self.state_sync.merge(message, now_ms)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """A link is lost, or was never made."""
+        """Handle a lost connection or a failed connection attempt."""
         self.failure_detector.handle_send_failed(to, now_ms)
 
     def detect_local_stall(self, now_ms: int) -> None:
-        """If this node has stood still, excuse what it did not hear meanwhile.
+        """Check whether this node has stalled, and if so discount the stall.
 
-        To be called before the frames that came meanwhile: otherwise their intervals would include the stall.
+        Call this before handling the frames that arrived meanwhile, or their heartbeat intervals would
+        include the stall.
         """
-        overdue_ms = now_ms - self._next_reconnect_ms  # a suspicion's deadline may be hastened into the past
+        # a suspicion's deadline is no guide: it can be shortened
+        overdue_ms = now_ms - self._next_reconnect_ms
         if overdue_ms > STALL_MS:
             self._next_reconnect_ms = now_ms
             self.handle_local_stall(overdue_ms)
 
     def handle_local_stall(self, stall_ms: int) -> None:
-        """This node stood still for ``stall_ms``: take that out of every suspicion and every silence."""
+        """Discount a local stall of ``stall_ms`` from every suspicion and heartbeat history."""
         self.health.record_failure(2)
         self.failure_detector.handle_local_stall()
         for suspicion in self.table.suspects.values():
@@ -222,13 +228,13 @@ class Membership:
         return min(deadlines if gossip_ms is None else [*deadlines, gossip_ms])
 
     def take_piggyback(self, bytes_max: int) -> messages.MemberNews | None:
-        """What to send along with a message."""
+        """Return membership updates to piggyback on an outgoing message, if there are any."""
         return self.updates.take(bytes_max, self.table.present_count) if len(self.updates) else None
 
     def check_invariants(self) -> None:
         self.table.check_invariants()
 
-    # -- details
+    # -- internals
 
     def _disseminate(self, update: messages.Record | messages.Claim) -> None:
         self.updates.add(update)
@@ -236,9 +242,9 @@ class Membership:
             self.failure_detector.prioritize(update.replica)
 
     def _expire_suspicions(self, now_ms: int) -> None:
-        """Look at suspects whose time is up. One that was heard meanwhile gets its time again.
+        """Send the final pings to suspects whose timeout is expiring, and then declare them down.
 
-        All others get their last pings, and are then down.
+        If a suspect has sent a frame in the meantime, its timeout restarts instead.
         """
         for replica, suspicion in list(self.table.suspects.items()):
             if now_ms < self._suspicion_due_ms(suspicion):
@@ -254,17 +260,17 @@ class Membership:
                 self.table.declare(replica, MemberState.DOWN)
 
     def _suspicion_due_ms(self, suspicion: Suspicion) -> int:
-        """When the suspect is pinged next, or given up: never before it had time to answer the last ping."""
+        """Return when to ping the suspect next, or to declare it down once the last ping has timed out."""
         timeout_ms = self._tuning.probe_timeout_ms
         offset_ms = (suspicion.final_ping_count - FINAL_PINGS + FINAL_PINGS_AFTER_DEADLINE) * timeout_ms // 2
         pause_ms = timeout_ms // 6 if suspicion.final_ping_count < FINAL_PINGS else timeout_ms
         return max(suspicion.deadline_ms + offset_ms, suspicion.last_ping_ms + pause_ms)
 
     def _reconnect(self, now_ms: int) -> None:
-        """Ask a seed or a member that is not live whether it is there again.
+        """Try to contact a seed or a member that is not live.
 
-        While there are others to learn from, a member gets only a ping. The digest of a large cluster, sent
-        to members that are gone, would cost more than everything else.
+        While this node has live peers to sync with, a member gets only a ping. In a large cluster, sending
+        digests to absent members would dominate the traffic.
         """
         is_seed_due = now_ms >= self._next_seed_ms
         if not self.table.to_reconnect and not is_seed_due and self.table.has_live:

@@ -1,4 +1,4 @@
-"""Chooses live members to talk to: some at random, usually of this node's zone, or one of all, uniformly."""
+"""Samples random live members, either preferring the local zone or uniformly."""
 
 from collections.abc import Iterable, Sequence
 from random import Random
@@ -10,7 +10,7 @@ from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 
 
 class PeerSampler:
-    """Random choices without repetition among the live members."""
+    """Samples the live members without replacement."""
 
     def __init__(self, table: MemberTable, *, tuning: Tuning, rng: Random) -> None:
         self._table = table
@@ -18,14 +18,14 @@ class PeerSampler:
         self._rng = rng
 
     def choose(self, count: int) -> list[TrackedMember]:
-        """At most ``count`` live members, usually of this node's zone."""
+        """Return up to ``count`` live members, mostly from the local zone."""
         table, share = self._table, self._tuning.cross_zone_share
         same_zone, other_zone = table.same_zone.order, table.other_zone.order
         chosen = choose_by_zone(self._rng, same_zone, other_zone, count=count, cross_zone_share=share)
         return [table.peers[replica] for replica in chosen]
 
     def helpers(self, count: int, target: ReplicaId) -> list[TrackedMember]:
-        """At most ``count`` live members that nobody suspects, other than ``target``; usually near ones."""
+        """Return up to ``count`` unsuspected members to probe ``target``, mostly from the local zone."""
         live = self._table.live()
         return self._choose(count, (p for p in live if p.suspicion is None and p.member.replica != target))
 
@@ -33,7 +33,7 @@ class PeerSampler:
         return [peer.member.peer for peer in self.choose(count)]
 
     def sample(self) -> TrackedMember | None:
-        """One live and fit member, uniformly, whatever its zone: independent of all earlier choices."""
+        """Return a live, healthy member, chosen uniformly across zones and independently of earlier calls."""
         healthy = [peer for peer in self._table.live() if peer.member.is_fit]
         return self._rng.choice(healthy) if healthy else None
 

@@ -1,9 +1,9 @@
-"""Phi accrual: how unlikely a peer's silence is, by the peer's own history.
+"""The phi accrual failure detector: rates a peer's silence against its heartbeat history.
 
-phi = -log10(P(a heartbeat comes later than now)), with intervals taken as normally distributed over a bounded
-window (Hayashibara, Défago, Yared, Katayama 2004). The window opens with a *prior*, so that two heartbeats
-that come at once do not make the variance zero, and a peer that was heard once is judged, too. A pause, and
-the observer's own stall, do not enter the window: they would teach it that silence is normal.
+phi = -log10(P(a heartbeat arrives later than now)), where the intervals in a bounded window are assumed to be
+normally distributed (Hayashibara, Défago, Yared, Katayama 2004). The estimate starts from a *prior*, so that
+the first samples cannot make the variance zero, and phi is defined after a single heartbeat. Long pauses and
+local stalls are excluded from the window, because they would make silence look normal.
 """
 
 from math import erfc, log10, sqrt
@@ -11,35 +11,33 @@ from math import erfc, log10, sqrt
 from kvgossip.config import Tuning
 
 PRIOR_COUNT = 2
-"""The weight of the prior against the intervals seen."""
+"""The weight of the prior, as a number of samples."""
 PAUSE_FACTOR = 5
 """An interval longer than this many probe intervals is a pause."""
 BURST_DIVISOR = 4
-"""Frames that come within a probe interval divided by this belong to one heartbeat."""
+"""Frames that are closer together than the probe interval divided by this count as one heartbeat."""
 RELIABLE_SAMPLES_MIN = 5
-"""A history of fewer intervals than this says nothing."""
+"""A history with fewer intervals than this is unreliable."""
 RELIABLE_MEAN_FACTOR = 2
-"""A history says nothing if its mean is longer than this many probe intervals."""
+"""A history is unreliable if its mean exceeds this many probe intervals."""
 PHI_MAX = 300.0
 """The greatest phi that is reported."""
 
 
 class PhiHistory:
-    """The heartbeats of one peer, in constant memory: the window forgets by decay."""
+    """The heartbeat statistics of one peer. Exponential decay keeps the memory constant."""
 
     __slots__ = ("_count", "_last_frame_ms", "_last_heartbeat_ms", "_mean_ms", "_variance")
 
     def __init__(self) -> None:
         self._last_frame_ms: int | None = None
-        """When the last frame came."""
         self._last_heartbeat_ms: int | None = None
-        """When the last heartbeat came: the next interval begins there."""
+        """The start of the current interval."""
         self._count = 0
         self._mean_ms = 0.0
         self._variance = 0.0
 
     def record_frame(self, now_ms: int, tuning: Tuning) -> None:
-        """A frame of the peer came at ``now_ms``."""
         self._last_frame_ms = now_ms
         if self._last_heartbeat_ms is None:
             self._last_heartbeat_ms = now_ms
@@ -52,13 +50,13 @@ class PhiHistory:
             self._add(interval_ms, tuning.phi_window)
 
     def discount_stall(self, stall_ms: int) -> None:
-        """This node stood still for ``stall_ms``: that time does not count as silence of the peer."""
+        """Exclude a local stall of ``stall_ms`` from the peer's current silence."""
         if self._last_frame_ms is not None and self._last_heartbeat_ms is not None:
             self._last_frame_ms += stall_ms
             self._last_heartbeat_ms += stall_ms
 
     def phi(self, now_ms: int, tuning: Tuning) -> float:
-        """How unlikely the peer's silence is at ``now_ms``; 0 before the first heartbeat."""
+        """Return the suspicion level at ``now_ms``, or 0 before the first heartbeat."""
         if self._last_frame_ms is None:
             return 0.0
         prior_ms = float(tuning.probe_interval_ms)
@@ -70,14 +68,17 @@ class PhiHistory:
         return min(-log10(tail_probability), PHI_MAX) if tail_probability > 0 else PHI_MAX
 
     def is_reliable(self, tuning: Tuning) -> bool:
-        """True if the history is long and dense enough for a low phi to clear the peer of a failed probe."""
+        """Return True if the history is long and dense enough for a low phi to override a failed probe."""
         return (
             self._count >= RELIABLE_SAMPLES_MIN
             and self._mean_ms <= RELIABLE_MEAN_FACTOR * tuning.probe_interval_ms
         )
 
     def _add(self, interval_ms: int, window: int) -> None:
-        """Exact while the window fills, exponentially forgetting from then on (Welford 1962; West 1979)."""
+        """Update mean and variance: exactly until the window is full, then with exponential decay.
+
+        See Welford 1962 and West 1979.
+        """
         self._count = min(self._count + 1, window)
         weight = 1 / self._count
         difference_ms = interval_ms - self._mean_ms

@@ -1,7 +1,7 @@
-"""A set of replicas from which a random one is drawn in constant time.
+"""A set of replica IDs that supports random selection in constant time.
 
-Invariant: ``_index`` says where in ``_order`` a replica is. Removal puts the last one into the gap, so the
-order depends on nothing but the history of the set.
+Invariant: ``_index`` maps each replica to its position in ``_order``. Removal moves the last element into the
+gap, so the order is determined by the sequence of operations alone.
 """
 
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from kvgossip.model.ids import ReplicaId
 
 
 class ReplicaPool:
-    """Every operation takes constant time."""
+    """An indexable set with constant-time insertion, removal and lookup."""
 
     __slots__ = ("_index", "_order")
 
@@ -20,7 +20,7 @@ class ReplicaPool:
 
     @property
     def order(self) -> Sequence[ReplicaId]:
-        """All replicas, to draw from. The sequence changes with the pool."""
+        """A live view of all replicas, for random selection."""
         return self._order
 
     def __len__(self) -> int:

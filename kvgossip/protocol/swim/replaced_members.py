@@ -1,17 +1,18 @@
 """Finds members that can never return, because a new replica with the same name has replaced them.
 
-A container without a volume starts each time as a new replica, and so does a machine that was set up again.
-Its *earlier instance* would stay down until ``forget_after_ms``, and block the garbage collection of
-tombstones. A live member is the successor of one that is gone if both have the same name, and
+A container without a volume, or a reinstalled host, starts as a new replica. Its *predecessor* would stay
+down until ``forget_after_ms``, and block tombstone GC. A live member is the successor of an absent one if
+both have the same name, and either
 
-* the address of the one that is gone leads to it, whether or not it advertises that address; or
-* it has the same port, no other live member has that name and port, and it joined after the other one was
-  last heard. Names need not be unique, so two members that were seen to run side by side are not one machine.
+* it responds at the absent member's address, whether or not it advertises that address; or
+* it is the only live member with that name and port, and it joined after the absent member's last frame.
+  Names need not be unique, so two members that were seen running at the same time are different hosts.
 
-An earlier instance is forgotten once its successor has been live for ``REPLACED_PROBES`` probe intervals
-without a break. By the second rule only a node that knew it first-hand does so, because no other knows when
-it was last heard. The name must be the same, because two nodes may have exchanged their addresses, and then
-both return. If the member returns all the same, it refutes the claim, like any member that was forgotten.
+A predecessor is forgotten (removed from the cluster) once its successor has been continuously live for
+``FORGET_AFTER_PROBES`` probe intervals. Only a node that knew it first-hand applies the second rule, because
+no other knows the time of its last frame. The names must match because two nodes may have swapped addresses,
+in which case both will return. A member that returns anyway refutes the claim, like any other forgotten
+member.
 """
 
 from collections.abc import Iterator
@@ -23,18 +24,18 @@ from kvgossip.model.member import Member
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 
 FORGET_AFTER_PROBES = 30
-"""Half a minute by default: longer than an address leads to the wrong node while nodes restart."""
+"""Half a minute by default, which is longer than an address points to the wrong node during restarts."""
 
 
 class _Replacement(NamedTuple):
     predecessor: ReplicaId
     successor: ReplicaId
     is_first_hand: bool
-    """True if this node has the evidence to forget the earlier instance."""
+    """True if this node has enough evidence to forget the predecessor."""
 
 
 class ReplacedMembers:
-    """Since when each member that is gone has had a live successor."""
+    """Tracks how long each absent member has had a live successor."""
 
     def __init__(self, table: MemberTable, tuning: Tuning) -> None:
         self._table = table
@@ -42,13 +43,13 @@ class ReplacedMembers:
         self._since_ms: dict[ReplicaId, int] = {}
 
     def find_forgettable(self, now_ms: int) -> list[ReplicaId]:
-        """The members to forget now. To be called once in a probe interval."""
+        """Return the members to forget now. Call this once per probe interval."""
         replaced = [found.predecessor for found in self._replacements() if found.is_first_hand]
         self._since_ms = {replica: self._since_ms.get(replica, now_ms) for replica in replaced}
         return [replica for replica, since_ms in self._since_ms.items() if now_ms >= since_ms + self._wait_ms]
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:
-        """For each earlier instance, the live member that has replaced it."""
+        """Map each predecessor to the live member that has replaced it."""
         return {found.predecessor: found.successor for found in self._replacements()}
 
     def _replacements(self) -> Iterator[_Replacement]:
@@ -77,7 +78,9 @@ class ReplacedMembers:
         )
 
     def _joined_after(self, member: Member, absent: TrackedMember) -> bool:
-        """True if ``member`` joined during this start, and ``gone`` has not been heard since."""
+        """Return True if ``member`` joined since this process started, and after the last frame from
+        ``absent``.
+        """
         if member is self._table.local_member:
             return absent.is_second_hand
         joined_ms = self._table.peers[member.replica].joined_ms

@@ -1,16 +1,16 @@
-"""The digest exchange: finds in three messages what two member tables do not share.
+"""Anti-entropy for the member table: a three-way digest exchange (SYN, ACK, ACK2).
 
 Source: van Renesse, Dumitriu, Gough, Thomas, "Efficient Reconciliation and Flow Control for Anti-Entropy
-Protocols" (2008). SYN carries digests. ACK carries what they show to be older there, and a request for what
-is newer. ACK2 carries what was asked for. A node that learns of strangers from the digests of an ACK asks for
-them by an ACK without digests, and begins again.
+Protocols" (2008). SYN carries the initiator's digests. ACK returns the rows for which the initiator is out of
+date, and requests those for which it is ahead. ACK2 carries the requested rows. If the digests in an ACK
+reveal unknown members, the initiator requests them with an ACK without digests, and starts over.
 
-The exchange runs when the fingerprints of two tables differ, which every ack to a probe shows, and at a first
-acquaintance. It also runs with seeds and members that are down, so that islands find each other.
+A sync runs on first contact, and when the table fingerprint in a probe's ack differs from the local one. It
+also runs with seeds and down members, so that the sides of a healed partition find each other.
 
-Invariants: a message is at most ``member_message_bytes_max``. If the digests take more than half of that,
-only some are sent: one half the rows that changed last, the other half random. A SYN says whether it is
-whole.
+Invariant: a message is at most ``member_message_bytes_max``. If the digests would take more than half of
+that, a subset is sent: half of it the most recently changed rows, and half random ones. A SYN says whether
+its digests are complete.
 """
 
 from collections.abc import Iterable, Sequence
@@ -25,14 +25,14 @@ from kvgossip.protocol.swim.member_table import NO_REPLICA, MemberTable, Tracked
 from kvgossip.wire.messages import Claim, MemberAck, MemberAck2, MemberDigest, MemberNews, MemberSyn, Record
 
 DIGEST_BYTES = 34
-"""The most that one digest takes on the wire."""
+"""The maximum encoded size of one digest."""
 REQUESTED_MAX = 64
-"""Records asked for at a time. One answer has no room for many more."""
+"""The most records requested at a time. Not many more would fit in one response."""
 REQUESTED_ID_BYTES = 9
 
 
 class MemberStateSync:
-    """Both sides of the exchange; it remembers nothing between messages but when it last asked."""
+    """Implements both sides of the sync. Its only state is the time used for rate limiting."""
 
     def __init__(self, table: MemberTable, *, tuning: Tuning, rng: Random, outbox: Outbox) -> None:
         self._table = table
@@ -47,7 +47,9 @@ class MemberStateSync:
         self._outbox.send(address, MemberSyn(digests, is_complete))
 
     def begin_if_due(self, address: Address, now_ms: int) -> None:
-        """Compare tables, but at most once in ``digest_interval_ms``: news on its way may settle it."""
+        """Compare tables at most once per ``digest_interval_ms``, since gossip may fix the difference
+        first.
+        """
         if self._last_started_ms is None or now_ms >= self._last_started_ms + self._tuning.digest_interval_ms:
             self._last_started_ms = now_ms
             self.begin(address)
@@ -99,7 +101,7 @@ class MemberStateSync:
     # -- digests
 
     def _digests(self) -> tuple[tuple[MemberDigest, ...], bool]:
-        """The digests that fit into a message, and whether they are of all members."""
+        """Return the digests that fit in a message, and whether they cover all members."""
         table = self._table
         budget = self._tuning.member_message_bytes_max // 2 // DIGEST_BYTES - 1
         peers = list(table.known())
@@ -114,7 +116,10 @@ class MemberStateSync:
     def _compare(
         self, digests: Sequence[MemberDigest], now_ms: int
     ) -> tuple[list[Record], list[Claim], list[ReplicaId]]:
-        """(records newer here, claims newer here, replicas with newer records there)."""
+        """Return the locally newer records, the locally newer claims, and the records to request.
+
+        Newer claims in the digests are merged as a side effect.
+        """
         table = self._table
         records: list[Record] = []
         claims: list[Claim] = []
@@ -148,7 +153,7 @@ class MemberStateSync:
         return records, claims, newer_on_peer
 
     def _unmentioned(self, mentioned: set[ReplicaId]) -> list[Record]:
-        """The records of members that a whole SYN did not mention, those changed last first."""
+        """Return the records that are missing from a complete SYN, most recently changed first."""
         table = self._table
         peers = [peer for peer in table.known() if peer.member.replica not in mentioned]
         peers.sort(key=lambda peer: -peer.change_sequence)
@@ -167,7 +172,7 @@ def _digest(peer: TrackedMember) -> MemberDigest:
 def _truncate_to_fit(
     records: Iterable[Record], claims: Iterable[Claim], budget: int
 ) -> tuple[tuple[Record, ...], tuple[Claim, ...]]:
-    """As many as fit ``room`` bytes, claims first."""
+    """Return as many records and claims as fit in ``budget`` bytes, giving priority to claims."""
     kept_claims = tuple(claims)[: budget // CLAIM_BYTES]
     budget -= len(kept_claims) * CLAIM_BYTES
     kept: list[Record] = []

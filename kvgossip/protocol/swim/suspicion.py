@@ -1,13 +1,13 @@
-"""A suspicion under way: how long a member has to refute it.
+"""The suspicion timeout: how long a suspect has to refute before it is declared down.
 
-It begins with ``max`` and shrinks towards ``min`` as others confirm it from their own probes (Lifeguard:
-Dadgar, Phillips, Currey 2017, section IV.B):
+The timeout starts at ``max`` and shrinks toward ``min`` as other nodes confirm the suspicion with their own
+probes (Lifeguard: Dadgar, Phillips, Currey 2017, section IV.B):
 
     timeout = max - (max - min) * log(confirmations + 1) / log(expected + 1)
 
-where min is ``suspicion_mult`` probe intervals times log10 of the cluster's size, the time that a refutation
-takes to arrive. A claim that the member is *down* shows that the time was up at another node. The timeout
-here then becomes min.
+``min`` is the time that a refutation needs to arrive: ``suspicion_mult`` probe intervals times log10 of the
+cluster size. A claim that the member is *down* means that the timeout has expired on another node, and
+reduces the local timeout to ``min``.
 """
 
 from math import log, log10
@@ -34,7 +34,7 @@ class Suspicion:
         self.accusers = {accuser}
         self.started_ms = now_ms
         self.final_ping_count = 0
-        """How many last pings this node has sent to the suspect itself."""
+        """The number of direct pings sent to the suspect as its timeout runs out."""
         self.last_ping_ms = now_ms
         scale = max(1.0, log10(max(member_count, 1)))
         self._min_ms = round(tuning.suspicion_mult * tuning.probe_interval_ms * scale)
@@ -42,18 +42,21 @@ class Suspicion:
         self._expected_confirmations = max(min(tuning.probe_helpers, member_count - 2), 0)
 
     def confirm(self, accuser: ReplicaId) -> bool:
-        """The node ``by`` (0: unknown) suspects the member, too. True if that is worth passing on."""
+        """Add a confirmation by ``accuser`` (0 if unknown).
+
+        Return True if it counts and should be gossiped.
+        """
         if not accuser or accuser in self.accusers or len(self.accusers) > self._expected_confirmations:
             return False
         self.accusers.add(accuser)
         return True
 
     def shorten_to_minimum(self) -> None:
-        """The time is up at another node: shorten it here to the minimum."""
+        """Use the minimum timeout, because it has already expired on another node."""
         self._max_ms = self._min_ms
 
     def discount_stall(self, stall_ms: int) -> None:
-        """This node stood still for ``stall_ms`` and could not hear a refutation: extend the time by that."""
+        """Extend the timeout by a local stall, during which no refutation could be received."""
         self.started_ms += stall_ms
 
     @property

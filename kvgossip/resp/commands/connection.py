@@ -1,4 +1,4 @@
-"""Commands about the connection itself: authentication, the protocol version, names, and waiting."""
+"""Connection commands: PING, AUTH, HELLO, CLIENT, WAIT and related ones."""
 
 from base64 import b64encode
 from time import monotonic
@@ -160,7 +160,7 @@ async def waitaof(client: RedisClient, local: bytes, replicas: bytes, timeout: b
 
 @COMMANDS.add("kvgossip", -2, CommandMode.WAIT)
 async def kvgossip(client: RedisClient, subcommand: bytes, *token: bytes) -> Reply:
-    """``KVGOSSIP SESSION [token]``: wait for a session, and return a token for all that this node has."""
+    """``KVGOSSIP SESSION [token]``: wait for a session, and return a token covering this node's writes."""
     if subcommand.lower() != b"session" or len(token) > 1:
         raise unknown_subcommand("kvgossip", subcommand)
     node, resumed = (

@@ -1,4 +1,4 @@
-"""Hashes."""
+"""Redis hash commands (HSET, HGET, HSCAN and so on). A hash is stored as a replicated map."""
 
 from functools import partial
 

@@ -1,4 +1,4 @@
-"""The arguments that SCAN, HSCAN and SSCAN share, and the random samples of hashes and sets."""
+"""Option parsing shared by SCAN, HSCAN and SSCAN, and random sampling of hashes and sets."""
 
 from collections.abc import Sequence
 from random import choice, sample
@@ -21,7 +21,7 @@ class ScanOptions(NamedTuple):
     pattern: bytes
     page_size: int
     extra_operand: bytes | None
-    """The operand of the option that only this command has; empty if that has none."""
+    """The operand of the command-specific option (TYPE), empty for NOVALUES, or None if it was not given."""
 
 
 def parse_scan(cursor: bytes, arguments: Sequence[bytes], extra_option: bytes = b"") -> ScanOptions:
@@ -66,7 +66,7 @@ def parse_sample_size(text: bytes, *, has_values: bool = False) -> int:
 
 
 def sample_elements(keyspace: Keyspace, items: dict[bytes, bytes], count: int) -> Steps[list[bytes]]:
-    """Return ``count`` different elements, or with a negative count, that many which may repeat."""
+    """Return ``count`` distinct random elements. A negative count samples with replacement."""
     elements = list(items)
     if count >= 0 or not elements:
         return sample(elements, min(abs(count), len(elements)))

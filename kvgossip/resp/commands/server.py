@@ -1,4 +1,4 @@
-"""Commands about the server, as far as clients and tools ask for them: INFO, CONFIG, COMMAND and the like."""
+"""The server commands that client libraries and tools rely on: INFO, CONFIG, COMMAND, TIME and FUNCTION."""
 
 import re
 import sys
@@ -22,9 +22,9 @@ from kvgossip.service.version_check import RELEASE
 
 COMMANDS = CommandTable()
 REDIS_VERSION = "7.2.4"
-"""Clients choose their commands by it. This is the version whose replies the commands follow."""
+"""The Redis version whose replies are emulated. Clients use it to decide which commands to send."""
 EXACT_KEYS_MAX = 500
-"""Some clients send INFO whenever they connect. So with more keys than this, it reports the last count."""
+"""Above this many keys, INFO reports a cached count, because some clients send it on every connect."""
 _EVENTS = b"notify-keyspace-events"
 _ZONE = b"availability-zone"
 _SIZE = re.compile(rb"[0-9]{1,20}(?:[kmg]b?|b)?", re.IGNORECASE)
@@ -43,7 +43,7 @@ _FIXED_SETTINGS = {
     b"set-max-intset-entries": b"0",
 }
 _IGNORED_SETTINGS = [compile_glob(pattern) for pattern in (b"save", b"appendonly", b"maxmemory*", b"*-max-*")]
-"""Settings that may be set, and change nothing."""
+"""Settings that CONFIG SET accepts without any effect."""
 
 
 @COMMANDS.add("time", 1, CommandMode.NO_DATA)
@@ -54,7 +54,7 @@ def time_(client: RedisClient) -> Reply:
 
 @COMMANDS.add("function", -2, CommandMode.NO_DATA)
 def function(_: RedisClient, subcommand: bytes, *__: bytes) -> Reply:
-    """There are none, so there are none to list or to remove."""
+    """Functions are not supported, so LIST returns nothing and FLUSH does nothing."""
     if subcommand.lower() not in (b"flush", b"list"):
         raise unknown_subcommand("function", subcommand)
     return OK if subcommand.lower() == b"flush" else []
@@ -132,7 +132,7 @@ def config(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply:
         case b"get" | b"set":
             raise wrong_arity(f"config|{subcommand.lower().decode()}")
         case b"resetstat":
-            client.server.expired_count = 0  # the other counters are also metrics, which must not go back
+            client.server.expired_count = 0  # the other counters are metrics, which must not decrease
             return OK
     raise unknown_subcommand("config", subcommand)
 

@@ -1,4 +1,4 @@
-"""Sets."""
+"""Redis set commands (SADD, SMEMBERS, SINTER and so on), backed by replicated add-wins sets."""
 
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,4 +1,4 @@
-"""Strings and counters."""
+"""Redis string and counter commands: GET, SET, INCR and their variants."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -24,7 +24,7 @@ _EXPIRY_OPTIONS = {b"ex": (1_000, True), b"px": (1, True), b"exat": (1_000, Fals
 
 
 class SetOptions(NamedTuple):
-    """Of SET and GETEX."""
+    """The parsed options of SET or GETEX."""
 
     condition: bytes = b""
     expected: bytes = b""

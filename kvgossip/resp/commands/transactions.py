@@ -1,4 +1,4 @@
-"""MULTI, EXEC and WATCH. A transaction runs in one step and one commit of this node."""
+"""MULTI, EXEC and WATCH. A transaction runs without interruption, as a single commit on this node."""
 
 from dataclasses import dataclass, replace
 from typing import cast
@@ -35,7 +35,7 @@ COMMANDS = CommandTable()
 NEVER_QUEUED = frozenset({"multi", "exec", "discard", "watch", "quit", "reset"})
 QUEUED = status("QUEUED")
 QUEUED_ARGUMENTS_MAX = 60_000
-"""A transaction holds up the node while it runs. This allows 20,000 SETs."""
+"""A transaction blocks the node while it runs, so its size is limited. This allows 20,000 SETs."""
 EXEC_COST_MAX = 300_000
 REPLACED_ELEMENTS_MAX = 20_000
 _SHORT_REPLY_BYTES = 256
@@ -50,7 +50,7 @@ _TOO_LARGE_HINT = "use a pipeline without MULTI, such as pipeline(transaction=Fa
 def enqueue(
     keyspace: Keyspace, queue: TransactionQueue, command: RedisCommand, arguments: list[bytes]
 ) -> None:
-    """What is rejected here aborts the whole transaction."""
+    """Validate a command and queue it for EXEC. An error raised here aborts the whole transaction."""
     if command.mode is CommandMode.WAIT:
         raise CommandError("ERR Command not allowed inside a transaction")
     queue.argument_count += len(arguments)
@@ -156,7 +156,7 @@ def _run_all(
 
 @dataclass(slots=True)
 class _CostBudget:
-    """Reads and writes have one each, so that no read can make a later write fail."""
+    """Limits a transaction's work. Reads and writes have separate budgets, so reads cannot starve writes."""
 
     keyspace: Keyspace
     remaining: int

@@ -1,1 +1,1 @@
-"""Names and addresses: where this node is reached, and where its seeds are."""
+"""Address handling: parsing, DNS resolution of seeds, and choosing the address to advertise."""

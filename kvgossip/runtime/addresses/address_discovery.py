@@ -1,9 +1,10 @@
-"""Where others reach this node, if it listens on all addresses and nobody has said what to advertise.
+"""Discovers the address to advertise when a node listens on a wildcard and none is configured.
 
-It begins with what its seeds tell, or with the name of its host. Not everybody can look up a name, or finds
-this node behind it. So the node asks the peers that it meets which addresses they find for the name
-(``name_question.py``). If not all are its own, it advertises the address that it has on its way to that peer.
-Otherwise two such nodes could only meet through a third one, and the cluster would fall apart with that one.
+The node starts with an address derived from its seeds, or with its host name. Some peers may fail to resolve
+that name, or resolve it to another host. The node therefore has each new peer resolve the name
+(``transport/remote_lookup.py``). Unless every result is a local address, it switches to its source address on
+the route to that peer. Without this, two such nodes could communicate only through a third, whose failure
+would partition the cluster.
 """
 
 import socket
@@ -14,32 +15,35 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.interfaces import interface_addresses, normalize_ip
 
 CONFIRMATIONS_MAX = 3
-"""How many peers must find this node by its name before no more are asked."""
+"""The number of peers that must resolve this node's name correctly before verification stops."""
 
 RemoteLookup = Callable[[Endpoint, str], Awaitable[list[str] | None]]
-"""Which addresses the peer at an endpoint finds for a host; None if it cannot say."""
+"""Resolves a host name on the peer at the given endpoint. Returns None if there is no result."""
 
 
 class AddressDiscovery:
-    """The host that a node advertises."""
+    """Tracks the advertised host, and replaces it if peers cannot reach it."""
 
     def __init__(self, host: str, remote_lookup: RemoteLookup, on_change: Callable[[str, str], None]) -> None:
-        """``move`` is called with another host to advertise, and with the reason."""
+        """``on_change`` receives the new host to advertise and the reason for the change."""
         self.host = host
         self._remote_lookup = remote_lookup
         self._on_change = on_change
         self._confirmed_by: set[Endpoint] = set()
-        """Peers on other machines that find this node by its name."""
+        """Peers on other hosts that have resolved this node's name correctly."""
         self._is_lookup_pending = False
         self._is_finished = False
 
     async def verify_with_peer(self, peer: Endpoint, local_ip: str) -> None:
-        """A peer can be asked at ``peer``; ``here`` is this node's own address on the way to it."""
+        """Check that ``peer`` can reach the advertised host, and switch to ``local_ip`` if it cannot.
+
+        ``local_ip`` is this node's source address on the route to the peer.
+        """
         if self._is_finished or self._is_lookup_pending or len(self._confirmed_by) >= CONFIRMATIONS_MAX:
             return
         local_ip = normalize_ip(local_ip)
         if ip_address(local_ip).is_link_local:
-            return  # it means nothing on other links
+            return  # not routable from other network segments
         if _is_numeric(self.host):
             if not _is_loopback(local_ip) and normalize_ip(self.host) not in _reachable_addresses(local_ip):
                 self._switch_to(
@@ -54,13 +58,13 @@ class AddressDiscovery:
         if resolved is None or self._is_finished:
             return
         if self._resolves_to_this_host(resolved, local_ip):
-            if not _is_loopback(local_ip):  # a peer on this machine may be the only one that knows the name
+            if not _is_loopback(local_ip):  # the name may resolve only on this host
                 self._confirmed_by.add(peer)
         else:
             self._switch_to(local_ip, f"{peer} cannot reach this node by the name {self.host}")
 
     def finish(self) -> bool:
-        """Ask nobody any more: a peer has shown where it finds this node. False if that was so before."""
+        """Stop discovery because a peer has reported a working address. Return False if already stopped."""
         was_finished, self._is_finished = self._is_finished, True
         return not was_finished
 
@@ -69,18 +73,16 @@ class AddressDiscovery:
         self._on_change(local_ip, reason)
 
     def _resolves_to_this_host(self, resolved: list[str], local_ip: str) -> bool:
-        if _is_loopback(local_ip):  # the peer is on this machine
+        if _is_loopback(local_ip):  # the peer is on this host
             return bool(resolved)
         local_addresses = _reachable_addresses(local_ip)
-        return bool(resolved) and all(
-            normalize_ip(address) in local_addresses for address in resolved
-        )  # else it names others too
+        return bool(resolved) and all(normalize_ip(address) in local_addresses for address in resolved)
 
 
 def source_address_for(host: str, port: int) -> str:
-    """The address that this machine has on its way to a numeric ``host``. Nothing is sent.
+    """Return the local address on the route to the IP address ``host``, without sending a packet.
 
-    Connecting a UDP socket only chooses the route (udp(7)). Raises ``OSError``.
+    Connecting a UDP socket only selects the route (udp(7)). Raises ``OSError``.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
@@ -89,9 +91,7 @@ def source_address_for(host: str, port: int) -> str:
 
 
 def _reachable_addresses(local_ip: str) -> set[str]:
-    """Those of this machine at which others may find it, ``here`` among them. They can change while a node
-    runs.
-    """
+    """Return ``local_ip`` and this host's non-loopback addresses, which can change at run time."""
     return {local_ip, *(str(address) for _, address in interface_addresses() if not address.is_loopback)}
 
 

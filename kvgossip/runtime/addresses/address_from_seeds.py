@@ -1,10 +1,10 @@
-"""Where other nodes reach this one, as far as its seeds tell when it starts.
+"""Infers the address to advertise from the seed list at startup.
 
-Every machine may be given the same seeds, so one of them is often this node, and then the others were told to
-call it so. Otherwise its address on the way to a seed is the one at which that seed sees it.
+Nodes often share one seed list. If a seed is this node, its peers already know it by that name. Otherwise the
+node uses its source address on the route to a seed, which is the address that the seed sees.
 
-A name may lead to this machine by ``127.0.1.1``, where Debian puts a machine's own name. What was typed as
-loopback says nothing: it is the same on every machine.
+A name that resolves to a loopback address counts as local, because Debian maps a host's own name to
+``127.0.1.1``. Seeds that are written as loopback are ignored, because they match every host.
 """
 
 import asyncio
@@ -18,11 +18,11 @@ from kvgossip.runtime.addresses.interfaces import IpAddress, interface_addresses
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 
 LOOKUP_TIMEOUT_S = 1.0
-"""For all seeds together: a start does not wait longer for a name server."""
+"""The longest that startup waits for DNS. All seeds are resolved concurrently."""
 
 
 class HostCandidate(NamedTuple):
-    """A host to advertise, and why, as the end of a sentence."""
+    """A host to advertise. ``reason`` is a clause that follows "because" in the log message."""
 
     host: str
     reason: str
@@ -31,17 +31,17 @@ class HostCandidate(NamedTuple):
 class _ResolvedSeed(NamedTuple):
     endpoint: Endpoint
     local_ips: list[IpAddress]
-    """Those of its addresses that are this machine's."""
+    """The seed's addresses that belong to this host."""
     remote_ips: list[IpAddress]
 
 
 async def infer_host_from_seeds(
     seeds: Sequence[str], port: int, resolver: DnsResolver, *, peers_know_host_name: bool
 ) -> HostCandidate | None:
-    """``port``: where this node listens for others. None if the seeds tell nothing.
+    """Return the best host to advertise, or None if the seeds give no hint.
 
-    ``knows_host_name``: the other nodes are expected to know the name of this host, which then says more than
-    an address on the way to them.
+    ``port`` is this node's peer port. With ``peers_know_host_name``, source addresses are not considered,
+    because the host name is the better fallback.
     """
     endpoints = [endpoint for endpoint in map(Endpoint.parse, seeds) if not endpoint.is_loopback]
     interface_ips = {address for _, address in interface_addresses() if not address.is_link_local}
@@ -68,12 +68,12 @@ async def _resolve_seed(
 def _candidates(
     seeds: Sequence[_ResolvedSeed], port: int, *, peers_know_host_name: bool
 ) -> Iterator[HostCandidate]:
-    """The best one first."""
+    """Yield the candidates in order of preference."""
     local_seeds = [seed for seed in seeds if seed.local_ips and seed.endpoint.port == port]
     for endpoint, _, remote_ips in local_seeds:
         if not remote_ips:
             yield HostCandidate(endpoint.host, f"the seed {endpoint} is this node")
-    for endpoint, local_ips, _ in local_seeds:  # one name for several machines
+    for endpoint, local_ips, _ in local_seeds:  # names that resolve to several hosts
         for address in sorted(local_ips, key=lambda address: address.version):
             if not address.is_loopback:
                 yield HostCandidate(
@@ -84,6 +84,6 @@ def _candidates(
             try:
                 source_ip = source_address_for(str(address), endpoint.port)
             except OSError:
-                continue  # there is no way to that network
+                continue  # no route to that network
             if not ip_address(source_ip).is_link_local:
                 yield HostCandidate(source_ip, f"this is its address on the route to the seed {endpoint}")

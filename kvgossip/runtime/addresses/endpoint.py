@@ -1,9 +1,9 @@
-"""``host:port``, as people write it and as nodes advertise it.
+"""Parses and formats ``host:port`` addresses.
 
-A host is a DNS name, an IPv4 address, or an IPv6 address in brackets: ``[::1]:7701``. An empty host, like
-``0.0.0.0`` and ``[::]``, is a *wildcard*: a node can listen on it, but nobody can connect to it. For its own
-addresses a node also takes the name of a network interface or a subnet, which mean one of this machine's
-(``interfaces.py``): ``eth0:7701``, ``10.0.0.0/8:7701``, ``[fd00::/8]:7701``.
+A host is a DNS name, an IPv4 address, or an IPv6 address in brackets: ``[::1]:7701``. An empty host,
+``0.0.0.0`` and ``[::]`` are wildcards, which are valid only for listening. A local address may also be given
+as a network interface or a subnet (``interfaces.py``): ``eth0:7701``, ``10.0.0.0/8:7701``,
+``[fd00::/8]:7701``.
 """
 
 import re
@@ -17,14 +17,14 @@ from kvgossip.model.member import ADDRESS_CHARS_MAX
 
 PORT_MAX = 65_535
 PEER_PORT = 7701
-"""The port for other nodes, wherever none is named."""
+"""The default port for peer connections."""
 _INVALID_HOST_CHARS = "[]/@?#;,| "
 _WILDCARDS = frozenset(("", "0.0.0.0", "::"))
 _LOOPBACK_NAMES = frozenset(("localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"))
 
 
 class EndpointError(LocalError):
-    """A text is not a ``host:port``. State is unchanged."""
+    """A string is not a valid ``host:port`` address. State is unchanged."""
 
 
 class Endpoint(NamedTuple):
@@ -35,7 +35,7 @@ class Endpoint(NamedTuple):
 
     @staticmethod
     def parse(text: str) -> "Endpoint":
-        """Raises ``EndpointError``."""
+        """Parse ``host:port``. Raises ``EndpointError``."""
         text = text.strip()
         _check_single_address(text)
         host, colon, digits = text.rpartition(":")
@@ -63,7 +63,7 @@ class Endpoint(NamedTuple):
 
     @staticmethod
     def parse_remote(text: str) -> "Endpoint":
-        """An address to connect to. Raises ``EndpointError``, also for one that is only for listening."""
+        """Parse an address to connect to. Raises ``EndpointError``, also for a listen-only address."""
         endpoint = Endpoint.parse(text)
         if endpoint.is_subnet:
             raise EndpointError(f"{text!r} is a subnet: list the nodes in it instead")
@@ -73,9 +73,9 @@ class Endpoint(NamedTuple):
 
     @staticmethod
     def parse_seed(text: str) -> "Endpoint":
-        """The port for other nodes of some node. A port that is left out is ``PEER_PORT``.
+        """Parse a seed address, whose port defaults to ``PEER_PORT``.
 
-        Then an IPv6 address needs no brackets. Raises ``EndpointError``.
+        An IPv6 address without a port needs no brackets. Raises ``EndpointError``.
         """
         text = text.strip()
         if ":" not in text and re.search(r"[\s;|]", text):
@@ -91,7 +91,7 @@ class Endpoint(NamedTuple):
 
     @staticmethod
     def from_socket(sock: socket) -> "Endpoint":
-        """Where a socket is bound."""
+        """Return the local address to which ``sock`` is bound."""
         host, port = sock.getsockname()[:2]
         return Endpoint(host, port)
 
@@ -129,7 +129,7 @@ class Endpoint(NamedTuple):
 
 
 def is_loopback_address(address: str) -> bool:
-    """True if ``address``, which may be any text of a peer, leads each machine to itself."""
+    """Return True if ``address`` is a loopback ``host:port``. Malformed input returns False."""
     try:
         return Endpoint.parse(address).is_loopback
     except EndpointError:

@@ -1,6 +1,6 @@
-"""The addresses of this machine, by network interface, and which of them an interface or a subnet means.
+"""Lists this host's IP addresses, and resolves an interface name or a subnet to one of them.
 
-``getifaddrs`` lists them (getifaddrs(3)). Python has no function for it, so it is called by ctypes.
+Python has no wrapper for getifaddrs(3), so this module calls it through ctypes.
 """
 
 import ctypes
@@ -14,7 +14,7 @@ from typing import TypeAlias
 IpAddress: TypeAlias = IPv4Address | IPv6Address
 
 _IPV4_OFFSET, _IPV6_OFFSET = 4, 8
-"""Where the address begins in a ``sockaddr_in`` and a ``sockaddr_in6``."""
+"""The offset of the address in a ``sockaddr_in`` and in a ``sockaddr_in6``."""
 
 NO_ADDRESSES_HINT = "none that this process may list (a systemd unit must allow AF_NETLINK)"
 
@@ -32,9 +32,10 @@ _IfAddrs._fields_ = [
 
 
 def interface_addresses() -> list[tuple[str, IpAddress]]:
-    """All addresses of this machine, each with the name of its interface.
+    """Return ``(interface name, address)`` for every address of this host.
 
-    Empty if the system does not tell: the systemd units of earlier releases forbid netlink, which lists them.
+    The list is empty if ``getifaddrs`` fails. It needs netlink, which the systemd units of earlier releases
+    forbid.
     """
     libc = ctypes.CDLL(None)
     first = ctypes.POINTER(_IfAddrs)()
@@ -61,10 +62,10 @@ def _iter_addresses(entry: "ctypes._Pointer[_IfAddrs]") -> Iterator[tuple[str, I
 
 
 def resolve_interface_or_subnet(host: str) -> str | None:
-    """The address of this machine that an interface (``eth0``) or a subnet (``10.0.0.0/8``) means.
+    """Return the local address of an interface (``eth0``) or within a subnet (``10.0.0.0/8``).
 
-    None if ``host`` is neither, but a name or an address. Of several addresses, IPv4 comes first. Raises
-    ``OSError``, whose message says which addresses there are.
+    IPv4 is preferred. Returns None if ``host`` is a host name or an IP address. If no address matches, raises
+    an ``OSError`` that lists the available ones.
     """
     is_subnet = "/" in host
     if not is_subnet and not _is_interface(host):
@@ -82,7 +83,7 @@ def resolve_interface_or_subnet(host: str) -> str | None:
 
 
 def normalize_ip(host: str) -> str:
-    """A numeric host without the form that IPv4 has on a socket for both families (``::ffff:10.0.0.1``)."""
+    """Convert an IPv4-mapped address (``::ffff:10.0.0.1``) to plain IPv4. Names are left unchanged."""
     try:
         address = ip_address(host)
     except ValueError:
@@ -92,19 +93,19 @@ def normalize_ip(host: str) -> str:
 
 
 def is_local_address(host: str) -> bool:
-    """True if a numeric host is this machine."""
+    """Return True if the IP address ``host`` belongs to this host."""
     address = ip_address(normalize_ip(host))
     return address.is_loopback or any(address == local for _, local in interface_addresses())
 
 
 def is_public_address(host: str) -> bool:
-    """True if all the world may reach a numeric host, because its address is not of a private network."""
+    """Return True if the IP address ``host`` is globally routable."""
     return ip_address(normalize_ip(host)).is_global
 
 
 def _is_interface(host: str) -> bool:
     with suppress(OSError):
         return any(name == host for _, name in socket.if_nameindex())
-    with suppress(OSError):  # without netlink, one can still be looked up by its name
+    with suppress(OSError):  # a lookup by name works without netlink
         return socket.if_nametoindex(host) > 0
     return False

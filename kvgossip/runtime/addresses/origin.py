@@ -1,9 +1,9 @@
-"""Where a web page is from, ``scheme://host[:port]``, and the host that a client asks, ``host[:port]``.
+"""Parses web origins (``scheme://host[:port]``) and ``Host`` headers (``host[:port]``).
 
-Both are compared as browsers do: letters in either case, with or without the port that the scheme implies. A
-dot behind a name makes no difference, nor does another way to write the same IPv6 address.
+Both are normalized as in browsers. Comparison ignores case, the scheme's default port, a trailing dot in a
+name, and different spellings of the same IPv6 address.
 
-Source: RFC 6454, sections 4 and 6 (the origin of a URL and how it is written).
+Source: RFC 6454, sections 4 and 6 (the origin of a URL and its serialization).
 """
 
 import re
@@ -16,22 +16,21 @@ from kvgossip.runtime.addresses.endpoint import PORT_MAX, Endpoint
 _HOST = re.compile(r"(?:\[([0-9A-Fa-f:.]{2,45})\]|([0-9A-Za-z._-]{1,254}))(?::([0-9]{0,5}))?")
 _ORIGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]{0,63})://([^/?#]*)(.*)", re.DOTALL)
 _DEFAULT_PORTS = {"http": 80, "https": 443}
-"""What a scheme implies where no port is named."""
 
 
 class OriginError(LocalError):
-    """A text is not an origin that identifies a page. State is unchanged."""
+    """A string is not a valid, specific origin. State is unchanged."""
 
 
 class Host(NamedTuple):
-    """A name or an IP address without brackets. ``port`` is None if none is named."""
+    """A host name or an IP address without brackets, and an optional port."""
 
     name: str
     port: int | None
 
     @staticmethod
     def parse(text: str) -> "Host | None":
-        """The host in ``text``; None if it is not one."""
+        """Parse ``host[:port]``. Return None if it is malformed."""
         match = _HOST.fullmatch(text)
         if match is None:
             return None
@@ -49,12 +48,12 @@ class Host(NamedTuple):
 
     @property
     def is_rebinding_safe(self) -> bool:
-        """True for an IP address and ``localhost``: nobody can make them point elsewhere."""
+        """True for an IP address or ``localhost``, which DNS rebinding cannot redirect."""
         return self.name == "localhost" or Endpoint(self.name, 0).is_numeric
 
 
 class Origin(NamedTuple):
-    """``port`` is None only for a scheme that implies none, such as that of a browser's extension."""
+    """A web origin. ``port`` is None only if the scheme has no default, as for browser extensions."""
 
     scheme: str
     name: str
@@ -92,7 +91,7 @@ class Origin(NamedTuple):
         return self.scheme in _DEFAULT_PORTS and (self.name, self.port) == (host.name, port)
 
     def __str__(self) -> str:
-        """As browsers write it."""
+        """Serialize the origin as browsers do."""
         name = f"[{self.name}]" if ":" in self.name else self.name
         is_default_port = self.port == _DEFAULT_PORTS.get(self.scheme)
         return f"{self.scheme}://{name}" if is_default_port else f"{self.scheme}://{name}:{self.port}"

@@ -1,8 +1,8 @@
-"""Where a node listens for other nodes if no setting says so.
+"""Chooses the default listen address for peer connections.
 
-A node that is alone, or has its seeds on this machine, listens on loopback. A node with a seed elsewhere must
-be reached from there, and so must one whose directory holds the secret of its cluster: an invitation put it
-there. Only the text of the seeds decides, so that a start does not depend on a name server.
+A node without seeds, or with only loopback seeds, listens on loopback. It listens on all interfaces if it has
+a remote seed, or if an invitation has stored the cluster secret in its data directory. Seeds are not resolved
+here, so that startup does not depend on DNS.
 """
 
 from collections.abc import Iterable
@@ -11,10 +11,10 @@ from kvgossip.runtime.addresses.endpoint import PEER_PORT, Endpoint
 
 LOOPBACK_ONLY = f"127.0.0.1:{PEER_PORT}"
 ALL_INTERFACES = f"[::]:{PEER_PORT}"
-"""All addresses of the machine, those of IPv4 too."""
+"""A dual-stack wildcard, which also accepts IPv4."""
 
 
 def choose_peer_listen(seeds: Iterable[str], *, has_stored_secret: bool) -> str:
-    """``holds_secret``: the data directory has the secret of the cluster in it."""
+    """``has_stored_secret`` is True if the data directory contains the cluster secret."""
     has_remote_seed = any(not Endpoint.parse_seed(seed).is_loopback for seed in seeds)
     return ALL_INTERFACES if has_stored_secret or has_remote_seed else LOOPBACK_ONLY

@@ -1,11 +1,11 @@
-"""Looks up host names, each in a thread of its own, so that none waits for another.
+"""DNS resolution with one thread per lookup, so that a slow lookup never delays another.
 
-``getaddrinfo`` blocks for as long as the name servers are silent: 5 s a try, several tries a name
-(resolv.conf(5)). Nobody can end it. uvloop gives it to libuv, which works on two look-ups at a time and waits
-for them when the process exits. A thread of our own has neither fault: it is a daemon, and its answer still
-counts when it comes late.
+If the name servers do not respond, ``getaddrinfo`` blocks for several attempts of 5 s each (resolv.conf(5))
+and cannot be canceled. uvloop delegates it to libuv, which runs only two lookups at a time and waits for them
+at process exit. A daemon thread has neither problem, and a result that arrives after the timeout is still
+cached.
 
-A host that was found once keeps its addresses until others are found, so a name server may be away.
+A host's addresses stay cached until a later lookup succeeds, so a node survives a DNS outage.
 """
 
 import asyncio
@@ -16,11 +16,11 @@ from threading import Thread
 from kvgossip.errors import KvGossipError, dns_failure_reason
 
 LOOKUP_TIMEOUT_S = 5.0
-"""How long a look-up may take for whoever waits for it."""
+"""How long a caller waits for a lookup."""
 CACHE_FALLBACK_TIMEOUT_S = 0.5
-"""How long a host that was found before is looked up before its last addresses are used."""
+"""How long a caller waits before it falls back to cached addresses."""
 LOOKUPS_MAX = 512
-"""Look-ups under way at a time. Each holds a thread."""
+"""The maximum number of concurrent lookups. Each occupies a thread."""
 CACHED_HOSTS_MAX = 4_096
 ADDRESSES_PER_NAME_MAX = 64
 
@@ -28,18 +28,18 @@ _NUMERIC = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
 
 
 class LookupFailedError(KvGossipError, OSError):
-    """A host has no address that is known here. The message says why, and what to look at."""
+    """A host name could not be resolved. The message gives the reason and what to check."""
 
 
 class DnsResolver:
-    """The addresses of hosts, as they were last found."""
+    """Resolves host names, and caches the last successful result for each."""
 
     def __init__(self) -> None:
         self._cache: dict[str, tuple[str, ...]] = {}
         self._in_flight: dict[str, asyncio.Future[tuple[str, ...]]] = {}
 
     async def resolve(self, host: str, timeout_s: float = LOOKUP_TIMEOUT_S) -> tuple[str, ...]:
-        """The addresses that the system finds for ``host`` now, sorted. Raises ``LookupFailedError``."""
+        """Return the sorted addresses of ``host``, bypassing the cache. Raises ``LookupFailedError``."""
         lookup = self._in_flight.get(host) or self._start_lookup(host)
         try:
             async with asyncio.timeout(timeout_s):
@@ -49,15 +49,15 @@ class DnsResolver:
             raise LookupFailedError(f"{host}: {reason}; see /etc/resolv.conf") from None
 
     def cached(self, host: str) -> tuple[str, ...]:
-        """The addresses that ``host`` had when it was last found; none if it never was."""
+        """Return the last resolved addresses of ``host``, or an empty tuple."""
         return self._cache.get(host, ())
 
     def is_resolving(self, host: str) -> bool:
-        """True while the system resolves ``host``, even if ``look_up`` has timed out."""
+        """Return True while a lookup of ``host`` is running, even if ``resolve`` has timed out."""
         return host in self._in_flight
 
     async def resolve_or_cached(self, host: str) -> tuple[str, ...]:
-        """The addresses of ``host``, if need be those it had. Raises ``LookupFailedError``."""
+        """Resolve ``host``, falling back to the cache. Raises ``LookupFailedError`` if both fail."""
         cached = self._cache.get(host)
         try:
             return await self.resolve(host, LOOKUP_TIMEOUT_S if cached is None else CACHE_FALLBACK_TIMEOUT_S)
@@ -78,12 +78,12 @@ class DnsResolver:
                 result = _resolve(host)
             except (OSError, UnicodeError) as error:
                 result = LookupFailedError(f"{host}: {dns_failure_reason(error)}")
-            with suppress(RuntimeError):  # the loop is closed: nobody waits for the answer
+            with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
                 loop.call_soon_threadsafe(self._finish_lookup, host, lookup, result)
 
         try:
             Thread(target=run, name="name-lookup", daemon=True).start()
-        except RuntimeError as error:  # the system gives this process no more threads
+        except RuntimeError as error:  # the process has reached its thread limit
             raise LookupFailedError(f"{host}: {error}") from None
         self._in_flight[host] = lookup
         return lookup
@@ -94,7 +94,7 @@ class DnsResolver:
         del self._in_flight[host]
         if isinstance(result, LookupFailedError):
             lookup.set_exception(result)
-            lookup.exception()  # so that asyncio does not complain if nobody waits any more
+            lookup.exception()  # avoids asyncio's warning if all callers have timed out
             return
         self._cache.pop(host, None)
         self._cache[host] = result

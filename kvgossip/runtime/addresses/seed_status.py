@@ -1,8 +1,8 @@
-"""What became of the seeds: the last answer of each, for the operator of a node that nobody takes in.
+"""Reports the last connection attempt to each seed, to diagnose a node that cannot join.
 
-A node whose seeds all refuse it serves its clients like any other and looks healthy, but its writes reach
-nobody. So the transport notes how each try to reach an address ended, and a seed gets the best answer of the
-addresses behind its name: a service has several, and one of them may be this node.
+A node that all its seeds reject still serves clients and looks healthy, but its writes are not replicated.
+The transport therefore records the result of each dial. A seed name may resolve to several addresses,
+including this node's own, and is reported with the best of their results.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,21 +12,21 @@ from enum import StrEnum
 from kvgossip.model.ids import Address
 
 DIAL_RESULTS_MAX = 4_096
-"""Addresses whose last answer is kept; the one noted longest ago is dropped first."""
+"""The number of addresses to track. The least recently updated one is evicted first."""
 
 
 class SeedState(StrEnum):
-    """How the last try to reach a seed ended. Of several addresses the first state in this list counts."""
+    """The outcome of the last dial. If a seed has several addresses, the first state listed wins."""
 
     REACHED = "reached"
     REFUSED = "refused"
-    """It is a node, and the two do not belong together."""
+    """A node responded, but one side rejected the other."""
     UNREACHABLE = "unreachable"
     UNTRIED = "untried"
     ITSELF = "itself"
-    """The seed is this very node."""
+    """The seed is this node."""
     UNRESOLVED = "unresolved"
-    """No address was ever found behind the name."""
+    """The name has never resolved."""
 
 
 _ORDER = {state: rank for rank, state in enumerate(SeedState)}
@@ -36,21 +36,21 @@ _ORDER = {state: rank for rank, state in enumerate(SeedState)}
 class DialResult:
     state: SeedState
     reason: str = ""
-    """Why it was not reached, for people."""
+    """A human-readable explanation of the failure."""
     was_reached: bool = False
-    """True if this or an earlier try reached a peer there."""
+    """True if this or an earlier attempt reached a peer at the address."""
 
 
 @dataclass(frozen=True, slots=True)
 class SeedStatus:
-    """A seed as it was configured, and its last answer."""
+    """A seed as it was configured, and the result of the last dial."""
 
     seed: str
     result: DialResult
 
 
 class DialResults:
-    """The last answer of each address that was tried."""
+    """The most recent dial result for each address."""
 
     def __init__(self) -> None:
         self._last: dict[Address, DialResult] = {}
@@ -69,10 +69,10 @@ class DialResults:
 def seed_statuses(
     seeds: Sequence[tuple[str, Sequence[Address], str]], result_of: Callable[[Address], DialResult]
 ) -> list[SeedStatus]:
-    """The status of each seed. ``seeds``: its name, the addresses behind it, and why there are none."""
+    """Return the status of each seed, given as ``(name, addresses, last lookup error)``."""
 
     def best_result(name: str, addresses: Sequence[Address], lookup_error: str) -> DialResult:
-        by_name = result_of(Address(name))  # a node may advertise the very name, and need not be dialled then
+        by_name = result_of(Address(name))  # a peer may advertise the name itself
         if by_name.state is SeedState.ITSELF:
             return by_name
         if not addresses and by_name.state is SeedState.UNTRIED:

@@ -1,10 +1,10 @@
-"""Seeds are names, resolved again and again: behind one name there may be several nodes, and they may move.
+"""Periodically resolves seed names, each of which may point to several nodes and may change.
 
-Each name stands alone: its addresses are used as soon as they are found, whatever becomes of the others. A
-name that does not resolve keeps the addresses that it had, so no seed is lost while a name server is away.
+Names are resolved independently, and each result is used as soon as it arrives. A name that fails to resolve
+keeps its previous addresses, so a DNS outage loses no seeds.
 
-While no name has ever resolved, the names stand for themselves, so that the node knows that it has seeds: a
-restored directory must not go on with its old id before it has met its cluster
+Until some name resolves, the names themselves serve as addresses, so that the replica knows it has seeds. A
+restored data directory must not reuse its old writer ID before it has contacted its cluster
 (``node/lifecycle/writer_id_check.py``).
 """
 
@@ -33,17 +33,19 @@ class SeedResolver:
         }
         self._lookup_errors: dict[Endpoint, str] = {}
         self._failed: set[Endpoint] = set()
-        """The names of which a lookup has ended with an error."""
+        """Names for which a lookup has failed, as opposed to timed out."""
         self.are_awaited = False
-        """True while the node stays unready until all seeds have answered. Then every name without an
-        address stands for itself, and names are looked up more often."""
+        """True while readiness waits for all seeds to respond.
+
+        Every unresolved name then serves as its own address, and lookups are more frequent.
+        """
 
     def interval_s(self, default_s: float) -> float:
-        """The time until the next look-up."""
+        """Return the delay until the next lookup."""
         return min(default_s, AWAITED_INTERVAL_S) if self.are_awaited else default_s
 
     def addresses(self) -> tuple[Address, ...]:
-        """All addresses of all names, each once, in the order given."""
+        """Return the addresses of all seeds in configured order, without duplicates."""
         addresses: list[Address] = []
         for endpoint in self._endpoints:
             addresses += self._addresses_of(endpoint) or ([endpoint.address] if self.are_awaited else [])
@@ -59,26 +61,24 @@ class SeedResolver:
         ]
 
     def _addresses_of(self, endpoint: Endpoint) -> Sequence[Address]:
-        """Those that were found here, or else by whoever has looked the name up before.
+        """Return the seed's resolved addresses, falling back to the shared DNS cache.
 
-        The start does so, to choose what it advertises. So the first question goes to the address of a seed,
-        not to its name, which would stand for another seed a moment later.
+        Startup fills that cache when it chooses the advertised address. The first request can thus go to the
+        seed's IP address. If it went to the name, the address would look like a different seed a moment
+        later.
         """
         cached = self._resolver.cached(endpoint.host)
         return self._resolved.get(endpoint) or [Endpoint(host, endpoint.port).address for host in cached]
 
     def lookups(self) -> list[tuple[str, Sequence[Address], str]]:
-        """The name of each seed, the addresses behind it, and why the last look-up found none."""
+        """Return ``(name, addresses, last lookup error)`` for each seed."""
         return [
             (str(endpoint), self._resolved.get(endpoint, ()), self._lookup_errors.get(endpoint, ""))
             for endpoint in dict.fromkeys(self._endpoints)
         ]
 
     async def keep_resolved(self, interval_s: float, on_change: Callable[[], None]) -> None:
-        """Look up each name again and again; call ``handle_found`` when one has other addresses than before.
-
-        Never returns.
-        """
+        """Resolve each name periodically until canceled. Call ``on_change`` when its addresses change."""
 
         async def resolve_periodically(endpoint: Endpoint) -> None:
             while True:
@@ -90,7 +90,7 @@ class SeedResolver:
         await asyncio.gather(*(resolve_periodically(endpoint) for endpoint in named_seeds))
 
     async def _resolve(self, endpoint: Endpoint) -> bool:
-        """True if that brought other addresses."""
+        """Resolve one seed. Return True if its addresses changed."""
         try:
             hosts = await self._resolver.resolve(endpoint.host)
         except LookupFailedError as error:

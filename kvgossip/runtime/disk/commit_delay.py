@@ -1,27 +1,27 @@
-"""When the next commit begins: at once, unless more writes are about to come.
+"""An adaptive group-commit delay: postpones the next commit while writes keep arriving.
 
-A commit costs as much processor time as dozens of writes, whatever it holds. Clients that were just answered
-often write again at once. If the next commit begins before they have, they form two groups that take turns on
-the disk, and each write pays for twice as many commits. So after a commit of several rows, the next one waits
-as long as each turn of the event loop brings more. The loop never rests meanwhile: the first turn that brings
-nothing ends the wait. After a commit of one row nothing waits.
+The fixed CPU cost of a commit equals that of dozens of writes. Clients often write again as soon as they get
+a response. If the next commit starts before they do, they split into two alternating groups, which doubles
+the number of commits. After a commit of several rows, the next one therefore waits for as long as each event
+loop iteration brings new input. The loop never sleeps during the delay, because the first idle iteration ends
+it. A single-row commit causes no delay.
 
-The writes are staged when the wait is over. That keeps its turns short, so clients that write at their own
-pace soon leave one empty.
+Writes are staged only after the delay. That keeps iterations short, so an idle one occurs quickly when
+clients write at their own pace.
 
-PostgreSQL has ``commit_delay`` and ``commit_siblings`` for the same purpose, but sleeps for a fixed time.
+PostgreSQL's ``commit_delay`` and ``commit_siblings`` serve the same purpose, but sleep for a fixed time.
 """
 
 ROWS_MIN = 4
 """After a commit of fewer rows there are too few writers to wait for."""
 ROWS_MAX = 128
-"""A commit of this many rows is large enough. More would hold the loop for longer at its end."""
+"""A commit of this many rows is large enough. Completing a larger one would block the loop longer."""
 DELAY_S_MAX = 0.005
-"""No further turn is waited for after this time."""
+"""The upper bound of the delay."""
 
 
 class CommitDelay:
-    """Is told what comes, and asked once in each turn of the loop."""
+    """Decides when the next commit may start. Poll ``may_commit`` once per loop iteration."""
 
     def __init__(self) -> None:
         self._deadline_s: float | None = None
@@ -29,16 +29,16 @@ class CommitDelay:
         self._has_new_input = False
 
     def handle_committed(self, row_count: int, now_s: float) -> None:
-        """A commit has ended. Its answers go out in the next turn."""
+        """Record a finished commit, whose responses are sent in the next loop iteration."""
         self._deadline_s = now_s + DELAY_S_MAX if ROWS_MIN <= row_count < ROWS_MAX else None
         self._has_new_input = True
 
     def record_input(self) -> None:
-        """A write or a frame has come."""
+        """Record the arrival of a client write or a peer frame."""
         self._has_new_input = True
 
     def may_commit(self, write_count: int, now_s: float) -> bool:
-        """True if a commit of ``write_count`` writes may begin. Else ask again in the next turn."""
+        """Return True if a commit of ``write_count`` writes may start in this loop iteration."""
         if (
             self._deadline_s is not None
             and self._has_new_input

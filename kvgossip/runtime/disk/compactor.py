@@ -1,11 +1,11 @@
-"""Gives the space of deleted and overwritten values back to the disk: when that is worth it, or when asked.
+"""Runs compactions, automatically or on request, to reclaim the space of obsolete values.
 
-The store decides what is worth it (``store/rocks/compaction_policy.py``). A compaction runs on a thread, and one at a
-time. An operator who asks while one runs gets another one after it, because the first may have begun before
-the latest deletes. Each has a number, so that whoever asked can wait for the right one.
+The store decides when compaction is worthwhile (``store/rocks/compaction_policy.py``). Compactions run on a
+thread, one at a time. A request made during a compaction schedules another, because the running one may
+predate the latest deletes. Compactions are numbered so that a caller can wait for the one it requested.
 
-After a failure the next one that nobody asked for waits a minute, and twice as long after each further one.
-A damaged file makes all of them fail, and each time the database must be opened again.
+After a failure, automatic compaction backs off exponentially, starting at one minute. A corrupt file makes
+every attempt fail, and each failure forces the database to reopen.
 """
 
 import asyncio
@@ -27,18 +27,18 @@ RETRY_S_MAX = 24 * 3_600.0
 
 @dataclass(frozen=True, slots=True)
 class CompactionResult:
-    """One that has ended. ``error``: why it failed."""
+    """The result of a finished compaction. ``error`` is set if it failed."""
 
     number: int
     duration_s: float
     freed_bytes: int = 0
     disk_bytes: int = 0
-    """What the data takes on the disk now."""
+    """The size of the data on disk after the compaction."""
     error: str | None = None
 
 
 class Compactor:
-    """Compacts one store. One in memory has nothing to free."""
+    """Compacts one store. For an in-memory store, compaction is a no-op."""
 
     def __init__(self, store: Store, log: Callable[[Event], None], tuning: Tuning) -> None:
         self._store = store if isinstance(store, RocksStore) else None
@@ -50,13 +50,13 @@ class Compactor:
         self._freed_bytes = 0
         self._retry_s = RETRY_S
         self._retry_at_s = 0.0
-        """When the next one may begin that nobody asked for."""
+        """The earliest time for the next automatic compaction."""
         self.is_running = False
         self.last: CompactionResult | None = None
 
     @property
     def garbage_bytes(self) -> int:
-        """About how many bytes a compaction would free."""
+        """An estimate of the bytes that a compaction would free."""
         return 0 if self._store is None else self._store.garbage_bytes
 
     def counters(self) -> dict[str, int]:
@@ -64,12 +64,12 @@ class Compactor:
         return {"compactions": self._completed_count, "compaction_freed_bytes": self._freed_bytes}
 
     def request(self) -> int:
-        """Begin a compaction as soon as none runs. Returns its number."""
+        """Schedule a compaction after the running one, if any, and return its sequence number."""
         self._requested.set()
         return self._started_count + 1
 
     async def run(self) -> None:
-        """Compact whenever that is due, as long as the node runs."""
+        """Run requested and automatic compactions until canceled."""
         while True:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._requested.wait(), aligned_delay_s(POLL_INTERVAL_S))
@@ -77,7 +77,7 @@ class Compactor:
             try:
                 if self._requested.is_set() or self._is_due(started_s):
                     await self._compact(started_s)
-            except Exception as error:  # also one of the library: this task lives as long as the node
+            except Exception as error:  # the task must survive any error, including RocksDB's
                 self._handle_failed(started_s, str(error) or repr(error))
 
     def _is_due(self, now_s: float) -> bool:

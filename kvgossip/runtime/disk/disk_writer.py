@@ -1,6 +1,6 @@
-"""The one thread that writes to the store, so that no disk ever blocks the event loop.
+"""The thread that writes to the store, so that commits never block the event loop.
 
-The replica has at most one batch in flight, so this is a thread with a mailbox, not a pool.
+The replica has at most one batch in flight, so a single thread with a queue is enough.
 """
 
 import asyncio
@@ -16,12 +16,12 @@ from kvgossip.store.interface import Batch, Store
 
 
 class StoreWriter:
-    """Performs ``store.write`` for each batch and calls ``report`` on the event loop when it has ended."""
+    """Runs ``store.write`` for each batch, then calls ``on_done`` on the event loop."""
 
     def __init__(
         self, store: Store, on_done: Callable[[Batch, StoreError | None], None], durations_s: Histogram
     ) -> None:
-        """``durations_s`` gets the time that each write took, failed ones included."""
+        """``durations_s`` records the duration of every write, including failed ones."""
         self._store = store
         self._durations_s = durations_s
         self._on_done = on_done
@@ -34,9 +34,10 @@ class StoreWriter:
         self._mailbox.put(batch)
 
     async def stop(self, timeout_s: float) -> bool:
-        """Stop after the last batch, and close the store. False if the disk is not done after ``timeout_s``.
+        """Finish the last batch and close the store. Return False if that exceeds ``timeout_s``.
 
-        The store is closed once the loop has handled the report of the last batch, which still reads it.
+        The store is closed only after the last ``on_done`` callback has run, because the callback reads from
+        it.
         """
         deadline_s = monotonic() + timeout_s
         self._mailbox.put(None)
@@ -51,7 +52,7 @@ class StoreWriter:
             started_s = monotonic()
             error = self._write(batch)
             self._durations_s.observe(monotonic() - started_s)
-            with suppress(RuntimeError):  # the loop is closed: nobody waits for the answer
+            with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
                 self._loop.call_soon_threadsafe(self._on_done, batch, error)
 
     def _write(self, batch: Batch) -> StoreError | None:
@@ -59,12 +60,12 @@ class StoreWriter:
             self._store.write(batch)
         except StoreError as error:
             return error
-        except Exception as error:  # a bug of the store: nobody knows what is on the disk
+        except Exception as error:  # a bug in the store: the state on disk is unknown
             return OutcomeUnknownError(f"the store failed unexpectedly: {error!r}")
         return None
 
 
 async def _join(thread: Thread, deadline_s: float) -> bool:
-    """Wait until ``thread`` ends. False if it still runs at ``deadline_s``."""
+    """Wait for ``thread`` to exit. Return False if it is still running at ``deadline_s``."""
     await asyncio.to_thread(thread.join, max(deadline_s - monotonic(), 0.0))
     return not thread.is_alive()

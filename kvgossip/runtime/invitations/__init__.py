@@ -1,1 +1,1 @@
-"""How one more machine gets the secret of a cluster."""
+"""Single-use invitations, which a new node redeems to obtain the cluster secret."""

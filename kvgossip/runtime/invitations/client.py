@@ -1,6 +1,6 @@
-"""What a machine asks the node that has invited it. ``security/invitation.py`` has the exchange.
+"""The client side of the invitation protocol, which ``security/invitation.py`` specifies.
 
-It blocks, because it comes before the start of a node: without the secret there is nothing to start.
+It uses blocking I/O because it runs before the node, which cannot start without the secret.
 """
 
 import json
@@ -20,7 +20,7 @@ from kvgossip.security.tls.certificate import channel_binding, peer_certificate_
 
 CONNECT_TIMEOUT_S = 3.0
 RESPONSE_TIMEOUT_S = 10.0
-"""Longer than a slow disk takes for three syncs."""
+"""Long enough for three fsyncs on a slow disk."""
 _RESPONSE_BYTES_MAX = 256 << 10
 _CLOSED_MESSAGE = (
     "it closed the connection without a response; try again, and if it uses --tls-ca, give this node"
@@ -29,29 +29,29 @@ _CLOSED_MESSAGE = (
 
 
 class InviterUnreachableError(InvitationError):
-    """The node that invites did not answer. Ask again: the invitation may still be open."""
+    """The inviting node did not respond. The invitation may still be valid, so a retry is safe."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinCredentials:
-    """What a machine needs to be a member."""
+    """Everything that a new node needs to join the cluster."""
 
     cluster: str
     secret: bytes = field(repr=False)
     """The content of a secret file."""
     seeds: tuple[str, ...]
-    """Members, the one that has invited first."""
+    """Addresses of members, starting with the inviting node."""
 
 
 class InvitationClient:
-    """A connection to the node that has made an invitation. It has proven that."""
+    """An authenticated connection to the node that issued an invitation."""
 
     def __init__(
         self, invitation: Invitation, address: str, context: ssl.SSLContext, *, is_new: bool = False
     ) -> None:
-        """Connect to ``address``, and ask who is there. ``is_new``: let the node log the invitation.
+        """Connect to ``address`` and authenticate the node. With ``is_new``, it logs the invitation.
 
-        Raises ``NotReachedError``, ``InvitationError`` or ``EndpointError``.
+        Raises ``InviterUnreachableError``, ``InvitationError`` or ``EndpointError``.
         """
         self.address = Endpoint.parse_remote(address).address
         self._invitation = invitation
@@ -65,7 +65,7 @@ class InvitationClient:
             ) from None
         except (OSError, UnicodeError) as error:
             raise InviterUnreachableError(connect_failure_reason(error)) from None
-        self._connection.auto_open = 0  # another connection could lead to somebody else
+        self._connection.auto_open = 0  # a reconnect could reach a different server
         self._connection.sock.settimeout(RESPONSE_TIMEOUT_S)
         self._certificate_hash = peer_certificate_hash(self._connection.sock).hex()
         self._binding = channel_binding(self._connection.sock).hex()
@@ -77,7 +77,7 @@ class InvitationClient:
         self.node, self.cluster = str(document.get("node")), str(document.get("cluster"))
 
     def redeem(self, applicant_id: str, node: str) -> JoinCredentials:
-        """Use the invitation. Raises ``NotReachedError`` or ``InvitationError``."""
+        """Redeem the invitation. Raises ``InviterUnreachableError`` or ``InvitationError``."""
         document = self._request({"applicant": applicant_id, "node": node})
         seeds = document.get("seeds")
         other_seeds = seeds if isinstance(seeds, list) else []
@@ -91,7 +91,7 @@ class InvitationClient:
         self._connection.close()
 
     def _request(self, fields: Mapping[str, object]) -> dict[str, object]:
-        """The answer to a question, if it comes from the node that invites, and nobody sits between."""
+        """Send a signed request. Return the response if it is authentic and TLS was not intercepted."""
         invitation = self._invitation
         body = json.dumps(
             {**fields, "certificate": self._certificate_hash, "binding": self._binding}
@@ -128,9 +128,9 @@ class InvitationClient:
 def connect_to_inviter(
     invitation: Invitation, context: ssl.SSLContext, *, is_new: bool = False
 ) -> InvitationClient:
-    """Find the node that invites at one of the addresses of ``invitation``.
+    """Try each address of ``invitation`` until one leads to the inviting node.
 
-    Raises ``InvitationError``; if no address leads to any node, a ``NotReachedError``.
+    Raises ``InviterUnreachableError`` if no address responds, and ``InvitationError`` for other failures.
     """
     reasons, all_unreachable = [], True
     for address in invitation.addresses:

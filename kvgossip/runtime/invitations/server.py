@@ -1,8 +1,8 @@
-"""How a node answers whoever has an invitation: ``POST /v1/peer/invitations/ID`` on its port for nodes.
+"""The server side of the invitation protocol: ``POST /v1/peer/invitations/ID`` on the peer port.
 
-``security/invitation.py`` has the exchange. Only who proves the key of an invitation gets an answer; to all
-others the port behaves as if there were none. Without TLS there is no answer either, because the last one has
-the secret.
+``security/invitation.py`` specifies the protocol. Unless a request proves knowledge of the invitation's key,
+the port behaves as if the endpoint did not exist. The same applies without TLS, because the final response
+contains the cluster secret.
 """
 
 import asyncio
@@ -36,9 +36,8 @@ from kvgossip.security.tls.certificate import accepted_certificate_hash, channel
 INVITATIONS_PATH = "/v1/peer/invitations/"
 PROOF_HEADER = "Kvgossip-Proof"
 REQUEST_BYTES_MAX = 4_096
-"""The largest question with an invitation that is read."""
 SEEDS_MAX = 16
-"""How many members a newcomer is told of. It learns of the others from them."""
+"""The number of member addresses sent to a new node. It discovers the rest through gossip."""
 TLS_INTERCEPTED = (
     "something between the two hosts intercepts TLS, so the secret was not sent: let them connect directly"
 )
@@ -46,17 +45,17 @@ TLS_INTERCEPTED = (
 
 @dataclass(frozen=True, slots=True)
 class InviterInfo:
-    """What a node hands out to the machines that it has invited."""
+    """The information that this node gives to invited nodes."""
 
     node: str
     cluster: str
     secret_file: Path
     members: Callable[[], Sequence[Address]]
-    """Other members, by the addresses that they advertise."""
+    """Returns the advertised addresses of the other members."""
 
 
 class InvitationServer:
-    """Answers on the port for nodes. ``report`` logs what became of an invitation, never its key."""
+    """Handles invitation requests. ``report`` logs their outcomes, but never an invitation's key."""
 
     def __init__(self, data_dir: Path, inviter: InviterInfo, report: ReportEvent) -> None:
         self._store = InvitationStore(data_dir)
@@ -64,7 +63,7 @@ class InvitationServer:
         self._report = report
 
     async def handle_request(self, request: web.BaseRequest) -> web.Response | None:
-        """None if the request does not prove that it has an invitation of this node."""
+        """Return the response, or None if the request is not signed with a known invitation."""
         id_ = request.path.removeprefix(INVITATIONS_PATH)
         certificate_hash = accepted_certificate_hash(request.get_extra_info)
         binding = channel_binding(request.get_extra_info("ssl_object"))
@@ -95,7 +94,7 @@ class InvitationServer:
     async def _reply(
         self, issued: IssuedInvitation, fields: dict[str, object], host: str
     ) -> tuple[int, dict[str, object]]:
-        """The status and the document of the answer to a question that is proven."""
+        """Return the HTTP status and JSON body for an authenticated request."""
         if fields.get("is_new") is True:  # from `kvgossip invite`
             self._report("invitation-made", {"id": issued.id, "ends": int(issued.expires_s)})
         applicant_id = fields.get("applicant")
@@ -108,14 +107,14 @@ class InvitationServer:
     async def _redeem(
         self, issued: IssuedInvitation, applicant_id: str, name: str, host: str
     ) -> tuple[int, dict[str, object]]:
-        """Hand out the secret, if this applicant is the first that asks for it."""
+        """Return the secret if this applicant is the first to redeem the invitation."""
         try:
             secret = await asyncio.to_thread(read_secret_file, self._inviter.secret_file)
         except SecretFileError as error:
             return self._reject(issued, host, f"the secret of {self._inviter.node} {error}")
         redemption = Redemption(applicant_id, time(), name, host)
         current = await asyncio.to_thread(self._store.redeem, issued.id, redemption)
-        if current is None:  # somebody has deleted the file a moment ago
+        if current is None:  # the file was deleted concurrently
             current = replace(issued, is_revoked=True)
         if not current.is_redeemable_by(applicant_id, redemption.at_s):
             hint = f"run `kvgossip invite` again on {self._inviter.node}"
@@ -137,7 +136,7 @@ class InvitationServer:
 
 
 def _parse_body(body: bytes) -> dict[str, object]:
-    """Raises ``ValueError``."""
+    """Parse a JSON object. Raises ``ValueError``."""
     with suppress(RecursionError):
         document = json.loads(body)
         if isinstance(document, dict):
@@ -146,15 +145,15 @@ def _parse_body(body: bytes) -> dict[str, object]:
 
 
 def _is_relayed(fields: dict[str, object], *, certificate_hash: bytes, binding: bytes) -> bool:
-    """True if the newcomer sees another certificate or TLS session than this node.
+    """Return True if the client sees a different certificate or TLS session than this node.
 
-    Release 0.3.0 sends no channel binding. A relay cannot remove one, because the question is proven.
+    Release 0.3.0 sends no channel binding. A relay cannot strip the binding, because the request is signed.
     """
     is_other_session = "binding" in fields and fields["binding"] != binding.hex()
     return is_other_session or fields.get("certificate") != certificate_hash.hex()
 
 
 def _node_name(fields: dict[str, object]) -> str:
-    """What the newcomer calls itself, so that it can be shown."""
+    """Return the new node's self-reported name, sanitized for display."""
     name = str(fields.get("node", ""))[:NODE_NAME_CHARS_MAX]
     return name if name.isprintable() else ""

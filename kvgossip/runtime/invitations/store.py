@@ -1,15 +1,14 @@
-"""The invitations of a node: one file each in ``DIR/invitations``, where ``DIR`` is its data directory.
+"""Stores a node's invitations as files in the ``invitations`` subdirectory of its data directory.
 
-    ID                an invitation that nobody has used; it may have ended
-    ID.APPLICANT      it was used, by this applicant number
-    ID.taken-back     the operator does not want it any more
+    ID                not redeemed, but possibly expired
+    ID.APPLICANT      redeemed by the node with this applicant ID
+    ID.taken-back     revoked by the operator
 
-To use one or to take it back is to rename its file. Only one caller can do that, so an invitation is used
-once, whoever asks at the same time, and whatever crashes. The new name is on the disk before anybody gets the
-secret.
+Redeeming or revoking an invitation renames its file. Only one rename can succeed, so an invitation is used at
+most once despite concurrent requests and crashes. The rename is durable before the secret is sent.
 
-``kvgossip invite`` and the node work on the same files, and need no other way to talk about them. So who may
-read the directory of a node may invite, and nobody else.
+``kvgossip invite`` and the node share invitations only through these files. Access to the data directory is
+therefore what authorizes a user to invite.
 """
 
 import os
@@ -30,24 +29,24 @@ from kvgossip.security.invitation import (
 from kvgossip.store.rocks.files import INVITATIONS
 
 OPEN_MAX = 256
-"""Invitations that are open at a time."""
+"""The maximum number of invitations that are open at the same time."""
 _REVOKED_SUFFIX = "taken-back"
 _READ_ATTEMPTS = 5
-"""How often a file is looked for that changes its name meanwhile. It does so at most twice."""
+"""A file may be renamed between listing and reading it, but at most twice."""
 
 
 class InvitationStore:
-    """The invitations of the node with this data directory. Every method raises ``OSError`` if it must."""
+    """The invitations in one data directory. Every method may raise ``OSError``."""
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / INVITATIONS
         self._redeem_lock = Lock()
-        """Who used an invitation is written after the rename. Whoever loses is to be told that name."""
+        """The redeemer's name is written after the rename. The lock lets the loser of a race report it."""
 
     def issue(self, now_s: float, ttl_s: float) -> IssuedInvitation:
-        """A new invitation. Also deletes the files of those that nobody needs to know any more.
+        """Create an invitation, and delete those past their retention period.
 
-        Raises ``InvitationError`` if there are too many.
+        Raises ``InvitationError`` if too many are open.
         """
         self._create_directory()
         self._delete_stale(now_s)
@@ -61,22 +60,22 @@ class InvitationStore:
         return issued
 
     def find(self, id_: str) -> IssuedInvitation | None:
-        """None if this node does not know the invitation."""
+        """Return the invitation with this ID, or None if it is unknown."""
         for _ in range(_READ_ATTEMPTS):
             name = next((name for name in self._file_names() if _id_of(name) == id_), None)
             if name is None:
                 return None
-            with suppress(FileNotFoundError):  # it has got another name
+            with suppress(FileNotFoundError):  # renamed concurrently
                 return self._read(name)
         return None
 
     def redeem(self, id_: str, redemption: Redemption) -> IssuedInvitation | None:
-        """Use an open invitation, unless somebody else was faster. Returns what then became of it."""
+        """Redeem the invitation if it is still open, and return its resulting state."""
         with self._redeem_lock:
             return self._redeem(id_, redemption)
 
     def revoke(self, id_: str) -> IssuedInvitation | None:
-        """Let nobody use an invitation any more. Returns what then became of it."""
+        """Revoke the invitation if it is unused, and return its resulting state."""
         if not is_invitation_id(id_):
             return None
         with suppress(FileNotFoundError):
@@ -85,7 +84,7 @@ class InvitationStore:
         return self.find(id_)
 
     def all(self) -> list[IssuedInvitation]:
-        """Every invitation that is remembered, the newest first."""
+        """Return all stored invitations, newest first."""
         invitations = []
         for name in self._file_names():
             with suppress(FileNotFoundError):
@@ -108,7 +107,7 @@ class InvitationStore:
         return issued.with_redemption(redemption)
 
     def _create_directory(self) -> None:
-        """For its owner alone. If root makes it, it belongs to the owner of the data directory."""
+        """Create a private directory. If running as root, assign it to the data directory's owner."""
         if self._path.exists():
             return
         self._path.mkdir(mode=0o700, exist_ok=True)
@@ -125,7 +124,7 @@ class InvitationStore:
                     (self._path / name).unlink()
 
     def _file_names(self) -> Iterator[str]:
-        """The files of invitations."""
+        """Yield the names of invitation files, skipping any other files."""
         try:
             names = os.listdir(self._path)
         except FileNotFoundError:
@@ -138,7 +137,7 @@ class InvitationStore:
                 yield name
 
     def _read(self, name: str) -> IssuedInvitation | None:
-        """None if the file is garbled: then the invitation counts as unknown."""
+        """Read an invitation file. Return None if it is corrupt, so that it counts as unknown."""
         id_, _, suffix = name.partition(".")
         raw = (self._path / name).read_bytes()
         with suppress(InvitationError):

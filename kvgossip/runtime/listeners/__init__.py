@@ -1,1 +1,1 @@
-"""What all client ports share: accepting connections, and ending them in order."""
+"""Code shared by the HTTP and Redis ports: accepting connections and closing them gracefully."""

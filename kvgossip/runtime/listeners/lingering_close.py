@@ -1,15 +1,14 @@
-"""The end of a connection, in steps, so that no request that is on its way resets it.
+"""Lingering close: shuts down a connection in stages, so that a late request cannot reset it.
 
-A kernel sends a reset if data comes for a closed socket, or if a socket is closed while data waits in it. A
-client may then lose even an answer that it has already got. So a node first closes its sending side alone,
-and goes on to read, and to drop, what the client still sends. It closes the socket when the client has closed
-its side too, or after a while.
+The kernel sends a reset if data arrives for a closed socket, or if a socket is closed with unread data. The
+reset can discard a response that the client has received but not read. The node therefore half-closes the
+connection and discards further input. It closes the socket when the client does, or after a timeout.
 
-A transport with TLS cannot close one side. But its ``close`` sends all that waits and the end of TLS, and
-then reads and drops what comes until the client ends TLS too. Of what the transport below it holds, nothing
-is known. So such a connection is cut only once two looks have shown that the client's kernel has all: if more
-had waited, the loop would have sent it between them. asyncio's transport breaks off if anything comes behind
-the end of TLS. There the end waits until the client is quiet.
+A TLS transport cannot half-close. Its ``close`` flushes pending data, sends ``close_notify`` and discards
+input until the client does the same. The buffer of the underlying transport is not visible, so the connection
+is aborted only after two consecutive polls show that the client has acknowledged everything. Any buffered
+data would have been sent between them. Unlike uvloop's transport, asyncio's aborts if data arrives after
+``close_notify``, so there the shutdown waits until the client stops sending.
 
 Source: RFC 9112, sections 9.6 and 9.8.
 """
@@ -20,12 +19,12 @@ from selectors import EVENT_READ, DefaultSelector
 from kvgossip.runtime.transport import tcp
 
 UNREAD_TIMEOUT_S = 60.0
-"""How long a client may take to read the last bytes of its last answer."""
+"""How long a client may take to read the rest of its final response."""
 _POLL_INTERVAL_S = 0.05
 
 
 class LingeringClose:
-    """A connection whose sending side was closed behind its last answer. ``stop`` it when it is lost."""
+    """Closes a connection after its final response. Call ``stop`` when the connection is lost."""
 
     def __init__(self, transport: asyncio.Transport, *, linger_s: float) -> None:
         self._transport = transport
@@ -46,7 +45,7 @@ class LingeringClose:
         self._timer.cancel()
 
     def has_unsent(self) -> bool:
-        """True if the client has not read enough to make room for the rest of its answers."""
+        """Return True if response data may still be buffered because the client is slow to read."""
         if self._transport.get_write_buffer_size():
             return True
         if not self._is_tls:
@@ -87,7 +86,7 @@ class LingeringClose:
 
 
 def has_unread(transport: asyncio.Transport) -> bool:
-    """True if something has come from the client that the event loop has not read yet."""
+    """Return True if the socket holds client data that the event loop has not read yet."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.fileno() < 0:
         return False

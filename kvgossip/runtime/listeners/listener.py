@@ -1,4 +1,4 @@
-"""A port for clients, with or without TLS, from its start to the orderly end of all its connections."""
+"""A listener for client connections, with optional TLS and graceful shutdown."""
 
 import asyncio
 import socket
@@ -12,25 +12,25 @@ from kvgossip.security.tls.acceptor import TlsAcceptor
 from kvgossip.security.tls.contexts import PortTls
 
 CONNECTIONS_MAX = 1_000
-"""Of one port, not counting those that follow changes."""
+"""The connection limit per port, excluding watch connections."""
 RECLAIM_AFTER_S = 1.0
-"""A connection that was used more recently than this is not closed for a new one."""
+"""How long a connection must be idle before it can be evicted to admit a new one."""
 HEAD_TIMEOUT_S = 12.0
-"""How long a handshake or the head of a request may take."""
+"""The timeout for a TLS handshake or for receiving request headers."""
 LINGER_S = 1.0
-"""How long what a client still sends is read and dropped after the last response."""
+"""How long client input is read and discarded after the final response."""
 SHUTDOWN_LINGER_S = 0.2
-"""The same for a node that stops: as long as a request may be on its way."""
+"""The linger time during shutdown: just long enough for a request in transit to arrive."""
 SHUTDOWN_TIMEOUT_S = 3.0
 """The time that requests in flight have left when the listener closes."""
 RESERVED_FILES = 2 * CONNECTIONS_MAX
-"""Files that watches leave to other connections, to the database and to other nodes."""
+"""File descriptors that watches must leave for other connections, the database and peers."""
 WATCHES_MIN = 64
 FILES_UNLIMITED = 1 << 16
 
 
 class ConnectionManager(Protocol):
-    """The connections of one port. A call makes the protocol for a new one."""
+    """Tracks the connections of one port, and acts as its asyncio protocol factory."""
 
     def __call__(self) -> asyncio.Protocol: ...
 
@@ -40,13 +40,13 @@ class ConnectionManager(Protocol):
     def begin_shutdown(self) -> None: ...
 
     async def close_when_idle(self) -> None:
-        """Close each connection once it is idle. Returns when no client needs one any more."""
+        """Close each connection as it becomes idle, and return when none is in use."""
 
     def abort(self) -> None: ...
 
 
 class ClientListener:
-    """Serves one port until it is closed. ``acceptor`` accepts from ``listening``."""
+    """Serves one port until it is closed."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ async def listen(
     *,
     tls_required_response: bytes,
 ) -> ClientListener:
-    """Serve a socket that listens already. ``without_tls`` is the response to a client that omits TLS."""
+    """Serve a listening socket. Plaintext clients get ``tls_required_response`` if TLS is required."""
     if tls is None:
         server = await asyncio.get_running_loop().create_server(
             connections, sock=listen_socket, backlog=BACKLOG
@@ -113,8 +113,8 @@ async def listen(
 
 
 def watches_max() -> int:
-    """How many connections of one port may follow changes, given how many files this process may open."""
-    import resource  # Windows has none
+    """Return the limit on watch connections per port, derived from the file descriptor limit."""
+    import resource  # not available on Windows
 
     soft_limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return max(

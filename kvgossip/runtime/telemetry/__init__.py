@@ -1,1 +1,1 @@
-"""What a node tells of itself: log lines, histograms, vital signs and traces."""
+"""Observability: structured logs, metrics, resource usage, traces and the event loop watchdog."""

@@ -1,8 +1,8 @@
-"""Log lines on stderr: one for each change of state. JSON for machines, and text if stderr is a terminal.
+"""Structured logging to stderr, one line per state change: JSON, or text on a terminal.
 
-A thread writes them, because whoever reads our stderr may stop reading, and a node must go on all the same.
-The lines that wait are bounded, and so are the lines of one event (a burst of ``BURST``, then one a second),
-so that a hostile peer cannot fill a disk; what was left out is counted in the next line.
+A background thread writes the lines, so that a blocked stderr cannot stall the node. The queue is bounded.
+Each event name is rate-limited to a burst of ``BURST`` lines and then one per second, so that a hostile peer
+cannot fill the disk. The next line of that event reports the suppressed count as ``left_out``.
 """
 
 import json
@@ -118,8 +118,10 @@ _EVENTS_BY_LEVEL = {
         "waiting-for-seeds",
     ),
 }
-"""Every event by what its reader must do: an error needs a person now, a warning should be looked at, and the
-rest is the course of things. A test finds events that are missing here."""
+"""An error needs immediate attention, a warning should be investigated, and the rest is normal operation.
+
+A test checks that no event is missing here.
+"""
 _LEVELS = {name: level for level, names in _EVENTS_BY_LEVEL.items() for name in names}
 
 
@@ -129,7 +131,7 @@ def level_of(event_name: str) -> Level:
 
 @dataclass(slots=True)
 class _RateLimit:
-    """How many lines of one event may still be written, and how many were not."""
+    """A token bucket for one event name, with the count of suppressed lines."""
 
     tokens: float
     refilled_s: float
@@ -152,7 +154,7 @@ class Log:
         self._thread.start()
 
     def name_cluster(self, cluster: str) -> None:
-        """Name the cluster in each line from now on."""
+        """Include the cluster name in all further lines."""
         self._context = {**self._context, "cluster": cluster}
 
     def write(self, event: Event, level: Level | None = None) -> None:
@@ -176,15 +178,15 @@ class Log:
             self._rate_limits[event.name].suppressed += suppressed + 1
 
     def close(self) -> None:
-        """Write what waits, for ``CLOSE_TIMEOUT_S`` at most."""
+        """Flush the queued lines, waiting at most ``CLOSE_TIMEOUT_S``."""
         try:
             self._lines.put_nowait(None)
         except Full:
-            return  # nobody reads
+            return  # the stream is blocked
         self._thread.join(CLOSE_TIMEOUT_S)
 
     def _admit(self, name: str) -> int | None:
-        """How many lines of this event were left out before this one; None to leave it out, too."""
+        """Return None to suppress this line, or else the number of lines suppressed before it."""
         now_s = monotonic()
         limit = self._rate_limits.setdefault(name, _RateLimit(BURST, now_s))
         limit.tokens = min(BURST, limit.tokens + now_s - limit.refilled_s)
@@ -211,7 +213,7 @@ class Log:
         return f"{ts} {level.value:7} {name} {formatted}".rstrip()
 
     def _level(self, name: str, fields: dict[str, str | int]) -> Level:
-        """The level of an event whose writer has given none."""
+        """Return the default level of an event."""
         return Level.WARNING if name == "node-left" and fields.get("unshared") else level_of(name)
 
     def _emit(self, level: Level, line: str) -> None:
@@ -223,12 +225,12 @@ class Log:
         while (queued := self._lines.get()) is not None:
             try:
                 self._emit(*queued)
-            except (OSError, ValueError):  # stderr is closed: nobody reads
+            except (OSError, ValueError):  # stderr is closed
                 return
 
 
 class LogHandler(logging.Handler):
-    """Brings what libraries say through ``logging`` into the same lines."""
+    """Forwards warnings and errors from the ``logging`` module to the node's log."""
 
     def __init__(self, log: Log) -> None:
         super().__init__(logging.WARNING)
@@ -259,6 +261,6 @@ def _is_write_after_reset(record: logging.LogRecord) -> bool:
 
 
 def _printable(value: str | int) -> str:
-    """On one line, and without what moves a terminal's cursor."""
+    """Escape line breaks and terminal control characters."""
     text = str(value)
     return text if text.isprintable() else repr(text)

@@ -1,28 +1,27 @@
-"""How late this node does what it planned: a sign that it gets too little processor time.
+"""Estimates event loop lag, which indicates that the node is short of CPU time.
 
-A node on a starved machine must not do more work because it is late. Nor may it take lateness, its own or
-that of its peers, for their absence.
+The transport uses it to back off on an overloaded host. Lag must not cause extra work, and a slow node or
+peer must not be mistaken for an unreachable one.
 """
 
 from time import process_time
 
 DECAY_FACTOR = 0.9
-"""The share of an old lateness that is left at the next check."""
 
 
 class LoopLag:
-    """Recent lateness: it rises at once, and decays by 10 % per check."""
+    """A decaying maximum of timer delays: it rises immediately, and falls by 10% per sample."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
 
     def record(self, lag_s: float) -> None:
-        """Something was done ``late_s`` after it was due."""
+        """Record that a timer fired ``lag_s`` after its deadline."""
         self.seconds = max(lag_s, DECAY_FACTOR * self.seconds)
 
 
 class CpuStarvation(LoopLag):
-    """The part of recent lateness that this process's own work does not explain."""
+    """The portion of loop lag that this process's own CPU time does not explain."""
 
     def __init__(self) -> None:
         super().__init__()

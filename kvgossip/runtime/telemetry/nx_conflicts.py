@@ -1,9 +1,9 @@
-"""Counts the create-if-absent writes of this node that lost against those of another node.
+"""Counts this node's create-if-absent writes that lost to a concurrent one on another node.
 
-Redis users build locks on ``SET NX``, which succeeds on two nodes at once here. A last-write-wins value does
-not record what its writer had seen, so such a value is stored with ``NX_CONTENT_TYPE``. If one of another
-node replaces a live one of this node, the other node had not seen it. A field of a map needs no such mark,
-because its concurrent writes are siblings.
+Redis users build locks on ``SET NX``, but here it can succeed on two nodes at once. An LWW register does not
+record what its writer had seen, so NX values are tagged with ``NX_CONTENT_TYPE``. If a remote NX value
+replaces a live local one, the two writes must have been concurrent. Map fields need no tag, because their
+concurrent writes become siblings.
 """
 
 from collections import OrderedDict
@@ -35,10 +35,10 @@ class NxConflicts:
         self.lost_count = 0
         self._log = log
         self._tracked: OrderedDict[Key, tuple[Dot, int]] = OrderedDict()
-        """The write, and when its value expires."""
+        """The dot and expiry time of each tracked write."""
 
     def track(self, key: Key, dot: Dot, expires_ms: int) -> None:
-        """Call this when the write is durable."""
+        """Start tracking an NX write. Call this once it is durable."""
         self._tracked[key] = dot, expires_ms
         if len(self._tracked) > TRACKED_MAX:
             self._tracked.popitem(last=False)

@@ -1,4 +1,4 @@
-"""Measures what only the runtime can see of a node: its processor, its memory, its disk, and its stalls."""
+"""Samples the node's CPU use, memory, free disk space and event loop stalls for its health report."""
 
 import os
 import time
@@ -15,15 +15,18 @@ from kvgossip.store.rocks.limits import free_bytes
 DISK_FULL = "disk-full"
 LOOP_STALLED = "loop-stalled"
 STALL_REPORTED_S = 30.0
-"""How long a stall of the event loop stays a trouble. A change of troubles is news for all members, and on a
-starved machine stalls come and go all the time."""
+"""How long a stall is reported as a health problem.
+
+This prevents flapping: every health change is gossiped to all members, and an overloaded host stalls
+frequently.
+"""
 
 
 class ResourceMeter:
-    """Reads the vitals from time to time. Rates are averages since the last reading."""
+    """Samples resource usage on demand. Rates are averages since the previous sample."""
 
     def __init__(self, data_dir: Path | None, count_stalls: Callable[[], int]) -> None:
-        """``count_stalls``: how often the event loop has stood still since the start."""
+        """``count_stalls`` returns the number of event loop stalls since startup."""
         self.is_stopping = False
         self._data_dir = data_dir
         self._count_stalls = count_stalls
@@ -33,7 +36,7 @@ class ResourceMeter:
         self._sampled_s = time.monotonic()
 
     def read(self) -> Vitals:
-        """Read them now. A stall stays a trouble for ``STALL_TOLD_S``, although the loop runs again."""
+        """Take a sample. A stall is reported for ``STALL_REPORTED_S``, even after the loop recovers."""
         cpu_s, now_s, stalls = time.process_time(), time.monotonic(), self._count_stalls()
         cpu_fraction = (cpu_s - self._cpu_s) / max(now_s - self._sampled_s, 0.001)
         self._cpu_s, self._sampled_s = cpu_s, now_s

@@ -16,7 +16,7 @@ _FLUSH_S = 1.0
 
 
 class VisibilityTrace:
-    """Appends to a file, which has the lines once ``keep_flushed`` or ``close`` has written them."""
+    """A buffered, append-only trace file. ``flush_periodically`` and ``close`` flush it."""
 
     def __init__(self, path: Path) -> None:
         """Raises ``OSError``."""
@@ -27,7 +27,7 @@ class VisibilityTrace:
         self._file.write("".join([str(dot) + suffix for dot in dots]))
 
     async def flush_periodically(self) -> None:
-        """Write what was noted, every second. Never returns."""
+        """Flush the buffer every second until canceled."""
         while True:
             await asyncio.sleep(_FLUSH_S)
             with suppress(OSError):

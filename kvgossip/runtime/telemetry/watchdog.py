@@ -1,11 +1,11 @@
-"""Notices when the event loop stands still, and says where.
+"""Detects event loop stalls, and logs the stack of the code that blocks the loop.
 
-The loop beats a few times a second, and how late each beat comes is its lag. A thread looks at the last beat:
-when the loop has been silent for ``STALL_S`` the log gets one line with the stack of the loop's thread, which
-shows what holds the loop at that moment. If the thread itself overslept (the process was frozen, or something
-held the interpreter lock), it logs nothing. The late beat still shows in the lag.
+A heartbeat timer runs on the loop several times per second, and its delay is recorded as loop lag. A monitor
+thread logs the loop thread's stack once if no heartbeat has run for ``STALL_S``. If the monitor was delayed
+too, because the process was frozen or the GIL was held, it logs nothing. The delay still shows in the lag
+histogram.
 
-Being woken is most of what an idle node costs. So an idle one beats less often, and notices a stall later.
+Wakeups dominate the cost of an idle node, so it uses a slower heartbeat and detects stalls later.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from kvgossip.runtime.telemetry.metrics import Histogram
 HEARTBEAT_S = 0.25
 IDLE_HEARTBEAT_S = 1.0
 IDLE_CPU_FRACTION = 0.02
-"""A node is idle if it has used less than this share of a core since the last beat."""
+"""A node is idle if it has used less than this fraction of a core since the last heartbeat."""
 CHECK_S = 0.5
 STALL_S = 1.0
 STACK_LINES_MAX = 40
@@ -39,7 +39,7 @@ class Watchdog:
         self._last_heartbeat_s = monotonic()
         self._due_s = self._last_heartbeat_s
         self._cpu_s = 0.0
-        """The processor time of this process at the last beat."""
+        """The process's CPU time at the last heartbeat."""
         self._timer: asyncio.TimerHandle | None = None
         self._loop_thread_id = 0
         self._stopped = threading.Event()
@@ -47,7 +47,7 @@ class Watchdog:
 
     @property
     def silent_s(self) -> float:
-        """How long ago the last beat was, or would have been on a node that is not idle."""
+        """The time since the last heartbeat, discounting the longer interval of an idle node."""
         return max(monotonic() - self._due_s + HEARTBEAT_S, 0.0)
 
     def start(self) -> None:

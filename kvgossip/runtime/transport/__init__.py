@@ -1,1 +1,10 @@
-"""Connections between nodes: opened, proven, encrypted, and watched."""
+"""The peer transport: one authenticated, optionally encrypted WebSocket link per pair of nodes.
+
+Start with these modules:
+
+* ``transport.py``: the peer table, and sending frames by address.
+* ``dial_scheduler.py``: when to connect and reconnect.
+* ``link_opener.py`` and ``handshake.py``: mutual authentication and simultaneous connects.
+* ``link.py`` and ``send_queue.py``: an open connection, its keepalive and its priority lanes.
+* ``websocket.py``: the socket interface over aiohttp, with its client and server beside it.
+"""

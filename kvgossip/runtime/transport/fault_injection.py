@@ -1,8 +1,8 @@
-"""Fault injection between this node and named peers: frames vanish, as behind a firewall that drops.
+"""Injects network partitions by silently dropping frames, as a firewall would.
 
-It sits below the protocol and above the socket. Frames to a cut peer are dropped silently, frames from one
-are shown to nobody, and a handshake with one hangs. So the replica, and a person who watches it, see what a
-cut network shows. Exists only in a node started with ``--allow-faults``.
+The filter sits between the protocol and the socket. Frames to and from the selected peers are discarded, and
+handshakes with them hang. To the replica and the operator, this looks like a real partition. It is enabled
+only by ``--allow-faults``.
 """
 
 from collections.abc import Iterable
@@ -14,17 +14,17 @@ from kvgossip.model.ids import Address
 
 @dataclass(slots=True)
 class Faults:
-    """Which peers are cut off, by the address that they advertise, and what that has dropped so far."""
+    """The blocked peers, by advertised address, and counts of the dropped traffic."""
 
     _to: frozenset[Address] = field(default=frozenset())
     _from: frozenset[Address] = field(default=frozenset())
     _heal_at_s: float | None = None
-    """When everything heals by itself, on the monotonic clock."""
+    """The monotonic time at which all faults are removed automatically."""
     _changed_at_ms: float | None = None
     frames_dropped_to: int = 0
     frames_dropped_from: int = 0
     handshakes_dropped: int = 0
-    """Handshakes that hung, for a while or for good."""
+    """Handshakes that were blocked, temporarily or until they timed out."""
 
     @property
     def dropping_to(self) -> frozenset[Address]:
@@ -38,7 +38,7 @@ class Faults:
 
     @property
     def heals_in_s(self) -> float | None:
-        """None if the peers stay cut off until somebody heals them."""
+        """The time until the faults are removed automatically, or None if they are permanent."""
         self._heal_if_due()
         return None if self._heal_at_s is None else self._heal_at_s - monotonic()
 
@@ -51,30 +51,30 @@ class Faults:
     def replace(
         self, *, to: Iterable[Address], from_: Iterable[Address], duration_s: float | None = None
     ) -> None:
-        """Cut off exactly these peers from now on; two empty lists heal everything. The counters stay.
+        """Replace the sets of blocked peers, keeping the counters. Empty sets heal the partition.
 
-        ``for_s``: heal everything after this many seconds.
+        With ``duration_s``, it heals automatically after that many seconds.
         """
         self._heal_if_due()
         self._set_rules(frozenset(to), frozenset(from_), ago_s=0.0)
         self._heal_at_s = None if duration_s is None else monotonic() + duration_s
 
     def drops_to(self, peer: Address) -> bool:
-        """True if a frame to ``peer`` must vanish; then it is counted."""
+        """Return True, and count the drop, if a frame to ``peer`` must be dropped."""
         if peer not in self.dropping_to:
             return False
         self.frames_dropped_to += 1
         return True
 
     def drops_from(self, peer: Address) -> bool:
-        """True if a frame from ``peer`` must vanish; then it is counted."""
+        """Return True, and count the drop, if a frame from ``peer`` must be dropped."""
         if peer not in self.dropping_from:
             return False
         self.frames_dropped_from += 1
         return True
 
     def is_partitioned_from(self, peer: Address) -> bool:
-        """True if a handshake with ``peer`` must hang: it needs both directions, and one is cut."""
+        """Return True if either direction to ``peer`` is blocked, so that a handshake must hang."""
         return peer in self.dropping_to or peer in self.dropping_from
 
     def _heal_if_due(self) -> None:

@@ -1,14 +1,14 @@
-"""Frames that take milliseconds to handle take turns with each other and with clients.
+"""Shares the event loop fairly between expensive peer frames and client requests.
 
-Merging many entries, or reading them for a peer, is a single step of the replica. A client request needs
-several turns of the event loop: one to be read, one to be answered, and more on a new connection. If each
-link handled one such frame per turn, a request would wait for several frames of every busy link. So the links
-of a node handle one long frame at a time, and the loop makes a few turns after each. Without clients those
-turns take microseconds.
+Merging many entries, or reading them for a peer, is one replica step that can take milliseconds. A client
+request needs several loop iterations: one to read it, one to respond, and more on a new connection. If every
+link handled an expensive frame in each iteration, a request would wait for several frames per busy link. A
+node therefore handles one expensive frame at a time, and pauses for a few iterations after each. Without
+clients, the pause takes microseconds.
 
-Clients cannot starve replication. A pause ends once it has lasted as long as the frame did. If it took much
-CPU time all the same, frames get about that much time without a pause. And no frame waits for its turn for
-longer than ``WAIT_S_MAX``. A link that carries only short frames, such as probes, never waits here.
+Clients cannot starve replication. A pause ends once it has lasted as long as the frame did. If it still
+exceeded its CPU budget, frames run without pauses for about the excess time. No frame waits longer than
+``WAIT_S_MAX``, and a link that carries only cheap frames, such as probes, never waits.
 """
 
 import asyncio
@@ -17,9 +17,9 @@ from contextlib import suppress
 from time import monotonic, thread_time
 
 EXPENSIVE_FRAME_S = 0.001
-"""A frame that takes this long is followed by a pause, and the next on its link is expected to be long."""
+"""A frame this slow is followed by a pause, and the link's next frame is assumed to be expensive."""
 EXPENSIVE_FRAME_BYTES = 8 << 10
-"""A frame of this size is expected to be long."""
+"""A frame of this size is assumed to be expensive."""
 PAUSE_ITERATIONS = 4
 PAUSE_CPU_BUDGET_S = 0.004
 """The CPU time that a pause may take for a commit and a few requests. Frames are compensated for the rest."""
@@ -28,16 +28,16 @@ WAIT_S_MAX = 0.1
 
 
 class FrameScheduler:
-    """Shared by all links of a node."""
+    """Serializes the expensive frames of all links of a node."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
         self._unpaused_until_s = 0.0
 
     async def run(self, handle: Callable[[], float]) -> float:
-        """Call ``handle`` when it is its turn, in order of arrival. Both return the seconds that it took.
+        """Run ``handle`` in FIFO order, and return the duration in seconds that it reports.
 
-        Does not suspend before the call if no other frame is ahead, nor after it if it was short.
+        Does not suspend before the call if no other frame is queued, or after it if the frame was cheap.
         """
         if monotonic() < self._unpaused_until_s:
             return handle()

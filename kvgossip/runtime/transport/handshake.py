@@ -1,37 +1,38 @@
-"""The opening handshake of a connection between two peers, as a state machine over bytes.
+"""The peer handshake: mutual challenge-response authentication, as a sans-I/O state machine.
 
-    dialler                                  acceptor
+    dialer                                     acceptor
     HELLO  version, cluster, address, nonce ->
-                                         <-  ANSWER  the same of the acceptor, and its proof
-    PROOF                                ->
-                                         <-  WELCOME
+                                            <- ANSWER  its own hello, and its proof
+    PROOF                                   ->
+                                            <- WELCOME
 
-A *proof* is a MAC under the cluster's handshake key over the role of its maker and both hellos as they were
-on the wire. So it cannot be replayed (both nonces are fresh), reflected (the role is in it), or used to join
-two clusters (the names are in it). Either side may answer with REFUSE and a reason for people, and does so
-before it reveals a proof to another cluster or wire version: the first eleven bytes of a HELLO and the REFUSE
-frame are the same in all versions. DUPLICATE, in place of PROOF or WELCOME, says that another link between
-the two has opened meanwhile. The handshake shows that a peer holds the secret, and which address it
-advertises. Which replica lives there is said, and checked, in the layers above.
+A *proof* is a MAC, under the cluster's handshake key, of the sender's role and both encoded hellos. The fresh
+nonces prevent replay, the role prevents reflection, and the cluster names prevent its use across clusters.
+The handshake establishes that the peer holds the secret, and which address it advertises. Higher layers
+exchange and check replica IDs.
 
-**Releases before 0.3.0** have no TLS sign in their nonce (``tls_sign.py``). They are refused at their first
-frame, like a node of another cluster.
+Either side may send REFUSE with a human-readable reason. It does so before revealing a proof to another
+cluster or wire version. For that purpose, REFUSE and the first eleven bytes of HELLO are the same in all
+versions. DUPLICATE replaces PROOF or WELCOME if another link between the two nodes has opened in the
+meantime.
 
-**Several secrets.** An acceptor proves the first of its secrets. A dialler accepts a proof of any secret that
-it holds, and proves the same one. So while a cluster changes its secret, either of two nodes reaches the
-other if each holds the first secret of the other.
+**Releases before 0.3.0** have no TLS mode in their nonce (``tls_negotiation.py``). They are rejected at their
+first frame, like nodes of another cluster.
 
-**TLS.** Both proofs then also cover the hash of the acceptor's certificate and the channel binding of the TLS
-session, as each side sees them. A relay that decrypts has one session with each node, so no proof that passes
-through it is valid, even if it has the acceptor's certificate and key. Without TLS both values are empty, and
-the nonces tell whether TLS was broken on the way (``tls_sign.py``).
+**Secret rotation.** The acceptor proves its primary secret. The dialer accepts a proof of any secret that it
+holds, and proves the same one. Two nodes can thus connect in both directions if each holds the other's
+primary secret.
 
-Release 0.3.0 covers the certificate alone. A later node puts ``BINDS_CHANNEL`` into its nonce, and the proofs
-cover the channel binding if both nonces have it. The nonces are under the proofs themselves, so a relay that
-removes the marker gets no link either.
+**TLS.** Both proofs also cover the hash of the acceptor's certificate and the TLS channel binding, as each
+side sees them. A decrypting relay has a separate session with each node, so relayed proofs are invalid even
+if it has the acceptor's certificate and key. Without TLS both values are empty, and the nonces reveal a
+downgrade attack (``tls_negotiation.py``).
 
-Each start of a process draws an *instance number*. A node that reaches itself by a name that it did not know
-as its own finds its own instance number in the ANSWER.
+Release 0.3.0 covers only the certificate. Later releases put ``CHANNEL_BINDING_MARKER`` in the nonce, and the
+proofs cover the channel binding if both nonces have it. A relay cannot strip the marker, because the proofs
+cover the nonces.
+
+Each process has a random *instance ID*. A node that finds its own in the ANSWER has dialed itself.
 """
 
 from collections.abc import Sequence
@@ -61,14 +62,15 @@ from kvgossip.runtime.transport.tls_negotiation import TlsMode
 NONCE_BYTES = 32
 INSTANCE_BYTES = 16
 HANDSHAKE_BYTES_MAX = 1_024
-"""No frame of a handshake is larger: two names of at most 262 characters, two numbers, a proof."""
+"""Enough for two names of at most 262 characters, the nonce, the instance ID and a proof."""
 REASON_CHARS_MAX = 200
 DIALER_NONCE_SUFFIX = b"plain\x00\x01\x02"
-"""The end of a dialler's nonce. Without it, release 0.3.0 takes the dialler for a node of 0.1.0."""
+"""Without this suffix, release 0.3.0 mistakes the dialer for a node of release 0.1.0."""
 CHANNEL_BINDING_MARKER = b"cb\x00\x01"
-"""Follows the TLS sign in a nonce that is sent over TLS. At least 12 random bytes remain.
+"""Follows the TLS mode in a nonce that is sent over TLS. At least 12 random bytes remain.
 
-One in 2**32 nonces of an older release has it by chance. That handshake fails, and the next one succeeds."""
+One in 2**32 nonces of an older release contains it by chance. That handshake fails, and the retry succeeds.
+"""
 _CHANNEL_BINDING_OFFSET = 8
 
 _MAGIC = b"kvgossip"
@@ -78,26 +80,26 @@ _MAC_BYTES = 16
 
 
 class HandshakeError(RemoteError):
-    """The peer and this node do not belong together; no link exists. ``reason`` is for people."""
+    """One side rejected the handshake, so no link was opened. ``reason`` is human-readable."""
 
     def __init__(self, reason: str, *, peer: Address | None = None, is_from_peer: bool = False) -> None:
         super().__init__(reason)
         self.reason = reason
         self.peer = peer
-        """The address that the peer claimed, if it came that far. Unproven."""
+        """The unauthenticated address that the peer claimed, if its hello was received."""
         self.is_from_peer = is_from_peer
 
 
 class SelfConnectionError(HandshakeError):
-    """The address leads to this very process."""
+    """The dialed address leads to this process."""
 
 
 class AddressConflictError(HandshakeError):
-    """Two nodes advertise one address. Of the acceptor: to a peer that has proven the secret."""
+    """Two nodes advertise the same address. The acceptor reports this only to authenticated peers."""
 
 
 class DuplicateLinkError(HandshakeError):
-    """The two nodes have a link already: use that one. No failure."""
+    """The two nodes already have a link, which the caller should use. This is not a failure."""
 
 
 class _FrameType(Enum):
@@ -111,7 +113,7 @@ class _FrameType(Enum):
 
 @dataclass(frozen=True, slots=True)
 class PeerHello:
-    """How a node introduces itself. The nonce is drawn for each connection."""
+    """The identity that a node presents in a handshake. Each connection has a fresh nonce."""
 
     cluster: str
     address: Address
@@ -126,7 +128,7 @@ class PeerHello:
 
     @staticmethod
     def decode(raw: bytes) -> "PeerHello":
-        """Total: raises ``HandshakeError`` for anything that is not a hello of this wire version."""
+        """Decode untrusted bytes. Raises ``HandshakeError`` unless they are a hello of this version."""
         if not raw.startswith(_MAGIC) or len(raw) < len(_MAGIC) + _VERSION.size:
             raise HandshakeError("it did not send a kvgossip hello")
         (version,) = _VERSION.unpack_from(raw, len(_MAGIC))
@@ -157,9 +159,9 @@ class PeerHello:
 
 
 class Handshake:
-    """One side of one handshake. Feed it frames; send what it returns; ``is_done`` means a link is open.
+    """One side of a handshake. Pass each frame to ``receive`` and send the result, until ``is_done``.
 
-    A ``HandshakeError`` ends it. Then send ``encode_refusal``, unless the refusal came from the peer.
+    After a ``HandshakeError``, send ``encode_rejection(error)`` unless the rejection came from the peer.
     """
 
     def __init__(
@@ -172,16 +174,15 @@ class Handshake:
         certificate_hash: bytes = b"",
         channel_binding: bytes = b"",
     ) -> None:
-        """``key`` is the one that this side proves.
+        """``key`` belongs to the primary secret. A dialer also accepts proofs under ``accepted_keys``.
 
-        ``accepted``: keys of other secrets, which a dialler accepts. ``certificate_hash``: that of the
-        accepting side, as this side sees it. ``channel_binding``: that of this side's TLS session. Both are
-        empty without TLS.
+        ``certificate_hash`` identifies the acceptor's certificate and ``channel_binding`` the TLS session, as
+        this side sees them. Both are empty without TLS.
         """
         local = _with_feature_markers(local, is_dialer=is_dialer, is_encrypted=bool(certificate_hash))
         self.is_done = False
         self.peer: PeerHello | None = None
-        """Proven once ``is_done``; a claim before."""
+        """The peer's hello, which is authenticated only once ``is_done`` is set."""
         self._local = local
         self._local_raw = local.encode()
         self._peer_raw = b""
@@ -194,17 +195,17 @@ class Handshake:
 
     @property
     def address(self) -> Address:
-        """The address that this node gives to the peer."""
+        """The address that this node advertises in this handshake."""
         return self._local.address
 
     def start(self) -> bytes | None:
-        """The first frame; None for the acceptor, who waits."""
+        """Return the dialer's first frame, or None for the acceptor."""
         return _FrameType.HELLO.value + self._local_raw if self._is_dialer else None
 
     def receive(self, frame: bytes) -> bytes | None:
-        """Take the peer's next frame and return the answer to it, if there is one.
+        """Process the peer's next frame, and return the frame to send in response, if any.
 
-        Raises ``HandshakeError`` (the peer's fault, or two nodes that do not belong together).
+        Raises ``HandshakeError`` if the peer violates the protocol or the nodes are incompatible.
         """
         if len(frame) > HANDSHAKE_BYTES_MAX:
             raise self._error(f"a handshake frame has at most {HANDSHAKE_BYTES_MAX} bytes, not {len(frame)}")
@@ -253,7 +254,7 @@ class Handshake:
         return _FrameType.PROOF.value + self._proof(is_dialer=True)
 
     def _accept_hello(self, raw: bytes) -> None:
-        """Keep the peer's hello. Raises ``HandshakeError`` if the two nodes do not belong together."""
+        """Validate and store the peer's hello. Raises ``HandshakeError`` if the nodes are incompatible."""
         self.peer = PeerHello.decode(raw)
         self._peer_raw = raw
         if self.peer.cluster != self._local.cluster:
@@ -266,7 +267,7 @@ class Handshake:
             raise self._error(TLS_DOWNGRADED)
 
     def _check_address(self) -> None:
-        """Only after the proofs, so that what an acceptor learns from it comes from a member."""
+        """Detect an address conflict. This follows authentication, so that outsiders cannot fake one."""
         assert self.peer is not None
         if self.peer.address == self._local.address and self.peer.instance != self._local.instance:
             raise AddressConflictError(address_conflict_reason(self._local.address), peer=self.peer.address)
@@ -280,19 +281,18 @@ class Handshake:
 
     @property
     def _invalid_proof_reason(self) -> str:
-        """Why a proof is not valid."""
         return SECRETS_DIFFER_OR_INTERCEPTED if self._certificate_hash else SECRETS_DIFFER
 
     def _refine_reason(self, reason: str) -> str:
-        """The reason of the peer's refusal, with what this side knows of the connection."""
+        """Refine the peer's rejection reason with local knowledge of the connection."""
         if reason == SECRETS_DIFFER:
             return self._invalid_proof_reason
         if reason == PEER_REQUIRES_TLS and TlsMode.from_nonce(self._local.nonce) is not TlsMode.PLAIN:
-            return RELEASE_IS_OUTDATED  # a later release would have read in the sign that this node uses TLS
+            return RELEASE_IS_OUTDATED  # a newer peer would have seen the TLS mode in the nonce
         return reason
 
     def _transcript(self, *, is_dialer: bool) -> bytes:
-        """The bytes under the proof of the dialler, or else of the acceptor."""
+        """Return the bytes that the proof of the dialer, or of the acceptor, covers."""
         local, peer = self._local_raw, self._peer_raw
         dialer, acceptor = (local, peer) if self._is_dialer else (peer, local)
         role = b"dialler" if is_dialer else b"acceptor"
@@ -310,7 +310,7 @@ class Handshake:
 
 
 def encode_hello(local: PeerHello, *, is_encrypted: bool) -> bytes:
-    """The frame with which a dialler's ``Handshake`` starts, for use before the connection exists."""
+    """Return a dialer's first frame, for use before the connection exists."""
     return (
         _FrameType.HELLO.value
         + _with_feature_markers(local, is_dialer=True, is_encrypted=is_encrypted).encode()
@@ -318,19 +318,19 @@ def encode_hello(local: PeerHello, *, is_encrypted: bool) -> bytes:
 
 
 def decode_hello(frame: bytes) -> PeerHello:
-    """The introduction in a frame of ``encode_hello``. A ``Handshake`` with it starts with the same frame."""
+    """Invert ``encode_hello``. A ``Handshake`` built from the result starts with the same frame."""
     return PeerHello.decode(frame.removeprefix(_FrameType.HELLO.value))
 
 
 def encode_rejection(error: HandshakeError) -> bytes:
-    """The frame that gives the peer the reason."""
+    """Return the REFUSE or DUPLICATE frame that reports ``error`` to the peer."""
     if isinstance(error, DuplicateLinkError):
         return _FrameType.DUPLICATE.value
     return _FrameType.REFUSE.value + error.reason[:REASON_CHARS_MAX].encode()
 
 
 def _with_feature_markers(local: PeerHello, *, is_dialer: bool, is_encrypted: bool) -> PeerHello:
-    """``mine`` with the markers in its nonce that say what this release supports."""
+    """Return ``local`` with this release's feature markers embedded in its nonce."""
     nonce = local.nonce
     if is_dialer:
         nonce = nonce[: -len(DIALER_NONCE_SUFFIX)] + DIALER_NONCE_SUFFIX

@@ -1,4 +1,4 @@
-"""Carries one opening handshake over a WebSocket, from the first frame to the last."""
+"""Runs the handshake state machine over a WebSocket."""
 
 from collections.abc import Awaitable, Callable
 
@@ -11,16 +11,17 @@ from kvgossip.runtime.transport.websocket import PeerSocket
 async def run_handshake(
     sock: PeerSocket, handshake: Handshake, check: Callable[[Handshake], Awaitable[None]]
 ) -> PeerHello:
-    """Carry out a handshake. Returns the peer, which has then proven that it holds the secret.
+    """Complete a handshake, and return the hello of the authenticated peer.
 
-    ``check`` is called after each frame of the peer, before the answer to it, and may raise. Raises
-    ``HandshakeError`` (the peer gets the reason, unless the reason came from it), ``OSError``,
-    ``ClientError``. The connection is then gone.
+    ``check`` runs after each received frame, before the response is sent, and may raise.
+
+    Raises ``HandshakeError``, ``OSError`` or ``ClientError`` after closing the connection. The reason for a
+    local rejection is sent to the peer first.
     """
     try:
         frame = handshake.start()
         if sock.early_hello and frame is not None:
-            frame = None  # the upgrade request has carried it
+            frame = None  # already sent in the upgrade request
         elif sock.early_hello:
             frame = handshake.receive(sock.early_hello)
             await check(handshake)
@@ -28,8 +29,8 @@ async def run_handshake(
             if frame is not None:
                 await sock.send_bytes(frame)
             if handshake.is_done:
-                # The last send did not suspend (a few bytes never fill a buffer), so nothing happens between
-                # it and the caller, who opens the link. The rule about duplicates needs that.
+                # The last send did not suspend, because a few bytes never fill the buffer. No other task runs
+                # before the caller registers the link, which duplicate detection relies on.
                 assert handshake.peer is not None
                 return handshake.peer
             frame = handshake.receive(await receive_frame(sock))
@@ -46,7 +47,10 @@ async def run_handshake(
 
 
 async def receive_frame(sock: PeerSocket) -> bytes:
-    """The next binary frame. Raises ``HandshakeError`` for any other, ``ConnectionResetError`` at the end."""
+    """Return the next binary frame.
+
+    Raises ``HandshakeError`` for any other frame type, and ``ConnectionResetError`` if the connection closes.
+    """
     message = await sock.receive()
     if message.type is WSMsgType.BINARY:
         data: bytes = message.data

@@ -1,22 +1,21 @@
-"""One open connection to a peer: sends frames from a queue, hands on those that come, and notices silence.
+"""An open connection to a peer: sends queued frames, delivers received ones and detects failure.
 
-There are two tasks: the one that runs the link reads, and another one writes. All that is sent, pings and
-pongs included, goes through the writer, so the reader never waits for a peer that does not read.
+A link has a reader task and a writer task. All output, including pings and pongs, goes through the writer, so
+the reader never blocks on a peer that is not reading.
 
-**Bulk data.** Nothing can overtake a frame once it is written, and the buffers of aiohttp, the event loop and
-the kernel hold several seconds' worth on a slow link. So a bulk frame stays in the queue while the kernel has
-more than ``UNSENT_S`` of data to send. On a fast link it never has.
+**Bulk data.** Priorities no longer apply once a frame is written, and on a slow link the buffers of aiohttp,
+the event loop and the kernel hold several seconds of data. A bulk frame therefore stays queued while the
+kernel has more than ``UNSENT_S`` of data to send. This never happens on a fast link.
 
-**Silence.** From the first frame written after the peer was last heard, a clock runs. After ``PING_AFTER_S``
-a ping asks for a sign of life; after ``SILENCE_S`` without one the link is aborted. The owner can then dial
-anew, and a new connection notices the end of a partition at once. Bytes that arrive, or bytes of a backlog
-that get acknowledged, start the clock again: a slow line is not a dead one (``tcp.py``). A link on which
-nothing is written costs nothing.
+**Keepalive.** A silence timer starts with the first frame sent after the last one received. The link sends a
+ping after ``PING_AFTER_S``, and aborts after ``SILENCE_TIMEOUT_S``. The transport then redials, because a new
+connection detects a healed partition immediately. Received bytes and acknowledgments of a backlog restart the
+timer, so a slow link is not mistaken for a dead one (``tcp.py``). An unused link costs nothing.
 
-Many frames want no answer. While the peer's kernel has acknowledged all that was written, the clock may run
-``ACKNOWLEDGED_S`` longer. Usually a frame comes meanwhile, so idle nodes send hardly any pings. A peer that
-is frozen, or that has a proxy which acknowledges for it, is given up that much later. A *reply*, such as the
-answer to a probe, needs that acknowledgement alone: the peer has just shown that it is alive.
+Many frames need no response. If TCP has acknowledged all sent data, both timeouts are extended by
+``ACKED_GRACE_S``. Another frame usually arrives in that time, so idle nodes rarely ping. The cost is later
+detection of a frozen peer, or of one behind a proxy that acknowledges for it. For a *reply*, such as a probe
+response, the TCP acknowledgment is enough, because the peer has just shown that it is alive.
 """
 
 import asyncio
@@ -45,24 +44,26 @@ from kvgossip.runtime.transport.wan_tuning import LARGE_FRAME_BYTES, LinkTuner
 from kvgossip.runtime.transport.websocket import CLOSE_TIMEOUT_S, PeerSocket
 
 PING_AFTER_S = 1.0
-"""A link on which nothing came back for this long is pinged."""
+"""How long the peer may be silent after a send before it is pinged."""
 SILENCE_TIMEOUT_S = 3.0
-"""A link on which nothing came back for this long is aborted."""
+"""How long the peer may be silent after a send before the link is aborted."""
 ACKED_GRACE_S = 4.0
-"""Both take this much longer while the kernel of the peer has acknowledged all that was written."""
+"""Extends both timeouts while TCP has acknowledged all sent data."""
 REPLY_WINDOW_S = 0.05
 REPLY_BYTES_MAX = 64
-"""A frame up to this size is a reply if it is written within ``REPLY_S`` after one came."""
+"""A frame up to this size counts as a reply if sent within ``REPLY_WINDOW_S`` of receiving one."""
 UNSENT_S = 0.1
-"""Bulk data is held back while the kernel needs longer than this for what it has not sent yet."""
+"""Bulk frames are deferred while the kernel needs longer than this to send its backlog."""
 IDLE_TIMEOUT_S = 300.0
 """A link that carried no frame for this long is closed; the next frame opens another."""
 
 _YIELD_AFTER_S = 0.001
-"""After this much work on frames other tasks get a turn: a chunk from the network may hold thousands of small
-ones. Frames that take long also wait for those of other links (``long_frames.py``)."""
+"""The reader yields after this much work, because one socket read may hold thousands of small frames.
+
+Expensive frames are also scheduled across links (``frame_scheduler.py``).
+"""
 _FRAME_COST_S_MIN = 30e-6
-"""The least time that a frame takes, including its way through aiohttp."""
+"""The minimum time charged for a frame, including aiohttp's overhead."""
 _CLOSE_TYPES = (WSMsgType.CLOSE, WSMsgType.CLOSING, WSMsgType.CLOSED)
 
 
@@ -73,7 +74,7 @@ class LinkCounters:
     frames_sent: int = 0
     frame_bytes_sent: int = 0
     frame_bytes_saved: int = 0
-    """By compression. ``frame_bytes_sent`` and ``frame_bytes_received`` count compressed bytes."""
+    """Bytes saved by compression. The sent and received totals count compressed bytes."""
     frames_received: int = 0
     frame_bytes_received: int = 0
     frames_malformed: int = 0
@@ -82,7 +83,7 @@ class LinkCounters:
 
 
 class Link:
-    """An open connection to ``peer``, which has proven that it holds the secret."""
+    """An open connection to an authenticated peer."""
 
     def __init__(
         self,
@@ -98,16 +99,16 @@ class Link:
         local_address: Address,
         now_s: float,
     ) -> None:
-        """``known_as``: the address that this node has given to the peer."""
+        """``local_address`` is the address that this node advertised in the handshake."""
         self.peer = peer
         self.local_address = local_address
         self.tuner = tuner
         self.is_encrypted = bool(sock.certificate_hash)
         self.opened_s = now_s
         self.replaced_instance = b""
-        """The instance of another process that had a link under this address until this one opened."""
+        """The instance ID of a different process whose link for this address this one replaced."""
         self.is_lost = False
-        """True if it has ended without a closing handshake: frames may then be lost."""
+        """True if the link ended without a closing handshake, so frames may have been lost."""
         self._sock = sock
         self._queue = queue
         self._receive = receive
@@ -119,10 +120,10 @@ class Link:
         self._last_received_s = -inf
         self._silent_since_s: float | None = None
         self._has_only_replied = False
-        """True if all that was written since the peer was last heard are replies."""
+        """True if only replies have been sent since the last received frame."""
         self._progress = tcp.read_progress(sock.get_extra_info("socket"))
         self._is_acknowledged: bool | None = None
-        """Whether the peer's kernel has all that was written; None before anybody looked."""
+        """Whether TCP has acknowledged all sent data, or None before the first check."""
         self._is_closing = False
         self._is_ping_due = False
         self._is_pinged = False
@@ -131,12 +132,12 @@ class Link:
 
     @property
     def is_awaiting_response(self) -> bool:
-        """True if nothing came since something was written."""
+        """True while the silence timer runs: nothing has been received since a frame was sent."""
         return self._silent_since_s is not None
 
     @property
     def has_unacked_data(self) -> bool:
-        """True if nothing came since something was written, which was unacknowledged at the last check."""
+        """True if the peer is silent, and TCP had not acknowledged all data at the last check."""
         return self.is_awaiting_response and self._is_acknowledged is False
 
     @property
@@ -146,12 +147,12 @@ class Link:
 
     @property
     def ip_addresses(self) -> tuple[str, str] | None:
-        """The numeric hosts of this node and of the peer; None if the connection is gone."""
+        """The local and remote IP addresses, or None if the connection is closed."""
         local, remote = self._sock.get_extra_info("sockname"), self._sock.get_extra_info("peername")
         return (normalize_ip(local[0]), normalize_ip(remote[0])) if local and remote else None
 
     async def run(self) -> None:
-        """Carry frames until the link ends. Never raises, but for cancellation."""
+        """Send and receive frames until the link closes. Raises only on cancellation."""
         writer = asyncio.create_task(self._write_loop())
         try:
             await self._read_loop()
@@ -166,7 +167,7 @@ class Link:
             self._wakeup.set_result(None)
 
     def record_sent(self, *, is_reply: bool = False) -> None:
-        """A frame has gone, or has vanished by injected fault: from now on a sign of life is expected."""
+        """Start the silence timer for a frame that was sent, or dropped by fault injection."""
         if self._silent_since_s is None:
             self._silent_since_s = self._loop.time()
             self._progress = self._is_acknowledged = None
@@ -179,7 +180,7 @@ class Link:
         if self._silent_since_s is None:
             return True
         if now_s - self._silent_since_s < PING_AFTER_S / 2:
-            return True  # most frames are answered by then, and to ask the kernel costs
+            return True  # most responses arrive by then, so skip the system call
         was_acknowledged = self._is_acknowledged
         if self._has_progressed() or (was_acknowledged and not self._is_acknowledged):
             self._silent_since_s = now_s
@@ -198,7 +199,7 @@ class Link:
         return True
 
     def discount_stall(self, stall_s: float) -> None:
-        """This node itself was asleep for ``stall_s``: the peer is not to blame for that time."""
+        """Exclude a local event loop stall from the time for which the peer has been silent."""
         if self._silent_since_s is not None:
             self._silent_since_s += stall_s
 
@@ -210,7 +211,7 @@ class Link:
         self._sock.abort()
 
     async def close(self) -> None:
-        """End the link in order, within ``CLOSE_TIMEOUT_S``. What is still queued is not sent."""
+        """Close the link gracefully within ``CLOSE_TIMEOUT_S``, without sending queued frames."""
         self._is_closing = True
         with suppress(ClientError, OSError, TimeoutError, RuntimeError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
@@ -245,7 +246,7 @@ class Link:
             if message.type in _CLOSE_TYPES or message.type is WSMsgType.ERROR:
                 self._on_closed(message)
                 return
-            # A small frame may ask for many entries, so its size alone does not tell.
+            # A small frame may request many entries, so size alone does not predict the cost.
             if elapsed_s >= EXPENSIVE_FRAME_S or len(message.data) >= EXPENSIVE_FRAME_BYTES:
                 elapsed_s = await self._frame_scheduler.run(partial(self._handle, message))
                 if elapsed_s >= EXPENSIVE_FRAME_S:
@@ -258,7 +259,7 @@ class Link:
                 await asyncio.sleep(0)
 
     def _handle(self, message: WSMessage) -> float:
-        """Take a frame, unless an injected fault drops it. Returns the seconds that this took."""
+        """Process a frame unless fault injection drops it, and return the elapsed seconds."""
         started_s = time.monotonic()
         if self._faults is None or not self._faults.drops_from(self.peer.address):
             self._dispatch(message)
@@ -302,7 +303,7 @@ class Link:
                     self._wakeup = self._loop.create_future()
                     await self._wakeup
         except (ClientError, OSError, RuntimeError):
-            self.abort()  # and the reader ends
+            self.abort()  # also stops the reader
 
     def _should_defer_bulk(self) -> bool:
         """True if only bulk data waits, and the kernel has enough to keep the link busy."""
@@ -311,7 +312,7 @@ class Link:
         return tcp.read_unsent_s(self._sock.get_extra_info("socket")) > UNSENT_S
 
     async def _write_next(self) -> bool:
-        """Send what is most urgent. False if there is nothing."""
+        """Send the highest-priority frame. Return False if nothing is pending."""
         if self._is_pong_due:
             self._is_pong_due = False
             if not self._drops_outbound():

@@ -1,16 +1,16 @@
-"""Opens links, dialled and accepted, so that two nodes that open at once end with exactly one.
+"""Opens outbound and inbound links, and resolves simultaneous connects to exactly one link.
 
-**The rule.** A dialler that learns whom it has reached, and holds a link to that very process already, turns
-back. Otherwise it sends its proof, and further tries that reach the same node wait for the outcome. The node
-with the lesser address decides, at the last step of the handshake that the other one dialled: if it has sent
-its own proof, it waits a while for that try to end, and if a link has opened since the handshake began, it
-answers *duplicate*. A link that opens although an older one is held means that the peer knows the older one
-is dead: it takes its place.
+When a dialer learns which process it has reached, it aborts if it already has a link to it. Otherwise it
+sends its proof, and its other attempts to that node wait for the outcome.
 
-Why that leaves one: a link is open at the acceptor before it is open at the dialler (it opens with the
-sending of WELCOME). So a try that has not sent its proof yet will find the link and turn back, and of two
-proofs that pass each other the lesser node ends one. If its own try takes too long for that, the second link
-to open replaces the first.
+The node with the lower address breaks ties, in the last step of an inbound handshake. If it has sent a proof
+of its own, it waits briefly for that attempt to finish. It then responds with DUPLICATE if a link has opened
+since the inbound handshake began. If the existing link is older, the peer must consider it dead, so the new
+link replaces it.
+
+This leaves one link because the acceptor registers a link when it sends WELCOME, before the dialer does. An
+attempt that has not sent its proof yet finds that link and aborts. If two proofs cross, the lower node
+rejects one. If its wait times out, the second link to open replaces the first.
 """
 
 import asyncio
@@ -44,15 +44,15 @@ from kvgossip.security.tls.certificate import channel_binding
 from kvgossip.security.tls.contexts import PortTls
 
 OUTBOUND_WAIT_S = 1.5
-"""How long a peer that reached us waits for our own try to reach it: less than its frames wait for a link."""
+"""How long an inbound handshake waits for an outbound one. Less than frames wait for a link."""
 _PARTITION_POLL_S = 0.1
 
 
 class LinkOpener:
     """Opens links in both directions.
 
-    ``link_to`` finds the open link to an address; ``take`` makes one of a proven connection. It is also given
-    the address that this node has told the peer.
+    ``link_to`` returns the open link to an address. ``register_link`` creates a link from an authenticated
+    socket, the peer's hello and the address that this node advertised.
     """
 
     def __init__(
@@ -85,24 +85,24 @@ class LinkOpener:
             make_hello=self._make_hello,
         )
         self._proofs_sent: dict[Address, asyncio.Event] = {}
-        """The peers to which a try of ours has sent its proof. The event is set when that try has ended."""
+        """Peers to which an outbound attempt has sent its proof. The event is set when it finishes."""
         self._connecting: dict[Address, list[asyncio.Timeout]] = {}
-        """For each of our tries that has no WebSocket yet, what cuts it short."""
+        """A timeout for each outbound attempt that has no WebSocket yet, used to cancel it."""
         self._waiting_inbound: set[Address] = set()
-        """Peers that have proven the secret and wait for our own try to end."""
+        """Authenticated inbound peers that are waiting for an outbound attempt to finish."""
 
     def change_address(self, address: Address) -> None:
-        """Say from now on that this node is at ``address``."""
+        """Advertise ``address`` in all future handshakes."""
         self._hello = replace(self._hello, address=address)
 
     def is_opening(self, address: Address) -> bool:
-        """True if a link with ``address`` may open at any moment, so that another try is needless."""
+        """Return True if a handshake with ``address`` is about to finish, so a new dial is redundant."""
         return address in self._proofs_sent or address in self._waiting_inbound
 
     async def dial(self, address: Address) -> Link:
-        """Reach the node at ``name`` within ``OPENING_TIMEOUT_S``.
+        """Open a link to ``address`` within the opening timeout.
 
-        Raises ``HandshakeError`` or one of its kinds, ``EndpointError``, ``ClientError``, ``OSError``,
+        Raises ``HandshakeError`` or a subclass, ``EndpointError``, ``ClientError``, ``OSError`` or
         ``TimeoutError``.
         """
         dial_done = asyncio.Event()
@@ -116,17 +116,17 @@ class LinkOpener:
             dial_done.set()
 
     def count_connecting(self, address: Address) -> int:
-        """How many tries to reach ``name`` still wait for their WebSocket."""
+        """Return the number of attempts to ``address`` that have no WebSocket yet."""
         return len(self._connecting.get(address, ()))
 
     def stop_connecting(self, address: Address) -> None:
-        """A link to ``name`` is open: end the tries that still wait, with ``DuplicateLinkError``."""
+        """Fail the attempts to ``address`` that are still connecting with ``DuplicateLinkError``."""
         for timeout in self._connecting.get(address, ()):
             if not timeout.expired():
                 timeout.reschedule(self._loop.time())
 
     async def accept(self, sock: PeerSocket) -> Link:
-        """Answer the handshake of a connection that came in. Raises as ``dial`` does."""
+        """Run the handshake on an inbound connection. Raises the same errors as ``dial``."""
         started_s = self._loop.time()
 
         async def check(handshake: Handshake) -> None:
@@ -177,7 +177,7 @@ class LinkOpener:
                 del self._connecting[address]
 
     async def _reserve_peer(self, remote: PeerHello, dial_done: asyncio.Event) -> None:
-        """We have learned which peer we are dialling. Turn back if a link to that process is open."""
+        """Become the only attempt that sends a proof to ``remote``, or abort if a link already exists."""
         while (other := self._proofs_sent.get(remote.address)) is not None:
             await other.wait()
         link = self._link_to(remote.address)
@@ -186,7 +186,7 @@ class LinkOpener:
         self._proofs_sent[remote.address] = dial_done
 
     async def _break_tie(self, remote: PeerHello, started_s: float) -> None:
-        """If this node decides: wait for the answer to its own proof, and refuse if a link opened."""
+        """On the lower address, wait for any outbound attempt, and reject if a link opened meanwhile."""
         if self._hello.address > remote.address:
             return
         self._waiting_inbound.add(remote.address)
@@ -203,13 +203,13 @@ class LinkOpener:
             raise DuplicateLinkError("a link is open already", peer=remote.address)
 
     def _check_network(self, sock: PeerSocket, remote: PeerHello) -> None:
-        """Refuse a peer on the internet, if this node is to have none."""
+        """Reject a peer with a public IP address, if this node accepts only private ones."""
         peername = sock.get_extra_info("peername")
         if self._rejects_public_peers and (not peername or is_public_address(peername[0])):
             raise HandshakeError(PUBLIC_PEER_WITHOUT_SECRET, peer=remote.address)
 
     def _check_address(self, remote: PeerHello) -> None:
-        """Refuse a node whose address another one has taken over: each would end the links of the other."""
+        """Reject a process whose address another has taken, or the two would keep evicting each other."""
         link = self._link_to(remote.address)
         if link is not None and link.replaced_instance == remote.instance:
             raise AddressConflictError(address_conflict_reason(remote.address), peer=remote.address)
@@ -234,7 +234,7 @@ class LinkOpener:
         )
 
     async def _block_while_partitioned(self, peer: Address) -> None:
-        """Injected faults: a handshake gets no answer while its peer is cut off."""
+        """Stall the handshake for as long as fault injection blocks the peer."""
         if self._faults is None or not self._faults.is_partitioned_from(peer):
             return
         self._faults.handshakes_dropped += 1

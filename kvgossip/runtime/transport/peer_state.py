@@ -1,4 +1,4 @@
-"""What a transport remembers of one peer, and the budget that all tries to reach peers share."""
+"""Per-peer connection state, the timing of redials, and the node-wide dial rate limit."""
 
 from dataclasses import dataclass
 from math import inf
@@ -10,40 +10,47 @@ from kvgossip.runtime.transport.link import Link
 from kvgossip.runtime.transport.send_queue import SendQueue
 
 RETRY_S = 1.0
-"""Time between tries to reach a peer that does not answer, jittered by a quarter."""
+"""The interval between dials to an unreachable peer, with 25% jitter."""
 REJECTED_RETRY_S = 5.0
-"""Time between tries to reach a peer that refuses: only a person can change that."""
+"""The interval after a rejected handshake. It is longer because only an operator can fix that."""
 OVERLAP_INTERVAL_S = 2 / 3
-"""Time between tries to reach a peer whose packets vanish. They overlap, and the kernel repeats each SYN
-after a second, so that the end of a partition is noticed within about a third of a second."""
+"""The interval between overlapping dials to a peer whose packets are dropped.
+
+The kernel also retransmits each SYN after a second, so a healed partition is detected in about a third of a
+second.
+"""
 OVERLAP_SPACING_S = 0.2
-"""The least time between overlapping tries to any peers. A few suffice: when one is back, all are tried."""
+"""The minimum gap between overlapping dials across all peers. One success redials all of them."""
 CONCURRENT_DIALS_MAX = 6
-"""For one peer."""
+"""The limit applies per peer."""
 CONNECT_ROUND_TRIPS = 4
 CONNECT_S = 0.02
-"""A try is taken to hang if it has no connection after this time plus ``CONNECT_ROUND_TRIPS``."""
+"""A dial counts as hung if it has not connected after this time plus ``CONNECT_ROUND_TRIPS``."""
 QUEUE_TIMEOUT_S = 2.0
-"""How long frames wait for a link. Opening one may take longer."""
+"""How long queued frames wait for a link. The dial itself may take longer."""
 QUEUE_TIMEOUT_LAG_FACTOR = 10
-"""Extra time that frames wait, as a multiple of this node's own lateness: a link opens in six steps, and each
-is delayed by it."""
+"""Extends the queue timeout by this multiple of the loop lag, which delays each of the six steps of opening a
+link.
+"""
 ERROR_REPEATS_TO_LOG = 3
-"""After this many tries with the same end, the reason in the log is corrected."""
+"""A changed error is logged once this many consecutive dials have failed with it."""
 REDIAL_WINDOW_S = 60.0
-"""A peer is tried for this long after the last frame for it."""
+"""A peer is redialed for this long after the last frame addressed to it."""
 DIALS_PER_S_MAX = 64.0
-"""Tries for all peers together: a node that is cut off from hundreds must not flood the line to them."""
+"""The dial rate for all peers together, so that losing hundreds of peers causes no flood."""
 HALF_RATE_LAG_S = 0.01
-"""The lateness at which a node dials at half the rate. Ten times as late, it dials at about a tenth."""
+"""The loop lag at which the dial rate is halved. At ten times this lag, it is about a tenth."""
 STARVED_S = 0.1
-"""A node that waits longer than this for a processor dials nobody early: its peers are probably slow too, and
-not cut off. Lateness from its own work, such as merging, does not count."""
+"""A node that waits longer than this for a CPU makes no early dials, because its peers are probably slow
+rather than partitioned.
+
+Lag from its own work, such as merging, does not count.
+"""
 
 
 @dataclass(slots=True)
 class PeerState:
-    """A node we sent to, or that linked to us, under the address that it advertises or that we dial."""
+    """The send queue, link and dial state of one peer, under its advertised or dialed address."""
 
     address: Address
     queue: SendQueue
@@ -51,31 +58,30 @@ class PeerState:
     needed_until_s: float = 0.0
     link: Link | None = None
     dials_in_flight: int = 0
-    """Tries that are under way."""
     last_dial_s: float = -inf
-    """When the latest try began."""
+    """When the most recent dial started."""
     waiting_since_s: float | None = None
-    """Since when frames have waited for a link, if any do."""
+    """When frames started waiting for a link, or None if none are waiting."""
     has_failed: bool = False
-    """The last try failed, or frames waited too long. New frames are dropped until it is reached."""
+    """True after a failed dial or a queue timeout. New frames are dropped until a link opens."""
     is_rejected: bool = False
     """The last attempt ended with an error other than a time-out, such as a refused connection."""
     logged_error: str = ""
-    """The reason that was logged last; empty while all is well."""
+    """The most recently logged error, or empty if the peer is healthy."""
     last_error: str = ""
-    """Why the last try failed; empty once it was reached."""
+    """Why the last dial failed, or empty once a link is open."""
     error_repeats: int = 0
-    """How many tries in a row have failed for this reason."""
+    """The number of consecutive dials that failed with ``last_error``."""
 
     @property
     def is_dialing(self) -> bool:
         return self.dials_in_flight > 0
 
     def record_failure(self, reason: str, *, is_definitive: bool) -> bool:
-        """A try has failed. True if the log should have the reason.
+        """Record a failed dial. Return True if ``reason`` should be logged.
 
-        An unreachable peer fails in changing ways, so a reason that is not the first one counts once it has
-        held for a while, unless it ``is_certain``.
+        Dials to an unreachable peer fail with varying errors. After the first, a new error is therefore
+        logged only if it repeats or ``is_definitive``.
         """
         self.error_repeats = self.error_repeats + 1 if reason == self.last_error else 1
         self.last_error = reason
@@ -89,7 +95,7 @@ class PeerState:
         self.next_dial_s = since_s + delay_s * rng.uniform(0.75, 1.25)
 
     def has_queue_timed_out(self, now_s: float, lag_s: float) -> bool:
-        """True if frames have waited for a link as long as they may on a node that is ``late_s`` late."""
+        """Return True if queued frames have waited too long for a link, allowing for the loop lag."""
         wait_s = QUEUE_TIMEOUT_S + QUEUE_TIMEOUT_LAG_FACTOR * lag_s
         return self.waiting_since_s is not None and now_s >= self.waiting_since_s + wait_s
 
@@ -101,10 +107,10 @@ class PeerState:
 
 
 class DialBudget:
-    """A token bucket that holds one second's worth of tries, and fills slowly on a starved node.
+    """A token bucket that holds one second of dials, and refills more slowly as loop lag grows.
 
-    A try costs each side 1.5 ms of processor time. Where nodes share too few processors, answers come too
-    late, and repeated tries would use up all processor time.
+    A dial costs each side 1.5 ms of CPU time. On an overloaded host, responses are late, and unlimited
+    retries would consume all remaining CPU.
     """
 
     def __init__(self, now_s: float, loop_lag: LoopLag) -> None:
@@ -113,7 +119,7 @@ class DialBudget:
         self._loop_lag = loop_lag
 
     def take(self, now_s: float) -> bool:
-        """True if one more try is within the budget."""
+        """Consume a token for one dial. Return False if none is available."""
         rate = DIALS_PER_S_MAX * HALF_RATE_LAG_S / (HALF_RATE_LAG_S + self._loop_lag.seconds)
         refill = (now_s - self._refilled_s) * rate
         self._tokens = min(self._tokens + refill, DIALS_PER_S_MAX)

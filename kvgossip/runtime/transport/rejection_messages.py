@@ -1,8 +1,8 @@
-"""Why two nodes refuse each other, in the words of whoever reads it.
+"""Human-readable reasons for a rejected handshake.
 
-The node that refuses calls the other one "it" and itself "this node", and sends these words. In the log of
-the other one they would say the opposite. So that node turns them round (``seen_from_here``), also when they
-come from an older release. Reasons that it does not know are quoted.
+The rejecting node calls its peer "it" and itself "this node", and sends that text to the peer, in whose log
+it would mean the opposite. The receiver therefore swaps the roles with ``mirror_reason``, which also handles
+the messages of older releases. Unrecognized reasons are quoted.
 """
 
 import re
@@ -18,7 +18,7 @@ SECRETS_DIFFER_OR_INTERCEPTED = (
     "the two nodes have different secrets (compare --secret-file on both), or something between them decrypts"
     " the connection: let them connect directly"
 )
-"""The proofs over TLS do not match, and both causes look the same."""
+"""An invalid proof over TLS has two possible causes, which cannot be told apart."""
 TLS_DOWNGRADED = "both nodes use TLS, and something between them breaks it: let them connect directly"
 PUBLIC_PEER_WITHOUT_SECRET = (
     "the two nodes meet over the internet, and their cluster has no secret: give all nodes one --secret-file,"
@@ -31,16 +31,15 @@ RELEASE_IS_OUTDATED = (
 MAY_BE_ON_LOOPBACK = (
     "it may be listening on loopback only; start it with --seeds, or with --peer-listen 0.0.0.0:7701"
 )
-"""What is wrong if a node runs, and another machine finds its port closed: it was started alone."""
+"""The likely cause if a running node's port is closed to other hosts: it started without seeds."""
 _ADDRESS_CONFLICT_PREFIX = "two nodes advertise "
 _SYMMETRIC_PREFIXES = (
     *(SECRETS_DIFFER, SECRETS_DIFFER_OR_INTERCEPTED, TLS_DOWNGRADED, PUBLIC_PEER_WITHOUT_SECRET),
     _ADDRESS_CONFLICT_PREFIX,
 )
-"""How the reasons begin that read the same on both sides."""
+"""Prefixes of the reasons that mean the same on both nodes."""
 PEER_LACKS_TLS = "it does not use TLS, which this node requires: give that node --tls-cert"
 PEER_REQUIRES_TLS = "it requires TLS: give this node --tls-cert"
-"""The same, seen from the other side."""
 PEER_LACKS_CERTIFICATE = "it has no certificate that this node's --tls-ca has signed: give it one"
 PEER_REQUIRES_CERTIFICATE = "it accepts only certificates that its --tls-ca has signed: give this node one"
 _MIRRORED = {
@@ -58,12 +57,11 @@ def versions_differ(remote: int, local: int) -> str:
 
 
 def clusters_differ(remote: str, local: str) -> str:
-    """Both names in quotes."""
+    """Both cluster names must already be quoted."""
     return f"it belongs to cluster {remote} and this node to {local}: compare --cluster"
 
 
 def address_conflict_reason(address: str) -> str:
-    """Two nodes call themselves so."""
     remedy = (
         loopback_remedy("them") if is_loopback_address(address) else "give each a unique --advertise-peer"
     )
@@ -71,12 +69,11 @@ def address_conflict_reason(address: str) -> str:
 
 
 def is_address_conflict(reason: str) -> bool:
-    """True if two nodes refuse each other because they advertise the same address."""
     return reason.startswith(_ADDRESS_CONFLICT_PREFIX)
 
 
 def self_address_reason(address: str) -> str:
-    """Another node calls itself so, and this node finds itself there."""
+    """Explain that another member advertises ``address``, but dialing it reaches this node."""
     if is_loopback_address(address):
         return f"{SELF_ADDRESS_PREFIX}; {loopback_remedy('it')}"
     return (
@@ -86,14 +83,15 @@ def self_address_reason(address: str) -> str:
 
 
 def loopback_remedy(pronoun: str) -> str:
-    """What helps nodes that tell other machines to find them on loopback."""
+    """Return the fix for nodes that advertise a loopback address to other hosts."""
     return f"start {pronoun} with --seeds and without --peer-listen, or with --peer-listen 0.0.0.0:7701"
 
 
 def peer_label(advertised: Address | None, remote_ip: str) -> str:
-    """Where the log says that a node is which has connected from the numeric host ``remote``.
+    """Return the address under which to log an inbound peer.
 
-    That is the address that it advertises. But loopback on another machine would read as a node on this one.
+    This is normally its advertised address. If a remote peer advertises loopback, its IP address is used, so
+    that it is not mistaken for a local node.
     """
     host = normalize_ip(remote_ip)
     is_misleading = is_loopback_address(advertised or "") and not Endpoint(host, 0).is_loopback
@@ -101,12 +99,11 @@ def peer_label(advertised: Address | None, remote_ip: str) -> str:
 
 
 def is_secret_mismatch(reason: str) -> bool:
-    """True if two nodes refuse each other because one could not prove its secret to the other."""
     return SECRETS_DIFFER in reason or SECRETS_DIFFER_OR_INTERCEPTED in reason
 
 
 def wrong_secret_reason(reasons: Iterable[str], *, has_secret: bool) -> str:
-    """Why most members refuse this node. ``reasons``: those of some of them, all about secrets."""
+    """Explain that most members have a different secret, given some of their rejection ``reasons``."""
     message = (
         "the other nodes have a different secret; compare --secret-file, or the file `secret` in --data-dir,"
         " with theirs, and restart this node with their file"
@@ -126,7 +123,7 @@ def wrong_secret_reason(reasons: Iterable[str], *, has_secret: bool) -> str:
 
 
 def mirror_reason(reason: str) -> str:
-    """The reason that a peer gave for its refusal, as this node would say it."""
+    """Rephrase a peer's rejection reason from this node's point of view."""
     if not reason:
         return "it gave no reason"
     if reason.startswith(_SYMMETRIC_PREFIXES):

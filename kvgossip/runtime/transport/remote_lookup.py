@@ -1,7 +1,7 @@
-"""A question between peers: which addresses does this host name have where you are?
+"""Resolves a host name on a peer, so that a node can check how others see its own name.
 
-``GET /v1/peer/names/HOST`` on the listener for peers, with a proof of the cluster's secret, so that no
-stranger makes a node look up names. The answer is a JSON list.
+The request is ``GET /v1/peer/names/HOST`` on the peer port, and the response is a JSON list of addresses. The
+request carries a MAC under the cluster secret, so that outsiders cannot trigger DNS lookups.
 """
 
 import json
@@ -24,10 +24,7 @@ _RESPONSE_BYTES_MAX = 16 << 10
 
 
 class RemoteNameLookup:
-    """Both sides of the question. ``keys`` are those that nodes share.
-
-    The first makes the proof, and a proof with any of them is accepted.
-    """
+    """The client and server of remote lookups. It signs with the first key, and accepts any key."""
 
     def __init__(
         self,
@@ -43,7 +40,7 @@ class RemoteNameLookup:
         self._resolver = resolver
 
     async def handle_request(self, request: web.BaseRequest) -> web.Response | None:
-        """None if the request does not prove the secret, or comes from where this node wants no peers."""
+        """Return the response, or None if the MAC is invalid or the source address is not allowed."""
         if self._rejects_public_peers and (not request.remote or is_public_address(request.remote)):
             return None
         host = request.path.removeprefix(NAMES_PATH)
@@ -57,7 +54,7 @@ class RemoteNameLookup:
         return None
 
     async def query(self, peer: Endpoint, host: str) -> list[str] | None:
-        """The addresses that ``peer`` finds for ``host``; None if it cannot say."""
+        """Return the addresses to which ``peer`` resolves ``host``, or None if the request fails."""
         contexts = (None,) if self._tls is None else self._tls.dial_contexts
         for context in contexts:
             addresses = await self._query(peer, host, context)

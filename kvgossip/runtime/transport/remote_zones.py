@@ -1,4 +1,4 @@
-"""Tracks which peer addresses belong to members in other zones, for the links to them."""
+"""Tracks which peer addresses are in other zones, so that links to them can use compression."""
 
 from collections.abc import Iterable
 
@@ -8,7 +8,7 @@ from kvgossip.node.interface.effects import MemberEvent
 
 
 class RemoteZonePeers:
-    """The present members whose zone differs from ``zone``. It holds no more than the member table does."""
+    """The addresses of current members outside ``zone``. Its size is bounded by the member table."""
 
     def __init__(self, zone: str, members: Iterable[Member]) -> None:
         self._zone = zone
@@ -20,7 +20,7 @@ class RemoteZonePeers:
         return peer in self._replicas
 
     def handle_event(self, event: MemberEvent) -> None:
-        """Follow a change among the members, which may be to a member's address or zone."""
+        """Apply a membership event, which may change a member's address or zone."""
         replica = event.member.replica
         self._replicas = {peer: other for peer, other in self._replicas.items() if other != replica}
         if event.standing.is_present:

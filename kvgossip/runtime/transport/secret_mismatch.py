@@ -1,11 +1,11 @@
-"""Whether this node or another one has the wrong secret, so that the log blames the right one.
+"""Decides whether this node or its peer has the wrong secret, so that the log names the right one.
 
-A node that was away while the cluster changed its secret is refused by every member. It would log each of
-them, and no line would say that the node itself has to change. So refusals about secrets wait a moment. If
-this node has then dialled more peers that have another secret than it has links, it is *outvoted*: one line
-says so for all of them. Else each refused peer has its own line.
+A node that missed a secret rotation is rejected by every member. Logging each rejection would hide that the
+node itself is misconfigured, so these events are deferred briefly. If the dialed peers with a different
+secret then outnumber the open links, this node is in the minority and logs a single ``secret-differs`` event.
+Otherwise it logs each rejection.
 
-Only peers that this node dials have a vote: anybody may connect and hold a wrong secret.
+Only outbound connections count, because any host can connect with a wrong secret.
 """
 
 from collections.abc import Iterator
@@ -16,48 +16,48 @@ from kvgossip.runtime.transport.handshake import HandshakeError
 from kvgossip.runtime.transport.rejection_messages import is_secret_mismatch, wrong_secret_reason
 
 DECISION_DELAY_S = 2.0
-"""How long refusals wait: a healthy node has links to the other members by then."""
+"""How long rejections are deferred. A healthy node has connected to other members by then."""
 
 
 class SecretMismatchDetector:
-    """Collects refusals about secrets, and says what the log should have of them."""
+    """Collects secret mismatches, and decides which events to log for them."""
 
     def __init__(self, *, has_secret: bool = True) -> None:
-        """``has_secret``: this node has one, right or wrong."""
+        """``has_secret`` is False if this node uses the default secret."""
         self._has_secret = has_secret
         self.minority_reason: str | None = None
-        """The reason for people, while most peers that this node dials have another secret."""
+        """A human-readable explanation, set while most dialed peers have a different secret."""
         self._mismatched: dict[Address, Address] = {}
-        """By the address that was dialled: the one that the peer with the other secret advertises."""
+        """Maps the dialed address of each peer with a different secret to its advertised address."""
         self._deferred: dict[str, Event] = {}
         self._deadline_s = 0.0
 
     @property
     def is_active(self) -> bool:
-        """True while ``take_events`` may have something to say, or to take back."""
+        """True while ``take_events`` may have events to emit or a diagnosis to clear."""
         return bool(self._deferred) or self.minority_reason is not None
 
     def record_rejection(self, dialed: Address, error: HandshakeError) -> None:
-        """The handshake with the peer at ``dialled`` has failed."""
+        """Record a failed outbound handshake."""
         self.forget(dialed)
         if is_secret_mismatch(error.reason):
             self._mismatched[dialed] = error.peer or dialed
 
     def record_connected(self, advertised: Address) -> Event | None:
-        """A link to the peer that advertises this address is open. Returns what the log should have before.
+        """Record an open link, and return the peer's deferred rejection, if any, to be logged first.
 
-        That it was refused from one side is worth a line: one of the two has missed a step of a change.
+        A rejection in only one direction shows that one of the nodes missed a step of a rotation.
         """
         for dialed in [dialed for dialed, peer in self._mismatched.items() if advertised in (dialed, peer)]:
             self.forget(dialed)
         return self._deferred.pop(advertised, None)
 
     def forget(self, dialed: Address) -> None:
-        """The peer at ``dialled`` has no vote any more."""
+        """Stop counting the peer at ``dialed`` as a mismatch."""
         self._mismatched.pop(dialed, None)
 
     def defer(self, event: Event, now_s: float) -> bool:
-        """True if ``event`` is about secrets, and waits for the end of the vote."""
+        """Absorb ``event`` if it reports a secret mismatch. Return False if the caller should log it."""
         if not is_secret_mismatch(str(event.fields["reason"])):
             return False
         if self.minority_reason is None:
@@ -67,7 +67,7 @@ class SecretMismatchDetector:
         return True
 
     def take_events(self, now_s: float, link_count: int) -> Iterator[Event]:
-        """What the log gets now. Call it a few times a second."""
+        """Yield the events that are ready to log. Call this several times per second."""
         mismatch_count = len(set(self._mismatched.values()))
         if mismatch_count <= link_count:
             self.minority_reason = None

@@ -1,8 +1,8 @@
-"""The frames that wait for one peer, in three lanes, bounded in bytes.
+"""The outbound frame queue of one peer, with three priority lanes that are bounded in bytes.
 
 Control frames go first, so that a saturated link does not make a live node look dead. New writes overtake
-bulk data, but cannot starve it. Order is kept within a lane. A frame that does not fit is refused, never
-awaited: the caller reports it as lost, and anti-entropy makes up for it. All queues of a node also share one
+bulk data, but cannot starve it. Each lane is FIFO. A full lane rejects a frame instead of blocking: the
+caller reports it as lost, and anti-entropy repairs the loss. All queues of a node also share one
 ``ByteBudget``.
 """
 
@@ -12,11 +12,9 @@ from dataclasses import dataclass
 from kvgossip.node.interface.effects import Lane
 
 CONTROL_BYTES_MAX = 1 << 20
-"""Control frames that wait for one peer."""
 WRITES_BYTES_MAX = 4 << 20
-"""New writes that wait for one peer."""
 BULK_BYTES_MAX = 8 << 20
-"""Bulk data that waits for one peer: 32 full batches."""
+"""Enough for 32 full batches per peer."""
 TOTAL_BYTES_MAX = 64 << 20
 """For all peers together, because the queues of hundreds of slow ones would add up."""
 OVERTAKING_BYTES_MAX = 256 << 10
@@ -24,7 +22,7 @@ OVERTAKING_BYTES_MAX = 256 << 10
 DEDUP_BYTES_MIN = 16 << 10
 """A bulk frame of at least this size is not queued while an identical one waits."""
 _FRAME_OVERHEAD_BYTES = 64
-"""What a frame takes besides its bytes, so that even a flood of empty frames is bounded."""
+"""A fixed cost per frame, so that even a flood of empty frames is bounded."""
 
 
 @dataclass(slots=True)
@@ -68,7 +66,7 @@ class SendQueue:
         return bool(self._bulk.frames) and not (self._control.frames or self._writes.frames)
 
     def push(self, frame: bytes, lane: Lane) -> bool:
-        """Queue ``frame``. False if there is no room for it."""
+        """Queue ``frame``. Return False if its lane or the shared budget is full."""
         fifo = self._lanes[lane]
         if fifo is self._bulk and len(frame) >= DEDUP_BYTES_MIN and frame in fifo.frames:
             return True  # a request timed out and was repeated while its response waited here
@@ -107,7 +105,7 @@ class SendQueue:
         return dropped
 
     def move_from(self, other: "SendQueue") -> int:
-        """Move the frames of ``other`` behind those here. Returns how many were dropped for want of room."""
+        """Move all frames from ``other`` to this queue. Return how many were dropped for lack of space."""
         frames = [(frame, lane) for lane, fifo in other._lanes.items() for frame in fifo.frames]
         other.clear()
         return sum(not self.push(frame, lane) for frame, lane in frames)

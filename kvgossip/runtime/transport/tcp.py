@@ -1,9 +1,9 @@
-"""What TCP itself must do for a link, and what it knows about whether the link is alive.
+"""TCP socket options for peer links, and the kernel's statistics about a connection.
 
-A connection whose packets are dropped on the way looks healthy to its user for minutes: retransmits come at
-doubling pauses. So a link is judged by progress. A frame of 256 KiB takes eight seconds on a line of
-256 kbit/s, and nothing is heard meanwhile; but its bytes are acknowledged, a few at a time, and that is
-progress. Linux reports it (``TCP_INFO``, tcp(7)); elsewhere only whole frames count.
+A connection whose packets are dropped looks healthy for minutes while TCP retransmits with exponential
+backoff, so links judge liveness by progress. A 256 KiB frame takes eight seconds at 256 kbit/s. No response
+arrives in that time, but the count of acknowledged bytes grows. Linux reports this in ``TCP_INFO`` (tcp(7)).
+On other systems, only complete frames count as progress.
 """
 
 import errno
@@ -14,9 +14,9 @@ from struct import Struct
 from typing import NamedTuple, Protocol
 
 USER_TIMEOUT_MS = 5_000
-"""After this long without an acknowledgement the kernel gives up, in case our own check fails to."""
+"""The kernel's timeout for unacknowledged data, as a fallback for the link's own keepalive."""
 NOTSENT_BYTES_MAX = 128 << 10
-"""Unsent bytes that the kernel takes before it says *not writable*. Nothing can overtake what it holds."""
+"""The limit on unsent bytes in the kernel, where urgent frames can no longer overtake them."""
 
 _INFO_BYTES = 184
 _U32 = Struct("I")
@@ -38,7 +38,7 @@ _REMEDIES = {
 
 
 class Socket(Protocol):
-    """What event loops hand out for a socket."""
+    """The subset of the socket interface that this module needs from asyncio and uvloop."""
 
     def setsockopt(self, level: int, option: int, value: int | bytes, /) -> None: ...
 
@@ -54,7 +54,7 @@ class Progress(NamedTuple):
 
 
 class PathSample(NamedTuple):
-    """What the kernel knows about the network path of a connection."""
+    """The kernel's measurements of a connection's network path."""
 
     round_trip_s: float
     min_round_trip_s: float
@@ -65,7 +65,7 @@ class PathSample(NamedTuple):
 
 
 def tune(sock: Socket | None) -> None:
-    """Send at once, hold little, give up in seconds. Options that the platform lacks are left out."""
+    """Configure a socket for low latency and fast failure, skipping unsupported options."""
     if sock is None:
         return
     options = (
@@ -92,7 +92,7 @@ def read_progress(sock: Socket | None) -> Progress | None:
 
 
 def read_unsent_s(sock: Socket | None) -> float:
-    """How long the kernel needs to send what it holds unsent; 0 where the platform does not report that."""
+    """Estimate the time to send the kernel's backlog. Return 0 if the platform does not report it."""
     info = _read_info(sock)
     if info is None:
         return 0.0
@@ -145,7 +145,7 @@ def set_congestion_control(sock: Socket | None, name: str) -> str:
     if sys.platform != "linux" or sock is None:
         return ""
     try:
-        with suppress(ValueError):  # uvloop's, for a closed socket
+        with suppress(ValueError):  # uvloop raises it for a closed socket
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, name.encode())
     except OSError as error:
         remedy = _REMEDIES.get(error.errno or 0)
@@ -158,6 +158,6 @@ def _read_info(sock: Socket | None) -> bytes | None:
         return None
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO_BYTES)
-    except (OSError, ValueError):  # ``ValueError``: uvloop's, for a closed socket
+    except (OSError, ValueError):  # uvloop raises ``ValueError`` for a closed socket
         return None
     return info if len(info) >= _NOTSENT_OFFSET + _U32.size else None

@@ -1,11 +1,10 @@
-"""What a node says of its TLS when a connection opens, and which links may do without.
+"""Advertises a node's TLS mode in the handshake, to prevent downgrade attacks.
 
-While a cluster turns on TLS or a CA, some nodes cannot open a TLS connection to each other. So a node that
-does not require TLS opens links without it too. Whoever can break connections could make use of that: break
-each try with TLS, and read the link that follows. So the nonce of a node begins with a *sign* of its TLS.
-Both nonces are under the proofs of the secret, so nobody in between can change a sign. If both nodes take any
-certificate, and a connection without TLS arrives all the same, something in between has broken TLS: they
-refuse each other.
+While a cluster migrates to TLS or to a CA, some pairs of nodes cannot connect over TLS. A node that does not
+require TLS therefore falls back to plaintext. An attacker could force that fallback by disrupting every TLS
+attempt. To detect this, each handshake nonce starts with the node's TLS mode, which the handshake's MACs
+protect. If both nodes accept any certificate, TLS should have succeeded, so they reject a plaintext
+connection.
 """
 
 from enum import Enum
@@ -19,37 +18,37 @@ from kvgossip.security.tls.contexts import PortTls
 
 
 class TlsMode(Enum):
-    """The values begin a nonce, and have eight bytes."""
+    """A node's TLS configuration, encoded as the first eight bytes of its nonce."""
 
     ANY = b"tls-any\x01"
     """TLS, with any certificate."""
     AUTHORITY = b"tls-ca\x00\x01"
-    """TLS, and other nodes need a certificate of one authority."""
+    """TLS, and peers must present a certificate signed by the configured CA."""
     PLAIN = b"no-tls\x00\x01"
     """No TLS, because the node has neither a secret nor a certificate."""
 
     @staticmethod
     def from_config(tls: PortTls | None) -> "TlsMode":
-        """That of a node with ``tls`` on its port for other nodes."""
+        """Return the mode of a node whose peer port uses ``tls``."""
         if tls is None:
             return TlsMode.PLAIN
         return TlsMode.ANY if tls.accepts_any_certificate else TlsMode.AUTHORITY
 
     @staticmethod
     def from_nonce(nonce: bytes) -> "TlsMode | None":
-        """That of the node that made ``nonce``; None for a release before 0.3.0."""
+        """Return the mode encoded in ``nonce``, or None for a release before 0.3.0."""
         return next((mode for mode in TlsMode if nonce.startswith(mode.value)), None)
 
 
 def plaintext_rejection_reason(local: TlsMode, remote: TlsMode | None) -> str:
-    """Why a node that requires TLS has no link with one that came without."""
+    """Explain why a node that requires TLS rejects a peer that connected without it."""
     if local is TlsMode.AUTHORITY and remote in (TlsMode.ANY, TlsMode.AUTHORITY):
         return PEER_LACKS_CERTIFICATE
     return PEER_REQUIRES_CERTIFICATE if remote is TlsMode.AUTHORITY else PEER_LACKS_TLS
 
 
 def encryption_remedy(local: TlsMode, remote: TlsMode | None) -> str:
-    """What to do if a node that uses TLS has a link without it."""
+    """Return the fix for a plaintext link on a node that supports TLS."""
     if remote is TlsMode.AUTHORITY:
         return PEER_REQUIRES_CERTIFICATE if local is TlsMode.ANY else "compare --tls-ca on both"
     if local is TlsMode.AUTHORITY:

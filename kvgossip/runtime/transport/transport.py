@@ -1,12 +1,13 @@
-"""Carries frames between this node and its peers, by the address that each advertises.
+"""Sends and receives frames between this node and its peers, by their advertised addresses.
 
-Two nodes share one link. A send opens it, and it is kept while it is used. It is found by every address that
-was dialled for it. ``openings.py`` makes sure that exactly one opens. A peer that does not answer is tried
-again and again while it is wanted: once a second, in overlapping tries if they hang, and at once when another
-such peer is back. Frames wait two seconds for a link. After that, frames for the peer are dropped and
-reported until it is reached. So are frames that find no room in a queue. Anti-entropy makes up for both.
+Each pair of nodes shares one link, which opens on the first send and stays open while in use. Any other
+address that was dialed to reach the peer becomes an alias for it. ``dial_scheduler.py`` decides when to dial,
+and ``link_opener.py`` ensures that exactly one link results.
 
-Everything here runs on one event loop. ``Handlers`` are called from it, never from inside ``send``.
+Delivery is at most once. Frames wait two seconds for a link. After that, they are dropped and reported until
+the peer is reached, as are frames that overflow a queue. Anti-entropy repairs both kinds of loss.
+
+Everything runs on one event loop. ``TransportHandlers`` are called on it, but never from within ``send``.
 """
 
 import asyncio
@@ -68,39 +69,39 @@ from kvgossip.runtime.transport.websocket import AcceptedSocket, PeerListener, P
 from kvgossip.security.tls.contexts import PortTls
 
 PEERS_MAX = 4_096
-"""Peers that a node remembers. A further one is refused."""
+"""The size limit of the peer table. Further peers are rejected."""
 LOGGED_REJECTIONS_MAX = 256
 FLUSH_TIMEOUT_S = 1.0
 RECONNECT_DELAY_S = 0.5
 """How long links stay open after this node has announced another address."""
 _TICK_S = 0.1
 IDLE_TICK_S = 1.0
-"""The tick while all links are answered or acknowledged, and no peer lacks one: an idle node seldom wakes."""
+"""The slower tick used while every peer has a healthy link, so that an idle node rarely wakes."""
 FULL_CHECK_TICKS = 30
-"""Links that wait for nothing are looked at in one of this many ticks."""
+"""Links that expect no response are checked only once in this many ticks."""
 
 
 @dataclass(frozen=True, slots=True)
 class TransportHandlers:
-    """What the transport calls when something happens. None of them may raise."""
+    """The callbacks of a transport. They must not raise."""
 
     receive: Callable[[Address, bytes], None]
     handle_connected: Callable[[Address], None]
     handle_send_failed: Callable[[Address], None]
     handle_event: Callable[[Event], None]
     handle_rejected: Callable[[Address], None] = lambda to: None
-    """The node at an address that was dialled refuses this one, or this one refuses it."""
+    """Called with the dialed address when either side rejects an outbound handshake."""
     handle_reached_at: Callable[[str], None] = lambda dialed: None
-    """A member has reached this node. It says which address it has dialled."""
+    """Called with the address that an inbound peer reports having dialed."""
     handle_address_conflict: Callable[[], None] = lambda: None
-    """Another node advertises the address of this one."""
+    """Called when another node advertises this node's address."""
     handle_advertised: Callable[[Address, Address], None] = lambda dialed, advertised: None
-    """The node that was reached at the first address calls itself the second."""
+    """Called with a dialed address and the different address that the node there advertises."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkState:
-    """Whether a link to a peer is open, and encrypted. If there is none, why the last try failed."""
+    """The status of the link to a peer, or the last connection error if there is no link."""
 
     is_open: bool = False
     is_encrypted: bool = False
@@ -127,9 +128,9 @@ class LinkState:
 
 
 class Transport:
-    """The links of a node, and the frames that wait for them.
+    """Manages a node's links and their send queues.
 
-    ``hello`` says who this node is. Its nonce is drawn anew for each connection.
+    ``hello`` is this node's identity. Its nonce is replaced for each connection.
     """
 
     def __init__(
@@ -146,7 +147,7 @@ class Transport:
         invitation_server: InvitationServer | None = None,
         policy: LinkPolicy | None = None,
     ) -> None:
-        """``shuns_internet``: refuse peers on the internet, and tell them nothing."""
+        """With ``rejects_public_peers``, hosts on public IP addresses get no link and no information."""
         self._tls = tls
         self._policy = policy or LinkPolicy()
         self._handlers = handlers
@@ -157,7 +158,7 @@ class Transport:
         self._aliases: dict[Address, Address] = {}
         self._address = hello.address
         self._local_addresses: set[Address] = {hello.address}
-        """The address that this node advertises, and others that were found to lead to it."""
+        """The advertised address, and any others known to lead to this node."""
         self._logged_rejections: dict[str, str] = {}
         self._logged_unencrypted: dict[Address, str] = {}
         self._dial_results = DialResults()
@@ -196,7 +197,7 @@ class Transport:
         self._is_stopping = False
 
     async def start(self, sock: socket.socket) -> None:
-        """Take connections from the listening ``sock``, and begin to dial."""
+        """Start accepting connections on the listening ``sock``, and start the periodic tick."""
         await self._listener.start(sock)
         self._tick()
 
@@ -220,7 +221,7 @@ class Transport:
     def send(self, to: Address, data: bytes, lane: Lane) -> None:
         """Queue a frame for ``to``, at most once, in order within its lane. Never blocks."""
         peer = self._get_or_create_peer(to)
-        now_s = self._loop.time()  # a new peer can be tried since a moment ago
+        now_s = self._loop.time()  # read second, so that a new peer is already due for a dial
         if peer is None:
             self._drop(to)
             return
@@ -238,25 +239,25 @@ class Transport:
             self._dial_if_due(peer, now_s)
 
     def change_address(self, address: Address) -> None:
-        """Advertise another address. Links are opened anew, once peers had time to hear of it."""
+        """Advertise a new address. Links are reopened once peers have had time to learn it."""
         self._address = address
         self._local_addresses.add(address)
         self._opener.change_address(address)
         self._loop.call_later(RECONNECT_DELAY_S, self._close_outdated_links)
 
     def _close_outdated_links(self) -> None:
-        """Close the links of peers that know this node by an older address: one of another node, perhaps."""
+        """Close the links opened under a previous address, which may belong to another node."""
         for peer in self._peers.values():
             if peer.link is not None and peer.link.local_address != self._address and not self._is_stopping:
                 self._spawn(peer.link.close())
 
     def link_ip_addresses(self, address: Address) -> tuple[str, str] | None:
-        """The numeric hosts of this node and of a peer, on the link between them; None if there is none."""
+        """Return the local and remote IP addresses of the link to ``address``, or None without a link."""
         link = self._link_to(self._aliases.get(address, address))
         return None if link is None else link.ip_addresses
 
     def links(self) -> dict[Address, LinkState]:
-        """How it stands with each peer that was wanted in the last minute, and what leads to this node."""
+        """Return the link state of each connected or recently needed peer, and of this node's aliases."""
         local = {
             address: LinkState(last_error=self_address_reason(address))
             for address in self._local_addresses - {self._address}
@@ -264,7 +265,7 @@ class Transport:
         return local | {peer.address: LinkState.from_peer(peer) for peer in self._peers.values()}
 
     def is_self(self, address: Address) -> bool:
-        """True if ``address`` is known to lead to this very process."""
+        """Return True if ``address`` is known to lead to this process."""
         return address in self._local_addresses
 
     def may_connect(self, address: Address) -> bool:
@@ -276,16 +277,15 @@ class Transport:
         return peer.link is not None or is_in_handshake or not peer.is_rejected
 
     def last_dial_result(self, address: Address) -> DialResult:
-        """How the last try to reach ``address`` ended."""
         return DialResult(SeedState.ITSELF) if self.is_self(address) else self._dial_results.get(address)
 
     @property
     def rejection_reason(self) -> str | None:
-        """Why the members refuse this node, if one reason holds for most of them."""
+        """The reason for which most members reject this node, or None."""
         return self._secret_mismatch.minority_reason
 
     def connected_peers(self) -> list[Address]:
-        """The peers with an open link, by the address that they advertise."""
+        """Return the advertised addresses of all peers with an open link."""
         return [peer.address for peer in self._peers.values() if peer.link is not None]
 
     @property
@@ -311,7 +311,7 @@ class Transport:
     # -- peers
 
     def _get_or_create_peer(self, name: Address) -> PeerState | None:
-        """The peer of an address, made if need be. None if it is this node, or there are too many peers."""
+        """Return the peer for an address or alias, or None if it is this node or the table is full."""
         address = self._aliases.get(name, name)
         peer = self._peers.get(address)
         if peer is None and address not in self._local_addresses and len(self._peers) < PEERS_MAX:
@@ -321,7 +321,7 @@ class Transport:
         return peer
 
     def _addresses_of(self, peer: PeerState) -> list[Address]:
-        """Every address that stands for ``peer``."""
+        """Return the peer's advertised address, followed by its aliases."""
         return [peer.address, *(name for name, address in self._aliases.items() if address == peer.address)]
 
     def _drop(self, to: Address) -> None:
@@ -329,7 +329,7 @@ class Transport:
         self._report_failure(to)
 
     def _report_failure(self, to: Address) -> None:
-        # Not at once: the caller may be in the middle of its effects, and one report in a turn is enough.
+        # Defer the report: the caller may be performing effects, and one report per loop iteration is enough.
         if not self._failed_sends:
             self._loop.call_soon(self._report_failures)
         self._failed_sends[to] = None
@@ -340,7 +340,7 @@ class Transport:
             self._handlers.handle_send_failed(to)
 
     def _tick(self) -> None:
-        """Check all links, dial peers that are due, and forget peers that are not wanted."""
+        """Check the links, dial peers that are due, and remove peers that are no longer needed."""
         now_s = self._loop.time()
         stall_s = now_s - self._tick_due_s
         self._loop_lag.record(stall_s)
@@ -377,7 +377,7 @@ class Transport:
         self._tick_handle = self._loop.call_at(due_s, self._tick)
 
     def _tick_soon(self) -> None:
-        """Tick soon, because something has changed."""
+        """Bring the next tick forward after a state change."""
         soon_s = self._loop.time() + _TICK_S
         if not self._is_stopping and self._tick_handle is not None and soon_s < self._tick_due_s:
             self._schedule_tick(soon_s)
@@ -387,7 +387,7 @@ class Transport:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # -- dialling
+    # -- outbound connections
 
     def _dial_if_due(self, peer: PeerState, now_s: float) -> None:
         if peer.is_due(now_s):
@@ -437,7 +437,7 @@ class Transport:
             self._spawn(self._dial(peer))
 
     async def _dial(self, peer: PeerState) -> None:
-        """Try once to open a link, and run it."""
+        """Make one attempt to open a link, and run the link until it closes."""
         started_s = self._loop.time()
         link = None
         try:
@@ -453,7 +453,7 @@ class Transport:
             peer.is_rejected = not isinstance(error, AddressConflictError)
             delay_s = REJECTED_RETRY_S
             if isinstance(error, AddressConflictError):
-                delay_s = RETRY_S  # either node may find another address by itself
+                delay_s = RETRY_S  # either node may change its address automatically
                 self._handlers.handle_address_conflict()
             self._handle_dial_failed(peer, started_s, delay_s, "peer-refused", _describe_rejection(error))
             self._handlers.handle_rejected(peer.address)
@@ -468,15 +468,15 @@ class Transport:
             await self._run(link)
 
     def _handle_duplicate(self, peer: PeerState, advertised: Address | None, started_s: float) -> None:
-        """The try was needless: another link carries what waits."""
+        """Handle a dial that reached an already connected peer, by using the existing link."""
         reached = self._peers.get(advertised) if advertised is not None else None
-        if reached is None or reached.link is None:  # it is gone already
+        if reached is None or reached.link is None:  # that link has closed in the meantime
             peer.schedule_dial(self._rng, since_s=started_s, delay_s=RETRY_S)
         elif reached is not peer and self._peers.get(peer.address) is peer:
             self._add_alias(peer.address, reached)
 
     def _handle_self_connection(self, peer: PeerState) -> None:
-        """The address leads to this node itself: never dial it again."""
+        """Record that the address leads to this node, so that it is not dialed again."""
         self._local_addresses.add(peer.address)
         self._drop_queue(peer)
         self._peers.pop(peer.address, None)
@@ -486,12 +486,12 @@ class Transport:
         self, peer: PeerState, started_s: float, delay_s: float, event_name: str, reason: str
     ) -> None:
         if peer.link is not None or self._peers.get(peer.address) is not peer:
-            return  # meanwhile the peer reached us, or another try found out whose address this is
+            return  # the peer has connected, or the address has become an alias
         peer.schedule_dial(self._rng, since_s=started_s, delay_s=delay_s)
         self._mark_failed(peer, event_name, reason)
 
     def _mark_failed(self, peer: PeerState, event_name: str, reason: str) -> None:
-        """From now on frames for ``peer`` are dropped, until it is reached."""
+        """Drop queued and future frames for ``peer`` until a link opens, and log the reason if it is new."""
         peer.has_failed = True
         state = SeedState.REFUSED if event_name == "peer-refused" else SeedState.UNREACHABLE
         self._dial_results.record(peer.address, state, reason)
@@ -507,10 +507,10 @@ class Transport:
             for name in self._addresses_of(peer):
                 self._report_failure(name)
 
-    # -- accepting
+    # -- inbound connections
 
     async def _accept(self, sock: AcceptedSocket, remote_ip: str, mark_open: Callable[[], None]) -> None:
-        """Open and run the link of a connection that came in; ``remote`` is where it came from."""
+        """Authenticate an inbound connection, and run its link until it closes."""
         try:
             link = await self._opener.accept(sock)
         except HandshakeError as error:
@@ -531,7 +531,7 @@ class Transport:
             await self._run(link)
 
     def _log_rejection(self, label: str, error: HandshakeError) -> None:
-        """Log a refusal, unless it was logged already."""
+        """Log an inbound rejection, unless it repeats the previous one for that peer."""
         if self._logged_rejections.pop(label, None) != error.reason:
             self._log_event("peer-refused", label, _describe_rejection(error))
         self._logged_rejections[label] = error.reason
@@ -545,14 +545,12 @@ class Transport:
         return peer.link if peer is not None else None
 
     def _register_link(self, sock: PeerSocket, remote: PeerHello, local_address: Address) -> Link:
-        """Make a link of a proven connection. It replaces an older one of that address."""
-        if remote.address == self._address:  # this node has moved there during the handshake
+        """Create a link from an authenticated socket, replacing any previous link to that address."""
+        if remote.address == self._address:  # this node adopted that address during the handshake
             sock.abort()
             raise HandshakeError(address_conflict_reason(remote.address), peer=remote.address)
-        self._local_addresses.discard(
-            remote.address
-        )  # it may lead here from this machine, and elsewhere from others
-        # It may have moved there, to what was another name of its old address until now.
+        self._local_addresses.discard(remote.address)  # the address may lead elsewhere from other hosts
+        # The peer's new address may have been an alias of its old one.
         self._aliases.pop(remote.address, None)
         peer = self._get_or_create_peer(remote.address)
         if peer is None:
@@ -575,7 +573,7 @@ class Transport:
             local_address=local_address,
             now_s=self._loop.time(),
         )
-        if local_address != self._address:  # this node has moved during the handshake
+        if local_address != self._address:  # the address changed during the handshake
             self._loop.call_later(RECONNECT_DELAY_S, self._close_outdated_links)
         if previous is not None:
             is_same_process = previous.peer.instance == remote.instance
@@ -583,7 +581,7 @@ class Transport:
                 previous.replaced_instance if is_same_process else previous.peer.instance
             )
             for name in () if is_same_process else self._addresses_of(peer)[1:]:
-                del self._aliases[name]  # it leads to the other process
+                del self._aliases[name]  # the alias leads to the replaced process
         self._warn_if_unencrypted(peer.link)
         if peer.has_failed:
             self._loop.call_soon(self._redial_unreachable, peer.link.round_trip_s or 0.0)
@@ -602,7 +600,7 @@ class Transport:
         return peer.link
 
     def _warn_if_unencrypted(self, link: Link) -> None:
-        """Log once that a link opens without TLS although this node uses it, and what changes that."""
+        """Log once, with the fix, that a link is unencrypted although this node supports TLS."""
         address = link.peer.address
         if self._tls is None or link.is_encrypted:
             self._logged_unencrypted.pop(address, None)
@@ -616,7 +614,7 @@ class Transport:
                 del self._logged_unencrypted[next(iter(self._logged_unencrypted))]
 
     def _add_alias(self, alias: Address, peer: PeerState) -> None:
-        """Let ``name``, by which we dialled, stand for ``peer`` while its link is open."""
+        """Route frames for the dialed address ``alias`` to ``peer`` while its link is open."""
         self._opener.stop_connecting(alias)
         dialed = self._peers.pop(alias, None)
         if dialed is not None:
@@ -643,13 +641,13 @@ class Transport:
     def _on_link_closed(self, link: Link) -> None:
         peer = self._peers.get(link.peer.address)
         if peer is None or peer.link is not link:
-            return  # another one took its place
+            return  # a newer link has replaced it
         addresses = self._addresses_of(peer)
         peer.link = None
         for name in addresses[1:]:
             del self._aliases[name]
         self._tick_soon()
-        # Dial again at once, but not in an endless loop with a peer that hangs up.
+        # Redial immediately, but avoid a tight loop with a peer that keeps disconnecting.
         peer.next_dial_s = max(self._loop.time(), link.opened_s + RETRY_S)
         if link.is_lost and (link.is_awaiting_response or peer.queue):
             peer.has_failed = link.is_awaiting_response
@@ -663,7 +661,7 @@ class Transport:
         event = Event(name, {"peer": peer, "reason": reason})
         if not self._secret_mismatch.defer(event, self._loop.time()):
             self._handlers.handle_event(event)
-        if RELEASE_IS_OUTDATED in reason:  # alerts for a forgotten node match either name
+        if RELEASE_IS_OUTDATED in reason:  # alerts about outdated nodes may match either event
             self._handlers.handle_event(Event("release-refused", event.fields))
 
 

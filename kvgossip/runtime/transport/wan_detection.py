@@ -16,14 +16,14 @@ delayed acknowledgments of 40 ms even on a LAN."""
 LOW_BANDWIDTH_BYTES_PER_S = 12_500_000
 """100 Mbit/s. Above that, compression takes about as long as the transmission that it saves."""
 LOW_BANDWIDTH_INTERVALS = 3
-"""This many intervals between samples must look narrow in a row, so that a burst on a LAN does not count."""
+"""The consecutive bandwidth-limited intervals required, so that a burst on a LAN does not count."""
 SLOW_HOLD_S = 60.0
 """How long a path stays slow after the last evidence. It shows its bandwidth only under load."""
 _BUSY_SHARE_MIN = 0.8
 
 
 class SlowPathDetector:
-    """Takes samples of one connection, in order of time."""
+    """Classifies one connection from its samples, which must arrive in time order."""
 
     def __init__(self) -> None:
         self._last: tuple[PathSample, float] | None = None
@@ -43,7 +43,7 @@ class SlowPathDetector:
         return now_s < self._slow_until_s
 
     def _was_bandwidth_limited(self, sample: PathSample, now_s: float) -> bool:
-        """True if the network held up a backlog for the whole time since the last sample."""
+        """Return True if the network was the bottleneck for the entire interval since the last sample."""
         if self._last is None:
             return False
         last, last_s = self._last

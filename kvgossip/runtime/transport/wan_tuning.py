@@ -26,7 +26,7 @@ BBR = "bbr"
 
 
 class CongestionControl(StrEnum):
-    """Who chooses the congestion control algorithm of a link."""
+    """How a link's congestion control algorithm is chosen."""
 
     AUTO = "auto"
     """BBR on a slow link, and the system's default on others."""

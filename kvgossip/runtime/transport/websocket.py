@@ -1,17 +1,14 @@
-"""aiohttp's WebSockets as the links use them: one shape for both sides, and an ``abort`` that does not wait.
+"""A common interface to aiohttp's client and server WebSockets, with an immediate ``abort``.
 
-Frames are bounded, and pings are left to the link. The listener has no other purpose than peers: a connection
-that has not become a link in ``OPENING_TIMEOUT_S`` is aborted, whatever it did or did not send, and of
-connections that are still opening only the newest ``OPENINGS_MAX`` are kept.
+Frame sizes are bounded, and the link handles pings itself. WebSocket compression is off, because links
+compress their own frames (``compression.py``). Each side states its compression mode in an upgrade header,
+which older releases ignore.
 
-WebSocket compression is off, because links compress for themselves (``compression.py``). Each side states its
-mode in a header of the upgrade, which older releases ignore.
+The upgrade request also carries the first handshake frame in a header, which saves a round trip. The response
+confirms its receipt. An older release does not confirm it, and then gets a new HELLO as an ordinary frame.
 
-The upgrade request also carries the first frame of the handshake in a header, which saves a round trip. The
-response confirms that. An older release does not, and then gets a new HELLO as an ordinary frame.
-
-With a secret or a certificate all of this goes through TLS (``security/tls/contexts.py``). As long as there may
-be nodes without it, a node dials with TLS first, and then without, and it accepts both.
+A node with a secret or a certificate uses TLS (``security/tls/contexts.py``). ``websocket_client.py`` opens
+connections, and ``websocket_server.py`` accepts them.
 """
 
 import asyncio
@@ -60,14 +57,18 @@ from kvgossip.security.tls.certificate import accepted_certificate_hash, dialed_
 from kvgossip.security.tls.contexts import PortTls
 
 CONNECT_TIMEOUT_S = 3.0
-"""Linux repeats a request to connect every second; before version 6.5, after one and three seconds. A node
-that is itself a second late must not take that for silence."""
+"""Linux retransmits a SYN every second, or after one and three seconds before version 6.5.
+
+The timeout allows for a retransmission even if this node lags by a second.
+"""
 OPENING_TIMEOUT_S = 10.0
-"""From the first byte of a connection to its link, on either side. On a starved machine each of the six steps
-takes half a second, and a try that is given up before its end must begin again."""
+"""The time allowed from a connection's first byte to an open link, on either side.
+
+Each of the six steps can take half a second on an overloaded host, and a timeout discards all progress.
+"""
 CLOSE_TIMEOUT_S = 1.0
 PENDING_CONNECTIONS_MAX = 128
-"""Connections of strangers that are held at a time. Each may make us hold one frame."""
+"""The limit on unauthenticated connections. Each can make this node buffer one frame."""
 PEER_PATH = "/v1/peer"
 COMPRESSION_HEADER = "Kvgossip-Compression"
 HELLO_HEADER = "Kvgossip-Hello"
@@ -81,21 +82,20 @@ _REMEDIES = {
     10: "renew it there, or correct the clock of this node",
     18: "give it one that this node's --tls-ca has signed",
 }
-"""By the reason for which OpenSSL refuses a certificate: it is not valid yet, or no longer, or signed by
-itself."""
+"""Advice by OpenSSL verification code: not yet valid (9), expired (10) and self-signed (18)."""
 _NOT_FOUND_BODY = f"{PEER_PORT_BANNER} Clients use the address of --listen, by default port 7700.\n"
 BACKLOG = 1_024
-_MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 1  # aiohttp refuses what is not below its limit
+_MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 1  # aiohttp's limit is exclusive
 
 _disabled_logger = logging.getLogger("kvgossip.peer_listener")
-_disabled_logger.disabled = True  # strangers' malformed requests are counted, not written to the log
+_disabled_logger.disabled = True  # malformed requests from outsiders are counted, not logged
 
 
 def bind(endpoint: Endpoint) -> socket.socket:
-    """A listening socket. Raises ``OSError``: the address is in use, or not of this machine.
+    """Return a listening socket. Raises ``OSError`` if the address is in use or is not local.
 
-    An empty host and ``::`` stand for all addresses of both families. A name may stand for several machines,
-    as the name of a service does. Then the first of its addresses that belongs to this machine is bound.
+    An empty host or ``::`` binds all IPv4 and IPv6 addresses. If a name resolves to several hosts, as a
+    service name does, its first local address is bound.
     """
     host = resolve_interface_or_subnet(endpoint.host) or endpoint.host
     if host in ("", "::"):
@@ -115,17 +115,17 @@ def bind(endpoint: Endpoint) -> socket.socket:
 
 
 class PeerSocket(Protocol):
-    """A WebSocket of either side. ``receive`` is for one task at a time, and sending for one other."""
+    """An inbound or outbound WebSocket, for use by one reader task and one writer task."""
 
     offered_compression: str
-    """The peer's compression mode, as it has stated it; empty if it has stated none."""
+    """The compression mode that the peer offered, or empty if it offered none."""
     early_hello: bytes
-    """The dialler's HELLO frame if the acceptor has taken it from the upgrade request; otherwise empty."""
+    """The dialer's HELLO frame if it was accepted from the upgrade request, or else empty."""
 
     async def receive(self) -> WSMessage: ...
 
     async def send_bytes(self, data: bytes) -> None:
-        """Returns once the transport takes more."""
+        """Send a binary frame, waiting if the transport applies backpressure."""
         ...
 
     async def ping(self, message: bytes = b"") -> None: ...
@@ -139,18 +139,18 @@ class PeerSocket(Protocol):
         ...
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """What asyncio knows of the transport, such as ``socket``; ``default`` once it is gone."""
+        """Return transport information such as ``socket``, or ``default`` once it is closed."""
         ...
 
     @property
     def certificate_hash(self) -> bytes:
-        """SHA-256 of the accepting side's certificate, as this side sees it; nothing without TLS."""
+        """The SHA-256 of the acceptor's certificate as this side sees it, or empty without TLS."""
         ...
 
 
 class DialedSocket(ClientWebSocketResponse):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        """``given`` by aiohttp: among others, the answer that opened the WebSocket."""
+        """Called by aiohttp, which passes the upgrade response among ``args``."""
         super().__init__(*args, **kwargs)
         self._upgrade_response = next(arg for arg in args if isinstance(arg, ClientResponse))
         self.offered_compression = self._upgrade_response.headers.get(COMPRESSION_HEADER, "")
@@ -162,7 +162,7 @@ class DialedSocket(ClientWebSocketResponse):
 
     def abort(self) -> None:
         abort_transport(self.transport)
-        self._upgrade_response.close()  # else aiohttp keeps the connection, and complains when it finds that out
+        self._upgrade_response.close()  # otherwise aiohttp keeps the connection and warns later
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         with _ignore_closed_transport():
@@ -176,7 +176,7 @@ class DialedSocket(ClientWebSocketResponse):
 
 class AcceptedSocket(web.WebSocketResponse):
     def __init__(self, request: web.BaseRequest) -> None:
-        """``request``: the one that opens it."""
+        """``request`` is the HTTP upgrade request."""
         super().__init__(
             timeout=CLOSE_TIMEOUT_S, autoping=False, compress=False, max_msg_size=_MESSAGE_BYTES_MAX
         )
@@ -200,14 +200,14 @@ class AcceptedSocket(web.WebSocketResponse):
 
     @property
     def dialed_address(self) -> str:
-        """The address that the peer says it has dialled, which may be that of a router in between."""
+        """The address that the peer reports having dialed, which may belong to a NAT router."""
         return self.request.headers.get("Host", "")
 
 
 class _ResolverAdapter(AbstractResolver):
-    """Gives aiohttp the addresses that ``Names`` finds.
+    """Adapts ``DnsResolver`` to aiohttp's resolver interface.
 
-    One that ``shuns_internet`` leaves out those on the internet, if there are others.
+    With ``rejects_public_peers``, public addresses are omitted if the name also has private ones.
     """
 
     def __init__(self, resolver: DnsResolver, *, rejects_public_peers: bool) -> None:
@@ -232,13 +232,13 @@ class _ResolverAdapter(AbstractResolver):
         ]
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because the adapter owns no resources."""
 
 
 async def _reject_redirect(
     session: ClientSession, context: object, redirect: TraceRequestRedirectParams
 ) -> None:
-    """A peer is where its address says. What is no peer must not choose where this node sends requests."""
+    """Fail on a redirect, so that an unauthenticated server cannot steer this node's requests."""
     response = redirect.response
     response.close()
     raise WSServerHandshakeError(
@@ -251,19 +251,19 @@ async def _reject_redirect(
 
 
 class WrongPortError(ClientError):
-    """Something answers at the address, and it is not the port of a node for other nodes."""
+    """A server responded at the address, but it is not a node's peer port."""
 
 
 class TlsConnectError(ClientError):
-    """A connection with TLS did not open. The message says what to look at."""
+    """A TLS connection could not be established. The message says what to check."""
 
 
 class TlsClosedError(TlsConnectError):
-    """A connection with TLS was closed before it was open. That node may just be stopping."""
+    """A TLS connection was closed during setup, possibly because the peer is stopping."""
 
 
 class PeerDialer:
-    """Opens WebSockets to peer listeners, with ``tls`` if there is any. Names are resolved anew each time."""
+    """Opens WebSockets to peers, using ``tls`` if it is given. Names are resolved for every dial."""
 
     def __init__(
         self,
@@ -274,7 +274,7 @@ class PeerDialer:
         compression: Compression = Compression.NEVER,
         make_hello: Callable[[bool], bytes] | None = None,
     ) -> None:
-        """``make_hello`` returns a HELLO frame with a new nonce. It is told whether TLS will be used."""
+        """``make_hello(is_encrypted)`` returns a HELLO frame with a fresh nonce."""
         self._make_hello = make_hello
         self._tls = tls
         self._compression = compression
@@ -292,8 +292,11 @@ class PeerDialer:
         )
 
     async def connect(self, address: Address) -> PeerSocket:
-        """Raises ``EndpointError``, ``aiohttp.ClientError``, ``OSError`` or ``TimeoutError``."""
-        endpoint = Endpoint.parse_remote(address)  # a subnet in a URL would be another host, and a path
+        """Open a WebSocket to ``address``, falling back to plaintext unless TLS is required.
+
+        Raises ``EndpointError``, ``aiohttp.ClientError``, ``OSError`` or ``TimeoutError``.
+        """
+        endpoint = Endpoint.parse_remote(address)  # in a URL, a subnet would parse as host and path
         if self._tls is None:
             return await self._connect(endpoint, None)
         try:
@@ -321,13 +324,13 @@ class PeerDialer:
                 max_msg_size=_MESSAGE_BYTES_MAX,
             )
         except ClientConnectorDNSError as error:
-            raise error.os_error from None  # it says which name, and why
+            raise error.os_error from None  # it has the host name and the cause
         except ClientSSLError as error:
             raise TlsConnectError(_describe_tls_error(error)) from None
         except WSServerHandshakeError as error:
             raise WrongPortError(_describe_wrong_port(error)) from None
         except ClientConnectorError as error:
-            if isinstance(error.os_error, ConnectionResetError):  # not refused: TLS had begun
+            if isinstance(error.os_error, ConnectionResetError):  # reset during the TLS handshake
                 raise TlsClosedError(_TLS_CLOSED_MESSAGE) from None
             raise
         except ServerDisconnectedError as error:
@@ -346,11 +349,10 @@ class PeerDialer:
 
 
 class PeerListener:
-    """Accepts WebSockets from peers and hands each to ``accept``, which owns it until it returns.
+    """Accepts WebSockets from peers and passes each to ``accept``, which owns it until it returns.
 
-    ``accept`` also gets the address it came from, and a function to call once it has become a link. Peers may
-    also ask for the addresses of a name: ``question`` answers them. ``inviting`` answers machines that have
-    an invitation, if this node can make any.
+    ``accept`` also receives the remote IP address, and a callback to invoke once the link is open. The same
+    port serves remote name lookups and, if this node can issue them, invitations.
     """
 
     def __init__(
@@ -374,12 +376,12 @@ class PeerListener:
 
     @property
     def failed_count(self) -> int:
-        """Connections that never became a link: too slow, not a WebSocket, or refused."""
+        """The number of connections that timed out, were not WebSockets, or were rejected."""
         tls_failures = self._acceptor.failed_count if isinstance(self._acceptor, TlsAcceptor) else 0
         return self._failed_count + tls_failures
 
     async def start(self, sock: socket.socket) -> None:
-        """Take connections from ``sock``, which is bound and listening."""
+        """Start accepting connections on the listening ``sock``."""
         tls = self._tls
         if tls is None:
             loop = asyncio.get_running_loop()
@@ -395,7 +397,7 @@ class PeerListener:
         )
 
     async def stop(self) -> None:
-        """Take no more connections, and end those that are left, within ``CLOSE_TIMEOUT_S``."""
+        """Stop accepting, and close the remaining connections within ``CLOSE_TIMEOUT_S``."""
         if self._acceptor is not None:
             self._acceptor.close()
         if isinstance(self._acceptor, TlsAcceptor):
@@ -419,12 +421,12 @@ class PeerListener:
         if connection in self._pending:
             self._cancel_timeout(connection)
             self._failed_count += 1
-            # Not at once: of connections that are accepted in one turn, the first have no transport yet.
+            # Defer the abort: connections accepted in this loop iteration have no transport yet.
             asyncio.get_running_loop().call_soon(lambda: abort_transport(connection.transport))
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         sock = AcceptedSocket(request)
-        is_browser = "Origin" in request.headers  # a page may open a WebSocket anywhere; no node sends this
+        is_browser = "Origin" in request.headers  # browsers send this header, and nodes never do
         lacks_tls = self._tls is not None and self._tls.is_required and not request.secure
         response = None
         if request.path.startswith(NAMES_PATH) and not is_browser and not lacks_tls:
@@ -447,7 +449,7 @@ class PeerListener:
         return sock
 
     def _cancel_timeout(self, connection: web.RequestHandler) -> None:
-        """``connection`` is no longer opening: stop its timer."""
+        """Remove ``connection`` from the pending set, and cancel its timer."""
         timer = self._pending.pop(connection, None)
         if timer is not None:
             timer.cancel()
@@ -474,7 +476,7 @@ def _describe_tls_error(error: ClientSSLError) -> str:
 
 
 def _describe_wrong_port(error: WSServerHandshakeError) -> str:
-    """What is at an address that refused to open a WebSocket."""
+    """Explain what kind of server rejected the WebSocket upgrade."""
     content_type = error.headers.get("Content-Type", "") if error.headers is not None else ""
     if content_type.startswith("application/problem+json"):
         return "that is a node's client port; use its peer port, by default 7701"

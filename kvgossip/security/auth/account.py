@@ -1,4 +1,4 @@
-"""One account: a name, how its holder proves to be it, and what it may do."""
+"""The identity and permissions of an authenticated client."""
 
 from dataclasses import dataclass
 
@@ -7,9 +7,9 @@ from kvgossip.model.permissions import Permissions
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """An account as a request has proven it."""
+    """The account as which a request has authenticated."""
 
     name: str
     credential_hash: str
-    """The hash of the password or the token that was shown. The account may have others."""
+    """The hash of the password or token that was presented. The account may have others."""
     permissions: Permissions

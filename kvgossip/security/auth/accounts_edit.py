@@ -1,4 +1,4 @@
-"""Changes of the text of a file of accounts, which leave the rest as it is: comments and order."""
+"""Edits the text of an accounts file while preserving its comments and order."""
 
 from collections.abc import Callable, Sequence
 
@@ -11,14 +11,14 @@ NEW_FILE_HEADER = (
 
 
 def with_account(text: str, name: str, lines: Sequence[str]) -> str:
-    """``text`` with an account at its end."""
+    """Return ``text`` with a new account appended."""
     newline = _newline_of(text)
     block = (f"{ACCOUNT} {name}", *(INDENT + line for line in lines))
     return _with_final_newline(text) + "".join(line + newline for line in block)
 
 
 def without_account(text: str, account: AccountDefinition) -> str:
-    """``text`` without an account. Comments above it and below it stay."""
+    """Return ``text`` without ``account``, keeping the comments above and below it."""
     lines = text.split("\n")
     del lines[account.first_line : account.last_line + 1]
     return "\n".join(lines)
@@ -31,10 +31,11 @@ def with_lines(
     *,
     replaces: Callable[[str], bool] = lambda line: False,
 ) -> str:
-    """``text`` with other lines in an account.
+    """Return ``text`` with ``new_lines`` added to ``account``, and matching lines removed.
 
-    ``in_place_of`` is asked about each of its lines, without the space around it. New lines stand where the
-    first of those was, or below the last one of their kind, or at the end of the account.
+    ``replaces`` receives each stripped line of the account. The new lines take the position of the first
+    match. Without a match, they follow the last line with the same keyword, or else go at the end of the
+    account.
     """
     lines = _with_final_newline(text).split("\n")
     body = [
@@ -57,7 +58,6 @@ def _newline_of(text: str) -> str:
 
 
 def _with_final_newline(text: str) -> str:
-    """``text`` with an end to its last line."""
     return text if not text or text.endswith("\n") else text + _newline_of(text)
 
 

@@ -1,8 +1,8 @@
-"""The file of accounts: lines, so that people can read, edit and comment it.
+"""Parses the accounts file, a line-based format that operators can edit and comment by hand.
 
 ::
 
-    # who may do what
+    # a comment
     account ada
       password scrypt:…
       write app/
@@ -11,13 +11,13 @@
       read
       operate
 
-A line that begins with ``account`` begins an account, and those below it, up to the next, say how it proves
-itself and what it may do. Space at the start of a line means nothing. A comment has a line of its own.
+An ``account`` line starts an account, and the following lines list its credentials and permissions.
+Indentation is ignored. A comment must be on its own line.
 
-An account may have several passwords and tokens, so that one can be changed without a moment in which neither
-works. One without any is locked: it keeps its rights, and nobody can use it.
+An account may have several passwords and tokens, so that they can be rotated without downtime. An account
+without any is locked: it keeps its permissions, but cannot log in.
 
-An error names the file and the line, and never shows what stands there: it may be a password.
+Errors give the file and the line number but never the line's content, which could be a password.
 """
 
 import json
@@ -40,7 +40,7 @@ from kvgossip.security.files import replace_lone_cr
 FILE_BYTES_MAX = 16 << 20
 ACCOUNTS_MAX = 20_000
 PASSWORDS_MAX = 2
-"""The old one and the new one: a wrong guess costs as much time as both."""
+"""Enough for a rotation. The limit is low because a login attempt is hashed once per password."""
 TOKENS_MAX = 100
 NAME_CHARS_MAX = 64
 
@@ -51,26 +51,26 @@ _QUOTE = '"'
 
 
 class AccountsError(LocalError):
-    """The file of accounts is missing or broken. The message is one line: the cause and the remedy."""
+    """The accounts file is missing or invalid. The one-line message gives the cause and the fix."""
 
 
 class AccountsUnreadableError(AccountsError):
-    """The system does not let the file be read now. That may pass without a change of the file."""
+    """An OS error prevented reading the file. A retry may succeed even if the file is unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
 class AccountDefinition:
-    """One account, as the file has it."""
+    """One account as defined in the file."""
 
     name: str
     passwords: tuple[str, ...]
-    """Hashes, as the file has them, and so are those of ``tokens``."""
+    """Password hashes. ``tokens`` also holds hashes."""
     tokens: tuple[str, ...]
     permissions: Permissions
     first_line: int
-    """The index of its first line."""
+    """The zero-based index of the ``account`` line."""
     last_line: int
-    """The index of its last line that is no comment and not empty."""
+    """The index of the account's last line that is neither blank nor a comment."""
 
     @property
     def credential_hashes(self) -> tuple[str, ...]:
@@ -80,9 +80,9 @@ class AccountDefinition:
 def read_accounts(
     path: Path, previous: Mapping[str, AccountDefinition] | None = None
 ) -> dict[str, AccountDefinition]:
-    """The accounts by their names. ``before``: those that are in force, if any.
+    """Load the accounts by name. On a reload, ``previous`` holds the active ones.
 
-    Raises ``AccountsError``, also if there is none, or the file seems to be cut off.
+    Raises ``AccountsError``, also if the file has no accounts or appears to be truncated.
     """
     text = read_text(path)
     accounts = parse_accounts(text, path)
@@ -94,7 +94,7 @@ def read_accounts(
 
 
 def read_text(path: Path) -> str:
-    """The file, without a byte-order mark, and with LF or CRLF as line ends. Raises ``AccountsError``."""
+    """Return the text without a BOM, and with LF or CRLF line endings. Raises ``AccountsError``."""
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
@@ -119,7 +119,7 @@ def read_text(path: Path) -> str:
 
 
 def parse_accounts(text: str, path: Path) -> dict[str, AccountDefinition]:
-    """The accounts by their names, in the order of the file. ``path`` is for the messages.
+    """Return the accounts by name, in file order. ``path`` is used only in error messages.
 
     Raises ``AccountsError``.
     """
@@ -142,7 +142,7 @@ def parse_accounts(text: str, path: Path) -> dict[str, AccountDefinition]:
 
 
 def check_name(name: str) -> str:
-    """``name`` in the form in which names are compared. Raises ``AccountsError`` if it is none."""
+    """Return the normalized account name. Raises ``AccountsError`` if it is invalid."""
     name = normalize_nfc(name)
     if not 0 < len(name) <= NAME_CHARS_MAX or not name.isprintable() or name != name.strip() or ":" in name:
         raise AccountsError(
@@ -155,7 +155,7 @@ def check_name(name: str) -> str:
 
 
 def parse_permission(line: str) -> Permission:
-    """Raises ``RightError``."""
+    """Raises ``InvalidPermissionError``."""
     permission = Permission.parse(" ".join(line.split(None, 1)))
     try:
         permission.prefix.encode()
@@ -167,28 +167,28 @@ def parse_permission(line: str) -> Permission:
 
 
 def format_permission(permission: Permission) -> str:
-    """A right as the file has it."""
+    """Format a permission for the file, quoting a prefix that would look like a comment."""
     line = str(permission)
     is_unambiguous = _COMMENT not in line or line.startswith(f"{permission.action} {_QUOTE}")
     return line if is_unambiguous else f"{permission.action} {json.dumps(permission.prefix)}"
 
 
 class _LineError(Exception):
-    """What is wrong with a line, and how to mend it."""
+    """An invalid line. The message says how to fix it."""
 
 
 class _AccountsParser:
-    """Takes line after line, and makes accounts of them."""
+    """Builds account definitions from one line at a time."""
 
     def __init__(self) -> None:
         self.accounts: dict[str, AccountDefinition] = {}
         self.name = ""
-        """That of the account to which the next line belongs; empty before the first."""
+        """The name of the current account, or empty before the first."""
         self._begin_account("", 0)
         self._token_lines: dict[str, int] = {}
 
     def parse_line(self, index: int, content: str) -> None:
-        """Raises ``_LineError``, ``RightError`` or ``ProofError``."""
+        """Raises ``_LineError``, ``InvalidPermissionError`` or ``CredentialFormatError``."""
         keyword, *others = content.split(None, 1)
         rest = others[0] if others else ""
         if _COMMENT in content and not rest.startswith(_QUOTE):
@@ -254,10 +254,10 @@ class _AccountsParser:
 def _check_not_truncated(
     text: str, last_account: AccountDefinition, previous: Mapping[str, AccountDefinition], path: Path
 ) -> None:
-    """Raise ``AccountsError`` if the last line is the beginning of one that was there before.
+    """Raise ``AccountsError`` if the last line looks like a truncated previous permission.
 
-    A full disk or a copy that stops cuts a file off. Half of ``write app/`` would give more than all of it.
-    Many editors leave out the end of the last line, so that alone means nothing.
+    A full disk or an interrupted copy can truncate the file, and a prefix of ``write app/`` grants more than
+    the full line. A missing final newline alone proves nothing, because many editors omit it.
     """
     line = text.rpartition("\n")[2].strip()
     if last_account.name not in previous or not line.startswith((Action.READ, Action.WRITE)):

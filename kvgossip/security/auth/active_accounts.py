@@ -1,7 +1,4 @@
-"""The accounts in force: one reading of their file, made for questions.
-
-Nothing here changes. When the file does, another reading takes its place as a whole.
-"""
+"""An immutable, indexed snapshot of the accounts file. A reload replaces it atomically."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -15,14 +12,14 @@ NAMES_LOGGED_MAX = 20
 
 
 class AccountChanges(NamedTuple):
-    """The names of the accounts that differ between two readings, each sorted."""
+    """The sorted names of the accounts that differ between two snapshots."""
 
     added: list[str]
     removed: list[str]
     changed: list[str]
 
     def fields(self) -> dict[str, str | int]:
-        """For a log event: a field for each kind of change. A long one says how many names it leaves out."""
+        """Return one log field per kind of change, abbreviating long lists of names."""
         fields: dict[str, str | int] = {}
         for kind, names in self._asdict().items():
             if names:
@@ -33,7 +30,7 @@ class AccountChanges(NamedTuple):
 
 
 class ActiveAccounts:
-    """Finds accounts. No question takes longer the more accounts there are."""
+    """Looks up accounts by name or token, in time independent of their number."""
 
     def __init__(self, definitions: Mapping[str, AccountDefinition]) -> None:
         self.definitions = definitions
@@ -45,12 +42,12 @@ class ActiveAccounts:
         self._decoy_hashes = tuple(account.passwords for account in definitions.values() if account.passwords)
 
     def find_by_token(self, token: str, name: str | None) -> Account | None:
-        """The account with this token; None if there is none, or it has another name than ``name``."""
+        """Return the account with this token, or None. If ``name`` is given, it must match."""
         account = self._by_token.get(token_hash(token))
         return account if account is not None and name in (None, account.name) else None
 
     def permissions_of(self, name: str, credential_hash: str) -> Permissions | None:
-        """What an account may do; None if it does not exist, or no longer proves itself like this."""
+        """Return an account's permissions, or None if the account or the credential was removed."""
         definition = self.definitions.get(name)
         return (
             definition.permissions
@@ -59,20 +56,20 @@ class ActiveAccounts:
         )
 
     def passwords_to_try(self, name: str, decoy_seed: int) -> tuple[tuple[str, ...], bool]:
-        """The hashes to compare with a password, and whether they are those of account ``name``.
+        """Return the hashes to check a password against, and whether they belong to ``name``.
 
-        If it has none, they are those of another one, which ``lot`` chooses. It must always be the same for a
-        name. So a guess takes as long for a name that does not exist.
+        If ``name`` has no passwords, another account's hashes serve as decoys, so that timing does not reveal
+        which names exist. ``decoy_seed`` selects them, and must be stable for each name.
         """
         definition = self.definitions.get(name)
         if definition is not None and definition.passwords:
             return definition.passwords, True
         if not self._decoy_hashes:
-            return (), False  # then no guess takes any time
+            return (), False  # no account has a password, so all attempts are equally fast
         return self._decoy_hashes[decoy_seed % len(self._decoy_hashes)], False
 
     def changes_to(self, other: "ActiveAccounts") -> AccountChanges:
-        """What has to be done to get ``other``."""
+        """Return the differences from this snapshot to ``other``."""
         before, after = self.definitions, other.definitions
         return AccountChanges(
             added=sorted(after.keys() - before.keys()),
@@ -86,5 +83,5 @@ class ActiveAccounts:
 
 
 def _comparison_key(definition: AccountDefinition) -> tuple[frozenset[str], tuple[object, ...]]:
-    """What counts of an account, wherever it stands in the file."""
+    """Return an account's credentials and permissions, ignoring its position in the file."""
     return frozenset(definition.credential_hashes), tuple(definition.permissions)

@@ -1,10 +1,10 @@
-"""Who a request comes from, by the accounts in force.
+"""Authenticates requests against the accounts file, and reloads the file when it changes.
 
-Most requests come from clients that are known (``known.py``): that takes a few microseconds. What others show
-is examined one after another (``guesses.py``).
+Most requests hit the credential cache (``credential_cache.py``), which takes a few microseconds. Other
+credentials are verified one at a time (``password_verifier.py``).
 
-The file is looked at every second. If it has changed and can be used, its accounts come into force as a
-whole. Otherwise the last good ones stay.
+The file is polled every second. A valid new version replaces the active accounts atomically, and an invalid
+one leaves them unchanged.
 """
 
 import asyncio
@@ -26,15 +26,14 @@ from kvgossip.security.files import WatchedFiles
 __all__ = ["AuthFailure", "AuthenticationError", "Authenticator", "ReportEvent"]
 
 POLL_INTERVAL_S = 1.0
-"""How often the file is looked at."""
 DEBOUNCE_S = 0.1
-"""A file that has just changed is read once it has stayed the same for this long: it may not be whole yet."""
+"""A changed file is read only after it has been stable for this long, in case it is incomplete."""
 
 _log = logging.getLogger("kvgossip.security")
 
 
 class Authenticator:
-    """The accounts of a node. ``keep_current`` runs as long as the node."""
+    """Authenticates a node's clients. Run ``reload_on_change`` as a background task."""
 
     def __init__(
         self,
@@ -46,7 +45,7 @@ class Authenticator:
     ) -> None:
         """Raises ``AccountsError`` if the file is missing or broken."""
         self.failure_counts: dict[AuthFailure, int] = dict.fromkeys(AuthFailure, 0)
-        """How many requests were refused since the start, by the reason."""
+        """The number of failed authentications since startup, by reason."""
         self._path = path
         self._report = report
         self._sleep = sleep
@@ -54,24 +53,24 @@ class Authenticator:
         self._cache = CredentialCache(ActiveAccounts(read_accounts(path)))
         self._verifier = PasswordVerifier(self._cache, report, clock=clock, sleep=sleep)
         self._reload_error: AccountsError | None = None
-        """Why the file was not taken over the last time."""
+        """The error of the last reload, if it failed."""
         self._hooks: list[Callable[[], None]] = []
 
     @property
     def account_count(self) -> int:
-        """How many accounts are in force."""
+        """The number of active accounts."""
         return len(self._cache.accounts.definitions)
 
     @property
     def has_reload_failed(self) -> bool:
-        """True while the file as it is now cannot be used."""
+        """True while the current version of the file is invalid or unreadable."""
         return self._reload_error is not None
 
     def authenticate_cached(self, authorization: str, client_ip: str) -> Account | None:
-        """The account of a header that was proven before. None if that takes longer, or it is not valid.
+        """Authenticate without hashing a password. Return None if that is not enough, or it fails.
 
-        ``client`` is the address that it came from. While guesses from there must wait, a password counts
-        only if it was right there before. Otherwise the answer would tell at once which guess is right.
+        While ``client_ip`` is throttled, a cached password is accepted only if that address has used it
+        before. Otherwise an immediate response would reveal a correct guess and bypass the throttle.
         """
         account = self._cache.find_by_header(authorization, client_ip)
         if account is not None:
@@ -81,9 +80,8 @@ class Authenticator:
         except CredentialsError:
             return None
         if self._verifier.is_throttled(client_ip):
-            account = self._cache.accounts.find_by_token(
-                credentials.secret, credentials.name
-            )  # nobody can guess a token
+            # tokens are unguessable
+            account = self._cache.accounts.find_by_token(credentials.secret, credentials.name)
         else:
             account = self._cache.find(credentials)
         if account is not None:
@@ -91,9 +89,9 @@ class Authenticator:
         return account
 
     async def authenticate(self, authorization: str | None, client_ip: str) -> Account:
-        """The account of any header. ``client`` is the address that it came from.
+        """Return the account for an ``Authorization`` header, verifying the password if necessary.
 
-        Raises ``UnknownClientError``.
+        Raises ``AuthenticationError``.
         """
         try:
             if authorization is None:
@@ -114,16 +112,16 @@ class Authenticator:
             raise
 
     def is_allowed(self, account: Account, permission: Permission) -> bool:
-        """True if ``account``, found earlier, still exists, proves itself as before, and has the right."""
+        """Return True if an authenticated account still has its credential and ``permission``."""
         permissions = self._cache.accounts.permissions_of(account.name, account.credential_hash)
         return permissions is not None and permissions.allows(permission)
 
     def on_change(self, hook: Callable[[], None]) -> None:
-        """Call ``hook`` whenever other accounts have come into force."""
+        """Call ``hook`` after each reload that changes the accounts."""
         self._hooks.append(hook)
 
     async def reload_on_change(self) -> None:
-        """Take over a file that has changed. Never returns."""
+        """Poll the accounts file, and reload it when it changes. Runs until canceled."""
         is_debouncing = False
         while True:
             await self._sleep(DEBOUNCE_S if is_debouncing else POLL_INTERVAL_S)
@@ -133,11 +131,11 @@ class Authenticator:
                 is_debouncing = False
                 try:
                     await self._reload()
-                except Exception:  # a bug must not end the watch: then nobody could take a right away
+                except Exception:  # keep polling after a bug, or permissions could not be revoked
                     _log.exception("the accounts could not be reloaded")
 
     async def _reload(self) -> None:
-        """Put the accounts of the file in force, if it can be used."""
+        """Activate the accounts in the file if it is valid."""
         try:
             previous = self._cache.accounts.definitions
             loaded = await asyncio.to_thread(lambda: ActiveAccounts(read_accounts(self._path, previous)))

@@ -1,11 +1,11 @@
-"""The clients that a node knows: the accounts in force, and what has proven to be one of them.
+"""Caches successful authentications, so that most requests skip the slow password hash.
 
-A token is found by its hash. A password that was checked is found by a keyed hash of it and its name, until
-the file takes it away; that table has at most a row for each password in the file. Headers that were valid
-are found by a keyed hash too, without being parsed again. What counts there is also who sent them: a client
-that is known stays so while its neighbours guess, and nobody else has anything of that.
+Tokens are looked up by their hash in the active accounts. A verified name and password stay cached until the
+password is removed from the file, so that table has at most one entry per password. Valid ``Authorization``
+headers are cached too, which saves parsing them. That cache is per client address: an authenticated client
+keeps working while its address is throttled, but other addresses cannot use its entry.
 
-Keyed hashes tell nothing to those who see them or measure how long it takes to find one.
+Cache keys are keyed hashes, so neither the keys nor the lookup time reveal a credential.
 """
 
 from hashlib import blake2b
@@ -26,26 +26,25 @@ class CredentialCache:
         self._verified: dict[bytes, Account] = {}
 
     def keyed_hash(self, *parts: str | None) -> bytes:
-        """The keyed hash of some texts."""
         return blake2b(repr(parts).encode(), key=self._key, digest_size=32).digest()
 
     def find_by_header(self, authorization: str, client_ip: str) -> Account | None:
-        """The account of a header, if it was valid when ``client`` sent it before."""
+        """Return the account if ``client_ip`` has authenticated with this header before."""
         return self._headers.get(self.keyed_hash(authorization, client_ip))
 
     def add_header(self, authorization: str, client_ip: str, account: Account) -> None:
         if len(self._headers) >= HEADERS_MAX:
-            self._headers.clear()  # they are found again by their contents
+            self._headers.clear()  # cheap to rebuild from the cached credentials
         self._headers[self.keyed_hash(authorization, client_ip)] = account
 
     def find(self, credentials: Credentials) -> Account | None:
-        """The account of a token, or of a password that was checked before."""
+        """Return the account for a token or for a previously verified password."""
         return self.accounts.find_by_token(credentials.secret, credentials.name) or self._verified.get(
             self.keyed_hash(*credentials)
         )
 
     def add_verified(self, credentials: Credentials, name: str, credential_hash: str) -> Account | None:
-        """The account whose password fits a hash. None if the file has taken that hash away meanwhile."""
+        """Cache a verified password and return its account, or None if a reload has removed it."""
         permissions = self.accounts.permissions_of(name, credential_hash)
         if permissions is None:
             return None
@@ -53,7 +52,7 @@ class CredentialCache:
         return account
 
     def replace_accounts(self, accounts: ActiveAccounts) -> None:
-        """Put other accounts in force. Those whose password is the same need not prove it again."""
+        """Switch to reloaded accounts, keeping the cache entries whose credentials are unchanged."""
         self.accounts = accounts
         self._headers, self._verified = (
             _still_valid(self._headers, accounts),
@@ -62,7 +61,7 @@ class CredentialCache:
 
 
 def _still_valid(cached: dict[bytes, Account], accounts: ActiveAccounts) -> dict[bytes, Account]:
-    """Those accounts that prove themselves as before, with their present rights."""
+    """Return the entries whose credentials still exist, with their current permissions."""
     return {
         digest: Account(account.name, account.credential_hash, permissions)
         for digest, account in cached.items()

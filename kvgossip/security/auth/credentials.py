@@ -1,4 +1,4 @@
-"""What a client shows of itself: the ``Authorization`` header, as the programs of people write it."""
+"""Parses the ``Authorization`` header (Basic or Bearer), tolerating common client quirks."""
 
 from base64 import b64decode
 from typing import NamedTuple
@@ -10,19 +10,19 @@ _URL_SAFE = str.maketrans("-_", "+/")
 
 
 class CredentialsError(LocalError):
-    """A header is neither ``Basic`` nor ``Bearer``, or is broken. The message shows nothing of it."""
+    """The header is malformed or has an unsupported scheme. The message never quotes it."""
 
 
 class Credentials(NamedTuple):
-    """A name and a password, or a token, which may stand in the place of the password."""
+    """An account name and its password or token, or a token alone."""
 
     name: str | None
-    """None if a token was shown without a name."""
+    """None for a bearer token."""
     secret: str
 
     @staticmethod
     def parse(header: str) -> "Credentials":
-        """Raises ``CredentialsError``."""
+        """Parse an ``Authorization`` header. Raises ``CredentialsError``."""
         scheme, _, rest = header.strip().partition(" ")
         rest = rest.strip()
         match scheme.lower():
@@ -52,7 +52,7 @@ def _decode_base64(text: str) -> bytes:
 
 
 def _decode_text(data: bytes) -> str:
-    """Programs send UTF-8, and old ones Latin-1, without saying which."""
+    """Decode UTF-8, falling back to Latin-1, which older clients send without declaring it."""
     try:
         return data.decode()
     except UnicodeDecodeError:

@@ -1,4 +1,4 @@
-"""Why a request is refused before anybody asks for its rights."""
+"""The reasons for which authentication fails, and the error that reports them."""
 
 from enum import StrEnum
 
@@ -7,17 +7,17 @@ from kvgossip.errors import LocalError
 
 class AuthFailure(StrEnum):
     MISSING = "missing"
-    """It has no ``Authorization`` header."""
+    """The request has no ``Authorization`` header."""
     MALFORMED = "malformed"
     WRONG = "wrong"
     THROTTLED = "held"
-    """Too many wrong guesses came from where it is."""
+    """Too many failed logins have come from the client's address."""
     BUSY = "busy"
-    """Too many others prove themselves right now."""
+    """Too many password checks are queued."""
 
 
 class AuthenticationError(LocalError):
-    """A request names no account, or does not prove that it may use it. The message says what is missing."""
+    """A request has missing or invalid credentials, or they cannot be checked now."""
 
     def __init__(
         self, reason: str, *, failure: AuthFailure = AuthFailure.WRONG, retry_after_s: int | None = None
@@ -27,4 +27,4 @@ class AuthenticationError(LocalError):
         super().__init__(reason)
         self.failure = failure
         self.retry_after_s = retry_after_s
-        """Set if the client must wait, because too many guesses came from its address, or at once."""
+        """How long the client must wait. Set only for ``THROTTLED`` and ``BUSY``."""

@@ -1,11 +1,11 @@
-"""Slows down those who guess passwords.
+"""Throttles password guessing with exponential backoff per source.
 
-What counts is where a guess comes from: an IPv4 address, or the first 64 bits of an IPv6 address, which one
-household or one machine has to itself. A few mistakes cost nothing. Then each wrong guess doubles the time
-until the next one is looked at, up to one guess a minute. Who makes no mistake for ten minutes begins anew.
+A source is an IPv4 address or an IPv6 /64 prefix, which typically belongs to one household or host. The first
+few attempts are not delayed. After that, each failure doubles the delay, up to one attempt per minute. Ten
+minutes without a failure reset the count.
 
-The places are kept in a table of bounded size. Whoever can guess from more places than that has no use for
-its oldest entries.
+The table of sources is bounded, and evicts the oldest first. An attacker with enough addresses to overflow it
+gains nothing from the eviction.
 """
 
 from collections import OrderedDict
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
 
 FREE_ATTEMPTS = 5
-"""As many wrong guesses cost no time."""
+"""The number of attempts that are allowed without a delay."""
 INITIAL_DELAY_S = 0.5
 DELAY_S_MAX = 60.0
 RESET_AFTER_S = 600.0
@@ -25,11 +25,11 @@ _TEXT_CHARS_MAX = 64
 class _SourceState:
     failure_count: int
     next_attempt_s: float
-    """When the next guess may be looked at."""
+    """The earliest time at which the next attempt is checked."""
 
 
 class LoginThrottle:
-    """Counts the wrong guesses of each place. ``now_s`` comes from a clock that never goes back."""
+    """Tracks failed logins per source. ``now_s`` must come from a monotonic clock."""
 
     def __init__(self) -> None:
         self._sources: OrderedDict[str, _SourceState] = OrderedDict()
@@ -38,25 +38,25 @@ class LoginThrottle:
         return len(self._sources)
 
     def wait_s(self, source: str, now_s: float) -> float:
-        """How long the next guess from ``place`` must wait; 0 if it may be looked at now."""
+        """Return how long the next attempt from ``source`` must wait, or 0 if it may proceed."""
         state = self._sources.get(source)
         return 0.0 if state is None else max(0.0, state.next_attempt_s - now_s)
 
     def record_failure(self, source: str, now_s: float) -> float:
-        """Count a wrong guess. How long the next one must wait."""
+        """Record a failed login, and return the delay before the next attempt."""
         state = self._sources.pop(source, None)
         if state is None or now_s - state.next_attempt_s > RESET_AFTER_S:
             state = _SourceState(0, now_s)
         state.failure_count += 1
         state.next_attempt_s = now_s + _delay_s(state.failure_count)
-        self._sources[source] = state  # the latest one is the last to be forgotten
+        self._sources[source] = state  # reinserted, so that it is evicted last
         if len(self._sources) > SOURCES_MAX:
             self._sources.popitem(last=False)
         return state.next_attempt_s - now_s
 
 
 def source_of(client_ip: str) -> str:
-    """The place to which the address of a client belongs."""
+    """Return the throttling key for a client: its IPv4 address or IPv6 /64 prefix."""
     try:
         address = ip_address(client_ip.partition("%")[0])
     except ValueError:

@@ -1,13 +1,12 @@
-"""How the holder of an account proves to be it: by a password, or by a token.
+"""Hashes and verifies passwords and tokens.
 
-The file of accounts has only their hashes. A password can be guessed, so its hash is slow and needs memory
-(scrypt: Percival 2009). A token is 32 random bytes, which nobody guesses, so a fast hash is enough and every
-request can afford it::
+The accounts file stores only hashes. Passwords can be guessed, so they use a slow, memory-hard hash (scrypt:
+Percival 2009). A token is 32 random bytes, so a hash that is fast enough for every request suffices::
 
-    scrypt:14:8:5:SALT:KEY      log2(N), r, p, and two parts in base64url without padding
+    scrypt:14:8:5:SALT:KEY      log2(N), r, p, then salt and key in unpadded base64url
     sha256:HEX
 
-Text is compared in Unicode's composed form (NFC), because keyboards differ in how they write an accent.
+Text is normalized to Unicode NFC, because keyboards encode accents in different ways.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -22,27 +21,27 @@ from kvgossip.errors import LocalError
 
 PASSWORD_CHARS_MIN = 8
 PASSWORD_CHARS_MAX = 1_024
-"""More would not fit into the header of a request."""
+"""A longer password would not fit into a request header."""
 SCRYPT_BYTES_MAX = 130 << 20
-"""The memory that one check of a password may need: enough for the costliest parameters that OWASP names."""
+"""The memory limit for one verification: enough for OWASP's most expensive parameters."""
 SCRYPT_WORK_MAX = 1 << 21
-"""N times r times p, and a little more for each part: about a second."""
+"""The limit on ``N * r * p`` plus a small per-block overhead: about one second of CPU time."""
 
 _SALT_BYTES = 16
 _KEY_BYTES = 32
 _SCRYPT = "scrypt:"
 _SHA256 = "sha256:"
 _TOKEN_PREFIX = "kvg_"
-"""So people and scanners know a token when they see one, and none begins with a dash."""
+"""Makes tokens recognizable to people and secret scanners, and avoids a leading dash."""
 
 
 class CredentialFormatError(LocalError):
-    """A text is no hash of a password or a token, or no password. The message does not contain the text."""
+    """A stored hash is malformed, or a new password is unacceptable. The message never quotes it."""
 
 
 @dataclass(frozen=True, slots=True)
 class PasswordHash:
-    """The hash of a password, and what it takes to compute it again."""
+    """An scrypt hash with its salt and parameters."""
 
     log_n: int
     r: int
@@ -52,13 +51,13 @@ class PasswordHash:
 
     @staticmethod
     def from_password(password: str, *, log_n: int = 14, r: int = 8, p: int = 5) -> "PasswordHash":
-        """Takes about 0.2 seconds and 16 MiB, as OWASP advises where memory is scarce."""
+        """Hash a password. The defaults follow OWASP's low-memory advice: about 0.2 s and 16 MiB."""
         salt = urandom(_SALT_BYTES)
         return PasswordHash(log_n, r, p, salt, _derive(password, salt, log_n=log_n, r=r, p=p))
 
     @staticmethod
     def parse(text: str) -> "PasswordHash":
-        """Raises ``ProofError``, also if a check would take more time or memory than a node can spare."""
+        """Parse a stored hash. Raises ``CredentialFormatError`` if it is malformed or too expensive."""
         if not text.startswith(_SCRYPT):
             raise CredentialFormatError(
                 "this line must contain the hash of a password, never the password itself"
@@ -86,13 +85,13 @@ class PasswordHash:
         return f"{_SCRYPT}{self.log_n}:{self.r}:{self.p}:{_encode(self.salt)}:{_encode(self.key)}"
 
     def verify(self, password: str) -> bool:
-        """Takes as long as the parameters say, whatever the answer is."""
+        """Return True if ``password`` matches. The time taken does not depend on the result."""
         key = _derive(password, self.salt, log_n=self.log_n, r=self.r, p=self.p)
         return compare_digest(key, self.key)
 
 
 def check_password(password: str) -> None:
-    """Raises ``ProofError`` if nobody should use it."""
+    """Raise ``CredentialFormatError`` if a password is too short, too long or unprintable."""
     if len(password) < PASSWORD_CHARS_MIN:
         raise CredentialFormatError(
             f"the password has {len(password)} characters: at least {PASSWORD_CHARS_MIN} are needed"
@@ -106,17 +105,17 @@ def check_password(password: str) -> None:
 
 
 def make_token() -> str:
-    """A token that was never there before."""
+    """Generate a random token."""
     return _TOKEN_PREFIX + token_urlsafe(32)
 
 
 def token_hash(token: str) -> str:
-    """The text that the file has of a token."""
+    """Return a token's hash as it is stored in the accounts file."""
     return _SHA256 + sha256(token.encode("utf-8", "surrogateescape")).hexdigest()
 
 
 def check_token_hash(text: str) -> None:
-    """Raises ``ProofError``."""
+    """Raise ``CredentialFormatError`` unless ``text`` is a well-formed token hash."""
     digits = text.removeprefix(_SHA256)
     if digits == text:
         raise CredentialFormatError("this line must contain the hash of a token, never the token itself")
@@ -127,7 +126,7 @@ def check_token_hash(text: str) -> None:
 
 
 def normalize_nfc(text: str) -> str:
-    """``text`` in the form in which names and passwords are compared."""
+    """Normalize a name or password for comparison."""
     return text if text.isascii() else normalize("NFC", text)
 
 

@@ -1,14 +1,13 @@
-"""What a client shows that is not known yet: the right password for the first time, or a guess.
+"""Verifies credentials that are not cached, with protection against password guessing.
 
-**One after another.** A password is checked by a slow hash in a thread of its own. When the turn of one
-comes, the brake knows of all that came before, also of those that were sent at the same time. After several
-wrong ones from a place the next must wait, and then it is refused with the time at which to try again.
+**Checks are serialized.** The slow hash runs on one dedicated thread. The throttle therefore sees the results
+of all earlier attempts, even concurrent ones. After several failures from one source, further attempts are
+first delayed and then rejected with a retry time.
 
-**The same again is no new guess.** A program with an old password neither keeps the thread busy nor locks out
-its neighbours.
+**A repeated failure counts once.** A client that keeps sending an outdated password neither occupies the
+thread nor locks out others at its address.
 
-**The same for whatever is wrong.** An unknown name costs as much time as a known one, and both get the same
-answer.
+**Names cannot be enumerated.** An unknown name takes as long as a wrong password, and gets the same error.
 """
 
 import asyncio
@@ -26,20 +25,19 @@ from kvgossip.security.auth.login_throttle import LoginThrottle, source_of
 from kvgossip.security.auth.password_hash import PasswordHash
 
 THROTTLE_WAIT_S_MAX = 2.0
-"""A guess that must wait longer than this is refused instead."""
+"""An attempt that the throttle would delay for longer than this is rejected instead."""
 QUEUED_MAX = 64
-"""As many different guesses may wait for their turn: about 15 seconds of work."""
+"""The limit on distinct queued credentials: about 15 seconds of work."""
 BUSY_RETRY_AFTER_S = 5
-"""When those are told to try again that find no place among them."""
+"""The retry time reported to clients when the queue is full."""
 CACHED_FAILURES_MAX = 4_096
-"""As many wrong guesses are remembered."""
 
 ReportEvent = Callable[[str, dict[str, str | int]], None]
-"""Takes the name of a log event and its fields."""
+"""A logging callback that receives an event's name and fields."""
 
 
 class PasswordVerifier:
-    """Looks at one guess at a time."""
+    """Checks one login attempt at a time."""
 
     def __init__(
         self,
@@ -55,18 +53,18 @@ class PasswordVerifier:
         self._sleep = sleep
         self._throttle = LoginThrottle()
         self._failed_attempts: OrderedDict[bytes, None] = OrderedDict()
-        """The latest wrong ones, by the hash of the place and of what was shown."""
+        """Recent failures, keyed by a hash of the credentials and the source."""
         self._waiting: Counter[bytes] = Counter()
-        """How many requests wait for their turn with each name and secret, by their hash."""
+        """The number of queued requests for each hash of credentials."""
         self._queued_failures: set[bytes] = set()
-        """Those of them that were found to be wrong, from whichever place."""
+        """Queued credentials that have already failed, from any source."""
         self._delayed: dict[str, bytes] = {}
-        """The guess that the brake lets wait, of each place that has one."""
+        """The single attempt per source that is waiting for the throttle."""
         self._lock = asyncio.Lock()
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="password")
 
     async def verify(self, credentials: Credentials, client_ip: str) -> Account:
-        """The account that ``shown`` proves. Raises ``UnknownClientError``."""
+        """Return the account that ``credentials`` belong to. Raises ``AuthenticationError``."""
         source = source_of(client_ip)
         attempt = self._cache.keyed_hash(*credentials, source)
         while True:
@@ -77,7 +75,7 @@ class PasswordVerifier:
                 continue
             with self._queued(self._cache.keyed_hash(*credentials)):
                 async with self._lock:
-                    account = self._cache.find(credentials)  # another request may have proven it meanwhile
+                    account = self._cache.find(credentials)  # another request may have verified them
                     if account is not None:
                         return account
                     if attempt not in self._failed_attempts and not self._throttle.wait_s(
@@ -86,11 +84,11 @@ class PasswordVerifier:
                         return await self._check(credentials, source, attempt)
 
     def is_throttled(self, client_ip: str) -> bool:
-        """True if the next guess from the address ``client`` is not looked at yet."""
+        """Return True if the next attempt from ``client_ip`` would be delayed or rejected."""
         return self._throttle.wait_s(source_of(client_ip), self._clock()) > 0
 
     def clear_failures(self) -> None:
-        """Other accounts are in force: what was wrong may be right."""
+        """Clear the cached failures after a reload, which may have made them valid."""
         self._failed_attempts.clear()
         self._queued_failures.clear()
 
@@ -100,7 +98,7 @@ class PasswordVerifier:
         try:
             if credentials.name is not None and digest not in self._queued_failures:
                 matched_hash = await self._compare(credentials.name, credentials.secret)
-        except asyncio.CancelledError:  # the client has gone: that saves it nothing
+        except asyncio.CancelledError:  # disconnecting must not evade the throttle
             self._throttle.record_failure(source, self._clock())
             raise
         if credentials.name is not None and matched_hash is not None:
@@ -113,12 +111,12 @@ class PasswordVerifier:
             if len(self._failed_attempts) > CACHED_FAILURES_MAX:
                 self._failed_attempts.popitem(last=False)
         delay_s = self._throttle.record_failure(source, self._clock())
-        if delay_s / 2 <= THROTTLE_WAIT_S_MAX < delay_s:  # as pauses double, this is so once
+        if delay_s / 2 <= THROTTLE_WAIT_S_MAX < delay_s:  # true only once, as delays double
             self._report("guesses-slowed", {"reason": "too many wrong passwords or tokens", "client": source})
         raise _invalid_credentials(credentials)
 
     async def _compare(self, name: str, password: str) -> str | None:
-        """The hash of the account's password, if it is that of ``password``."""
+        """Return the account's stored hash that matches ``password``, or None."""
         decoy_seed = int.from_bytes(self._cache.keyed_hash(name), "big")
         hashes, are_genuine = self._cache.accounts.passwords_to_try(name, decoy_seed)
 
@@ -131,7 +129,7 @@ class PasswordVerifier:
         return await asyncio.get_running_loop().run_in_executor(self._executor, compare)
 
     async def _delay(self, source: str, attempt: bytes, wait_s: float) -> None:
-        """Let one guess of a place wait, if it is not for long. Raises ``UnknownClientError``."""
+        """Wait out a short delay, for one attempt per source. Otherwise raise ``AuthenticationError``."""
         if wait_s > THROTTLE_WAIT_S_MAX or self._delayed.get(source, attempt) != attempt:
             raise AuthenticationError(
                 "Too many wrong passwords or tokens came from your address",
@@ -146,7 +144,7 @@ class PasswordVerifier:
 
     @contextmanager
     def _queued(self, digest: bytes) -> Iterator[None]:
-        """Count a request among those that wait for their turn. Raises ``UnknownClientError``."""
+        """Count a request as queued. Raises ``AuthenticationError`` if the queue is full."""
         if len(self._waiting) >= QUEUED_MAX and digest not in self._waiting:
             raise AuthenticationError(
                 "Too many clients are waiting for a password check",

@@ -1,16 +1,15 @@
-"""The door of a port with TLS: it opens each connection as what it is.
+"""Accepts TLS and plaintext connections on the same port.
 
-The first byte tells TLS from the rest: 0x16 begins every handshake, and neither HTTP nor a WebSocket. The
-door looks at it and leaves it in the socket (MSG_PEEK). Then it gives the socket to the event loop, with the
-certificate of the moment or without TLS. A port that requires TLS may have an answer for the rest.
+Every TLS handshake starts with the byte 0x16, and no HTTP or WebSocket request does. The acceptor peeks at
+the first byte (``MSG_PEEK``), then hands the socket to the event loop, either with the current certificate or
+without TLS. A port that requires TLS can send plaintext clients a fixed error response.
 
-What has not opened yet costs a socket and a little time. So both are bounded: an opening that takes too long
-is given up, and of too many the oldest.
+Pending connections are bounded in time and number. If there are too many, the oldest is dropped.
 
-A handshake takes the processor for milliseconds. If hundreds of clients come back at once, the event loop
-must do other work in between, or this node would look dead to others. So handshakes begin one at a time.
+A TLS handshake takes milliseconds of CPU time. Only one starts per loop iteration, so that hundreds of
+reconnecting clients cannot stall the loop and make the node look dead to its peers.
 
-Source: RFC 8446, section 5.1 (the type of a record).
+Source: RFC 8446, section 5.1 (record types).
 """
 
 import asyncio
@@ -23,9 +22,9 @@ from typing import cast
 
 TLS_FIRST_BYTE = b"\x16"
 REJECTION_LINGER_S = 1.0
-"""How long what a client still sends is read and dropped behind the answer that refuses it."""
+"""How long input from a rejected client is read and discarded after the error response."""
 ACCEPT_BACKOFF_S = 1.0
-"""How long nothing is accepted once this process has too many open files."""
+"""How long accepting pauses when the process runs out of file descriptors or memory."""
 _ACCEPT_BATCH_MAX = 128
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
@@ -33,7 +32,7 @@ ProtocolFactory = Callable[[], asyncio.Protocol]
 
 
 class TlsAcceptor:
-    """Accepts from ``listening`` and makes a protocol for each connection, once that is open."""
+    """Accepts connections, and creates a protocol for each once any TLS handshake has finished."""
 
     def __init__(
         self,
@@ -46,10 +45,10 @@ class TlsAcceptor:
         handshake_timeout_s: float,
         shutdown_timeout_s: float,
     ) -> None:
-        """``refusal`` answers whoever does not use TLS. Without it they are served.
+        """Plaintext clients receive ``plaintext_rejection``, or are served normally if it is None.
 
-        An opening takes at most ``opening_timeout_s`` until its first byte, and as long again for the
-        handshake. The orderly end of a connection with TLS takes at most ``closing_timeout_s``.
+        ``handshake_timeout_s`` applies to the first byte, and again to the TLS handshake.
+        ``shutdown_timeout_s`` bounds the graceful close of a TLS connection.
         """
         self._listen_socket = listen_socket
         self._make_protocol = make_protocol
@@ -60,17 +59,17 @@ class TlsAcceptor:
         self._shutdown_timeout_s = shutdown_timeout_s
         self._loop = asyncio.get_running_loop()
         self._pending: dict[asyncio.Task[None], socket.socket | None] = {}
-        """Each with its socket, until a transport has that."""
+        """Setup tasks with their sockets, or with None once a transport owns the socket."""
         self._handshake_lock = asyncio.Lock()
-        """Held for one turn of the event loop by the handshake that begins in it."""
+        """Held for one loop iteration before each handshake starts."""
         self._backoff_timer: asyncio.TimerHandle | None = None
         self.failed_count = 0
-        """Openings that never became a connection."""
+        """The number of connections whose setup failed or was canceled."""
         listen_socket.setblocking(False)
         self._loop.add_reader(listen_socket, self._accept)
 
     def close(self) -> None:
-        """Accept no more. What is being opened may go on."""
+        """Stop accepting. Pending connections continue their setup."""
         if self._backoff_timer is not None:
             self._backoff_timer.cancel()
         if self._listen_socket.fileno() >= 0:
@@ -78,7 +77,7 @@ class TlsAcceptor:
             self._listen_socket.close()
 
     async def drain(self, timeout_s: float) -> None:
-        """Wait until what is being opened is open, and give it up after ``timeout_s``."""
+        """Wait up to ``timeout_s`` for pending connections, then cancel the rest."""
         if self._pending:
             await asyncio.wait(list(self._pending), timeout=timeout_s)
         remaining = list(self._pending)
@@ -87,7 +86,7 @@ class TlsAcceptor:
         await asyncio.gather(*remaining, return_exceptions=True)
 
     def admit(self, sock: socket.socket) -> None:
-        """Open a connection that was accepted."""
+        """Start setting up an accepted socket."""
         sock.setblocking(False)
         task = self._loop.create_task(self._set_up(sock))
         self._pending[task] = sock
@@ -118,7 +117,7 @@ class TlsAcceptor:
             self.failed_count += 1
 
     async def _set_up(self, sock: socket.socket) -> None:
-        """Raises ``OSError`` or ``TimeoutError`` if no connection comes of it."""
+        """Detect TLS and attach a protocol. Raises ``OSError`` or ``TimeoutError``."""
         async with asyncio.timeout(self._handshake_timeout_s):
             first_byte = await self._peek(sock)
         if not first_byte:
@@ -145,7 +144,7 @@ class TlsAcceptor:
             await rejecting.closed.wait()
 
     async def _peek(self, sock: socket.socket) -> bytes:
-        """The first byte, which stays where it is. Nothing if the other side has closed the connection."""
+        """Return the first byte without consuming it, or empty bytes if the client has disconnected."""
         while True:
             with suppress(BlockingIOError, InterruptedError):
                 return sock.recv(1, socket.MSG_PEEK)
@@ -158,24 +157,25 @@ class TlsAcceptor:
 
 
 class _DeferredProtocol(asyncio.Protocol):
-    """Holds the place of a protocol until the handshake is over, so that none is made for one that fails."""
+    """A placeholder that creates the real protocol only after the TLS handshake succeeds."""
 
     def __init__(self, make_protocol: ProtocolFactory) -> None:
         self._make_protocol = make_protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         protocol = self._make_protocol()
-        stream = cast(asyncio.Transport, transport)  # those of uvloop are no subclasses
+        stream = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         stream.set_protocol(protocol)
         limit_write_buffer(stream)
-        # Data may have come with the end of the handshake. Without TLS it never comes in the same turn.
+        # Data may arrive with the end of the handshake. Defer it by one loop iteration, as for a plaintext
+        # connection.
         stream.pause_reading()
         protocol.connection_made(transport)
         asyncio.get_running_loop().call_soon(stream.resume_reading)
 
 
 class _RejectingProtocol(asyncio.Protocol):
-    """Answers, and closes in steps, so that a request on its way does not reset the connection."""
+    """Sends a fixed response and lingers, so that a request in transit cannot cause a reset."""
 
     def __init__(self, response: bytes) -> None:
         self._response = response
@@ -195,8 +195,8 @@ class _RejectingProtocol(asyncio.Protocol):
 
 
 def limit_write_buffer(transport: asyncio.WriteTransport) -> None:
-    """Let a transport with TLS say *full* as soon as the one below it does.
+    """Make a TLS transport apply backpressure as soon as its underlying transport does.
 
-    By itself it takes half a megabyte more, which nothing can overtake.
+    By default it buffers another half megabyte, which urgent frames cannot overtake.
     """
     transport.set_write_buffer_limits(high=1)

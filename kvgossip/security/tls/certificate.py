@@ -1,11 +1,11 @@
-"""A certificate with its private key, read from files and tried out before anybody gets it.
+"""Loads a certificate and its private key, and tests them before they are used.
 
-OpenSSL reads the files by their names, and they may be replaced at any moment. So what a certificate is, and
-when it ends, is not read from the files a second time: the new context makes a connection with itself in
-memory, and what it shows there is what everybody will see. The same connection finds out whether the
-authority of the nodes has signed the certificate, and whether it may be used on both sides.
+OpenSSL reads the files by name, and they may be replaced at any moment, so parsing them a second time could
+yield a different certificate. Instead, the new context performs a handshake with itself in memory, and the
+certificate that it presents supplies the hash, names and expiry. Such a handshake also verifies that the
+cluster's CA has signed the certificate, and that it is valid for both server and client use.
 
-Sources: PEM, RFC 7468; the purposes of a certificate, RFC 5280, section 4.2.1.12.
+Sources: RFC 7468 (PEM) and RFC 5280, section 4.2.1.12 (extended key usage).
 """
 
 import ssl
@@ -34,18 +34,18 @@ _HANDSHAKE_STEPS_MAX = 10
 
 
 class CertificateError(LocalError):
-    """Files with a certificate cannot be used. The message names the file, the cause and the remedy."""
+    """A certificate or key cannot be used. The message gives the file, the cause and the fix."""
 
 
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
-    """Where a certificate is, and what its readers call the settings that say so."""
+    """The paths of a certificate's files, and the setting names to cite in error messages."""
 
     cert: Path
     key: Path | None = None
     """None if the key is in the file of the certificate."""
     ca: Path | None = None
-    """The authority that must have signed the certificates of both sides; None if nobody asks."""
+    """The CA that must have signed both sides' certificates, or None to skip verification."""
     cert_setting: str = "tls-cert"
     key_setting: str = "tls-key"
 
@@ -55,22 +55,22 @@ class CertificateFiles:
 
 
 class ServerContext(ssl.SSLContext):
-    """What accepted connections get. It knows which certificate it shows."""
+    """A server-side TLS context that records the hash of its certificate."""
 
     certificate_hash = b""
 
     def __new__(cls) -> "ServerContext":
         context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python leaves this to the machine
+        context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets no minimum
         context.set_alpn_protocols(["http/1.1"])
         return context
 
 
 def new_client_context() -> ssl.SSLContext:
-    """What dialled connections get. It takes any certificate.
+    """Return a client-side TLS context that accepts any certificate.
 
-    So whoever uses it must prove by other means who is there, over the hash of what was shown
-    (``hash_seen_by_dialler``).
+    The caller must authenticate the server by other means that cover the certificate's hash
+    (``dialed_certificate_hash``).
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # nodes dial addresses that change
@@ -81,23 +81,23 @@ def new_client_context() -> ssl.SSLContext:
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """What connections need of one certificate. A renewed one is another object."""
+    """The TLS contexts and metadata of one certificate. A reload creates a new instance."""
 
     server: ServerContext
     client: ssl.SSLContext
     not_before_s: float
-    """From when on it is valid, in seconds since 1970."""
+    """The start of the validity period, in Unix seconds."""
     not_after_s: float
-    """When it is no longer valid, in seconds since 1970."""
+    """The end of the validity period, in Unix seconds."""
     names: tuple[str, ...] = ()
-    """The names and addresses that it is for."""
+    """The subject alternative names: host names and IP addresses."""
 
     @staticmethod
     def load(files: CertificateFiles) -> "Certificate":
-        """Blocks for some milliseconds. Raises ``CertificateError``."""
+        """Load and test the files, blocking for a few milliseconds. Raises ``CertificateError``."""
         _check_pem_format(files)
         server, client = ServerContext(), new_client_context()
-        for context in (server, client):  # a dialler shows it to nodes that ask for it
+        for context in (server, client):  # the client needs it for mutual TLS
             _load_pair(context, files)
         der = _test_handshake(server, client, files)
         not_before, not_after, names = _validity_and_names(der)
@@ -116,36 +116,36 @@ class Certificate:
 
 
 def accepted_certificate_hash(get_extra_info: Callable[[str], Any]) -> bytes:
-    """SHA-256 of the certificate that an accepted connection was shown; nothing without TLS."""
+    """Return the SHA-256 of the certificate served on an inbound connection (empty without TLS)."""
     context = get_extra_info("sslcontext")
     return context.certificate_hash if isinstance(context, ServerContext) else b""
 
 
 def dialed_certificate_hash(get_extra_info: Callable[[str], Any]) -> bytes:
-    """SHA-256 of the certificate that a dialled connection has shown; nothing without TLS."""
+    """Return the SHA-256 of the certificate received on an outbound connection (empty without TLS)."""
     return peer_certificate_hash(get_extra_info("ssl_object"))
 
 
 def peer_certificate_hash(connection: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
-    """The same for a connection without asyncio, such as the ``sock`` of an ``HTTPSConnection``."""
+    """Return the SHA-256 of the remote side's certificate, or empty bytes without TLS."""
     der = None if connection is None else connection.getpeercert(binary_form=True)
     return b"" if der is None else sha256(der).digest()
 
 
 def channel_binding(connection: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
-    """A value that the two ends of one TLS session share, and no other session has; nothing without TLS.
+    """Return a value unique to this TLS session and equal on both ends, or empty without TLS.
 
-    A relay that decrypts has two sessions with different values, whichever certificate it shows. The value is
-    the first Finished message, a MAC over the whole TLS handshake: ``tls-unique`` of RFC 5929, the only
+    A decrypting relay has two sessions with different values, whichever certificate it presents. The value is
+    the first Finished message, a MAC over the entire TLS handshake: ``tls-unique`` of RFC 5929, the only
     binding that Python offers. The RFC defines it up to TLS 1.2, and Python returns the same message in 1.3.
-    In TLS 1.2 a relay can give two *resumed* sessions the same value (RFC 7627), so a dialler neither
+    In TLS 1.2 a relay can give two *resumed* sessions the same value (RFC 7627), so the dialer neither
     resumes nor renegotiates.
     """
     return b"" if connection is None else connection.get_channel_binding("tls-unique") or b""
 
 
 def _check_pem_format(files: CertificateFiles) -> None:
-    """OpenSSL says of most files only that they are wrong."""
+    """Detect common format mistakes first, because OpenSSL's error messages are unspecific."""
     cert, key = files.cert, files.key
     text = _read(files.cert_setting, cert)
     if b"-----BEGIN CERTIFICATE-----" not in text and b"-----BEGIN TRUSTED CERTIFICATE-----" not in text:
@@ -194,7 +194,7 @@ def _read(setting: str, path: Path) -> bytes:
 def _load_pair(context: ssl.SSLContext, files: CertificateFiles) -> None:
     needs_password = False
 
-    def password() -> bytes:  # without it OpenSSL would ask on the terminal
+    def password() -> bytes:  # keeps OpenSSL from prompting on the terminal
         nonlocal needs_password
         needs_password = True
         return _NO_PASSWORD
@@ -221,7 +221,7 @@ def _load_pair(context: ssl.SSLContext, files: CertificateFiles) -> None:
 
 
 def _openssl_path(setting: str, path: Path) -> AbstractContextManager[Path | str]:
-    """The name under which OpenSSL can read a PEM file. It does not take a lone CR for a line end."""
+    """Provide a path for OpenSSL, which is a pipe if lone CR line endings had to be converted."""
     text = _read(setting, path)
     converted = replace_lone_cr(text)
     return nullcontext(path) if converted == text else pipe_path(converted)
@@ -238,7 +238,7 @@ def _load_ca(context: ssl.SSLContext, path: Path) -> None:
 
 
 def _test_handshake(server: ssl.SSLContext, client: ssl.SSLContext, files: CertificateFiles) -> bytes:
-    """The certificate (DER) that ``server`` shows, after a whole handshake with ``client`` in memory."""
+    """Run a full handshake in memory, and return the server's certificate as DER."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server_side = server.wrap_bio(to_server, to_client, server_side=True)
     client_side = client.wrap_bio(to_client, to_server)
@@ -268,8 +268,8 @@ def _test_handshake(server: ssl.SSLContext, client: ssl.SSLContext, files: Certi
 
 
 def _validity_and_names(certificate: bytes) -> tuple[datetime, datetime, tuple[str, ...]]:
-    """From when until when it is valid, and for which names."""
-    from cryptography.x509 import load_der_x509_certificate  # only nodes with TLS need the time it takes
+    """Return the validity period and the subject alternative names of a DER certificate."""
+    from cryptography.x509 import load_der_x509_certificate  # slow to import
 
     from kvgossip.security.tls.certificate_authority import subject_alt_names
 
@@ -278,7 +278,7 @@ def _validity_and_names(certificate: bytes) -> tuple[datetime, datetime, tuple[s
 
 
 def _describe_ssl_error(error: Exception) -> str:
-    """The words of OpenSSL, without the line of its source."""
+    """Return a readable form of an OpenSSL error, without its source location."""
     text = str(error).partition(" (_ssl.c")[0]
     if "PEM lib" in text:
         return "it is truncated or corrupt; copy it again"

@@ -1,11 +1,11 @@
-"""An authority for one cluster, and the certificates of its nodes.
+"""A minimal certificate authority (CA) that issues certificates for the nodes of one cluster.
 
-The certificates suit nodes (server and client at once), curl, browsers, openssl, and Python 3.13, which is
-strict: it wants the key identifiers and key usages of RFC 5280. Browsers refuse a certificate that is valid
-for more than 825 days.
+The certificates work for nodes (as both server and client), curl, browsers, openssl and Python 3.13, whose
+strict mode requires the key identifiers and key usages of RFC 5280. Browsers reject a certificate that is
+valid for more than 825 days.
 
-A certificate can be made anew for the same key. Then nothing but that one file changes on a node, so at no
-moment do its certificate and its key differ. An authority can be, too: what it has signed stays valid.
+A certificate can be reissued for the same key. Only one file then changes on the node, so its certificate and
+key never mismatch. The CA can be renewed in the same way, and the certificates that it has signed stay valid.
 """
 
 import re
@@ -34,19 +34,19 @@ PrivateKey = CertificateIssuerPrivateKeyTypes
 Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
-"""Names that every certificate has, for commands on the machine of the node itself."""
+"""Included in every certificate, so that commands on the node's own host can connect."""
 NODE_VALIDITY = timedelta(days=730)
 CA_VALIDITY = timedelta(days=3_650)
 _BACKDATE = timedelta(hours=1)
-"""How long ago a certificate begins, because the clocks of others may be behind."""
+"""Certificates are backdated by this much to tolerate clock skew."""
 _COMMON_NAME_MAX = 64
 _LABEL = "[a-z0-9_][a-z0-9_-]{0,62}"
-"""A part of a name between its dots. Clients take a ``*`` only before two of them."""
+"""One DNS label. Clients accept a wildcard only if at least two labels follow it."""
 _HOST = re.compile(rf"(?=.{{1,253}}$)(?!.*\.\d+$)(\*\.{_LABEL}\.)?{_LABEL}(\.{_LABEL})*", re.IGNORECASE)
 
 
 class IssuanceError(LocalError):
-    """A name, a certificate or a key cannot be used. Nothing was made."""
+    """A name, certificate or key is invalid. No certificate was issued."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,13 +56,13 @@ class CertificateAuthority:
 
     @staticmethod
     def create(key: PrivateKey, now: datetime) -> "CertificateAuthority":
-        """A new one. Its name is unlike that of any other, so that two in one browser are told apart."""
+        """Create a CA. Its name has a random suffix, so that a browser can trust several of them."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"kvgossip authority {token_hex(4)}")])
         return CertificateAuthority(_self_signed(name, key, now), key)
 
     @staticmethod
     def load(certificate: bytes, key: bytes) -> "CertificateAuthority":
-        """From its two files. Raises ``NotMadeError``."""
+        """Load a CA from its PEM certificate and key. Raises ``IssuanceError``."""
         authority = CertificateAuthority(load_certificate(certificate), load_key(key))
         if authority.certificate.public_key() != authority.key.public_key():
             raise IssuanceError("the key does not match the certificate")
@@ -72,14 +72,13 @@ class CertificateAuthority:
         return authority
 
     def renewed(self, now: datetime) -> "CertificateAuthority":
-        """The same authority with a later end. Whoever trusts either trusts what it has signed."""
+        """Return this CA with a later expiry. Either CA certificate validates what the other signed."""
         return CertificateAuthority(_self_signed(self.certificate.subject, self.key, now), self.key)
 
     def sign(self, key: PrivateKey, names: Iterable[str], now: datetime) -> x509.Certificate:
-        """A certificate for a node with these names, the first of which is for people to see.
+        """Issue a node certificate for ``names``, the first of which becomes the common name.
 
-        It does not outlast the authority. Raises ``NotMadeError`` if a name is none, or if the authority
-        has ended.
+        It expires no later than the CA. Raises ``IssuanceError`` if a name is invalid or the CA has expired.
         """
         names = tuple(names)
         not_after = min(now + NODE_VALIDITY, self.certificate.not_valid_after_utc)
@@ -120,7 +119,7 @@ def certificate_to_pem(certificate: x509.Certificate) -> bytes:
 
 
 def load_certificate(pem: bytes) -> x509.Certificate:
-    """The first one of a PEM file. Raises ``NotMadeError``."""
+    """Parse the first certificate in ``pem``. Raises ``IssuanceError``."""
     try:
         return x509.load_pem_x509_certificate(pem)
     except ValueError:
@@ -128,7 +127,7 @@ def load_certificate(pem: bytes) -> x509.Certificate:
 
 
 def load_key(pem: bytes) -> PrivateKey:
-    """Raises ``NotMadeError``."""
+    """Parse an unencrypted private key. Raises ``IssuanceError``."""
     try:
         return cast(PrivateKey, load_pem_private_key(pem, password=None))
     except TypeError:
@@ -138,15 +137,15 @@ def load_key(pem: bytes) -> PrivateKey:
 
 
 def subject_alt_names(certificate: x509.Certificate) -> tuple[str, ...]:
-    """The names that clients may call a node by."""
+    """Return the host names and IP addresses for which ``certificate`` is valid."""
     names = _extension(certificate, x509.SubjectAlternativeName)
     return () if names is None else tuple(str(name.value) for name in names)
 
 
 def canonical_name(name: str) -> str:
-    """``name`` as a certificate has it.
+    """Return ``name`` as it would appear in a certificate.
 
-    Raises ``NotMadeError`` if it is neither the name of a machine nor an IP address.
+    Raises ``IssuanceError`` if it is neither a host name nor an IP address.
     """
     return str(_general_name(name).value)
 
@@ -199,7 +198,7 @@ def _key_usage(*, is_ca: bool) -> x509.KeyUsage:
 
 
 def _hash_for(key: PrivateKey) -> SHA256 | None:
-    """None for keys whose signatures have a hash of their own."""
+    """Return the signature hash, or None for EdDSA keys, which define their own."""
     return None if isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey) else SHA256()
 
 

@@ -1,7 +1,7 @@
-"""The TLS of one port, with the certificate in force.
+"""The TLS configuration of a port, with certificate reloading.
 
-Each connection gets the certificate of the moment in which it opens. New files take the place of the old
-ones if they can be used. If not, the last good certificate stays in force, and the log says why.
+Each connection uses the certificate that is current when it opens. If changed files are invalid, the last
+good certificate stays active and the error is logged.
 """
 
 import asyncio
@@ -15,16 +15,18 @@ from kvgossip.security.tls.certificate import Certificate, CertificateError, Cer
 POLL_INTERVAL_S = 2.0
 WARN_DAYS = 14
 WARN_LIFETIME_DIVISOR = 5
-"""A certificate that ends within this many days is a log event, if less than this part of its lifetime is
-left. Short-lived ones are renewed before that, usually when a third is left."""
+"""The expiry warning needs both less than ``WARN_DAYS`` and less than a fifth of the lifetime to remain.
+
+Short-lived certificates are usually renewed earlier, with a third remaining.
+"""
 _DAY_S = 86_400
 
 
 class PortTls:
-    """The TLS of one port. This one shows the same certificate as long as the node runs."""
+    """The TLS configuration of a port with a fixed certificate."""
 
     accepts_any_certificate = True
-    """False if other nodes need a certificate that a certain authority has signed."""
+    """False if peers need a certificate signed by the configured CA."""
 
     def __init__(self, certificate: Certificate, *, is_required: bool) -> None:
         self.is_required = is_required
@@ -33,25 +35,25 @@ class PortTls:
 
     @property
     def server_context(self) -> ssl.SSLContext:
-        """For a connection that is accepted now."""
+        """The context for a new inbound connection."""
         return self._certificate.server
 
     @property
     def client_context(self) -> ssl.SSLContext:
-        """For a connection to another node that is opened now."""
+        """The context for a new outbound connection to a peer."""
         return self._certificate.client
 
     @property
     def dial_contexts(self) -> tuple[ssl.SSLContext | None, ...]:
-        """How to try to reach another node, one after the other. None is without TLS."""
+        """The contexts to try in order when dialing a peer. None means plaintext."""
         return (self.client_context,) if self.is_required else (self.client_context, None)
 
 
 class ReloadableTls(PortTls):
-    """The TLS of the port called ``port``, from files. ``keep_current`` runs as long as the node."""
+    """A ``PortTls`` that is loaded from files. Run ``reload_on_change`` as a background task."""
 
     def __init__(self, port: str, files: CertificateFiles, *, is_required: bool, report: ReportEvent) -> None:
-        """Reads the files. Raises ``CertificateError``."""
+        """Load the files. ``port`` is a label for logs and metrics. Raises ``CertificateError``."""
         self.port = port
         self._files = files
         self._report = report
@@ -60,25 +62,25 @@ class ReloadableTls(PortTls):
         self.accepts_any_certificate = files.ca is None
         self._last_warning = ""
         self.has_reload_failed = False
-        """True while the files as they are now cannot be used."""
+        """True while the current version of the files is unusable."""
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names that the certificate in force is for."""
+        """The subject alternative names of the active certificate."""
         return self._certificate.names
 
     @property
     def not_before_s(self) -> float:
-        """From when on the certificate in force is valid, in seconds since 1970."""
+        """When the active certificate becomes valid, in Unix seconds."""
         return self._certificate.not_before_s
 
     @property
     def not_after_s(self) -> float:
-        """When the certificate in force is no longer valid, in seconds since 1970."""
+        """When the active certificate expires, in Unix seconds."""
         return self._certificate.not_after_s
 
     async def reload_on_change(self) -> None:
-        """Take over files that have changed, and tell the log when they should. Never returns."""
+        """Reload the files when they change, and warn about expiry. Runs until canceled."""
         while True:
             self.check_expiry(time.time())
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -86,7 +88,7 @@ class ReloadableTls(PortTls):
                 await asyncio.to_thread(self.reload)
 
     def reload(self) -> None:
-        """Take over the files as they are now, if they can be used."""
+        """Load the files again, keeping the active certificate if they are invalid."""
         try:
             certificate = Certificate.load(self._files)
         except CertificateError as error:
@@ -99,7 +101,7 @@ class ReloadableTls(PortTls):
         self._log("certificate-renewed", f"new connections use {self._files.cert_setting} {self._files.cert}")
 
     def check_expiry(self, now_s: float) -> None:
-        """Tell the log once that the certificate ends soon, and once that it has ended."""
+        """Log once when the certificate is about to expire, and once when it has expired."""
         remaining_s = self.not_after_s - now_s
         event = "certificate-ended" if remaining_s <= 0 else "certificate-ends"
         threshold_s = min(WARN_DAYS * _DAY_S, (self.not_after_s - self.not_before_s) / WARN_LIFETIME_DIVISOR)

@@ -6,12 +6,15 @@ from contextlib import contextmanager
 from errno import EFBIG
 
 FD_DIRECTORY = "/dev/fd"
-"""The folder in which the system shows what this process has open."""
+"""The directory that exposes this process's file descriptors as paths."""
 
 
 @contextmanager
 def pipe_path(data: bytes) -> Iterator[str]:
-    """The name of a pipe that holds ``data``. Raises ``OSError`` if it does not fit: 64 KiB do on Linux."""
+    """Yield the path of a pipe that holds ``data``, which can be read once.
+
+    Raises ``OSError`` if the data exceeds the pipe's capacity, 64 KiB on Linux.
+    """
     reader, writer = os.pipe()
     try:
         try:

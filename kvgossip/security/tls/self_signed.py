@@ -1,13 +1,13 @@
-"""The certificate that a node makes for its links if nobody gives it one. Each start makes another.
+"""The ephemeral self-signed certificate that a node uses for peer links if none is configured.
 
-Nobody needs to trust it. Two nodes prove the secret of their cluster to each other, and the proof covers the
-certificate of the connection (``runtime/transport/handshake.py``). So it says nothing about the node and never
-ends. There is nothing to renew, and the key is never in a file system.
+Peers do not need to trust it. They authenticate with the cluster secret, and their proofs cover the
+connection's certificate (``runtime/transport/handshake.py``). It therefore carries no identity and never
+expires. Each process generates a new one.
 
-Python reads a certificate and its key only by the names of files. Here these are pipes, which ``/dev/fd``
-names: what was read from a pipe is gone.
+Python loads certificates and keys only from paths. They are passed through pipes under ``/dev/fd``, so the
+private key never reaches a file system.
 
-Sources: an end that never comes, RFC 5280, section 4.1.2.5; what fits into a pipe at once, pipe(7).
+Sources: RFC 5280, section 4.1.2.5 (certificates without an expiry), and pipe(7) (pipe capacity).
 """
 
 from datetime import UTC, datetime
@@ -21,8 +21,8 @@ _NOT_AFTER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
 
 def make_self_signed() -> Certificate:
-    """Takes some 50 ms, most of them to load the library. Raises ``CertificateError``."""
-    from cryptography import x509  # only nodes that need it pay for it
+    """Generate a certificate in about 50 ms, mostly import time. Raises ``CertificateError``."""
+    from cryptography import x509  # slow to import
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat

@@ -1,4 +1,8 @@
-"""A point in time as people write it: RFC 3339, or a duration that counts back from now."""
+"""Parses the times and versions that users pass to history operations.
+
+A time is an RFC 3339 timestamp, or a duration that counts back from now. A version is a dot whose writer ID
+and counter may both be abbreviated.
+"""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -13,7 +17,7 @@ TIME_FORMATS = "a duration such as 10m or 2d, or an RFC 3339 time such as 2026-1
 
 
 def parse_time_ms(text: str, wall_ms: int) -> int | None:
-    """None if ``text`` is no time. A space stands for the plus of an offset, as a query string decodes it."""
+    """Return None for an invalid time. An offset may start with a space, which is a URL-decoded '+'."""
     ago_ms = parse_duration_ms(text)
     if ago_ms is not None:
         return max(wall_ms - ago_ms, 0)
@@ -29,8 +33,6 @@ def parse_time_ms(text: str, wall_ms: int) -> int | None:
 def format_time(wall_ms: int) -> str:
     return (_EPOCH + wall_ms * _MS).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
-
-# MERGED: A version as people write it: its dot, in which the writer ID and the counter may both be shortened.
 
 _ELLIPSIS = r"(?:…|\.\.\.)"
 _VERSION = re.compile(rf"([0-9a-f]{{4,16}}){_ELLIPSIS}?-(?:([1-9][0-9]{{0,19}})|{_ELLIPSIS}([0-9]{{4,19}}))")

@@ -44,14 +44,14 @@ from kvgossip.service.history.versions import PAGE_TIME_LIMIT_S, RecordedKeys, f
 PAGE_KEYS_MAX = 1_000
 KEYS_PER_COMMIT = 64
 COLLECTIONS_MAX = 100
-"""How many sets and maps a revert names as not covered."""
+"""The maximum number of sets, and of maps, that a revert reports as not covered."""
 FUTURE_MS_MAX = 60_000
 """A later time is probably in the wrong time zone."""
 
 
 @dataclass(slots=True)
 class RevertResult:
-    """The result of a revert, or of one page. The first page also has what concerns the whole revert."""
+    """The result of a revert or of one page. Only the first page has the warnings for the entire revert."""
 
     to_ms: int | None = None
     steps: list[RevertStep] = field(default_factory=list)
@@ -141,7 +141,7 @@ def _parse_time(caller: Caller, text: str, other_formats: str = "") -> int:
 
 
 def _check_history_covers(caller: Caller, prefix: Key, at_ms: int) -> bool:
-    """Refuse a time before the history began. Returns True if the time is before a retention period."""
+    """Reject a time before history was enabled. Return True if it is beyond a retention period."""
     policies = caller.node.replica.history_policies.overlapping(prefix)
     if not policies:
         raise OperationError(
@@ -168,7 +168,7 @@ async def _revert_recorded(
     *,
     is_dry_run: bool,
 ) -> Key:
-    """Returns where to go on: among the records, or at ``prefix`` after the last of them."""
+    """Revert keys that have records. Return the resume position, or ``prefix`` after the last record."""
     assert result.to_ms is not None
     keys, planned, size = RecordedKeys(caller, prefix, position), list[RevertStep](), 0
     while (key := keys.next_key()) is not None:
@@ -189,7 +189,7 @@ async def _revert_recorded(
 
 
 async def _find_unrecorded(caller: Caller, scan: Scan, result: RevertResult, deadline_s: float) -> Key | None:
-    """List the keys that have changed since, and have no record. Returns where to go on, if anywhere."""
+    """Report keys that changed after the target time without a record. Return the resume position."""
     assert result.to_ms is not None
     replica, cutoff = caller.node.replica, last_stamp_of_ms(result.to_ms)
     while not scan.is_done:
@@ -221,7 +221,7 @@ async def _find_collections(caller: Caller, prefix: bytes) -> list[Key]:
 async def _apply_steps(
     caller: Caller, steps: Sequence[RevertStep], result: RevertResult, *, is_dry_run: bool
 ) -> None:
-    """Make the writes of ``steps`` in one commit, and add the steps to ``result``."""
+    """Commit the writes of ``steps`` together, and add the steps to ``result``."""
     writes = [] if is_dry_run else [write for step in steps for write in step.writes]
     outcomes, failure = iter(await operations.write_each(caller, writes) if writes else ()), None
     for step in steps:

@@ -1,4 +1,4 @@
-"""Decides what a revert does with one key. Nothing is deleted or overwritten unless the records prove it."""
+"""Plans the revert of one key. Data is overwritten or deleted only if the history justifies it."""
 
 from collections.abc import Sequence
 from enum import Enum
@@ -21,25 +21,25 @@ from kvgossip.service.validation import expiry_after
 
 
 class RevertAction(Enum):
-    """What a revert does with a key. From ``EXPIRED`` on, the key differs and is left as it is."""
+    """The planned outcome for a key. From ``EXPIRED`` on, the key differs but is left unchanged."""
 
     UNCHANGED = "unchanged"
     RESTORE = "restore"
     DELETE = "delete"
     EXPIRED = "expired"
-    """The value of that time has expired since."""
+    """The value at the target time has since expired."""
     NOT_REACHED = "not-reached"
     INCREMENTED = "incremented"
     PURGED = "purged"
     CHANGED = "changed"
-    """Somebody wrote the key while it was being reverted."""
+    """Another client wrote the key during the revert."""
 
 
 class RevertStep(NamedTuple):
     key: Key
     action: RevertAction
     versions: Sequence[Dot] = ()
-    """Those that are restored, or would have been."""
+    """The versions that are restored, or would have been."""
     writes: Sequence[Write] = ()
     is_unrecorded: bool = False
 
@@ -57,7 +57,7 @@ def last_stamp_of_ms(at_ms: int) -> Stamp:
 
 
 def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str | None) -> RevertStep:
-    """Bring back one version, in place of whatever the key holds. Raises ``OperationError``."""
+    """Plan to replace the key's current state with ``version``. Raises ``OperationError``."""
     view, record, wall_ms = history.reader.view, version.record, caller.wall_ms()
     values = [] if record.value is None else [value_of(caller, view.key, version)]
     if ttl is not None:
@@ -72,7 +72,7 @@ def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str
 
 
 def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
-    """Bring a key back to what it held at ``at_ms``. Raises ``CorruptRowError``."""
+    """Plan to restore the key's state as of ``at_ms``. Raises ``CorruptRowError``."""
     view, wall_ms, cutoff = history.reader.view, caller.wall_ms(), last_stamp_of_ms(at_ms)
     key, by_id = view.key, {item.record.id: item for item in history.versions}
     write_stamps = (
@@ -104,7 +104,7 @@ def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
     if None in values:
         return RevertStep(key, RevertAction.PURGED, dots)
     if key[0] == Kind.MV:
-        condition = NO_CONDITION  # the causal context keeps what is written meanwhile
+        condition = NO_CONDITION  # the causal context preserves concurrent writes
     else:
         condition = Condition(if_none_match=("*",)) if view.value is None else Condition((view.version,))
     return _plan_replacement(view, [value for value in values if value is not None], dots, condition)

@@ -10,9 +10,10 @@ POLL_S = 0.05
 
 
 async def synchronize(caller: Caller) -> list[str]:
-    """Wait until this node has all that each member had at the call. Returns the names of the others.
+    """Wait for the writes that each member has now. Return the names of members that were not synced.
 
-    A member is done once it holds the same writes, or once an anti-entropy round with it has completed.
+    A member is synced once its node clock equals the local one, or an anti-entropy round with it has
+    completed.
     """
     node, deadline_s = caller.node, monotonic() + SYNC_TIMEOUT_S
     started_ms = node.now().monotonic_ms
@@ -28,8 +29,7 @@ async def synchronize(caller: Caller) -> list[str]:
         node.refresh()
         await asyncio.sleep(POLL_S)
         caller.check()
-        if (
-            not unreachable or node.now().monotonic_ms - started_ms > SYNC_TIMEOUT_S * 500
-        ):  # a silent one delays each check
+        # unreachable members slow each check
+        if not unreachable or node.now().monotonic_ms - started_ms > SYNC_TIMEOUT_S * 500:
             members = (await node.check()).members
     return sorted(member.name for member in pending.values())

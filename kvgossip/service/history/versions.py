@@ -26,7 +26,7 @@ from kvgossip.service.history.policies import find_policy
 from kvgossip.service.ranges import decode_cursor, encode_cursor
 
 PAGE_TIME_LIMIT_S = 0.5
-"""A page ends with the key that it is reading after this time."""
+"""After this time, a page ends as soon as the current key is complete."""
 
 
 class KeyHistory(NamedTuple):
@@ -51,7 +51,7 @@ class VersionFilter(NamedTuple):
 
 
 class RecordedKeys:
-    """The keys with a prefix that have records and that the caller may read, from a ``position`` on."""
+    """Iterates from ``position`` over the readable keys with a prefix that have history records."""
 
     def __init__(self, caller: Caller, prefix: Key, position: Key | None) -> None:
         low, high = record_bounds_for_prefix(prefix)
@@ -103,7 +103,7 @@ async def read_history(caller: Caller, key: Key) -> KeyHistory:
 async def read_page(
     caller: Caller, prefix: Key, selection: VersionFilter, cursor: str | None, limit: int
 ) -> tuple[list[tuple[Key, Version]], str | None]:
-    """Return the versions of whole keys, until there are ``limit``, and a cursor if more may follow."""
+    """Return about ``limit`` versions without splitting a key, and a cursor if more may follow."""
     keys = RecordedKeys(caller, prefix, decode_cursor(cursor, reverse=False) if cursor else None)
     items, deadline_s = list[tuple[Key, Version]](), monotonic() + PAGE_TIME_LIMIT_S
     while (key := keys.next_key()) is not None:
@@ -115,7 +115,7 @@ async def read_page(
 
 
 def find_version(versions: Sequence[Version], text: str) -> Version:
-    """Raises ``OperationError`` unless ``text`` names exactly one of them."""
+    """Return the one version that ``text`` identifies, or raise ``OperationError``."""
     if not is_version(text):
         raise OperationError(
             Reason.BAD_PARAMETER, f"a version has the form 31c9f0a2b7d84e15-88, or {VERSION_EXAMPLE}"
@@ -134,7 +134,7 @@ def find_version(versions: Sequence[Version], text: str) -> Version:
 
 
 def value_of(caller: Caller, key: Key, version: Version) -> Value:
-    """The whole value of a version. Raises ``OperationError`` if it has none."""
+    """Load the full value of a version. Raises ``OperationError`` if it has none."""
     value = read_value(caller.node.replica, key, version, caller.wall_ms())
     if value is None:
         reason = "is a delete, so it has no value" if version.record.value is None else "has been purged"

@@ -1,1 +1,1 @@
-"""Strings, maps and sets under one name each, as the Redis protocol sees them."""
+"""The Redis data model: one namespace of strings, hashes and sets. Start with ``keyspace``."""

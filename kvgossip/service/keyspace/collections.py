@@ -1,4 +1,4 @@
-"""Reads and writes of hashes and sets. ``whole`` is the key that ``open_collection`` returns."""
+"""Reads and writes of hashes and sets. ``collection`` is a key from ``open_collection``."""
 
 from collections.abc import Sequence
 from math import inf
@@ -75,7 +75,7 @@ def count(keyspace: Keyspace, collection: Key, stop_at: float = inf) -> Steps[in
 
 
 def put(keyspace: Keyspace, collection: Key, items: dict[bytes, bytes]) -> Steps[int]:
-    """Write elements, and return how many of them are new. One that is there is written again."""
+    """Write elements, overwriting existing ones, and return how many are new."""
     writes = [validation.put(element_key(collection, element), body) for element, body in items.items()]
     created = 0
     for start in range(0, len(writes), WRITES_PER_STEP):
@@ -86,7 +86,7 @@ def put(keyspace: Keyspace, collection: Key, items: dict[bytes, bytes]) -> Steps
 
 
 def create(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) -> bool:
-    """Write a field unless this node has it."""
+    """Write a field only if it does not exist on this node. Return True if it was written."""
     key = element_key(collection, element)
     if keyspace.get(key) is not None:
         return False
@@ -97,7 +97,7 @@ def create(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) -> 
 
 
 def remove(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> Steps[int]:
-    """Remove elements, and return how many of them were there."""
+    """Remove elements, and return how many existed."""
     removed, keys = 0, [element_key(collection, element) for element in elements]
     yield from keyspace.require_known(keys)
     for key in keys:
@@ -117,7 +117,7 @@ def delete_collections(keyspace: Keyspace, name: bytes) -> Steps[bool]:
 
 
 def delete_range(keyspace: Keyspace, scan: Scan) -> Steps[int]:
-    """Delete what ``scan`` covers and this node holds now. Returns how many rows that were."""
+    """Delete the rows in ``scan`` that this node currently has, and return their number."""
     deletion = RangeDelete(scan, keyspace.clock)
     while not deletion.is_done:
         planned = deletion.plan(keyspace.rows, keyspace.wall_ms)

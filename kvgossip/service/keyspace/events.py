@@ -1,7 +1,7 @@
-"""The changes of all names that a client may read, at any node, as the events of keyspace notifications.
+"""Redis keyspace notifications for all readable keys, including changes made on other nodes.
 
-They come from a watch, which reports states. So changes in quick succession appear as the last of them, and
-every write of a string is ``set``, whatever command made it.
+They are derived from a watch, which reports states rather than commands. Changes in quick succession are
+therefore coalesced, and every write of a string is reported as ``set``.
 """
 
 from kvgossip.model.crdt.expiry import CollectionExpiry
@@ -17,7 +17,7 @@ _ELEMENT_EVENTS = {Kind.MAP: ("hset", "hdel"), Kind.SET: ("sadd", "srem")}
 
 
 class KeyEvents:
-    """It must be closed. Raises ``OperationError`` if the node is not ready."""
+    """A subscription, which the caller must close. Raises ``OperationError`` if the node is not ready."""
 
     def __init__(self, caller: Caller) -> None:
         self._keyspace = Keyspace(caller)

@@ -1,4 +1,4 @@
-"""Operations on a name of any type: deletion, expiry, copying, and detecting changes."""
+"""Redis operations on keys of any type: deletion, expiry, copying and change detection."""
 
 from typing import NamedTuple
 
@@ -19,22 +19,22 @@ from kvgossip.service.keyspace import collections, strings
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, TYPES, Keyspace, Steps
 
 COPY_ELEMENTS_MAX = 10_000
-"""A hash or set is copied element by element, and no reader should find half of it for long."""
+"""Collections are copied element by element. This limits how long readers can see a partial copy."""
 
 
 class ResolvedKey(NamedTuple):
     key: Key
-    """Of the string, or of the hash or set as a whole."""
+    """The storage key of the string, or the collection key of the hash or set."""
     expires_ms: int
 
 
 class KeyFingerprint(NamedTuple):
-    """What a name holds on this node, as far as it takes to notice a change."""
+    """A summary of a key's local state that is sufficient to detect changes."""
 
     digest: bytes
-    """Of the writes that are live."""
+    """A hash of the dots of all live values."""
     last_deleted: Stamp
-    """The latest write that is not. This goes back when tombstones are garbage-collected."""
+    """The timestamp of the latest deleted or expired entry. Tombstone GC can lower it."""
     size: int
 
     def differs_from(self, earlier: "KeyFingerprint") -> bool:
@@ -64,7 +64,7 @@ def delete(keyspace: Keyspace, name: bytes) -> Steps[bool]:
 
 
 def expire(keyspace: Keyspace, key: Key, at_ms: int) -> Steps[None]:
-    """Set the expiry of what ``find`` has returned. A time that has passed deletes it."""
+    """Set the expiry of a key that ``find`` returned. A time in the past deletes the key."""
     if at_ms <= keyspace.wall_ms:
         yield from delete(keyspace, key[1:])
     else:
@@ -112,7 +112,7 @@ def count_elements(keyspace: Keyspace, name: bytes, count_max: int) -> Steps[int
 
 
 def read_fingerprint(keyspace: Keyspace, name: bytes) -> Steps[KeyFingerprint]:
-    """This reads every row of the name."""
+    """Compute the fingerprint of ``name``, which requires reading all its rows."""
     digest, last_deleted, size = xxh3_128(), STAMP_ZERO, 0
 
     def add(view: View) -> None:

@@ -1,10 +1,11 @@
-"""One client's view of the keys, in which a name has one type: string, hash or set.
+"""One Redis client's view of the store, in which each name is a string, a hash or a set.
 
-A string is a ``kv`` key, and a hash is a map. The same name can exist as several types, because HTTP keeps
-them apart and because nodes write independently. Then the first of ``TYPES`` hides the others on all nodes.
+A string is a ``kv`` key, and a hash is a map. The same name can exist with several types, because HTTP has a
+namespace per type and because nodes write independently. The first type in ``TYPES`` then shadows the others
+on all nodes.
 
-Operations that can take long are generators (``Steps``), which yield wherever they may be interrupted. Their
-driver looks at ``cost``, and calls ``begin`` again before it resumes one in a later turn of the loop.
+Potentially long operations are generators (``Steps``) that yield wherever they can be suspended. Their driver
+monitors ``cost``, and calls ``begin`` again before it resumes one in a later event loop iteration.
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -31,17 +32,17 @@ Steps = Generator[None, None, T]
 
 TYPES = (Kind.KV, Kind.MAP, Kind.SET)
 WRITE_COST = 5
-"""Reading a row costs 1."""
+"""The cost of a write, in units of one row read."""
 BYTES_PER_COST = 4 << 10
 RESULT_BYTES_MAX = 64 << 20
-"""How much one operation may collect, counting ``ITEM_BYTES`` for each item beside its value."""
+"""The size limit of one operation's result, including ``ITEM_BYTES`` of overhead per item."""
 ITEM_BYTES = 64
 _FIRST_ROWS = 2
 _PEEKED_ROWS = 256
 
 
 class WrongTypeError(KvGossipError):
-    """The name holds another type than the operation needs."""
+    """The key has a different type than the operation requires."""
 
 
 class Keyspace:
@@ -52,7 +53,7 @@ class Keyspace:
         self.cost = 0
         """The work that was done since ``begin``."""
         self.result_bytes = 0
-        """What the current operation has collected. Whoever drives it resets this."""
+        """The size of the current operation's result so far. The driver resets it."""
         self.written_ranges: dict[ReplicaId, tuple[int, int]] = {}
         """For each writer ID, the counters of the first and the last durable write of this client."""
         self.staged: list[Written] = []
@@ -62,7 +63,7 @@ class Keyspace:
         self._nx_writes: list[tuple[Key, Dot, int]] = []
 
     def begin(self, transaction: Transaction | None = None) -> None:
-        """Work in a transaction, or without one read the committed rows."""
+        """Start a unit of work in ``transaction``, or a read-only one on the committed rows."""
         self._transaction, self.cost, self.staged = transaction, 0, []
         self._begin_count += 1
         self._nx_writes.clear()
@@ -72,7 +73,7 @@ class Keyspace:
             self.rows, self.wall_ms = transaction.rows, transaction.wall_ms
 
     def on_committed(self) -> None:
-        """The last transaction is durable."""
+        """Record that the last transaction is durable."""
         for written in self.staged:
             writer, counter = written.dot
             self.written_ranges[writer] = self.written_ranges.get(writer, (counter,))[0], counter
@@ -120,7 +121,7 @@ class Keyspace:
         return self.caller.node.replica.may_have_collections and b"\0" not in name
 
     def has_elements(self, kind: Kind, name: bytes) -> Steps[bool]:
-        """This takes longer the more tombstones precede the first element."""
+        """Check for a live element. The cost grows with the number of tombstones before the first one."""
         if not self.may_be_collection(name):
             return False
         (start, end), rows_max = element_bounds(Key(bytes([kind]) + name)), _FIRST_ROWS
@@ -163,7 +164,7 @@ class Keyspace:
         return views
 
     def charge_result(self, size: int, count: int = 1) -> None:
-        """Count items that are kept for the result. Raises ``OperationError`` if that grows too large."""
+        """Account for items added to the result. Raises ``OperationError`` if it exceeds the limit."""
         self.result_bytes += size + count * ITEM_BYTES
         if self.result_bytes > RESULT_BYTES_MAX:
             detail = (
@@ -173,9 +174,9 @@ class Keyspace:
             raise OperationError(Reason.VALUE_TOO_LARGE, detail)
 
     def write(self, changes: Sequence[Change], *, skips_changed: bool = False) -> list[Written | None]:
-        """Stage changes. None stands for one that had nothing to do. Raises the first error among them.
+        """Stage changes, returning None for each no-op. Raises the first error among them.
 
-        With ``skips_changed``, a condition that does not hold is no error.
+        With ``skips_changed``, a failed precondition is not an error.
         """
         assert self._transaction is not None, "only a transaction can write"
         caller = self.caller
@@ -203,13 +204,13 @@ class Keyspace:
         return results
 
     def check_accepts_values(self) -> None:
-        """Raise ``OperationError`` if values are refused, before an operation deletes what they replace."""
+        """Raise ``OperationError`` if the node rejects puts. Call it before deleting data to be replaced."""
         rejection = self.caller.node.replica.refusal_of_values()
         if rejection is not None:
             raise rejection_error(self.caller, Key(b""), rejection)
 
     def record_nx_write(self, key: Key, written: Written, expires_ms: int = 0) -> None:
-        """A write was made only because the key or field was absent here."""
+        """Track a set-if-absent write, so that a conflict with another node can be detected."""
         self._nx_writes.append((key, written.dot, expires_ms))
 
     def _wall_ms(self) -> int:

@@ -1,8 +1,8 @@
-"""Lists names or elements in pages, with cursors that are numbers.
+"""Paginated listing of names and elements with integer cursors, as Redis SCAN requires.
 
-Listings go in the order of the keys, so a prefix costs only what it matches. A cursor is the hash of the next
-row, by which the Merkle tree finds that row again. So it needs no state, and works on every node. If the row
-is not there, the listing starts over: it may repeat names, but it skips none.
+Listings are in key order, so a prefix scan reads only matching rows. A cursor is the hash of the next row's
+key, which the Merkle tree maps back to that row. It is therefore stateless and valid on every node. If the
+row no longer exists, the listing restarts: it may repeat names, but never skips any.
 """
 
 from collections import Counter
@@ -19,7 +19,7 @@ from kvgossip.service.ranges import scan_keys, scan_names
 CURSOR_SHIFT_BITS = 11
 """A cursor has 53 bits, because JavaScript clients keep it in a double."""
 ROWS_PER_NAME = 10
-"""A page ends early once it has read this many rows for each name that was asked for."""
+"""A page ends early after reading this many rows per requested name."""
 PAGE_ROWS_MIN = 10_000
 PAGE_BYTES = 4 << 20
 SAMPLED_ROWS = 32
@@ -65,9 +65,10 @@ def count_names(keyspace: Keyspace) -> Steps[int]:
 
 
 def estimate_names(keyspace: Keyspace, rows_max: int) -> Steps[int]:
-    """Count the names if that takes at most ``rows_max`` rows. Otherwise return the last periodic count.
+    """Count the names if that takes at most ``rows_max`` rows, or else use the last periodic count.
 
-    That is some minutes old and includes ``mv`` keys, so only a client that may read everything is told it.
+    That count is minutes old and includes ``mv`` keys, so it is used only for clients that may read
+    everything.
     """
     counts: Counter[Kind] = Counter()
     cost_max = keyspace.cost + rows_max
@@ -83,7 +84,7 @@ def estimate_names(keyspace: Keyspace, rows_max: int) -> Steps[int]:
 def list_elements(
     keyspace: Keyspace, collection: Key, visit: Callable[[View], None], *, cursor: int, count: int
 ) -> Steps[int]:
-    """The same for the elements of a hash or a set."""
+    """Visit the next ``count`` elements of a hash or set. Return the next cursor, or 0 at the end."""
     scan, remaining = Scan(element_bounds(collection)[0]), count
     scan.seek(max(scan.position, _find_position(keyspace, cursor, scan.prefix)))
     while not scan.is_done:
@@ -154,7 +155,7 @@ def _find_position(keyspace: Keyspace, cursor: int, prefix: bytes) -> Key:
 
 
 def _valid_utf8_prefix(prefix: bytes) -> bytes:
-    """The start of a prefix that is UTF-8, as every name is."""
+    """Truncate ``prefix`` to valid UTF-8, since all names are UTF-8."""
     try:
         prefix.decode()
     except UnicodeDecodeError as error:

@@ -25,12 +25,12 @@ def get(keyspace: Keyspace, name: bytes, *, is_type_check: bool = False) -> Step
 def prepare(
     keyspace: Keyspace, name: bytes, body: bytes, expires_ms: int = 0, content_type: str = ""
 ) -> Write:
-    """Check a write, for ``put``."""
+    """Validate and build a write to pass to ``put``."""
     return validation.put(keyspace.key_of(name, Action.WRITE), body, content_type, expires_ms)
 
 
 def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
-    """Store a string in place of whatever its name holds. Usually nothing is left to do, and this is None."""
+    """Store a string, replacing a key of any type. Return the remaining cleanup steps, usually None."""
     (written,), value = keyspace.write((write,)), write.value
     assert written is not None
     assert value is not None

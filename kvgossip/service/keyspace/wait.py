@@ -17,10 +17,10 @@ ROUND_S = 1.0
 async def wait_for_replicas(
     keyspace: Keyspace, replica_count: int, timeout_s: float | None, *, on_disk: bool
 ) -> int:
-    """Return how many other nodes have confirmed all writes of the client, once ``wanted`` have.
+    """Wait until ``replica_count`` peers have all of the client's writes, and return how many do.
 
-    It also returns when all members have confirmed them, and at the time-out. With ``on_disk``, nodes without
-    a data directory do not count.
+    The wait also ends when all members have confirmed, or at the timeout. With ``on_disk``, nodes without a
+    data directory do not count.
     """
     node, loop = keyspace.caller.node, asyncio.get_running_loop()
     deadline_s, round_s = inf if timeout_s is None else loop.time() + timeout_s, FIRST_ROUND_S

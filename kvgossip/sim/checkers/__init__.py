@@ -1,1 +1,5 @@
-"""The checkers: one class for each promise, named after it, which judges a run from the outside."""
+"""Invariant checkers, which observe a simulated run without querying the replicas.
+
+Each class checks one invariant and derives from ``Checker`` (``sim/world/checker.py``). Class names appear in
+the output of ``kvgossip sim`` and in the mutant tables, so they must stay stable.
+"""

@@ -1,8 +1,8 @@
-"""P2, durability: a write that was acknowledged survives the crash or power loss of the node that took it.
+"""Durability (P2): an acknowledged write survives a crash or power loss of its node.
 
-At each restart the disk must show every write that was acknowledged on it, or on the disk that it is a copy
-of. At the end all nodes must show every acknowledged write. If an operator replaces a disk, that is not the
-fault of its node: writes that no other disk held at that moment are *erased*, and no longer expected.
+At each restart, the disk must contain every write that was acknowledged on it, or on the disk from which it
+was copied. At the end, all nodes must have every acknowledged write. The exception is a disk that an operator
+replaces: writes that no other disk had at that time are *erased*, and no longer expected.
 """
 
 from kvgossip.model.causality.node_clock import NodeClock
@@ -31,7 +31,7 @@ class AckedWritesSurvive(Checker):
                     raise self.fail(f"at the end {state.node} {problem}")
 
     def _describe_loss(self, operation: ClientWrite, rows: dict[Key, Register]) -> str | None:
-        """What is wrong with ``rows`` if they do not show ``operation`` or what replaced it."""
+        """Return an error message unless ``rows`` contain ``operation`` or a write that replaced it."""
         row = self._oracle.with_collected(operation.key, rows.get(operation.key))
         if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
             return f"holds {row} instead of {operation}"

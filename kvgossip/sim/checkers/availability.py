@@ -1,8 +1,8 @@
-"""P7, available alone: a node that can reach no other node serves reads and writes.
+"""Availability (P7): a node serves reads and writes even when it can reach no other node.
 
-No answer may wait for a peer. So every write must be answered within a time that the disk alone explains,
-whatever the network does. An operation is *excused* if its node was down, frozen or had a bad disk meanwhile.
-Reads are plain calls: they cannot wait.
+No response may depend on a peer, so every write must complete within the disk's latency, regardless of the
+network. An operation is *excused* if its node was down, frozen or had a disk fault in the meantime. Reads are
+synchronous calls that cannot wait, so they need no check.
 """
 
 from kvgossip.config import SIBLINGS_MAX
@@ -27,7 +27,7 @@ class AvailableAlone(Checker):
         if operation.is_excused:
             return
         if operation.rejection is RejectReason.PRECONDITION_FAILED and operation.condition is not None:
-            return  # PreconditionsHold checks whether it had failed
+            return  # PreconditionsHold checks whether this was justified
         siblings = operation.before.siblings if isinstance(operation.before, MvRegister) else ()
         if operation.rejection is RejectReason.TOO_MANY_SIBLINGS and len(siblings) >= SIBLINGS_MAX // 2:
             return  # the other siblings may have been staged

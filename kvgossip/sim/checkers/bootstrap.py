@@ -1,15 +1,17 @@
-"""A node that is not whole says so: one that has heard that others hold data serves only a complete copy.
+"""Bootstrap safety: a node that knows of existing data serves only once it has a complete copy.
 
-Else its clients find nothing under keys that exist, and write a default over the real value. Complete means
-all keys that some other node held when this one started, or when it began to copy. A node that is still
-copying is no measure. One that completes its copy meanwhile passes on the measure that it was found to meet,
-never what it happens to hold. A node that was started between two clusters counts for the one that it joined.
+Otherwise clients would find existing keys missing, and overwrite real values with defaults.
 
-A node that has logged that it reaches no complete copy may be ready, but must go on reporting that it is
-incomplete. Whenever a node claims a complete copy, it must hold the keys of ``RequiredKeys``: also after
-it has given up or restarted, if it knows none of the holders, and if it never logged that it copies. Only
-forgetting a member lifts that. A damaged disk gives what it has left, and so does a directory that was put
-back: nobody can tell that there was more.
+A copy is complete if it satisfies a *baseline*: all the keys that some peer stored when this node started or
+began to bootstrap. A peer that is still bootstrapping provides no baseline. If it finishes in the meantime,
+it passes on the baseline that it satisfied, rather than the keys that it happens to store. A node with seeds
+in two clusters counts as part of the cluster that it joined.
+
+A node that has logged that it cannot reach a complete source may serve, but must keep reporting itself as
+incomplete. Whenever a node claims to be complete, it must have its ``RequiredKeys``. That applies even if it
+has given up or restarted, knows none of the sources, or never logged a bootstrap. Only removing a member
+relaxes the requirement. A damaged or restored disk is a valid source with the keys that it still has, because
+no node can know that there were more.
 """
 
 from kvgossip.model.ids import Key
@@ -20,16 +22,18 @@ from kvgossip.sim.world.history import History
 
 
 class WholeBeforeServing(Checker):
+    """Checks that a node's copy of the data is complete before the node serves clients."""
+
     def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
         self._peer_keys: dict[str, dict[str, set[Key]]] = {}
-        """By node: what each of the others held when it started."""
+        """For each node, the keys that each of its peers stored when it started."""
         self._inherited_baselines: dict[str, list[set[Key]]] = {}
-        """By node that copies: the measures that others have met meanwhile."""
+        """For each bootstrapping node, the baselines that its peers have satisfied in the meantime."""
         self._incomplete: set[str] = set()
-        """The nodes that have begun a copy, and not completed it."""
+        """Nodes that have started a bootstrap and not completed it."""
         self._given_up: set[str] = set()
-        """Those of them that have logged that they reach no complete copy."""
+        """Incomplete nodes that have logged that they cannot reach a complete source."""
         self._damaged: set[str] = set()
         self._required = RequiredKeys(ledger)
 
@@ -43,7 +47,7 @@ class WholeBeforeServing(Checker):
         self._peer_keys[node] = self._snapshot_peer_keys(node)
 
     def _snapshot_peer_keys(self, node: str) -> dict[str, set[Key]]:
-        """What each other node of the cluster holds now, if that is anything."""
+        """Return the current keys of each peer that could be a bootstrap source for ``node``."""
         return {
             other: keys
             for other in self._oracle.disks

@@ -1,7 +1,7 @@
-"""Two clusters that were born apart, and that nobody has joined, hold nothing of each other.
+"""Cluster isolation: independently created clusters share no data unless an operator joins them.
 
-They have one name and one secret, and the one knows the other's address from a node that is gone. A third
-node may have seeds in both.
+This must hold even if they have the same name and secret, and one uses the address of a former member of the
+other. A third node may also have seeds in both.
 """
 
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -26,5 +26,5 @@ class ClustersStayApart(Checker):
 
 
 def _writers(entry: Register) -> list[int]:
-    """Who has written the values. What a client has seen elsewhere may have come along in its context."""
+    """Return the writers of the values. A client's causal context may legitimately name others."""
     return [entry.dot.writer] if isinstance(entry, LwwRegister) else [s.dot.writer for s in entry.siblings]

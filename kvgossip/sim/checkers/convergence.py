@@ -1,10 +1,12 @@
-"""P1, convergence: when writes stop and the network heals, all nodes hold the same state, and the right one.
+"""Convergence (P1): once writes stop and the network heals, all nodes reach the same correct state.
 
-*The same* means equal roots; equal entries, in case a root leaves something out; and equal clocks, which
-cover every dot except those that were erased with a disk. *The right one* is the merge of all acknowledged
-writes, and of some whose outcome is unknown. For ``kv`` that is a maximum. For ``mv``, ``NoUnseenLoss``
-checks that nothing is missing, and ``WritesSupersede`` that nothing is left over. No row may ever show a
-write that no client made or that was refused.
+Nodes must have equal Merkle roots, equal entries (in case the root omits something) and equal node clocks.
+The clocks must cover every dot that was not erased with a disk.
+
+The correct state is the merge of all acknowledged writes and any subset of those with an unknown outcome. For
+``kv`` keys, that is the maximum. For ``mv`` keys, ``NoUnseenLoss`` checks that no sibling is missing, and
+``WritesSupersede`` that no superseded one remains. No row may ever contain a write that was rejected or that
+no client made.
 """
 
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -56,9 +58,9 @@ class Convergence(Checker):
             )
 
     def _check_origin(self, node: str, write: DiskWrite) -> None:
-        """Check that a client asked for this write and was not refused."""
+        """Check that a client made this write, and that it was not rejected."""
         if self._oracle.expired_value(write) is not None:
-            return  # ``LiveValuesStay`` checks whether that was right
+            return  # ``LiveValuesStay`` checks that it had really expired
         if self._oracle.is_recreated_tombstone(write):
             return
         if write.value is None:

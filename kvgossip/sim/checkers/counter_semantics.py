@@ -1,12 +1,14 @@
-"""An add is gone exactly if a PUT or DELETE had seen it. A removal removes what was seen, and nothing else.
-A TTL that was replaced or removed stays so.
+"""Checks the observed-remove semantics of counters, sets and maps.
 
-At the end every node must show what follows from that alone, also after members were forgotten and
-directories restored. As for other keys, a PUT that only a forgotten member had may count as later than a
-DELETE whose tombstone was collected.
+An increment is discarded if and only if a PUT or DELETE observed it. Removing an element removes only the
+writes that were observed. A TTL that was replaced or cleared never returns.
 
-Not judged: a run in which a disk lost rows, a key of which the last disk with some change was replaced, and a
-counter whose tombstone was collected on disks that have all been replaced since.
+At the end, every node must have the value that follows from these rules, even after members were removed and
+data directories restored. As with registers, a PUT that only a removed member had may win over a DELETE whose
+tombstone was garbage-collected.
+
+The check skips runs in which a disk lost rows, keys with an operation that was erased with its last disk, and
+counters whose tombstone was collected only on disks that have since been replaced.
 """
 
 from collections.abc import Sequence
@@ -53,13 +55,17 @@ class ChangesAddUp(Checker):
         return (0 if is_collection_key(key) else None) if value is None else int(value.body or b"0")
 
     def _are_resets_erased(self, key: Key) -> bool:
-        """True if a tombstone of a counter was collected, and no disk is left on which that happened."""
+        """Return True if a counter's tombstone was collected only on disks that no longer exist."""
         remaining = [row for disk in self._oracle.disks.values() for row in disk.collected.get(key, ())]
         rows = [row for row, _ in self._oracle.collected.get(key, ()) if isinstance(row, CounterEntry)]
         return any(row.is_tombstone and row not in remaining for row in rows)
 
     def _expected(self, key: Key, changes: Sequence[CounterOperation]) -> list[int | None]:
-        """The number, 0 for a member that is there, or None if there is nothing; of a set when it expires."""
+        """Return the allowed final values of ``key``.
+
+        A value is the count for a counter, 0 for a set member, the expiry time for a collection, or None if
+        absent.
+        """
         resets = [change for change in changes if change.op is not Op.ADD]
         surviving = [
             change
@@ -69,7 +75,7 @@ class ChangesAddUp(Checker):
         if is_collection_key(key):
             return [touch.value for touch in surviving]
         increments = [change.value for change in surviving if change.op is Op.ADD]
-        if key[0] != Kind.KV:  # whoever adds an element wins over whoever removes it
+        if key[0] != Kind.KV:  # collections are add-wins
             resets = [change for change in surviving if change.op is Op.PUT]
         last = max(resets, key=lambda change: self._oracle.counter_stamps.get(change.dot, 0), default=None)
         bases = [None if last is None or last.op is Op.DELETE else last.value]
@@ -78,7 +84,7 @@ class ChangesAddUp(Checker):
         return [base if not increments else (base or 0) + sum(increments) for base in bases]
 
     def _survives_gc(self, put: CounterOperation, resets: Sequence[CounterOperation]) -> bool:
-        """True if all later writes went with a tombstone, at a node that had not seen ``put``."""
+        """Return True if a node that had not seen ``put`` collected a tombstone of all later writes."""
         stamps = self._oracle.counter_stamps
         latest = max(stamps.get(reset.dot, 0) for reset in resets)
         return any(
@@ -88,10 +94,10 @@ class ChangesAddUp(Checker):
 
 
 def _has_seen(reset: CounterOperation, change: CounterOperation, changes: Sequence[CounterOperation]) -> bool:
-    """True if the node of ``reset`` had seen ``change``.
+    """Return True if the node that made ``reset`` had seen ``change``.
 
-    A row names only the last add of each writer, and its sum includes the earlier ones. So a node can show an
-    add before its clock covers that add.
+    A row stores only the dot of each writer's last increment, but its total includes the earlier ones. A node
+    can therefore observe an increment before its clock covers it.
     """
     return reset.seen.covers(change.dot) or (
         change.op is Op.ADD

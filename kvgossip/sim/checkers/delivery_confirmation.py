@@ -1,4 +1,4 @@
-"""A node keeps a write to itself only if all whom it could tell have answered for that write."""
+"""A node skips forwarding a write only if all its live peers have acknowledged that write."""
 
 from collections import defaultdict
 
@@ -12,10 +12,12 @@ from kvgossip.wire.messages import DeliveryConfirmation
 
 
 class AllHaveIt(Checker):
+    """Checks each delivery confirmation against the acknowledgments that were really sent."""
+
     def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
         self._acked_positions: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
-        """The positions in the log of one node for which another one has answered."""
+        """For each (origin, peer), the positions in the origin's log that the peer has acknowledged."""
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
         response = contents.rumor_response

@@ -1,8 +1,9 @@
-"""The rule under all promises: nothing leaves a node before it is durable there.
+"""No data leaves a node before it is durable there. All other guarantees depend on this.
 
-Every answer, read and frame is compared with the sender's own disk at that moment, and every durable row and
-clock with the disk of the node that issued its dots. Late is fine (a frame may show an entry that has been
-superseded), early is not. And a dot names one write for ever, whatever was copied or restored.
+Every response, read and frame is compared with the sender's disk at that time. Every durable row and node
+clock is compared with the disks of the nodes that issued its dots. A frame may contain a superseded entry,
+but never an uncommitted one. A dot must also identify the same write forever, even if disks are cloned or
+restored.
 """
 
 from collections.abc import Iterable

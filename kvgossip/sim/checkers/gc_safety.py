@@ -1,8 +1,8 @@
-"""A value loses its bytes only when it has expired by a right clock, and a row goes only when nobody needs
-it.
+"""GC safety: garbage collection never removes a live value.
 
-Reads treat a value as expired by the clock of their node, and show it again when that is set right. So what
-is removed for good must have expired for everybody.
+A value may be replaced by a tombstone only once it has expired by the true time, and a row may be removed
+only if it was deleted or has expired. A node with a wrong clock may hide a value from reads, which is undone
+when the clock is corrected. Removal is permanent, so it requires that the value has expired for all nodes.
 """
 
 from kvgossip.sim.world.checker import Checker

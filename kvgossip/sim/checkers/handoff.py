@@ -1,11 +1,11 @@
-"""A node that leaves in order, and reports no unreplicated writes, has handed all it held to nodes that stay.
+"""Handoff: if a graceful leave reports no unreplicated writes, the remaining nodes have all its data.
 
-Its operator may then delete its directory. "All it held" includes writes that it took over from others. A
-node stays if it has not begun to leave when the write is on its disk: from then on the write is its own to
-hand over. What an operator destroys on such a disk afterwards still counts as handed over.
+The operator may then delete the node's data directory. The data includes writes that the node received from
+others. A write counts as handed off once it is durable on a node that has not begun to leave, which then
+becomes responsible for it. It still counts if an operator later destroys that disk.
 
-A leave is not judged if every member that the node knows of leaves too, or has left as far as it knows: then
-the whole cluster stops, and there is nobody to hand anything to.
+A leave is not checked if all other known members are leaving or have left. In that case the whole cluster is
+shutting down, and no recipient remains.
 """
 
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ class LeavingHandsOver(Checker):
     def __init__(self, history: History, ledger: DiskOracle) -> None:
         super().__init__(history, ledger)
         self._stored_dots: dict[str, NodeClock] = {}
-        """By node: all that its disk has held while it was staying."""
+        """For each node, all dots that its disk covered while it was not leaving."""
         self._leaving: set[str] = set()
         """The nodes that have begun to leave, and have not started since."""
         self._leaves: dict[str, _Leave] = {}

@@ -1,6 +1,7 @@
-"""A client with a session is never shown something older than it has read, on any node.
+"""Monotonic reads: a client with a session never reads older data than before, on any node.
 
-It remembers which values each client has seen gone. None of them may come back, whatever was forgotten since.
+The checker also records the values that each client has seen disappear. They must never return, even after
+their tombstones have been garbage-collected.
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -16,9 +17,9 @@ class MonotonicReads(Checker):
         super().__init__(history, ledger)
         self._stale_reads = StaleReadDetector(history)
         self._last_read: dict[tuple[str, Key], set[Dot]] = {}
-        """The values that a client was shown last."""
+        """The dots of the values that each client last read."""
         self._seen_removed: dict[tuple[str, Key], set[Dot]] = {}
-        """Those that it has seen gone."""
+        """The dots of the values that each client has seen disappear."""
 
     def on_session_read(self, read: SessionRead) -> None:
         self._check_not_resurrected(read)
@@ -26,8 +27,8 @@ class MonotonicReads(Checker):
         is_older = before is not None
         if entry is not None:
             is_older = self._stale_reads.is_older(read.client, read.key, before, entry)
-        # After a delete was forgotten, an older write may come that nobody had seen: of a member that was
-        # forgotten, too.
+        # After a tombstone has been collected, an older write that no node had seen may still arrive, for
+        # example from a removed member.
         if is_older and before is not None and not read.may_be_collected(before.dots()):
             raise self.fail(f"{read.client} had read {before} of {read.key!r}, and then {entry}")
 

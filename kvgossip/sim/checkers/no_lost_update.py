@@ -1,9 +1,10 @@
-"""P4, no unseen loss: an acknowledged ``mv`` value is lost only if a client that had been shown it replaces
-it; which of two ``kv`` writes is lost is decided by one total order.
+"""No lost updates (P4): only a client that has observed an ``mv`` value can overwrite it.
 
-At each change of a row, every value that it held or claims to have seen must still be there, or must have
-been replaced by a write that may do so (``sim/world/causality.py`` decides which). A ``kv`` row may only move
-up in the order; ``WritesSupersede`` checks that for local writes.
+Whenever a row changes, every value that it contained or claims to have seen must still be present, or must
+have been legitimately replaced (see ``sim/world/causality.py``).
+
+For ``kv`` keys, one total order decides which write is lost, and a row may only move up in it. This checker
+covers merges, and ``WritesSupersede`` covers local writes.
 """
 
 from kvgossip.model.crdt.mv_register import MvRegister

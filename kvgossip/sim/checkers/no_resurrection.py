@@ -1,11 +1,10 @@
-"""P3, no resurrection: a value that an acknowledged delete covered never comes back.
+"""No resurrection (P3): a value that an acknowledged delete covered never returns.
 
-A node that has once held a delete must never again show what the delete covered, whatever happens to its
-rows. So this checker itself remembers which deletes each node has held. At the end no node may show such a
-value at all.
+Once a node has applied a delete, it must never expose the deleted values again, whatever happens to its rows.
+The checker therefore keeps its own record of each node's deletes. At the end, no node may have such a value.
 
-A member that was forgotten may bring a value that only it had. Those who have forgotten the delete cannot
-tell it from a new one, so it counts as new.
+The exception is a value that only a removed member had. Nodes that have garbage-collected the tombstone
+cannot distinguish it from a new write, so it counts as new.
 """
 
 from collections import defaultdict
@@ -22,7 +21,7 @@ from kvgossip.sim.world.lww_order import entry_rank, kv_rank
 from kvgossip.sim.world.registers import Register
 
 SeenDeletes = defaultdict[tuple[str, Key], dict[int, ClientWrite]]
-"""By node and key: the acknowledged deletes that the node has once held, by their number."""
+"""For each node and key, the acknowledged deletes that the node has applied, by operation number."""
 
 
 class NoResurrection(Checker):
@@ -30,7 +29,7 @@ class NoResurrection(Checker):
         super().__init__(history, ledger)
         self._on_disk: SeenDeletes = defaultdict(dict)
         self._read: SeenDeletes = defaultdict(dict)
-        """The deletes that reads have shown. Reads may lag behind the disk, but must never go back."""
+        """The deletes that reads have reflected. Reads may lag behind the disk, but must never regress."""
 
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
@@ -38,7 +37,7 @@ class NoResurrection(Checker):
             self._check(self._on_disk, durable.node, change.key, change.written)
 
     def on_acked(self, operation: ClientWrite) -> None:
-        if operation.is_delete:  # its row was durable before this answer: look again
+        if operation.is_delete:  # its row became durable before this ack, so rescan the disks
             for node, disk in self._oracle.disks.items():
                 row = disk.rows.get(operation.key)
                 if row is not None:
@@ -76,10 +75,11 @@ class NoResurrection(Checker):
                 raise self.fail(f"{node} held {operation} and shows {entry} again")
 
     def _reflects(self, delete: ClientWrite, entry: Register) -> bool:
-        """True if ``entry`` is this delete, or came after it.
+        """Return True if ``entry`` is this delete or a later state.
 
-        A client that was shown an ``mv`` delete at another node may have covered its dot here before the
-        delete itself arrived. So the entry must also cover what the delete covered, and hide it.
+        A client that read an ``mv`` delete on another node may bring its dot here, in a causal context,
+        before the delete arrives. The entry must therefore also cover and hide everything that the delete
+        covered.
         """
         if isinstance(entry, LwwRegister):
             return entry_rank(entry) >= kv_rank(delete.dot, delete.stamp, None)
@@ -103,7 +103,7 @@ class NoResurrection(Checker):
 
 
 def _covered_by(delete: ClientWrite) -> VersionVector:
-    """What an acknowledged ``mv`` delete covers."""
+    """Return the version vector that an acknowledged ``mv`` delete covers."""
     assert delete.written is not None
     assert delete.written.context is not None
     return delete.context or delete.written.context

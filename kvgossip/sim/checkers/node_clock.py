@@ -1,8 +1,8 @@
-"""A node clock covers a dot only if the node holds its effect: the write itself, or what superseded it.
+"""A node clock covers a dot only if the node stores that write or one that superseded it.
 
-Everything that skips data because of a clock relies on this: rumors that are not news, and the take-over of
-clocks. Each batch is checked for the dots that it newly covers. That is enough, because a row never loses
-anything (``NoUnseenLoss``).
+Everything that skips data based on a clock relies on this, such as ignoring known rumors and adopting a
+peer's clock. Each batch is checked only for its newly covered dots. That suffices because rows never lose
+writes (``NoUnseenLoss``).
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -38,7 +38,7 @@ class NodeClockIsHonest(Checker):
         for dot in dots:
             write = self._find_write(dot)
             if write is None:
-                continue  # superseded in the batch that would have shown it, and never acknowledged
+                continue  # superseded within its own batch, and never acknowledged
             key, stamp, value = write
             row = self._oracle.row(node, key)
             if not contains_or_supersedes(row, dot, stamp, value):
@@ -49,7 +49,7 @@ class NodeClockIsHonest(Checker):
                 raise self.fail(f"the clock of {node} covers {dot} of {key!r}, but {node} lost it: {row}")
 
     def _find_write(self, dot: Dot) -> tuple[Key, Stamp, Value | None] | None:
-        """The write that ``dot`` names, from its answer or from a disk."""
+        """Look up the write that ``dot`` identifies, in the history or else on the disks."""
         acked = self._history.of_dot(dot)
         if acked:
             return acked[0].key, acked[0].stamp, acked[0].value

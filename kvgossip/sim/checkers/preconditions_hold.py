@@ -1,9 +1,12 @@
-"""A conditional write takes effect exactly if its precondition held when its node decided.
+"""A conditional write succeeds if and only if its precondition holds when its node evaluates it.
 
-The node decides on what it has staged, and a replaced version never comes back. So of several writes at one
-node that demand the same version of a key, at most one is done. A write that demands that there be no value
-must have created one. And a refusal must be justified: the demanded version was not on the disk for the whole
-time from the call to the answer. A merge may have brought it in between.
+The node evaluates preconditions against staged state, and a replaced version never returns. Therefore:
+
+* Of several writes on one node that require the same version of a key, at most one succeeds.
+* A successful write that requires the key to be absent must have created it.
+* A write must not be rejected if the required version was on disk from invocation to response.
+
+A version that a merge brought only after the invocation does not count.
 """
 
 from kvgossip.node.interface.results import RejectReason
@@ -45,7 +48,7 @@ class PreconditionsHold(Checker):
         row = disk.rows.get(operation.key)
         values = [] if row is None else [w.value for w in writes_in(operation.key, row) if w.value]
         if not values or any(value.expires_ms for value in values):
-            return  # no live value, maybe: then no version is matched
+            return  # there may be no live value, in which case no ETag matches
         stored_etag = f"{disk.row_digests[operation.key]:032x}"
         if stored_etag == operation.version_before and stored_etag in (condition.if_match or ()):
             raise self.fail(f"{operation} was refused, although {stored_etag} is what its node holds")

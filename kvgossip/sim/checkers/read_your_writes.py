@@ -1,4 +1,4 @@
-"""A client with a session finds the effect of its own writes, on any node."""
+"""Read-your-writes: a client with a session sees the effect of its own writes on every node."""
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker, SessionRead

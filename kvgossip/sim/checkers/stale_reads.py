@@ -1,4 +1,4 @@
-"""Whether a client was shown something older than what it had seen before."""
+"""Detects when a client receives an older entry than before. Used for sessions and watches."""
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.mv_register import MvRegister
@@ -8,22 +8,22 @@ from kvgossip.sim.world.registers import Register, merge_registers
 
 
 class StaleReadDetector:
-    """Judges what clients are shown, one after the other, of each key."""
+    """Compares the successive entries that each client receives for each key."""
 
     def __init__(self, history: History) -> None:
         self._history = history
         self._deleted: dict[tuple[str, Key], tuple[Dot, ...]] = {}
-        """What a client was shown before it was shown that the key was deleted."""
+        """The dots of the values that a client saw just before it saw the key deleted."""
 
     def is_older(self, client: str, key: Key, before: Register | None, entry: Register) -> bool:
-        """True if ``client``, which was last shown ``before``, must not be shown ``entry``."""
+        """Return True if ``entry`` is stale for ``client``, which last received ``before``."""
         deleted = self._deleted.pop((client, key), ())
         if before is None:
             return False
         before = before.after_expiry(self._history.wall_ms())
         if entry.is_tombstone:
             self._deleted[client, key] = _dots_of_values(before)
-        if before.is_tombstone:  # if it was forgotten, later writes owe it nothing
+        if before.is_tombstone:  # after GC, new writes need not supersede the tombstone
             return any(dot in deleted for dot in _dots_of_values(entry))
         if isinstance(before, MvRegister):
             return any(before.version_vector.covers(dot) and dot not in before.dots() for dot in entry.dots())
@@ -32,7 +32,7 @@ class StaleReadDetector:
 
 
 def _dots_of_values(entry: Register) -> tuple[Dot, ...]:
-    """The writes whose values a reader sees. Another delete beside them may come and go unseen."""
+    """Return the dots of visible values. Tombstone siblings can come and go unnoticed."""
     if isinstance(entry, MvRegister):
         return tuple(sibling.dot for sibling in entry.siblings if sibling.value is not None)
     return () if entry.value is None else entry.dots()

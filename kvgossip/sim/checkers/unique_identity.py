@@ -1,6 +1,6 @@
-"""At the end no two nodes are one member or write under one id, whatever was copied.
+"""At the end, no two nodes share a replica ID or writer ID, even if disks were cloned.
 
-``DurableBeforeSeen`` checks that no dot names two writes.
+``DurableBeforeSeen`` checks that no dot identifies two different writes.
 """
 
 from kvgossip.sim.world.checker import Checker, NodeState

@@ -1,7 +1,7 @@
-"""A client that follows changes is shown no key going back, and misses nothing.
+"""A watch client misses no change, and never sees a key regress to an older version.
 
-When it was shown everything, it holds what its node holds, and in the end what all nodes hold. That is so
-wherever it goes on, and whatever happened to nodes and links meanwhile.
+Once it has caught up, its view equals its node's data, and at the end the data of all nodes. This holds on
+whichever node it resumes, and despite node and network faults.
 """
 
 from kvgossip.model.ids import Key
@@ -14,9 +14,9 @@ from kvgossip.sim.world.history import History
 from kvgossip.sim.world.registers import Register
 
 LAG_MS = 20_000
-"""Beyond this, a watcher and its node agree about whether a value has expired.
+"""How long a watcher and its node may disagree on whether a value has expired.
 
-But if most clocks were set back since, it may have seen a value expire that the nodes show again.
+If most clocks were set back, the watcher may also have seen a value expire that is now visible again.
 """
 
 

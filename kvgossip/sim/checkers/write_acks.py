@@ -1,4 +1,4 @@
-"""Whoever is said to have a write has its effect on the disk."""
+"""Every replica that is reported as having a write really has its effect on disk."""
 
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.status import WriteAckReport

@@ -1,12 +1,12 @@
-"""A write crosses once into each other zone, because links between zones are the slow and costly ones.
+"""A write is sent to each other zone only once, because links between zones are slow and costly.
 
-In steady state this is exact: a write is pushed into each other zone once, and never back into its own. The
-exception is a write that an anti-entropy round meets while it is still on its way. Each other zone may then
-send it twice, once in that round and once in a push.
+In steady state this is exact: a write is pushed to each other zone once, and never back to its own. The
+exception is a write that races with an anti-entropy round. Each other zone may then send it twice, once in
+that round and once in a push.
 
-Under faults no number is promised, because a push is repeated until it is acknowledged. What always holds is
-that gossip stays within its zone: a node pushes a key into another zone only if it has written that key, or
-has been sent it by anti-entropy, or was asked to relay it to that zone.
+Under faults there is no bound, because a push is retried until it is acknowledged. Gossip must still stay
+within its zone: a node may push a key to another zone only if it wrote the key, received it by anti-entropy,
+or was asked to relay it to that zone.
 """
 
 from collections import Counter
@@ -22,14 +22,14 @@ from kvgossip.sim.world.history import History
 from kvgossip.wire.messages import RumorPush
 
 RACED_COPIES_MAX = 2
-"""How often one zone may send a write to another one if an anti-entropy round has met that write."""
+"""How many times one zone may send another a write that raced with anti-entropy."""
 
 
 @dataclass(slots=True)
 class _SteadyWrite:
     zone: str
     copies: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """How often it was sent from one zone to another."""
+    """The number of transmissions for each (source zone, target zone)."""
     is_raced: bool = False
     """True once an anti-entropy round has carried it."""
 

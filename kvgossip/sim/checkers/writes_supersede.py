@@ -1,8 +1,10 @@
-"""P5, writes supersede: a ``kv`` write supersedes what its node had seen, whatever any clock says; an ``mv``
-write supersedes what its client had seen, and nothing else.
+"""Writes supersede what came before them (P5).
 
-A client goes on with the context of the answer, so that is checked against the row: it must cover the write
-itself and all that the client knew, but no other value that stands beside the write.
+A ``kv`` write supersedes everything that its node has seen, regardless of wall clocks. An ``mv`` write
+supersedes exactly what its client has seen.
+
+Clients reuse the causal context from the response, so it is checked against the row. It must cover the write
+itself and the client's previous context, but no concurrent sibling.
 """
 
 from collections.abc import Callable
@@ -40,7 +42,7 @@ class WritesSupersede(Checker):
             raise self.fail(f"the answer to {operation} lacks some of the context sent: {returned}")
         if operation.is_blind_delete and isinstance(before, MvRegister):
             if before.is_tombstone and self._oracle.is_collected(operation.key, before):
-                return  # it was shown for the last time while it was removed from the disk
+                return  # the tombstone was read just as it was being collected
             if not returned.includes(before.version_vector):
                 raise self.fail(f"{operation} does not cover what its node showed before: {before}")
             return
@@ -71,10 +73,10 @@ class WritesSupersede(Checker):
     def _check_superseded(
         self, node: str, key: Key, entry: MvRegister, has_seen: Callable[[Dot], bool]
     ) -> None:
-        """Check that no sibling stands beside a write whose context covers it.
+        """Check that no sibling survives next to a write whose context covers it.
 
-        ``has_seen`` tells which writes count. During a run that is only the siblings: a cover may have a
-        write that the node does not hold, because a client was shown it at another node.
+        ``has_seen`` selects the writes to consider. During a run, only siblings count: a version vector may
+        cover a write that the node has not received yet, because a client read it on another node.
         """
         for operation in self._history.of_key(key):
             if operation.context is None or operation.outcome is not WriteOutcome.ACKED:
@@ -88,5 +90,5 @@ class WritesSupersede(Checker):
                     )
 
     def _is_repeat(self, operation: ClientWrite) -> bool:
-        """True if the node answered with an earlier write of the same value, which may have seen less."""
+        """Return True if the node deduplicated this write to an earlier one, which may have seen less."""
         return self._history.of_dot(operation.dot)[0] is not operation

@@ -1,12 +1,13 @@
-"""A node whose wall clock is wrong follows the majority, and keeps its correction if others go away.
+"""A node with a wrong wall clock follows the majority, and keeps its correction when peers fail.
 
-Only a vote of three nodes, itself among them, may make a node adopt a time that is not its own. With fewer
-votes it must have been corrected before: since it started, or in an earlier start that left a hint on its
-disk. Or its clock has jumped, and it stays with the time that it went by. The time of a corrected node must
-not jump when others go away, until three nodes vote again. Only if another clock shows the same may a node
-go back to its own: two that were set alike cannot know that both are wrong.
+A node may adopt another time only on a vote of at least three nodes, including itself. With fewer votes, a
+correction is allowed in two cases: the node was already corrected (since it started, or in an earlier run
+that left a hint on disk), or its clock has jumped and it keeps the time that it used before.
 
-At the end, when all nodes are heard, the time of each must be within the drift limit of the median clock.
+When peers become unreachable, a corrected node's time must not jump until three nodes vote again. It may
+revert to its own clock only if another clock agrees, because two nodes with the same error cannot detect it.
+
+At the end, when all nodes are connected, each node's time must be within the drift limit of the median clock.
 """
 
 from kvgossip.config import Tuning
@@ -20,10 +21,10 @@ from kvgossip.sim.world.registers import Register
 
 VOTES_MIN = 3
 SLACK_MS = 3_000
-"""For clock ticks of a second on both sides, drift since the last message, and the delay of messages."""
+"""Allows for one-second ticks on both sides, drift since the last message, and network delay."""
 DRIFT_MS_MAX = Tuning().clock_drift_ms_max
 JUMP_MS_MAX = 2 * DRIFT_MS_MAX + SLACK_MS
-"""How far a corrected time may move between two looks: the drift limit, up or down, needs no event."""
+"""How far a corrected time may move between samples. Drift within the limit logs no event."""
 
 
 class WrongClocksAreCorrected(Checker):
@@ -35,7 +36,7 @@ class WrongClocksAreCorrected(Checker):
         self._without_quorum: dict[str, Event] = {}
         """Nodes that have just been corrected with fewer than three votes, and what they logged."""
         self._corrected_samples: dict[str, ClockSample] = {}
-        """The last look at each corrected node, if no vote has said otherwise since."""
+        """The last sample of each corrected node, unless a vote has taken place since."""
 
     def on_restarted(self, node: str, rows: dict[Key, Register], clock: NodeClock) -> None:
         self._corrected.discard(node)

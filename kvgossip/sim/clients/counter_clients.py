@@ -1,7 +1,7 @@
-"""Accountants: clients that add to numbers, and keep sets and maps, at any node.
+"""Clients that increment counters and modify sets and maps on random nodes.
 
-Some keys have an end, which is renewed now and then, or are dropped as a whole. What these show depends on
-clocks, so only their convergence is judged, and that nothing is left of them.
+Some keys have a TTL that is occasionally renewed, and some collections are dropped entirely. Their values
+depend on the clocks, so they are checked only for convergence and complete garbage collection.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS
 
 ENABLED_PROBABILITY = 0.4
-"""The share of runs that have accountants."""
+"""The fraction of runs in which these clients are active."""
 CLIENT_COUNT = 4
 PAUSE_MS = 900
 TTL_MS = (500, 3_000, 20_000)
@@ -35,7 +35,7 @@ EXPIRING_COLLECTIONS = tuple(make_collection_key(kind, b"brief") for kind in (Ki
 
 
 class CounterClients:
-    """They come until ``stop``."""
+    """Sends operations at random intervals from ``start`` until ``stop``."""
 
     def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random]) -> None:
         self._cluster = cluster
@@ -65,14 +65,14 @@ class CounterClients:
         self._schedule_next(rng)
 
     def _submit_checked(self, node: SimNode, rng: Random, replica: Replica, now: Now) -> None:
-        """Change a key that is judged."""
+        """Submit a random operation on a key whose final value is checked."""
         key = rng.choice((*COUNTER_KEYS, *MEMBERS, *FIELDS))
         ops = (Op.PUT, Op.PUT, Op.DELETE) if key in MEMBERS else (Op.ADD,) * 4 + (Op.PUT, Op.DELETE)
         op, value = rng.choice(ops), 0 if key in MEMBERS else rng.randint(1, 10**6)
         submit_recorded(self._cluster, node, key, op, value, replica, now)
 
     def _draw_expiring_change(self, rng: Random, wall_ms: int) -> Change:
-        """Change a key that has an end, or had one."""
+        """Return a random operation on one of the keys that use TTLs."""
         expires_ms = rng.choice((0, wall_ms + rng.choice(TTL_MS), wall_ms + rng.choice(TTL_MS)))
         if rng.random() < 0.4:
             key, roll = rng.choice(EXPIRING_COUNTERS), rng.random()
@@ -93,7 +93,7 @@ class CounterClients:
 def submit_recorded(
     cluster: Cluster, node: SimNode, key: Key, op: Op, value: int, replica: Replica, now: Now
 ) -> None:
-    """Make a change, and record it with its dot and with what the node has seen at this moment."""
+    """Submit an operation, and record it in the history with its dot and the current node clock."""
     group_commit = replica._group_commit
     operation = CounterOperation(key, op, value, group_commit.writer.next_dot(), group_commit.clock)
     cluster.history.counter_operations.append(operation)

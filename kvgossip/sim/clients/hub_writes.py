@@ -1,6 +1,7 @@
-"""Branches that reach only the hub get each other's writes promptly and once, and suspect nobody.
+"""Checks replication in a hub-and-spoke topology, where branch zones can reach only the hub.
 
-This holds only without other faults, so it is checked in a phase of its own at the end of a run with a hub.
+Each write must reach every branch promptly and only once, and no node may be suspected. This holds only
+without other faults, so it is checked in a separate phase at the end of a run with a hub.
 """
 
 from collections import Counter
@@ -24,8 +25,10 @@ WRITE_COUNT = 20
 PAUSE_US = 1 * SECOND
 ARRIVAL_US = 500 * MS
 CROSSINGS_MAX = 16
-"""A write may take ``ARRIVAL_US`` plus this many delays of the line: 6 to notice the silence, 4 to find the
-relay, and 3 per hop if the entry has to be fetched."""
+"""A write may take ``ARRIVAL_US`` plus this many WAN delays.
+
+It takes 6 to detect the missing ack, 4 to find the relay, and 3 per hop if the entry must be fetched.
+"""
 
 
 class HubConnectsBranches(Checker):
@@ -37,7 +40,7 @@ class HubConnectsBranches(Checker):
         """How often the current value was pushed into each zone over a working link."""
 
     def run(self, keys: Sequence[Key], rng: Random) -> None:
-        """Cut the links between the branches of a calm cluster, make some writes, and restore the links."""
+        """Partition the branches of a healthy cluster from each other, check some writes, then heal."""
         cluster, scheduler = self._cluster, self._cluster.scheduler
         lww_keys = [key for key in keys if kind_of(key) is Kind.KV]
         scheduler.run_until(scheduler.now_us + PAUSE_US)

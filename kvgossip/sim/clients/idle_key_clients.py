@@ -1,7 +1,8 @@
-"""Archivists: clients whose counters and TTLs rest long enough for their tombstones to be collected.
+"""Clients whose keys stay idle long enough for their tombstones to be garbage-collected.
 
-They add to some counters and give a set a TTL. When a member is forgotten, they delete the counters and
-remove the TTL. From then on they add only at a node that still shows a counter: the one that is away.
+They first increment some counters and give a set a TTL. When a member is removed from the cluster, they
+delete the counters and clear the TTL. From then on, they increment only on a node that still has a counter,
+which is the removed member.
 """
 
 from collections.abc import Callable
@@ -18,7 +19,7 @@ from kvgossip.sim.world.scheduler import SECOND
 
 INITIAL_ROUNDS = 3
 TTL_MS = 100 * 365 * 86_400_000
-"""It must never pass, not even by the wrong clock of a node that was made the only member of its cluster."""
+"""Long enough never to expire, even on a single-node cluster with an uncorrected wrong clock."""
 
 COUNTERS = (
     Key(COUNTER_PREFIX + b"archived"),
@@ -29,7 +30,7 @@ MEMBER = make_element_key(SET, b"0")
 
 
 class IdleKeyClients:
-    """They act once a second until ``stop``."""
+    """Acts once per second from ``start`` until ``stop``."""
 
     def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random]) -> None:
         self._cluster = cluster

@@ -1,16 +1,15 @@
-"""Clients with a session: each goes from node to node of its cluster, with the token of its last answer.
+"""Clients that move between nodes and carry the session token from their last response.
 
-A node that has not seen all that the session names is left, as a client does that is answered 503. Some
-clients then have the node compare its data first. A client that is refused again and again begins a new
-session: what it has seen may be lost. Now and then a client asks who has its last write.
+If a node has not seen all writes of the session, the client moves on, as it would after a 503. Sometimes it
+first triggers anti-entropy on that node. After many rejections in a row it starts a new session, because the
+writes that it saw may be lost. Clients also occasionally query which replicas have their last write.
 
-Who reads and writes much soon knows of something that a node lacks which is cut off, and is not served there
-any more. So there are also *readers*, who look at one key from time to time. All that they know may be that
-its value is gone.
+A busy client soon depends on a write that a partitioned node lacks, and is then always rejected there. There
+are therefore also *readers*, which occasionally read a single key. A reader may know nothing except that its
+value was deleted.
 
-A session is valid in one cluster only, and nodes whose disks were wiped may found another one. Their frontier
-can have a later number than the session's without including it. A client that such a node accepts begins a
-new session.
+A session is valid in only one cluster, and nodes with wiped disks may form another. Its GC horizon can have a
+higher number than the session's without including it. A client that such a node accepts starts a new session.
 """
 
 from collections.abc import Callable, Sequence
@@ -44,7 +43,7 @@ ACK_QUERY_PROBABILITY = 0.5
 GOALS = (None, AckGoal(2), AckGoal(Quorum.MAJORITY), AckGoal(Quorum.ALL))
 WAIT_MS = 2_000
 REJECTIONS_MAX = 20
-"""So often in a row a client is refused before it begins a new session."""
+"""A client starts a new session after this many consecutive rejections."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,19 +51,19 @@ class _SessionClient:
     name: str
     rng: Random
     only_key: Key | None = None
-    """The key of a reader; None for a client that reads and writes all."""
+    """The single key of a reader, or None for a client that reads and writes all keys."""
     token: str = ""
     gc_horizon: GcHorizon = INITIAL_HORIZON
-    """The latest one in effect at a node that has served this session."""
+    """The latest GC horizon of any node that has served this session."""
     last_reads: dict[Key, Register | None] = field(default_factory=dict)
     last_writes: dict[Key, ClientWrite] = field(default_factory=dict)
     write_count: int = 0
     rejection_count: int = 0
-    """How often it was refused since it was last served."""
+    """The number of rejections since the client was last served."""
     session_count: int = 1
 
     def reset_session(self) -> None:
-        """Forget what it has seen: from now on it is another client."""
+        """Start a new session, which the checkers treat as a different client."""
         self.session_count += 1
         self.token, self.rejection_count = "", 0
         self.gc_horizon = INITIAL_HORIZON
@@ -73,7 +72,7 @@ class _SessionClient:
 
 
 class SessionClients:
-    """``count`` visitors of a run, and ``reader_count`` readers. They come until ``stop``."""
+    """Runs ``count`` read-write clients and ``reader_count`` readers from ``start`` until ``stop``."""
 
     def __init__(
         self,
@@ -133,7 +132,7 @@ class SessionClients:
             session = Session()
         try:
             view = self._read(client, session, node, key)
-        except CorruptRowError:  # the client is answered 500
+        except CorruptRowError:  # a real client would get a 500
             self._schedule_next(client)
             return
         if client.only_key is None and rng.random() < WRITE_PROBABILITY:
@@ -142,7 +141,7 @@ class SessionClients:
             self._schedule_next(client)
 
     def _is_foreign(self, gc_horizon: GcHorizon, replica: Replica) -> bool:
-        """True if ``replica`` lacks writes of ``frontier``, and has a later one of another cluster."""
+        """Return True if ``replica`` lacks writes of ``gc_horizon`` and has another cluster's later one."""
         if replica.frontier.id <= gc_horizon.id or replica.clock.includes(gc_horizon.seen):
             return False
         return (
@@ -163,7 +162,7 @@ class SessionClients:
         return view
 
     def _write(self, client: _SessionClient, node: SimNode, key: Key, view: View) -> None:
-        """Replace what was just read."""
+        """Overwrite the value that was just read."""
         client.write_count += 1
         value = Value(b"%d of %s" % (client.write_count, client.name.encode()))
         context = view.context
@@ -184,7 +183,7 @@ class SessionClients:
     def _advance_session(
         self, client: _SessionClient, session: Session, dots: Sequence[Dot], node: SimNode
     ) -> None:
-        """``node`` has shown ``dots``."""
+        """Add ``dots``, which ``node`` has returned, to the client's session token."""
         replica = node.replica
         assert replica is not None
         if replica.frontier.id > client.gc_horizon.id:
@@ -194,7 +193,7 @@ class SessionClients:
             client.token = encode_session(self._secret, advanced, replica.frontier)
 
     def _check_acks(self, copies: WriteAckReport) -> None:
-        """Whose directory was copied is left out: the other one may have answered under the same id."""
+        """Pass reported replicas to the checkers, except cloned nodes, whose twin may have responded."""
         holders: dict[ReplicaId, list[str]] = {copy.replica: [] for copy in copies.members if copy.has_write}
         for node in self._cluster.up_nodes():
             is_copied = node.name in self._cluster.copied

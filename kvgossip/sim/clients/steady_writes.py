@@ -1,6 +1,6 @@
-"""Writes in steady state: one at a time, in a cluster that has been free of faults for a while.
+"""Sequential writes to a cluster that has been free of faults for a while.
 
-They show what replication costs when nothing goes wrong, which the writes of a storm cannot.
+They measure the steady-state cost of replication, which writes during fault bursts cannot show.
 """
 
 from collections.abc import Sequence
@@ -12,13 +12,13 @@ from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.scheduler import MS, SECOND
 
 RECOVERY_US = 35 * SECOND
-"""Time for the nodes to forget which peers have failed them."""
+"""Time for the nodes' records of failed peers to expire."""
 WRITE_COUNT = 20
 PAUSE_US = 400 * MS
 
 
 def write_steadily(cluster: Cluster, keys: Sequence[Key], rng: Random) -> None:
-    """Run a healed and converged cluster until it is calm, and then through the writes."""
+    """Let a healed and converged cluster recover, then make ``WRITE_COUNT`` writes on random nodes."""
     scheduler = cluster.scheduler
     scheduler.run_until(scheduler.now_us + RECOVERY_US)
     lww_keys = [key for key in keys if kind_of(key) is Kind.KV]

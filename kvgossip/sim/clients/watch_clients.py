@@ -1,8 +1,8 @@
-"""Clients that follow changes. Each holds what it was shown, and moves between nodes with its token.
+"""Watch clients that build a local view from events, and resume on other nodes with their token.
 
-A watcher reads when it likes, so often several changes later. It loses its connection when its node stops.
-Then it goes on at any node that runs, with the last token that it was given. Some also leave for no reason.
-The others stay with their node whatever befalls that, so nothing but its events can put right what they hold.
+A watcher polls at random intervals, so it is often several changes behind. When its node stops, it reconnects
+to any running node with its last token. Some watchers also switch nodes at random. *Sticky* watchers stay
+with their node as long as it runs, so only that node's events can correct their view.
 """
 
 from collections.abc import Callable
@@ -32,16 +32,16 @@ TARGETS = (
 )
 PAUSE_MS = 300
 COMPARE_PROBABILITY = 0.2
-"""How often a watcher that has nothing more to read compares what it holds with its node."""
+"""The probability that a caught-up watcher compares its view with its node's data."""
 STICKY_PROBABILITY = 0.5
-"""How many watchers leave their node only if it stops."""
+"""The fraction of watchers that are sticky."""
 DISCONNECT_PROBABILITY = 0.05
-"""How often a connection breaks within what is shown together."""
+"""The probability that a connection breaks in the middle of a batch of events."""
 OFFLINE_PROBABILITY = 0.01
-"""How often a watcher goes away for a while, in which much may be deleted and forgotten."""
+"""The probability that a watcher goes offline, possibly until tombstones have been collected."""
 OFFLINE_US_MAX = 150 * SECOND
 MOVE_PROBABILITY = 0.04
-"""How often a watcher goes to another node for no reason."""
+"""The probability that a watcher switches nodes on a poll."""
 
 
 @dataclass(slots=True, eq=False)
@@ -50,24 +50,24 @@ class _Watcher:
     target: WatchTarget
     rng: Random
     is_sticky: bool
-    """True if it leaves its node only if that stops."""
+    """True if the watcher switches nodes only when its node stops."""
     node: SimNode | None = None
     start_count: int = 0
-    """Of the node, when the connection began."""
+    """The node's start count when the connection was opened."""
     watch: Watch | None = None
     token: str = ""
     received: dict[Key, WatchedEntry] = field(default_factory=dict)
     is_disconnected: bool = False
-    """True if the connection broke for no reason of the node."""
+    """True if the connection broke although the node is still running."""
     offline_until_us: int = 0
     is_caught_up: bool = False
-    """True if the last step left nothing to show."""
+    """True if no events were pending after the last step."""
     must_read: bool = False
     """True if its node may have changed since that step."""
 
 
 class WatchClients:
-    """``count`` watchers of a run."""
+    """Runs ``count`` watch clients."""
 
     def __init__(
         self, cluster: Cluster, secret: ClusterSecret, make_rng: Callable[[str], Random], count: int
@@ -86,7 +86,7 @@ class WatchClients:
             self._schedule_next(watcher)
 
     def make_sticky(self) -> None:
-        """From now on no watcher moves for no reason, and none has seen all before it reads again."""
+        """Stop random node switches, and require another poll before a watcher counts as caught up."""
         for watcher in self._watchers:
             watcher.is_sticky = watcher.must_read = True
 
@@ -95,7 +95,7 @@ class WatchClients:
         return all(w.is_caught_up and not w.must_read and self._is_connected(w) for w in self._watchers)
 
     def views(self) -> list[tuple[str, WatchTarget, dict[Key, WatchedEntry], int]]:
-        """What each watcher holds, and the wall time of the node that has shown it."""
+        """Return each watcher's name, target and view, and the wall-clock time of its node."""
         return [
             (watcher.name, watcher.target, watcher.received, self._cluster.requests.wall_ms(watcher.node))
             for watcher in self._watchers
@@ -128,7 +128,7 @@ class WatchClients:
         return self._is_up(watcher) and not watcher.is_disconnected
 
     def _is_up(self, watcher: _Watcher) -> bool:
-        """True if the start of its node goes on at which it came."""
+        """Return True if the watcher's node has been running since the watcher connected."""
         node = watcher.node
         return node is not None and node.is_up and node.start_count == watcher.start_count
 
@@ -185,7 +185,7 @@ class WatchClients:
                 return
 
     def _compare(self, watcher: _Watcher, replica: Replica) -> None:
-        """A watcher that was shown everything holds what its node holds. It gets a new token now and then."""
+        """Refresh the token of a caught-up watcher, and check its view against its node's data."""
         assert watcher.watch is not None
         position = watcher.watch.current_token()
         if position is None:
@@ -217,4 +217,4 @@ class WatchClients:
 
 
 def _ignore() -> None:
-    """Watchers look again by themselves."""
+    """Ignore a wake-up, because watchers poll on their own schedule."""

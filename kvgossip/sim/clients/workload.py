@@ -1,12 +1,12 @@
-"""The workload: clients that write and read a few keys at several nodes, so that conflicts are common.
+"""The main workload: clients read and write a few keys on several nodes, so conflicts are common.
 
-A client does one thing at a time. For each key it remembers the last context and version that it got, and the
-values that it had been shown by then. It takes them along when it moves to another node, and sends them with
-some of its writes. It waits for an answer for a second; after that its operation goes on without it.
+A client has one request in flight at a time. For each key, it keeps its last causal context and ETag, and the
+values that it had observed by then. It carries them from node to node, and sends them with some of its
+writes. It stops waiting for a response after one second, but the operation stays in flight.
 
-Sometimes a client writes several keys at once, or sends a conditional write twice, as two clients that race
-for one version would; and sometimes a proxy repeats its request. Clients work in the storms, and a little in
-between. Each has its own random generator, and the seed draws how often they do what, so runs differ in kind.
+Sometimes a client writes several keys in one request, or sends two conditional writes that race for the same
+version. Sometimes a proxy duplicates a request. Most writes happen during fault bursts. Each client has its
+own random generator, and the seed determines the mix of operations.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,7 +29,7 @@ from kvgossip.sim.world.scheduler import MS, SECOND
 
 TIMEOUT_US = 1 * SECOND
 BACKGROUND_WRITES = 6
-"""How many writes of each client are spread over the whole run, and not only over the storms."""
+"""The number of writes per client that are spread over the whole run instead of the bursts."""
 BATCH_MAX = 8
 COMMON_VALUES = 3
 """The number of values that clients write again and again."""
@@ -37,7 +37,7 @@ COMMON_VALUES = 3
 
 @dataclass(frozen=True, slots=True)
 class WorkloadProfile:
-    """How often clients do what, as shares of their operations, and how long they pause in between."""
+    """The probability of each client behavior, and the mean think time between operations."""
 
     deletes: float
     contexts: float
@@ -61,7 +61,7 @@ def draw_profile(rng: Random) -> WorkloadProfile:
 
 
 class SavedContext(NamedTuple):
-    """A context as its client got it, and the values that it had been shown, or had written, by then."""
+    """A client's causal context, with the values that it had read or written when it received it."""
 
     context: VersionVector
     observed: ObservedValues
@@ -69,7 +69,7 @@ class SavedContext(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Client:
-    """``waits_for``: the number of the operation in flight. ``left``: writes that are due but not made."""
+    """``in_flight`` is the number of the awaited operation. ``remaining`` counts unsent writes."""
 
     rng: Random
     node: SimNode
@@ -81,7 +81,7 @@ class _Client:
 
 
 class Workload:
-    """``writes_each`` writes by each of the clients whose numbers are given, on ``keys``."""
+    """Makes ``writes_each`` writes on ``keys`` for each of the numbered ``clients``."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class Workload:
 
     @property
     def is_done(self) -> bool:
-        """True if all writes that are due have been made, and no client waits for an answer."""
+        """True if all writes that are due have been sent, and no client awaits a response."""
         return all(client.remaining == 0 and client.in_flight is None for client in self._clients)
 
     def start(self) -> None:
@@ -202,7 +202,7 @@ class Workload:
         return Write(key, value, context, condition), observed
 
     def _send(self, client: _Client, writes: list[tuple[Write, ObservedValues]]) -> list[ClientWrite]:
-        """Send a request. A proxy may repeat it; the client gets the answer to the first one."""
+        """Send a request. A proxy may duplicate it, in which case the second response is ignored."""
         requests, finish = self._cluster.requests, partial(self._finish, client)
         operations = requests.write_batch(client.node, writes, finish)
         if client.rng.random() < self._profile.repeats:
@@ -215,10 +215,10 @@ class Workload:
         return Condition(if_match=(etag,)) if etag else Condition(if_none_match=("*",))
 
     def _make_value(self, rng: Random, kind: Kind) -> Value:
-        """Make a value that is unique; sometimes a common one, or one that is large, typed, or expires.
+        """Return a random value. Most are unique, and a few are large, typed or have a TTL.
 
-        No ``mv`` value lasts long: a node whose clock is far ahead says that it is gone, and a client that
-        read this there may replace it.
+        ``mv`` values get only short TTLs. A node whose clock is far ahead reports such a value as expired,
+        and a client that reads it there may then overwrite it unseen.
         """
         self._value_count += 1
         body = b"%d" % self._value_count
@@ -255,5 +255,5 @@ class Workload:
 
 
 def make_keys(count: int) -> list[Key]:
-    """Half of them ``kv``, half ``mv``."""
+    """Return ``count`` keys, alternating between ``mv`` and ``kv``."""
     return [make_key(Kind.KV if i % 2 else Kind.MV, b"k%d" % i) for i in range(count)]

@@ -1,6 +1,6 @@
-"""Three whole replicas in one process: commits and links take no time, and a cut can part them.
+"""A three-node cluster with instant commits and links, which can be partitioned.
 
-The caller moves the time. Nothing else happens by itself, so a judge can say what each must show.
+Time advances only when the caller advances it, so a scenario can predict exactly what each node returns.
 """
 
 from collections.abc import Callable, Collection
@@ -17,9 +17,9 @@ from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
 
 TUNING = Tuning(expired_kept_ms=10_000, frontier_interval_ms=6_000, clock_drift_ms_max=500)
 HEAL_MS = 2_000
-"""All nodes hold the same within this time after a cut."""
+"""The time within which all nodes converge after a partition heals."""
 DOWN_MS = 30_000
-"""Within this time a node that is cut off is found down, and one that is back is found alive."""
+"""The time within which an isolated node is marked down, or a returning node is marked alive."""
 FRAMES_AT_ONCE_MAX = 10_000
 """Far more than a heal of the few keys of an experiment needs."""
 
@@ -32,9 +32,9 @@ class ThreeNodeCluster(InstantCluster):
     def __init__(self, seed: int, *, skews_ms: Collection[int] = (0, 0, 0)) -> None:
         super().__init__("trio", seed, TUNING, frames_at_once_max=FRAMES_AT_ONCE_MAX)
         self.isolated: frozenset[InstantNode] = frozenset()
-        """Those that cannot reach the others, and the others cannot reach them."""
+        """The nodes that are partitioned from the rest, in both directions."""
         self.dropped: list[tuple[InstantNode, InstantNode, bytes]] = []
-        """Sender, receiver and content of the frames that the cut has stopped."""
+        """The sender, receiver and bytes of each frame that the partition dropped."""
         for skew_ms in skews_ms:
             self.add_node(joins=True, skew_ms=skew_ms)
         self.advance(5_000)
@@ -47,7 +47,7 @@ class ThreeNodeCluster(InstantCluster):
     # -- clients
 
     def change(self, node: InstantNode, change: Change) -> ChangeOutcome:
-        """Have a node make a change, and wait for its answer."""
+        """Submit a change to a node and return its outcome."""
         ticket = node.replica.write([change], self.now(node))
         self.perform(node)
         self.deliver()
@@ -58,7 +58,7 @@ class ThreeNodeCluster(InstantCluster):
         return outcome
 
     def read(self, node: InstantNode, key: Key) -> Value | None:
-        """What a client is shown of a key or an element."""
+        """Return the value that a client reads for a key or element."""
         return read_view(node.replica, key, lambda: self.wall_ms(node)).value
 
     def read_text(self, node: InstantNode, key: Key) -> str | None:
@@ -68,7 +68,7 @@ class ThreeNodeCluster(InstantCluster):
     def delete_range(
         self, node: InstantNode, prefix: Key, interleave: Callable[[], None] = lambda: None
     ) -> None:
-        """Delete the keys with a prefix, or all elements of a collection. Others write ``meanwhile``."""
+        """Delete a prefix or a collection's elements, calling ``interleave`` between the steps."""
         deletion = RangeDelete(Scan(prefix), node.replica.clock)
         while not deletion.is_done:
             changes = deletion.plan(node.replica, self.wall_ms(node))
@@ -82,7 +82,7 @@ class ThreeNodeCluster(InstantCluster):
     # -- operators
 
     def isolate_and_forget(self, absent: InstantNode) -> None:
-        """Cut a node off once all hold the same, and have the others forget it when it is down."""
+        """Converge, isolate a node, and remove it from the cluster once it is marked down."""
         self.heal()
         self.isolated = frozenset((absent,))
         self.advance(DOWN_MS)
@@ -101,7 +101,7 @@ class ThreeNodeCluster(InstantCluster):
         return not is_blocked
 
     def heal(self) -> None:
-        """End the cut, and wait until all hold the same."""
+        """End the partition and wait for convergence."""
         self.isolated = frozenset()
         for _ in range(10):
             for node in self.nodes:
@@ -113,6 +113,6 @@ class ThreeNodeCluster(InstantCluster):
         assert len(roots) == 1, "the nodes do not converge"
 
     def deliver_late(self, sender: InstantNode, to: InstantNode, frame: bytes) -> None:
-        """A frame arrives after all that was sent behind it."""
+        """Deliver a frame out of order, after frames that were sent later."""
         self.receive(sender, to, frame)
         self.deliver()

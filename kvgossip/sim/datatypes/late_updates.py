@@ -1,4 +1,4 @@
-"""What comes late, from a wrong clock, or twice: cases that a cut alone does not show."""
+"""Scenarios with delayed updates, skewed clocks and retries, which a partition alone cannot cause."""
 
 from collections.abc import Callable
 
@@ -12,11 +12,11 @@ from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.instant_cluster import InstantNode
 
 COLLECTED_MS = 120_000
-"""After this time nobody holds a tombstone any more."""
+"""The time after which all tombstones have been garbage-collected."""
 
 
 def late_touch(seed: int) -> None:
-    """A rumor of a touch, sent before its node knew of a delete, arrives when that delete is forgotten."""
+    """A touch that was concurrent with a delete arrives after the tombstone has been collected."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, node_c = cluster.nodes
     cluster.change(node_a, Write(KEY, Value(b"text")))
@@ -28,7 +28,7 @@ def late_touch(seed: int) -> None:
 
 
 def late_increment(seed: int) -> None:
-    """The same with an add: what the delete had seen does not come back with it."""
+    """An increment that arrives after tombstone GC does not restore the deleted total."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, node_c = cluster.nodes
     cluster.change(node_a, Increment(KEY, 5))
@@ -40,7 +40,7 @@ def late_increment(seed: int) -> None:
 
 
 def late_delete(seed: int) -> None:
-    """The news of a delete that is forgotten takes nothing from what was added later."""
+    """A delete that arrives again after tombstone GC does not affect later increments."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, node_c = cluster.nodes
     cluster.change(node_a, Increment(KEY, 5))
@@ -60,7 +60,7 @@ def late_delete(seed: int) -> None:
 
 
 def concurrent_increment(seed: int) -> None:
-    """A later PUT does not take away an add that it had not seen, not even until the nodes have met."""
+    """A later PUT keeps an increment that it had not seen, even before the partition heals."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, _ = cluster.nodes
     cluster.change(node_a, Write(KEY, Value(b"1")))
@@ -79,7 +79,7 @@ def concurrent_increment(seed: int) -> None:
 
 
 def wrong_clock(seed: int) -> None:
-    """A node whose clock is ahead deletes a map. What others add to it afterwards is there."""
+    """A node whose clock is ahead drops a map. Later writes by other nodes survive."""
     cluster = ThreeNodeCluster(seed, skews_ms=(20_000, 0))
     ahead, other = cluster.nodes
     cluster.change(ahead, Write(X, Value(b"old")))
@@ -94,7 +94,7 @@ def wrong_clock(seed: int) -> None:
 
 
 def expiry_with_hlc_ahead(seed: int) -> None:
-    """The stamps of a node are ahead of its clock. What it writes to a map ends with that all the same."""
+    """A node's writes to a map expire with the map, even if its HLC is ahead of its wall clock."""
     cluster = ThreeNodeCluster(seed, skews_ms=(450, 0, 0))
     ahead, other, _ = cluster.nodes
     for key in (X, Y):
@@ -109,7 +109,7 @@ def expiry_with_hlc_ahead(seed: int) -> None:
 
 
 def quick_touch(seed: int) -> None:
-    """A touch travels as fast as any write."""
+    """A touch replicates as quickly as any other write."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, _ = cluster.nodes
     cluster.change(node_a, Write(KEY, Value(b"text", "", cluster.wall_ms(node_a) + 1_000)))
@@ -120,7 +120,7 @@ def quick_touch(seed: int) -> None:
 
 
 def idempotent_retries(seed: int) -> None:
-    """A repeat counts nothing where the receipt is known, and once more on the other side of a cut."""
+    """A retry is ignored where its idempotency record is known, but counts across a partition."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, _ = cluster.nodes
     add = Increment(KEY, 3, idempotency_key=idempotency_record_key("order", KEY))
@@ -137,7 +137,7 @@ def idempotent_retries(seed: int) -> None:
 
 
 def expiry_while_member_removed(seed: int) -> None:
-    """A counter and a map expire while a member is forgotten. What it held and wrote is gone with them."""
+    """A counter and a map expire while a member is removed. That member's data expires with them."""
     cluster = ThreeNodeCluster(seed)
     node_a, _, absent = cluster.nodes
     expires_ms = cluster.wall_ms(node_a) + 60_000
@@ -146,7 +146,7 @@ def expiry_while_member_removed(seed: int) -> None:
     cluster.isolate_and_forget(absent)
     cluster.change(absent, Increment(KEY, 1))
     cluster.change(absent, Write(Y, Value(b"cart")))
-    if seed // len(CASES) % 2:  # then it has missed a write that is forgotten, and is behind when it is back
+    if seed // len(CASES) % 2:  # the absent node misses a delete, and returns behind the GC horizon
         cluster.change(node_a, Write(Key(KEY + b" too"), None))
     cluster.advance(COLLECTED_MS)
     cluster.isolated = frozenset()
@@ -156,7 +156,7 @@ def expiry_while_member_removed(seed: int) -> None:
 
 
 def ttl_cleared_while_member_removed(seed: int) -> None:
-    """The TTL of a map is removed while a member is forgotten, and then passes. Its writes stay."""
+    """A map's TTL is cleared while a member is removed. That member's writes outlive the old TTL."""
     cluster = ThreeNodeCluster(seed)
     node_a, _, absent = cluster.nodes
     cluster.change(node_a, Write(X, Value(b"ada")))
@@ -164,7 +164,7 @@ def ttl_cleared_while_member_removed(seed: int) -> None:
     cluster.isolate_and_forget(absent)
     cluster.change(absent, Write(Y, Value(b"cart")))
     cluster.change(node_a, Touch(MAP, 0))
-    for _ in range(6):  # other deletes keep the frontiers coming
+    for _ in range(6):  # unrelated deletes keep the GC horizon advancing
         cluster.change(node_a, Write(KEY, None))
         cluster.advance(COLLECTED_MS // 6)
     cluster.isolated = frozenset()
@@ -188,7 +188,7 @@ CASES: tuple[Callable[[int], None], ...] = (
 
 
 def run(seed: int) -> int:
-    """One case, by its number. Raises ``Violation``."""
+    """Run the case that ``seed`` selects. Raises ``Violation``."""
     CASES[seed % len(CASES)](seed)
     return 1
 
@@ -196,7 +196,7 @@ def run(seed: int) -> int:
 def _deliver_late(
     cluster: ThreeNodeCluster, sender: InstantNode, to: InstantNode, key: Key, expected: str | None
 ) -> None:
-    """Heal the cut, wait until all is forgotten, and deliver what ``sender`` had sent to ``to`` meanwhile."""
+    """Heal, wait for tombstone GC, then deliver the dropped frames from ``sender`` to ``to``."""
     late = [frame for source, target, frame in cluster.dropped if (source, target) == (sender, to)]
     cluster.advance(1_000)
     late += [frame for source, target, frame in cluster.dropped if (source, target) == (sender, to)]

@@ -1,9 +1,9 @@
-"""The mutants of numbers, sets and maps: one rule left out in each."""
+"""Deliberate bugs in counters, sets and maps, each of which breaks one rule."""
 
 from kvgossip.sim.world.mutant import Mutant
 
 DATATYPE_MUTANTS: tuple[Mutant, ...] = (
-    # -- what was added
+    # -- increments
     Mutant(
         "a-reset-takes-nothing-away",
         "model/crdt/counter_shards.py",
@@ -85,7 +85,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         "LateNews",
         experiment="late_news",
     ),
-    # -- ends
+    # -- expiry
     Mutant(
         "a-part-outlives-its-number",
         "model/crdt/counter.py",
@@ -184,7 +184,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         "AsOneServer",
         experiment="one_server",
     ),
-    # -- forgetting
+    # -- garbage collection
     Mutant(
         "a-collected-counter-leaves-no-reset",
         "node/gc/tombstone_collector.py",

@@ -1,4 +1,7 @@
-"""What the two sides of a cut do, and what all see afterwards: the table of docs/TYPES.md, row by row."""
+"""Concurrent operations on both sides of a partition, and their expected result after the heal.
+
+The cases follow the table in docs/TYPES.md.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -17,7 +20,7 @@ STEP_MS = 10
 
 
 class Command(NamedTuple):
-    """``op``: put, add, delete, touch, drop or wait. ``ttl_ms``: 0 for an end that never comes."""
+    """``op`` is put, add, delete, touch, drop or wait. A ``ttl_ms`` of 0 means no expiry."""
 
     key: Key
     op: str
@@ -26,7 +29,7 @@ class Command(NamedTuple):
 
 
 class PartitionCase(NamedTuple):
-    """``wanted``: what all show of ``key`` when the cut is healed and ``later_ms`` have passed."""
+    """``expected`` is the value of ``key`` on all nodes, ``later_ms`` after the partition heals."""
 
     name: str
     key: Key
@@ -81,7 +84,7 @@ CASES = (
 
 
 def run_case(case: PartitionCase, seed: int) -> None:
-    """Raises ``Violation`` if a node shows something else."""
+    """Run a case. Raises ``Violation`` if a node returns an unexpected value."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, _ = cluster.nodes
     _execute(cluster, node_a, case.setup)
@@ -99,7 +102,7 @@ def run_case(case: PartitionCase, seed: int) -> None:
 
 
 def run(seed: int) -> int:
-    """One case, by its number. Raises ``Violation``."""
+    """Run the case that ``seed`` selects. Raises ``Violation``."""
     run_case(CASES[seed % len(CASES)], seed)
     return 1
 

@@ -1,8 +1,8 @@
-"""Scans and range deletes, as the product runs them, checked against a dictionary.
+"""Checks the production scan and range-delete code against an in-memory model.
 
-A scan continues at another node after every page, and must return exactly the live keys. A range delete runs
-while other clients write, at its own node and across a partition. It must remove all that was there when it
-began, and nothing else.
+A scan continues on a random node after every page, and must return exactly the live keys. A range delete runs
+while other clients write, on its own node and across a partition. It must remove everything that existed when
+it began, and nothing else.
 """
 
 from random import Random
@@ -18,13 +18,13 @@ from kvgossip.sim.world.instant_cluster import InstantNode
 
 MAP = make_collection_key(Kind.MAP, b"m")
 NAMESPACES = (b"\1", b"\2", MAP + b"\0")
-"""What the keys of registers, of multi-value registers and of the fields of one map start with."""
+"""The key prefixes of LWW registers, multi-value registers and the fields of one map."""
 PREFIXES = (b"a/", b"a/x/", b"a0", b"b/")
 TTL_MS = 1_000
 
 
 def run(seed: int) -> int:
-    """One schedule. Returns the number of keys that were live at first. Raises ``Violation``."""
+    """Run one random schedule, and return the initial number of live keys. Raises ``Violation``."""
     rng, cluster = Random(f"ranges {seed}"), ThreeNodeCluster(seed)
     namespace, origin = NAMESPACES[seed % len(NAMESPACES)], cluster.nodes[0]
     keys = [Key(namespace + rng.choice(PREFIXES) + b"%d" % number) for number in range(rng.randint(5, 200))]

@@ -1,7 +1,7 @@
-"""While all nodes hear of everything, they answer as one server would.
+"""Model-based test: without partitions, the cluster behaves like a single server.
 
-The judge keeps a value and an end under each name, and a table of such pairs for a map. Random requests go to
-random nodes, and after each one every node must show what the judge shows.
+The reference model stores a value and an expiry time for each key and map field. Random requests go to random
+nodes, and after each one every node must return the same values as the model.
 """
 
 from dataclasses import dataclass, field
@@ -22,13 +22,13 @@ FIELDS = tuple(make_element_key(MAP, name) for name in (b"x", b"y"))
 PAUSES_MS = (0, 0, 1, 100, 900, 4_000, 40_000)
 TTLS_MS = (0, 0, 1_500, 5_000, 30_000)
 EXPIRY_MARGIN_MS = 400
-"""Nobody looks so shortly before or after an end, since clocks differ a little."""
+"""No request is made this close to an expiry time, because clocks differ slightly."""
 PROPAGATION_MS = 100
-"""All have heard of a change after this time."""
+"""The time within which a change reaches all nodes."""
 
 
 class ModelValue(NamedTuple):
-    """``ends_ms``: 0 for never."""
+    """A value in the model. An ``expires_ms`` of 0 means no expiry."""
 
     value: str
     expires_ms: int
@@ -39,14 +39,14 @@ class ModelValue(NamedTuple):
 
 @dataclass
 class ReferenceModel:
-    """What a single server holds."""
+    """The state of an equivalent single server."""
 
     keys: dict[Key, ModelValue] = field(default_factory=dict)
     fields: dict[Key, ModelValue] = field(default_factory=dict)
     map_expires_ms: int = 0
 
     def expire(self, now_ms: int) -> None:
-        """Drop what has ended. A map whose elements have ended by themselves keeps its end."""
+        """Drop expired values. A map keeps its TTL if its fields have expired individually."""
         self.keys = {key: stored for key, stored in self.keys.items() if stored.is_live(now_ms)}
         self.fields = {key: stored for key, stored in self.fields.items() if stored.is_live(now_ms)}
         if 0 < self.map_expires_ms <= now_ms:
@@ -80,7 +80,7 @@ class ReferenceModel:
                 self.fields, self.map_expires_ms = {}, 0
 
     def sync_time(self, cluster: ThreeNodeCluster) -> int:
-        """Advance ``trio`` until no TTL is near, expire what has ended, and return the wall time."""
+        """Advance ``cluster`` past any imminent expiry, drop expired values and return the wall time."""
         expiries = [
             self.map_expires_ms,
             *(stored.expires_ms for stored in (self.keys | self.fields).values()),
@@ -91,7 +91,7 @@ class ReferenceModel:
         return WALL_MS + cluster.now_ms
 
     def check_same(self, cluster: ThreeNodeCluster, invariant: str, requests: object) -> None:
-        """Raise ``Violation`` unless every node shows what this server does after the requests ``done``."""
+        """Raise ``Violation`` unless all nodes match the model. ``requests`` goes into the message."""
         for node in cluster.nodes:
             for key in (*KEYS, *FIELDS):
                 actual, expected = cluster.read_text(node, key), self.read(key)
@@ -101,7 +101,7 @@ class ReferenceModel:
 
 
 def run(seed: int) -> int:
-    """One schedule. Returns how many requests there were. Raises ``Violation``."""
+    """Run one random schedule, and return the number of requests. Raises ``Violation``."""
     rng, cluster, model = Random(f"one server {seed}"), ThreeNodeCluster(seed), ReferenceModel()
     requests: list[tuple[int, str, Change]] = []
     for _ in range(rng.randint(10, 60)):

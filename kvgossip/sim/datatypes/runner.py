@@ -1,4 +1,4 @@
-"""Runs a seed of an experiment of this folder by its name."""
+"""Looks up a data type experiment by name and runs it with one seed."""
 
 from collections.abc import Callable
 
@@ -15,7 +15,7 @@ EXPERIMENTS: dict[str, Callable[[int], int]] = {
 
 
 def run(name: str, seed: int) -> Violation | None:
-    """Run one seed of an experiment. Returns what was broken."""
+    """Run one seed of an experiment, and return the violation if there is one."""
     try:
         EXPERIMENTS[name](seed)
     except Violation as violation:

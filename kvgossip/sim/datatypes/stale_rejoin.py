@@ -1,11 +1,12 @@
-"""A node comes back with old data, after the others have garbage-collected what replaced it.
+"""A node rejoins with stale data, after the others have garbage-collected what replaced it.
 
-The node was restored from an old copy of its directory, or it was cut off and forgotten. Meanwhile clients
-have deleted counters and maps, removed their TTLs and begun them anew. Afterwards all nodes must answer as
-one server would (``one_server.py``), also once every TTL that was ever set has passed.
+The node was either restored from an old copy of its data directory, or partitioned and removed. In the
+meantime, clients deleted counters and maps, cleared their TTLs and recreated them. Afterwards, all nodes must
+match the single-server model (``sim/datatypes/reference_model.py``), even once every TTL that was ever set
+has passed.
 
-Just before it is back, the node adds to counters that it still shows. These adds count on top of what the
-others hold, and nothing else of its old sums does.
+Just before it rejoins, the node increments the counters that it still has. Those increments must count on top
+of the other nodes' values, but its old totals must not.
 """
 
 from collections.abc import Callable
@@ -20,14 +21,14 @@ from kvgossip.sim.datatypes.reference_model import FIELDS, KEYS, MAP, PROPAGATIO
 from kvgossip.sim.world.instant_cluster import InstantNode
 
 COLLECTED_MS = 45_000
-"""After this time nobody holds a tombstone any more, nor the row of a TTL that was removed."""
+"""The time after which all tombstones, and the rows of cleared TTLs, have been collected."""
 OTHER = make_key(Kind.KV, b"other")
 TTLS_MS = (0, 100_000, 240_000)
 """In some schedules the shorter TTL passes while the node is away. The longer one passes afterwards."""
 
 
 class _Scenario:
-    """Three nodes, and one server that gets the same requests."""
+    """A three-node cluster and a reference model that receive the same requests."""
 
     def __init__(self, seed: int) -> None:
         self.rng, self.cluster, self.model = (
@@ -67,7 +68,7 @@ class _Scenario:
 
 
 def run(seed: int) -> int:
-    """One schedule. Returns how many requests there were. Raises ``Violation``."""
+    """Run one random schedule, and return the number of requests. Raises ``Violation``."""
     scenario = _Scenario(seed)
     rng, cluster = scenario.rng, scenario.cluster
     *others, absent = cluster.nodes
@@ -80,12 +81,12 @@ def run(seed: int) -> int:
     scenario.apply_random(others, rng.randint(2, 6), _draw_removal)
     cluster.advance(COLLECTED_MS)
     scenario.apply_random(others, rng.randint(0, 4), _draw_recreation)
-    for _ in range(rng.choice((0, 0, 9))):  # other deletes keep the frontiers coming
+    for _ in range(rng.choice((0, 0, 9))):  # unrelated deletes keep the GC horizon advancing
         scenario.change(others[0], Write(OTHER, None))
         cluster.advance(COLLECTED_MS // 3)
     if backup is not None:
         cluster.restore(absent, backup)
-        if rng.random() < 0.5:  # it proves its writer id, and so goes on with its old parts
+        if rng.random() < 0.5:  # let it verify its writer ID, so that it reuses its old shards
             cluster.advance(PROPAGATION_MS)
     for key in (*KEYS, *FIELDS):
         if key not in scenario.had_ttl and cluster.read(absent, key) is not None:

@@ -1,1 +1,6 @@
-"""Experiments at scale: many seeds of one question, summed up as tables, bands and plots."""
+"""Experiments that measure replication speed and traffic over many seeds.
+
+``spread``, ``demers``, ``loss``, ``partition``, ``cross_zone`` and ``failure_detection`` each define one
+experiment. ``sweep`` runs them, ``result`` defines the stored statistics, and ``report`` and ``plots``
+present them.
+"""

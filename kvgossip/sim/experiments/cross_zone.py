@@ -20,7 +20,7 @@ SEEDS = 5
 WAN_LINK = WanLink(delay_us=75 * MS, bytes_per_s=1_250_000)
 ZONE_NODES = 3
 KEYS = 1_000
-"""How many keys a heal or a first copy has to transfer."""
+"""The number of keys to transfer after a partition or during a bootstrap."""
 STEADY_WRITES = 300
 STEADY_PAUSE_MS = 50
 PARTITION_MS = 30_000
@@ -83,7 +83,7 @@ class _Sites:
         return self._count_copies(keys) / write_count / (len(self._zones) - 1)
 
     def measure_heal(self, key_count: int) -> float:
-        """All zones are cut off from each other, and all nodes write once they consider the others down."""
+        """Partition all zones from each other, write once they consider each other down, then heal."""
         harness, zones = self._harness, self._zones
         heals = [
             harness.partition(zone, other) for index, zone in enumerate(zones) for other in zones[:index]

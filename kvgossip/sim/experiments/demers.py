@@ -1,12 +1,12 @@
-"""Tables 1, 2 and 3 of Demers et al. 1987, reproduced by the shipped rumor machine among 1,000 nodes.
+"""Reproduces Tables 1 to 3 of Demers et al. 1987 with the production gossip code on 1,000 nodes.
 
 Source: "Epidemic Algorithms for Replicated Database Maintenance", PODC 1987, section 1.4. Table 1 is push
-with feedback and counter, Table 2 blind push with coin, Table 3 pull with feedback and counter. The footnote
-to Table 3 says how the pulls of one cycle count. The paper prints k = 1..5 in the first two and k = 1..3 in
-the third.
+with feedback and counter, Table 2 blind push with coin, and Table 3 pull with feedback and counter. The
+footnote to Table 3 defines how the pulls of one cycle count. The paper gives k = 1..5 in the first two tables
+and k = 1..3 in the third.
 
-A figure agrees if it is off by no more than half a unit of the last printed digit, 10 % (traffic 5 %), or
-three standard errors, whichever is largest.
+A result agrees with the paper if it is within half a unit of the last published digit, 10% (5% for traffic),
+or three standard errors, whichever is largest.
 """
 
 from dataclasses import dataclass, replace
@@ -20,14 +20,14 @@ from kvgossip.sim.experiments.sweep import Measurement, make_row
 NODES = 1_000
 KS = range(1, 6)
 RUNS = 20
-"""The least number of runs. As many are added at a time until the error of the residue is small."""
+"""Runs are made in batches of this size until the standard error of the residue is small."""
 RUNS_UNPUBLISHED = 100
 ERROR_MAX = 0.05
 
 
 @dataclass(frozen=True, slots=True)
 class PublishedValue:
-    """A figure as the paper prints it; ``rounding`` is half a unit of its last digit."""
+    """A value from the paper. ``rounding`` is half a unit of its last digit."""
 
     value: float
     rounding: float
@@ -59,7 +59,7 @@ def _row(residue: str, traffic: str, t_avg: str, t_last: str) -> dict[str, Publi
 
 
 def _parse_published(text: str) -> PublishedValue:
-    """The rounding follows from the digits behind the point, and from the exponent."""
+    """Parse a number, and derive its rounding error from its decimal places and exponent."""
     digits, _, exponent = text.partition("e")
     places = len(digits.partition(".")[2])
     return PublishedValue(float(text), 0.5 * 10.0 ** (int(exponent or 0) - places))
@@ -108,7 +108,7 @@ def settings() -> list[Setting]:
 
 
 def published(setting: Setting) -> dict[str, PublishedValue]:
-    """The figures that the paper prints for a setting; empty if it prints none."""
+    """Return the paper's values for a setting, or an empty dict if it has none."""
     rows = TABLES[int(setting["table"]) - 1].published
     k = int(setting["k"])
     return rows[k - 1] if k <= len(rows) else {}
@@ -128,9 +128,9 @@ def run(setting: Setting, seed: int, *, nodes: int = NODES) -> Measurement:
 
 
 def run_until_precise(setting: Setting, limit_s: float) -> ResultRow:
-    """Add runs until the error of the residue is small, or ``limit_s`` of processor time is used.
+    """Add runs until the residue's standard error is small, or ``limit_s`` of CPU time is used.
 
-    A setting that the paper does not print gets a hundred runs at most.
+    A setting that is not in the paper gets at most ``RUNS_UNPUBLISHED`` runs.
     """
     started_s, outcomes = process_time(), [run(setting, seed) for seed in range(RUNS)]
     runs_max = None if published(setting) else RUNS_UNPUBLISHED
@@ -148,5 +148,5 @@ def _is_precise(row: ResultRow) -> bool:
 
 
 def residue_bound(row: ResultRow) -> float:
-    """With 95 % confidence the residue is below this, if no run missed a node: the rule of three."""
+    """Return the 95% upper bound on the residue if no run missed a node (the rule of three)."""
     return 3 / (row.seed_count * NODES)

@@ -1,7 +1,7 @@
-"""A node crashes and restarts: how long until it is suspected, until all hold it down, and then alive again.
+"""Measures how long it takes to suspect a crashed node, mark it down, and see it alive again.
 
-This runs the experiment ``crash`` of the membership simulator (``sim/swim``) for many sizes of the
-cluster. It raises ``Violation`` if a promise breaks, for example if a live node is declared down.
+This runs the ``crash`` experiment of the membership simulator (``sim/swim``) at many cluster sizes. It raises
+``Violation`` if an invariant fails, for example if a live node is declared down.
 """
 
 from collections.abc import Sequence

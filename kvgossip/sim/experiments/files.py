@@ -1,4 +1,4 @@
-"""The folder of results: a JSON file for each, and its plot beside it."""
+"""Reads and writes experiment results, each stored as a JSON file and a PNG plot."""
 
 import platform
 from pathlib import Path
@@ -21,7 +21,7 @@ def write_plot(result: Result, directory: Path) -> None:
 
 
 def read(path: Path) -> Result:
-    """Raises ``ResultError``."""
+    """Read a result from a JSON file. Raises ``ResultError``."""
     try:
         return from_json(path.read_text("utf-8-sig"))
     except (ResultError, UnicodeDecodeError) as error:
@@ -29,7 +29,7 @@ def read(path: Path) -> Result:
 
 
 def describe_environment() -> str:
-    """The versions and the processor that results are made with."""
+    """Return the package version, Python version and processor, to record with results."""
     python = f"{platform.python_implementation()} {platform.python_version()}"
     return f"kvgossip {kvgossip.__version__}, {python}, {_processor()}"
 

@@ -1,12 +1,12 @@
-"""One rumor among whole replicas, to check the simplified model of ``sim/epidemic.py``.
+"""Spreads a rumor among complete replicas, to validate the simplified model of ``sim/epidemic.py``.
 
-Each node is a ``Replica`` with a store, a commit for every write, a full member table of its own, and a Hello
-at each first contact. Time passes in cycles, as in the model: contacts, commits and answers take no time. One
-cluster spreads all rumors, a key for each seed.
+Each node is a ``Replica`` with its own store and member table. It commits every write, and sends a ``Hello``
+on first contact. As in the model, time advances in cycles, and messages and commits take no time. One cluster
+spreads all rumors, with one key per seed.
 
-Anti-entropy would bring what the rumor missed, so its frames are dropped. So are comparisons of member
-tables, which differ until all nodes have learned of all. Probes and news of members are postponed: they carry
-no data.
+Anti-entropy frames are dropped, because they would repair whatever the rumor missed. So are comparisons of
+member tables, which differ until all nodes know each other. Probes and membership updates carry no data, and
+are postponed.
 """
 
 from dataclasses import replace
@@ -26,7 +26,7 @@ NEVER_MS = 1_000_000_000
 RECORDS_AT_ONCE = 24
 """Member records in one frame, so that it is no larger than the frames that members send."""
 FRAMES_PER_NODE_MAX = 1_000
-"""In one cycle, a node sends and answers only a few."""
+"""A generous limit, since a node sends only a few frames per cycle."""
 ENTRY_MESSAGES = (messages.RumorPush, messages.RumorAnswer)
 
 
@@ -62,7 +62,7 @@ class FullReplicaCluster(InstantCluster):
         self._introduce()
 
     def run(self, name: str) -> Measurement:
-        """Write one key at a random node, and follow it until no node is hot."""
+        """Write one key on a random node, and measure its spread until the rumor dies out."""
         key, started_ms = make_key(Kind.KV, name.encode()), self.now_ms
         count, push_count, entry_bytes = len(self.nodes), self._push_count, self._entry_bytes
         first = self.rng.choice(self.nodes)
@@ -102,7 +102,7 @@ class FullReplicaCluster(InstantCluster):
         return True
 
     def _introduce(self) -> None:
-        """Let each node learn of all others from its neighbour, as a node that joins does from a seed."""
+        """Send each node the member list from its neighbor, as a seed does for a joining node."""
         members = [node.replica.members(self.now(node))[0].member for node in self.nodes]
         records = [messages.Record(member, MemberClaim(member.generation)) for member in members]
         frames = [
@@ -119,7 +119,7 @@ class FullReplicaCluster(InstantCluster):
 
 
 def run_task(task: Task) -> ResultRow:
-    """One cluster, and a rumor for each seed."""
+    """Build one cluster, and spread one rumor per seed."""
     setting, seeds = task.setting, task.seeds
     fanout, rumor_k = int(setting["fanout"]), int(setting["loses interest after"])
     tuning = Tuning(fanout=fanout, own_fanout=0, rumor_k=rumor_k)

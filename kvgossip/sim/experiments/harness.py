@@ -1,7 +1,7 @@
-"""Whole clusters in simulated time: the replicas, disks and network of ``sim check``, without its faults.
+"""A harness for experiments, with the replicas, disks and network of ``sim check`` but no faults.
 
-A frame takes 0.1 to 2 ms and a sync of the disk 0.1 to 3 ms; all settings are the defaults. Nothing is
-simplified, so a cluster has a few dozen nodes at most.
+A frame takes 0.1 to 2 ms and a disk sync 0.1 to 3 ms. Settings have their default values. The replicas are
+not simplified, which limits a cluster to a few dozen nodes.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,14 +21,14 @@ from kvgossip.sim.world.scheduler import MS, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
 
 SEED_COUNT = 2
-"""How many nodes, counted from the first, are the seed addresses of all."""
+"""The first this many nodes are the seed nodes of the cluster."""
 JOIN_MS_MAX = 60_000
 WARMUP_MS = 12_000
-"""Time for the exchanges that follow a start."""
+"""Time for the anti-entropy exchanges that follow a start."""
 
 
 class Harness:
-    """A cluster that has been up for a while."""
+    """A simulated cluster that has formed and reached steady state."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Harness:
         wan_link: WanLink | None = None,
         checkers: Sequence[type[Checker]] = (),
     ) -> None:
-        """``zones``: the zone of each node, if they have any. ``line``: what connects any two zones."""
+        """``zones`` optionally gives each node's zone, and ``wan_link`` connects any two zones."""
         self._seed = seed
         self._tuning = tuning or Tuning()
         self.rng = self._make_rng("experiment")
@@ -64,7 +64,7 @@ class Harness:
         self.scheduler.run_until(self.scheduler.now_us + duration_ms * MS)
 
     def wait(self, is_done: Callable[[], bool], limit_ms: int, step_ms: int = 10) -> int | None:
-        """Milliseconds until ``is_done``, or None if it is not within ``limit_ms``."""
+        """Run until ``is_done()``. Return the elapsed milliseconds, or None after ``limit_ms``."""
         for elapsed_ms in range(0, limit_ms, step_ms):
             if is_done():
                 return elapsed_ms
@@ -82,7 +82,7 @@ class Harness:
         return node.running.get(key) is not None
 
     def all_alive(self) -> bool:
-        """True if every node holds all nodes alive."""
+        """Return True if every running node sees all nodes as alive."""
         now_us = self.scheduler.now_us
         return all(
             sum(member.state == "alive" for member in node.replica.members(node.now(now_us)))
@@ -97,7 +97,7 @@ class Harness:
         return sum(status.counters.get(counter, 0) for status in statuses)
 
     def partition(self, group: list[SimNode], others: list[SimNode]) -> Action:
-        """Cut all links between two groups of nodes. Returns the action that mends them."""
+        """Partition two groups of nodes, and return an action that heals the partition."""
         return self.network.partition(links_between(group, others))
 
     def add_node(self, number: int, seeds: Sequence[Address], zone: str = "") -> SimNode:
@@ -119,7 +119,7 @@ class Harness:
         self.cluster.add(node)
         return node
 
-    # -- details
+    # -- internals
 
     def _make_rng(self, purpose: str) -> Random:
         return Random(f"lab {self._seed} {purpose}")

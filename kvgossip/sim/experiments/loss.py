@@ -1,6 +1,6 @@
-"""Frames are lost: how long does one write take to reach all nodes, and do rumors still bring it?
+"""Measures how message loss affects the time for one write to reach all nodes.
 
-Nodes that the rumor misses get the write by an exchange.
+It also measures the fraction of nodes that gossip misses. Those receive the write by anti-entropy.
 """
 
 from collections.abc import Sequence
@@ -16,9 +16,9 @@ PERCENTS = (0, 1, 10, 30, 50)
 STEP_MS = 5
 LIMIT_MS = 120_000
 CURVE_MS = 3_000
-"""Length of a curve. After that only single nodes still lack the write."""
+"""The duration of the plotted curve. Only stragglers still lack the write after that."""
 RUMOR_MS = 20_000
-"""After this time no rumor is hot any more."""
+"""The time after which all rumors have died out."""
 
 
 def tasks(nodes: Sequence[int], seeds: int) -> list[Task]:

@@ -1,4 +1,4 @@
-"""Results as Markdown tables: a line for each setting, with each figure's mean or median and its band."""
+"""Formats results as Markdown tables, with each metric's mean or median and its range."""
 
 from collections.abc import Sequence
 
@@ -17,7 +17,7 @@ def result_table(result: Result) -> str:
 
 
 def format_number(value: float) -> str:
-    """Write a number with three digits, and with an exponent only if it is below a thousandth."""
+    """Format a number with three significant digits, using an exponent only below 0.001."""
     if value == 0:
         return "0"
     if abs(value) >= 100:

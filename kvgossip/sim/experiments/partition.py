@@ -1,6 +1,6 @@
-"""Two halves of a cluster are cut off from each other: how long after the heal do all nodes hold everything?
+"""Measures how long a cluster takes to converge after a partition into two halves heals.
 
-While the cut lasts, each half takes one write a second, at a random node.
+During the partition, each half accepts one write per second on a random node.
 """
 
 from collections.abc import Sequence
@@ -61,5 +61,5 @@ def run(setting: Setting, seed: int) -> Measurement:
 
 
 def _first_at_most(missing_curve: Sequence[float], share: float) -> float:
-    """Milliseconds until no more than ``share`` of the rows was lacking."""
+    """Return the milliseconds until at most the fraction ``share`` of the rows was missing."""
     return float(next(index for index, value in enumerate(missing_curve) if value <= share) * STEP_MS)

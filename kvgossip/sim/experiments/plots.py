@@ -1,6 +1,6 @@
-"""Results as plots: the mean over the seeds as a line, nine of ten seeds as a band around it.
+"""Plots experiment results: the mean as a line, inside a band that contains 90% of the seeds.
 
-matplotlib comes with the extra ``plots``, so it is imported only when something is drawn.
+matplotlib comes with the optional ``plots`` extra, so it is imported only when a plot is drawn.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 COLORS = ("#4477aa", "#66ccee", "#228833", "#ccbb44", "#ee6677", "#aa3377", "#666666")
-"""Paul Tol's bright scheme, which colour-blind readers can tell apart, too."""
+"""Paul Tol's bright palette, which is color-blind safe."""
 PANEL_INCHES = (5.2, 3.8)
 
 Draw = Callable[[Result, "Sequence[Axes]"], None]
@@ -92,7 +92,7 @@ def draw_full_replicas(result: Result, axes: "Sequence[Axes]") -> None:
 
 
 def draw_demers(result: Result, axes: "Sequence[Axes]") -> None:
-    """Draw residue against traffic, a panel for each table: what was measured, and what the paper prints."""
+    """Plot measured and published residue against traffic, with one panel per table."""
     for table, panel in zip(TABLES, axes, strict=True):
         rows = [row for row in result.rows if row.setting["table"] == table.number]
         nonzero = [row for row in rows if row.figures["residue"].mean > 0]
@@ -131,7 +131,7 @@ def draw_demers(result: Result, axes: "Sequence[Axes]") -> None:
 
 
 def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
-    """Draw what is still lacking after the heal, and the times against the number of nodes."""
+    """Plot the missing data after the heal, and the recovery times against cluster size."""
     for row, color in zip(result.rows, COLORS, strict=False):
         draw_curve(axes[0], row.curves["share of what was lacking"], color, f"{row.setting['nodes']} nodes")
     axes[0].set(title="after the heal", xlabel="seconds", ylabel="fraction of data still missing")
@@ -171,7 +171,7 @@ def draw_detect(result: Result, axes: "Sequence[Axes]") -> None:
 
 
 def _draw_metrics(axes: "Axes", rows: Sequence[ResultRow], x_parameter: str, names: Sequence[str]) -> None:
-    """Draw some figures against ``against``, a number of the setting."""
+    """Plot the named metrics against one numeric parameter of the setting."""
     x = [float(row.setting[x_parameter]) for row in rows]
     for name, color in zip(names, COLORS[::2], strict=False):
         samples = [row.figures[name] for row in rows]
@@ -203,4 +203,4 @@ PLOTS: dict[str, tuple[Draw, int]] = {
     "loss": (draw_loss, 2),
     "detect": (draw_detect, 1),
 }
-"""By experiment: the function that draws it, and its number of panels."""
+"""Maps each experiment to its drawing function and its number of panels."""

@@ -1,8 +1,8 @@
-"""docs/experiments/README.md, which is made from the results alone.
+"""Generates docs/experiments/README.md from the stored experiment results.
 
-Each section is a function of its results: the question, the tables, and what follows from them. Numbers in
-the text are computed, so the page agrees with the JSON. A section whose results are missing is left out. A
-result that no section speaks of, such as that of other sizes or of another fan-out, is shown as a table.
+Each section is a function of its results, and states the question, the tables and the conclusions. Numbers in
+the text are computed, so the page agrees with the JSON. A section whose results are missing is omitted. A
+result without a section, such as a run with another size or fan-out, appears as a plain table.
 """
 
 from collections.abc import Callable
@@ -30,12 +30,12 @@ Results = dict[str, Result]
 
 
 def read_all(directory: Path) -> Results:
-    """Raises ``ResultError``."""
+    """Read all results in ``directory``, keyed by name. Raises ``ResultError``."""
     return {path.stem: files.read(path) for path in sorted(directory.glob("*.json"))}
 
 
 def page(results: Results, plot_directory: str) -> str:
-    """The page. ``pictures``: the path from the page to the folder of the plots."""
+    """Return the Markdown page. ``plot_directory`` is relative to the page."""
     parts, included = [HEAD], set[str]()
     for names, section in SECTIONS:
         subject, *compared = names
@@ -88,4 +88,4 @@ SECTIONS: tuple[tuple[tuple[str, ...], Callable[..., str]], ...] = (
     (("loss",), loss_section),
     (("detect",), detect_section),
 )
-"""The result that a section is about, those that it compares it with, and the function that writes it."""
+"""For each section: the names of its result and of those compared with it, and its function."""

@@ -1,4 +1,4 @@
-"""The section on the tables of Demers et al. 1987: each cell compared, and the reasons where one differs."""
+"""The report section that compares our results with Demers et al. 1987, and explains differences."""
 
 from kvgossip.sim.experiments import demers
 from kvgossip.sim.experiments.markdown import format_number, table

@@ -1,4 +1,4 @@
-"""The sections on whole clusters in simulated milliseconds: a partition, zones, loss, and a crash."""
+"""The report sections on partitions, cross-zone traffic, message loss and failure detection."""
 
 from kvgossip.sim.experiments import cross_zone
 from kvgossip.sim.experiments.markdown import format_number, result_table

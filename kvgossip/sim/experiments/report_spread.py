@@ -1,4 +1,4 @@
-"""The sections on spread: the tables, the comparison with whole replicas, and common claims about rounds."""
+"""The report sections on rumor spread, its validation with full replicas, and common claims."""
 
 from itertools import pairwise
 from math import exp, inf
@@ -17,7 +17,7 @@ LIMITS_S = {10_000: 20, 100_000: 300}
 
 
 def spread_section(fanout_2: Result) -> str:
-    """Like the other sections, this raises ``ResultError`` if a size is missing that the text speaks of."""
+    """Return the main section. Like the others, it raises ``ResultError`` if a size is missing."""
     slowest = []
     for nodes, limit_s in LIMITS_S.items():
         rows = [_row(fanout_2, nodes=nodes, is_endless=is_endless) for is_endless in (False, True)]

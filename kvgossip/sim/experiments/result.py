@@ -1,8 +1,8 @@
-"""What an experiment found: a row for each setting, with every figure's mean, error and band over the seeds.
+"""The result of an experiment: one row per setting, with statistics for each metric over all seeds.
 
-The command that runs an experiment writes its result as JSON. Tables and plots are made from that alone. It
-names the command and the version, so that anybody can repeat it: figures are in simulated time and the same
-on every machine, except the seconds of processor time.
+Results are stored as JSON, from which all tables and plots are generated. The field names are the JSON keys.
+A result records its command and version so that it can be reproduced. All metrics except CPU time are
+deterministic, and identical on every machine.
 """
 
 import json
@@ -16,18 +16,18 @@ from kvgossip.errors import KvGossipError
 
 
 class ResultError(KvGossipError):
-    """A file is not the result of an experiment, or a result lacks what a text speaks of."""
+    """A file is not an experiment result, or a result lacks data that the report needs."""
 
 
 Setting = dict[str, int | float | str]
 
 LOW, HIGH = 0.05, 0.95
-"""The band: nine of ten seeds are in it."""
+"""The quantiles that bound the reported range, which contains 90% of the seeds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One figure over all seeds."""
+    """Summary statistics of one metric over all seeds."""
 
     mean: float
     error: float
@@ -40,7 +40,7 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """One figure over time, ``step`` apart: the mean over the seeds and the band."""
+    """A metric over time, sampled every ``step``, with its mean and range over all seeds."""
 
     step: float
     mean: tuple[float, ...]
@@ -50,6 +50,8 @@ class Curve:
 
 @dataclass(frozen=True, slots=True)
 class ResultRow:
+    """The statistics for one setting. ``figures`` contains the scalar metrics, by name."""
+
     setting: Setting
     seed_count: int
     figures: dict[str, Sample]
@@ -60,10 +62,10 @@ class ResultRow:
 class Result:
     experiment: str
     name: str
-    """The name of its files: an experiment may have several results, such as one for each fan-out."""
+    """The base name of its files. An experiment may have several results, such as one per fan-out."""
     command: str
     made_with: str
-    """The versions and the processor, on which the seconds depend."""
+    """The software versions and the processor, which affect CPU times."""
     date: str
     took_s: float
     rows: tuple[ResultRow, ...]
@@ -82,7 +84,7 @@ def summarize(values: Sequence[float], *, with_median: bool = False) -> Sample:
 
 
 def summarize_curves(curves: Sequence[Sequence[float]], step: float) -> Curve:
-    """Sum up curves point by point. A run that ended early keeps its last value."""
+    """Summarize curves point by point. A run that ended early keeps its last value."""
     length = max(map(len, curves))
     points = [summarize([curve[min(index, len(curve) - 1)] for curve in curves]) for index in range(length)]
     return Curve(
@@ -98,7 +100,7 @@ def to_json(result: Result) -> str:
 
 
 def from_json(text: str) -> Result:
-    """Raises ``ResultError``."""
+    """Parse a stored result. Raises ``ResultError``."""
     try:
         return _from_document(json.loads(text))
     except (ValueError, KeyError, TypeError):
@@ -124,7 +126,7 @@ def _from_document(raw: Any) -> Result:
 
 
 def _quantile(ordered: Sequence[float], share: float) -> float:
-    """The nearest rank: a value that was seen."""
+    """Return a quantile by the nearest-rank method, without interpolation."""
     return ordered[round(share * (len(ordered) - 1))]
 
 

@@ -1,9 +1,9 @@
-"""How fast one rumor reaches all nodes, how many it misses, and what it costs: from 10 to 100,000 nodes.
+"""Measures the speed, residue and traffic of one rumor, in clusters of 10 to 100,000 nodes.
 
-Rounds are the synchronous cycles of ``sim/epidemic.py``. There are two variants. As shipped, a node loses
-interest after ``rumor_k`` contacts in a row with nodes that knew the rumor, and anti-entropy reaches the
-nodes that were missed. With *never*, no node loses interest, and a run ends when all hold the rumor: the
-literature counts rounds for this case.
+Rounds are the synchronous cycles of ``sim/epidemic.py``. There are two variants. In production, a node stops
+forwarding ("loses interest") after ``rumor_k`` consecutive contacts with nodes that know the rumor, and
+anti-entropy reaches the rest. With ``NEVER``, nodes keep forwarding until all have the rumor. The literature
+counts rounds for that case.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ NEVER = "never"
 
 
 def tasks(nodes: Sequence[int], fanout: int, seeds: int) -> list[Task]:
-    """A task for each variant and size. Very large clusters get few seeds: their figures hardly differ."""
+    """Return a task per variant and size. Very large clusters vary little, so they get few seeds."""
     interests: list[int | str] = [Tuning().rumor_k, NEVER]
     return [
         Task(

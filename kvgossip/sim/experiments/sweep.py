@@ -13,17 +13,17 @@ from kvgossip.sim.experiments.result import ResultRow, Setting, summarize, summa
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """What one seed showed. All seeds of a setting show the same names."""
+    """The measurements of one seed. All seeds of a setting must report the same names."""
 
     metrics: dict[str, float]
     curves: dict[str, Sequence[float]] = field(default_factory=dict)
     curve_step: float = 1.0
     wants_medians: bool = False
-    """True if the figures are to be reported as medians rather than means."""
+    """True if the metrics are reported as medians rather than means."""
 
 
 Run = Callable[[Setting, int], Measurement]
-"""A function of a module, so that it can be sent to another process."""
+"""Must be a module-level function, so that it can be pickled for another process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class Task:
 
 
 def sweep(run: Run, tasks: Iterable[Task], pool: Executor | None = None) -> Iterator[ResultRow]:
-    """A row for each task, in their order."""
+    """Run all seeds of each task, and yield one row per task in order."""
     for task in tasks:
         run_seed = partial(run, task.setting)
         outcomes = list(map(run_seed, task.seeds) if pool is None else pool.map(run_seed, task.seeds))

@@ -1,1 +1,5 @@
-"""The faults of a run: drawn from the seed, and injected into the network and the nodes."""
+"""Fault injection for simulated runs.
+
+``plan`` draws the schedule from the seed, and concentrates it in ``bursts``. ``network``, ``nodes`` and
+``operator_faults`` inject the faults. ``partial_heal`` is the first phase of the recovery.
+"""

@@ -1,8 +1,8 @@
-"""Storms: the short periods of a run in which clients write a lot and faults begin.
+"""Bursts: the short periods of a run in which most writes happen and faults begin.
 
-Spread evenly over five simulated minutes, faults would rarely coincide, and a write would have reached every
-node before the next one. So a run has a few storms of some seconds. In the calm between them the cluster has
-time to repair what a storm left behind. Some faults last much longer than their storm.
+If they were spread evenly over five simulated minutes, faults would rarely coincide, and each write would
+reach every node before the next. A run therefore has a few bursts of several seconds, with time to recover
+between them. Some faults last much longer than their burst.
 """
 
 from dataclasses import dataclass
@@ -11,9 +11,9 @@ from random import Random
 from kvgossip.sim.world.scheduler import MS, SECOND
 
 WORK_US = 220 * SECOND
-"""Length of storms and calm together. Then everything is healed, also faults of the last storm."""
+"""The length of the workload phase. All faults are healed at its end."""
 RUN_US = 300 * SECOND
-"""The least length of a run."""
+"""The minimum length of a run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class Burst:
 
 
 def draw_bursts(rng: Random) -> tuple[Burst, ...]:
-    """Draw two to four storms, in order. The first one begins early, the last one lasts until the heal."""
+    """Draw two to four bursts in order. The first begins early, and the last ends at the heal."""
     count = rng.randrange(2, 5)
     spacing_us = WORK_US // count
     bursts = []

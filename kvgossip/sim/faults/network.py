@@ -1,4 +1,4 @@
-"""Faults of the network: frames that are lost, late, doubled, reordered or malformed, and cut links."""
+"""Network faults: partitions, and lost, delayed, duplicated, reordered or malformed frames."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -15,14 +15,14 @@ from kvgossip.wire import messages
 from kvgossip.wire.codec import encode
 
 FORGED_FRAMES = 6
-"""How many forged frames one ``STRANGE`` or ``POISON`` fault sends."""
+"""The number of frames that one ``FUTURE_VERSION`` or ``POISON`` fault forges."""
 _POISONED = make_key(Kind.MV, b"poisoned")
 _SEQUENCE = 1 << 40
 """The first sequence number of a forged rumor, far above those of real ones."""
 
 
 class NetworkFaults:
-    """``begins`` maps each fault to a function that begins it and returns the action that ends it, if any."""
+    """``injectors`` maps each fault to a function that starts it and may return an undo action."""
 
     def __init__(self, cluster: Cluster, is_stopped: Callable[[], bool]) -> None:
         self._cluster = cluster
@@ -45,11 +45,11 @@ class NetworkFaults:
         }
 
     def isolate(self, node: SimNode, fault: Fault) -> Action:
-        """Cut a node off from all others. Returns the action that mends it."""
+        """Partition a node from all others, and return an action that heals the partition."""
         return self._cluster.network.partition(self._links_of(node), fault)
 
     def isolate_group(self, side: Sequence[SimNode]) -> Action:
-        """Cut some nodes off from all others, but not from each other. Returns the action that mends it."""
+        """Partition a group of nodes from the rest, and return an action that heals the partition."""
         return self._cluster.network.partition(self._links_of(*side))
 
     def _degrade(self, name: str, probabilities: tuple[float, ...], rng: Random, duration_us: int) -> Action:
@@ -61,7 +61,7 @@ class NetworkFaults:
         return self._cluster.network.unthrottle
 
     def _partition(self, fault: Fault, rng: Random, duration_us: int) -> Action:
-        """Cut some nodes off from the others: in both directions, or in one."""
+        """Partition a random group of nodes from the rest, in one or both directions."""
         nodes = self._cluster.nodes
         side = rng.sample(nodes, rng.randrange(1, len(nodes)))
         others = [node for node in nodes if node not in side]
@@ -74,7 +74,7 @@ class NetworkFaults:
         return self.isolate(rng.choice(self._cluster.nodes), Fault.ISOLATE)
 
     def _bridge(self, rng: Random, duration_us: int) -> Action:
-        """Cut the cluster into two sides that still reach each other through one node."""
+        """Split the cluster into two sides that are connected only through one node."""
         nodes = rng.sample(self._cluster.nodes, len(self._cluster.nodes))
         count = rng.randrange(1, len(nodes) - 1)
         return self._cluster.network.partition(
@@ -86,7 +86,7 @@ class NetworkFaults:
         return network.partition(links_between_branches(network.zones), Fault.HUB)
 
     def _flap(self, rng: Random, duration_us: int) -> Action:
-        """Cut and mend a node's links in turns of 0.2 to 1 s, sometimes up to 5 s."""
+        """Toggle a node's links every 0.2 to 1 s, or in some runs up to 5 s."""
         links = self._links_of(rng.choice(self._cluster.nodes))
         flap = _Flap(self._cluster, links, rng, rng.choice((1_000, 1_000, 5_000)) * MS)
         flap.tick()
@@ -95,10 +95,10 @@ class NetworkFaults:
     def _links_of(self, *side: SimNode) -> list[Link]:
         return links_between(side, [node for node in self._cluster.nodes if node not in side])
 
-    # -- frames that cannot be understood
+    # -- undecodable frames
 
     def _imitate_later_release(self, rng: Random, duration_us: int) -> Action:
-        """Let some nodes speak as a later version: extra fields, unknown messages, another version byte."""
+        """Send frames as a later release might: with extra fields, unknown types or a new version byte."""
         for _ in range(FORGED_FRAMES):
             self._forge_later(
                 rng, duration_us, Fault.FUTURE_VERSION, "frame-refused", rng.choice(FUTURE_FRAMES)
@@ -129,7 +129,7 @@ class NetworkFaults:
 
 
 class _Flap:
-    """Links that are cut and mended in turns."""
+    """A set of links that alternately fail and recover."""
 
     def __init__(self, cluster: Cluster, links: list[Link], rng: Random, period_us_max: int) -> None:
         self._cluster = cluster

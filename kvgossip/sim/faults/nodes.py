@@ -1,4 +1,4 @@
-"""Faults of one machine: crashes, a bad disk, wrong clocks, freezes; and a crash of all machines at once."""
+"""Node faults: crashes, disk errors, wrong clocks, process pauses and cluster-wide restarts."""
 
 from collections.abc import Callable
 from functools import partial
@@ -17,7 +17,7 @@ TEN_YEARS_MS = 87_600 * HOUR_MS
 
 
 class NodeFaults:
-    """``begins`` maps each fault to a function that begins it and returns the action that ends it, if any."""
+    """``injectors`` maps each fault to a function that starts it and may return an undo action."""
 
     def __init__(self, cluster: Cluster, is_stopped: Callable[[], bool]) -> None:
         self._cluster = cluster
@@ -39,7 +39,7 @@ class NodeFaults:
     # -- crashes
 
     def _crash(self, fault: Fault, rng: Random, duration_us: int) -> Action | None:
-        """Crash now or, more often, in the next commit; start again after a while."""
+        """Crash a node now or, more often, during its next commit. It restarts when the fault ends."""
         node = self._choose_up(rng)
         if node is None:
             return None
@@ -51,7 +51,7 @@ class NodeFaults:
         return partial(self._recover, node, fault)
 
     def _crash_soon(self, node: SimNode, fault: Fault, rng: Random) -> None:
-        """A commit has begun: crash while it is under way."""
+        """Schedule a crash during the commit that has just begun."""
         self._cluster.scheduler.after(rng.randrange(2 * MS), partial(self._crash_now, node, fault))
 
     def _crash_now(self, node: SimNode, fault: Fault) -> None:
@@ -60,7 +60,7 @@ class NodeFaults:
             self._cluster.crash(node, is_power_loss=fault is Fault.POWER_LOSS)
 
     def _recover(self, node: SimNode, fault: Fault) -> None:
-        """Start again. A node that had nothing to commit meanwhile crashes now, so that the fault counts."""
+        """Restart the node. If no commit has triggered the crash yet, crash it first."""
         if node.on_next_commit is not None:
             node.on_next_commit = None
             self._crash_now(node, fault)
@@ -79,12 +79,12 @@ class NodeFaults:
         for node in self._cluster.nodes:
             self._cluster.scheduler.after(rng.randrange(2 * SECOND), partial(self._cluster.start, node))
 
-    # -- its disk
+    # -- disks
 
     def _break_disk(self, name: str, value: float | bool, rng: Random, duration_us: int) -> Action | None:
-        """Make a disk refuse some or all commits, or leave the outcome of the next one unknown.
+        """Make a disk reject some or all commits, or fail its next sync, by setting attribute ``name``.
 
-        A node with an unknown outcome is restarted at the end.
+        A node whose sync has failed is restarted when the fault ends.
         """
         node = self._choose_up(rng)
         if node is None or not node.is_started:
@@ -107,7 +107,7 @@ class NodeFaults:
         self._cluster.excuse(node, duration_us)
         return partial(setattr, node.disk, "sync_us", SYNC_US)
 
-    # -- its clocks, and its scheduler
+    # -- clocks and process pauses
 
     def _jump_clock(self, rng: Random, duration_us: int) -> None:
         """Set a wall clock wrong by seconds or hours, for the rest of the run."""
@@ -118,15 +118,16 @@ class NodeFaults:
         self._cluster.injected[Fault.CLOCK_JUMP] += 1
 
     def _may_be_ahead(self, node: SimNode) -> bool:
-        """False if half of the clocks would then be far ahead. Nobody could tell that they are wrong."""
+        """Return False if half of the clocks would be far ahead, which no majority could correct."""
         others = [other for other in self._cluster.nodes if other is not node]
         ahead_count = sum(other.clock.wall_offset_ms > MINUTE_MS for other in others)
         return 2 * (ahead_count + 1) < len(others) + 1
 
     def _set_clock_far(self, rng: Random, duration_us: int) -> Action:
-        """Set a wall clock ten years wrong, usually ahead, until the fault ends.
+        """Shift a wall clock by ten years, usually forward, until the fault ends.
 
-        In half of the cases the node is cut off with one other, so that neither knows whose clock is wrong.
+        Half of the time the node is also isolated with one peer, so that neither can tell which clock is
+        wrong.
         """
         nodes, network = self._cluster.nodes, self._cluster.network
         node, companion = rng.sample(nodes, 2)
@@ -148,7 +149,7 @@ class NodeFaults:
         return restore_clock
 
     def _drift(self, rng: Random, duration_us: int) -> Action:
-        """Both clocks of a node run up to a fifth too fast or too slow."""
+        """Make both clocks of a node run up to 20% too fast or too slow."""
         node = rng.choice(self._cluster.nodes)
         before = node.clock.skew_ppm
         node.clock.set_rate(self._cluster.scheduler.now_us, rng.choice((-200_000, -20_000, 20_000, 200_000)))

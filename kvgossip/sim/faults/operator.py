@@ -1,8 +1,8 @@
-"""The operator: what people do to nodes and their directories.
+"""A simulated operator, who performs administrative actions on nodes and data directories.
 
-An operator deletes a data directory, repairs a damaged one, restores an old backup, starts a second node on a
-copied directory, lets a node leave, forgets one, or adds one. Ledger and checkers are notified, because what
-is lost with a replaced disk is not the fault of its node: see ``sim/world/disk_oracle.py``.
+The operator can wipe, damage, restore or clone a data directory, and add, retire or remove a node. The disk
+oracle and the checkers are notified, because data that is lost with a replaced disk is not a bug in the node
+(see ``sim/world/disk_oracle.py``).
 """
 
 from collections.abc import Callable, Sequence
@@ -22,12 +22,12 @@ from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
 META_NOT_IN_BACKUP = (META_REPLICA, META_GENERATION, META_WRITER)
-"""Records of a directory that a backup does not have."""
+"""Metadata keys that a backup omits."""
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A copy of a node's directory, and what the ledger knows of it."""
+    """A copy of a node's data directory, with the disk oracle's view of it."""
 
     node: SimNode
     store: MemoryStore
@@ -35,7 +35,7 @@ class Backup:
 
 
 MakeNode = Callable[[DiskView | None], SimNode]
-"""Makes a new node and registers it with the ledger. The argument is what its disk will hold, if anything."""
+"""Creates a node and registers it with the disk oracle, given the initial contents of its disk."""
 
 
 class Operator:
@@ -64,7 +64,7 @@ class Operator:
         self._replace_disk(backup.node, backup.view, "restored")
 
     def damage(self, node: SimNode, rng: Random, share: float) -> None:
-        """Stop a node, and take some of its rows away. Its next start knows that rows are missing."""
+        """Stop a node and delete a fraction of its rows. It detects the loss at its next start."""
         self._cluster.crash(node, is_power_loss=False)
         view = self._cluster.oracle.copy_disk(node.name)
         keys = [*view.rows, *filter(is_history, view.non_registers)]
@@ -78,7 +78,7 @@ class Operator:
             checker.on_disk_damaged(node.name)
 
     def forget(self, node: SimNode, replica: ReplicaId) -> bool:
-        """Ask ``node`` to have a member forgotten. False if that is present, or unknown there."""
+        """Remove a member through ``node``. Return False if the member is live or unknown there."""
         results: list[bool] = []
         self._cluster.feed(node, lambda local, now: results.append(local.forget(replica, now)))
         return any(results)
@@ -122,7 +122,7 @@ class Operator:
         return node
 
     def return_to_cluster(self, node: SimNode, seeds: tuple[Address, ...]) -> None:
-        """Let it join by ``seeds``, with an empty directory."""
+        """Wipe a node from ``start_between_clusters``, and give it ``seeds`` in the main cluster."""
         self.wipe(node)
         node.seeds = seeds
         self._cluster.oracle.foreign_nodes.discard(node.name)
@@ -148,7 +148,7 @@ class Operator:
         return node
 
     def leave(self, node: SimNode, on_stopped: Callable[[], None]) -> None:
-        """Let a node announce that it leaves, then stop it and call ``on_gone``."""
+        """Make a node leave gracefully, then stop it and call ``on_stopped``."""
         start_count = node.start_count
 
         def stop(left: LeaveResult) -> None:

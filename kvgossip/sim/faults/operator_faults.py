@@ -1,7 +1,7 @@
-"""Faults that people cause: directories wiped, restored and cloned, nodes that leave and join.
+"""Faults that operators cause: wiped, restored or cloned directories, and membership changes.
 
-In half of the cases a node is cut off from all others when it starts on its new directory. So it takes writes
-before a peer can notify it that it is a copy.
+Half of the time, a node is isolated when it starts on its new directory. It then accepts writes before any
+peer can tell it that it is running on a copy.
 """
 
 from collections.abc import Callable
@@ -23,11 +23,11 @@ from kvgossip.sim.world.scheduler import SECOND, Action
 NODES_MAX = 15
 TRIES = 5
 DELETED_SHARE = 0.5
-"""The share of keys that is deleted when a member was forgotten."""
+"""The fraction of keys to delete after a member has been removed."""
 
 
 class OperatorFaults:
-    """``begins`` maps each fault to a function that begins it and returns the action that ends it, if any."""
+    """``injectors`` maps each fault to a function that starts it and may return an undo action."""
 
     def __init__(
         self, cluster: Cluster, operator: Operator, network: NetworkFaults, is_stopped: Callable[[], bool]
@@ -49,7 +49,11 @@ class OperatorFaults:
         }
 
     def _wipe(self, rng: Random, duration_us: int) -> Action | None:
-        """Not while another cluster is near: an empty node becomes a member of the first that greets it."""
+        """Delete a node's data directory.
+
+        This is skipped while another cluster is running, because an empty node joins whichever contacts it
+        first.
+        """
         node = self._choose(rng)
         if node is None or self._cluster.oracle.foreign_nodes:
             return None
@@ -63,7 +67,7 @@ class OperatorFaults:
         return heal
 
     def _restore(self, rng: Random, duration_us: int) -> Action | None:
-        """Back up a directory now, and restore it in the middle of the fault's time."""
+        """Back up a directory now, and restore it halfway through the fault."""
         node = self._choose(rng)
         if node is None:
             return None
@@ -102,10 +106,10 @@ class OperatorFaults:
         return self._operator.take_over_address(node)
 
     def _seed_between_clusters(self, rng: Random, duration_us: int) -> Action | None:
-        """Start another cluster, and then a node that could connect it with this one.
+        """Start a second cluster, and then a node whose seeds could merge it with this one.
 
-        A new node comes once the other cluster holds data, and its seed in this one is settled. Before that
-        they may rightly become one.
+        An empty node starts only once the second cluster has data and its seed here has joined this cluster.
+        Before that, a merge would be legitimate.
         """
         node = None
         for _ in range(TRIES):
@@ -160,10 +164,10 @@ class OperatorFaults:
         return partial(self._cluster.start, node)
 
     def _forget(self, rng: Random, duration_us: int) -> Action | None:
-        """Stop a node, or cut it off, and ask another one to forget it as soon as that may.
+        """Stop or isolate a node, and remove it from the cluster as soon as it is marked down.
 
-        Then some keys are deleted. A node that is cut off still shows them to its clients. When it is back,
-        the others may have forgotten the deletes.
+        Some keys are then deleted, but an isolated node still serves them. By the time it returns, the others
+        may have garbage-collected the tombstones.
         """
         node = self._choose(rng)
         if node is None or node.replica is None:
@@ -199,10 +203,10 @@ class OperatorFaults:
         return end
 
     def _leave(self, rng: Random, duration_us: int) -> Action | None:
-        """Let a node leave, and come back: as it was, or on an empty directory.
+        """Make a node leave and later rejoin, with its old directory or an empty one.
 
-        In half of the cases a second one leaves with it, and the two are cut off from the others for the
-        first seconds: so they can hand their writes to each other, and to nobody who stays.
+        Half of the time a second node leaves too, and the pair is partitioned from the rest for a few
+        seconds. They can then hand off their writes only to each other.
         """
         node = self._choose(rng)
         if node is None:
@@ -231,7 +235,7 @@ class OperatorFaults:
         return end
 
     def _begin_leave(self, node: SimNode, duration_us: int, *, is_new: bool) -> Action:
-        """Returns the action that brings ``node`` back: at once, or as soon as it has left."""
+        """Start a graceful leave. The returned action restarts the node as soon as it has left."""
         should_restart = False
 
         def on_left() -> None:
@@ -249,16 +253,16 @@ class OperatorFaults:
         return rejoin
 
     def _rejoin(self, node: SimNode, is_new: bool) -> None:
-        """Not on an empty directory while another cluster is near: see ``_wipe``."""
+        """Restart a node. If ``is_new``, wipe it first, unless another cluster runs (see ``_wipe``)."""
         if is_new and not (node.is_up or self._cluster.oracle.foreign_nodes):
             self._operator.wipe(node)
         self._cluster.start(node)
 
     def _join(self, rng: Random, duration_us: int) -> Action | None:
-        """Add a new node, sometimes four at once.
+        """Add one new node, or sometimes four at once.
 
-        Half of these groups have each other as seeds too, and lose the cluster as soon as one of them has
-        heard that it holds data.
+        In half of those groups, the nodes also use each other as seeds, and are partitioned from the cluster
+        as soon as one of them learns that it has data.
         """
         count = rng.choice((1, 1, 1, 4))
         is_isolated = count > 1 and rng.random() < 0.5 and not self._cluster.oracle.foreign_nodes
@@ -284,7 +288,7 @@ class OperatorFaults:
         return partial(_undo_all, undo_actions)
 
     def _choose_non_seed(self, rng: Random) -> SimNode | None:
-        """Nobody has a node among its seeds whose address another cluster takes; else that could join it."""
+        """Choose a node for an address takeover. It must not be a seed, or the clusters could merge."""
         node, nodes = self._choose(rng), self._cluster.nodes
         if node is None or any(node.address in other.seeds for other in nodes):
             return None
@@ -298,16 +302,16 @@ class OperatorFaults:
         return node.is_up and node.is_started and not node.is_frozen and self._may_restart(node)
 
     def _may_restart(self, node: SimNode) -> bool:
-        """False if a fault of the disk will restart the node anyway, or if it is not of the cluster now."""
+        """Return False if a disk fault will restart the node anyway, or it belongs to another cluster."""
         is_foreign = node.name in self._cluster.oracle.foreign_nodes
         return not (node.disk.fails_next_sync or node.disk.is_in_doubt or is_foreign)
 
 
 def _ignore(operation: ClientWrite) -> None:
-    """Nobody waits for the answer."""
+    """Ignore the response."""
 
 
 def _undo_all(undo_actions: list[Action]) -> None:
-    """Call each action once, however often this is called."""
+    """Run and remove each action, so that a second call has no effect."""
     while undo_actions:
         undo_actions.pop(0)()

@@ -1,11 +1,11 @@
-"""The siege: a connected core of nodes is healed first, while everything around it stays broken.
+"""The partial heal: a connected core of nodes must converge while all other nodes stay broken.
 
-The nodes that are left must converge without those that are gone. So when the storms are over, some nodes
-become the core. All of them reach one node of it, the hub; any other link within the core may be cut. The
-nodes outside stay down, frozen, or cut off from the core in one or both directions. Once the core has
-converged, everything is healed.
+This checks that convergence does not depend on failed nodes. After the last burst, some nodes are chosen as
+the core. All of them can reach one core node, the hub, but any other link within the core may be blocked. The
+remaining nodes are down, frozen, or partitioned from the core in one or both directions. Everything is healed
+once the core has converged.
 
-The hub is a seed address: two nodes that have never heard of each other can meet nowhere else.
+The hub is a seed node, because nodes that do not know each other can meet only through a seed.
 """
 
 from collections.abc import Sequence
@@ -18,12 +18,12 @@ from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import SECOND
 
 BLOCKED_SHARE = 0.5
-"""The share of links within the core that are cut. Those of the hub never are."""
+"""The fraction of links within the core that are blocked. The hub's links never are."""
 EXCUSED_US = 600 * SECOND
 
 
 class PartialHeal:
-    """A siege of a healed cluster, of which the first ``seeds`` nodes are seed addresses."""
+    """Breaks all but a random core of a healed cluster, whose first ``seeds`` nodes are seed nodes."""
 
     def __init__(self, cluster: Cluster, rng: Random, seeds: int) -> None:
         self._cluster = cluster
@@ -40,7 +40,7 @@ class PartialHeal:
         self._cluster.network.partition(self._links, Fault.PARTIAL_HEAL)
 
     def end(self) -> None:
-        """Mend, wake and start everything."""
+        """Heal all links, and resume or restart all nodes."""
         self._cluster.network.heal(self._links, Fault.PARTIAL_HEAL)
         for node in self._cluster.nodes:
             self._cluster.thaw(node)

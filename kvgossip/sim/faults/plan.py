@@ -1,9 +1,9 @@
-"""The schedule of faults: which kinds, when, for how long and at which nodes, all drawn from the seed.
+"""The fault schedule of a run. The seed determines each fault's kind, time, duration and target.
 
-Swarm testing (Groce, Zhang, Eide, Chen, Regehr 2012): a run does not have all kinds of fault but a few that
-the seed draws, because some hide others. Each kind comes in a few windows of time. At the end of the run
-everything that is still broken is healed at once. Each window has its own random generator, so leaving one
-out (``sim/shrink.py``) does not change the others.
+This is swarm testing (Groce, Zhang, Eide, Chen, Regehr 2012): each run enables only a few kinds of fault,
+because some kinds mask others. Each kind is active in a few time windows, and all remaining faults are healed
+together at the end. Each window has its own random generator, so removing one (``sim/shrink.py``) does not
+change the others.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,14 +21,14 @@ from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.scheduler import MS, SECOND, Action
 
 WINDOWS = (2, 5)
-"""How many windows a kind of fault has: from the first number to below the second."""
+"""The number of windows per kind of fault, as a half-open range."""
 OPERATOR_WINDOWS = (1, 3)
-"""How many windows a fault has that people cause: such faults are rarer."""
+"""The number of windows for operator faults, which are rarer."""
 WINDOW_US = (300 * MS, 4 * SECOND)
 LONG_WINDOW_US = (10 * SECOND, 60 * SECOND)
 LONG_SHARE = 0.15
 FORGET_WINDOW_US = (30 * SECOND, 90 * SECOND)
-"""Time to be found down, and for the others to forget what was deleted since."""
+"""Long enough for a node to be marked down, and for the others to collect later tombstones."""
 
 NETWORK_FAULTS = (
     Fault.LOSS,
@@ -60,16 +60,16 @@ NODE_FAULTS = (
 )
 OPERATOR_FAULTS = (Fault.WIPE, Fault.RESTORE, Fault.CLONE, Fault.ADDRESS_TAKEOVER, Fault.LEAVE, Fault.JOIN)
 GC_FAULTS = (Fault.DAMAGE, Fault.FORGET)
-"""Faults against which nodes and clusters must remember what they have forgotten."""
+"""Faults after which nodes must tell missing data from data that was deleted and collected."""
 GC_FAULT_SHARE = 0.4
 SECOND_CLUSTER_SHARE = 0.15
 
 Injector = Callable[[Random, int], Action | None]
-"""Begins a fault, given a random generator and a duration. Returns the action that ends it, if any."""
+"""Starts a fault, given a random generator and a duration. May return an action that ends it."""
 
 
 def draw_kinds(rng: Random) -> list[Fault]:
-    """Draw two to four faults of the network, two to four of nodes, and at most two that people cause."""
+    """Draw two to four network faults, two to four node faults, and up to two operator faults."""
     return [
         *rng.sample(NETWORK_FAULTS, rng.randrange(2, 5)),
         *rng.sample(NODE_FAULTS, rng.randrange(2, 5)),
@@ -78,12 +78,12 @@ def draw_kinds(rng: Random) -> list[Fault]:
 
 
 def draw_gc_fault(rng: Random) -> list[Fault]:
-    """Draw one of ``MEMORY_FAULTS``, or none."""
+    """Draw one of ``GC_FAULTS``, or none."""
     return [rng.choice(GC_FAULTS)] if rng.random() < GC_FAULT_SHARE else []
 
 
 def draw_cluster_fault(rng: Random) -> list[Fault]:
-    """Draw a second cluster that somebody might connect with this one, or none."""
+    """Draw whether the run has a second cluster that could accidentally merge with this one."""
     return [Fault.BETWEEN_CLUSTERS] if rng.random() < SECOND_CLUSTER_SHARE else []
 
 
@@ -98,7 +98,7 @@ class Window:
 
 
 def draw_windows(rng: Random, kinds: Sequence[Fault], bursts: Sequence[Burst]) -> tuple[Window, ...]:
-    """Draw the windows of each kind. The first falls into the first storm, so that every kind occurs."""
+    """Draw the windows of each kind. The first is in the first burst, so that every kind occurs."""
     windows: list[Window] = []
     for kind in kinds:
         is_rare = kind in (*OPERATOR_FAULTS, *GC_FAULTS, Fault.BETWEEN_CLUSTERS)
@@ -113,7 +113,7 @@ def draw_windows(rng: Random, kinds: Sequence[Fault], bursts: Sequence[Burst]) -
 
 
 def draw_hub_window(rng: Random, number: int, bursts: Sequence[Burst]) -> Window:
-    """The links between branches either never existed, or are cut in the first storm."""
+    """Draw a window that blocks the links between branches, from the start or the first burst."""
     at_us = rng.choice((0, rng.randrange(bursts[0].start_us, bursts[0].end_us)))
     return Window(number, Fault.HUB, at_us, WORK_US)
 
@@ -132,7 +132,7 @@ class FaultPlan:
         self._windows = windows
         self._make_rng = make_rng
         self._undo_actions: dict[int, Action] = {}
-        """How to end each window that has begun."""
+        """The action that ends each active window."""
         self._is_stopped = False
         network = NetworkFaults(cluster, self.is_stopped)
         self._injectors: dict[Fault, Injector] = {

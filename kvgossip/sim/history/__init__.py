@@ -1,1 +1,1 @@
-"""Runs with history switched on (``kvgossip sim check --history``): their client, checkers and mutants."""
+"""The workload, checkers and mutants for version history (``kvgossip sim check --history``)."""

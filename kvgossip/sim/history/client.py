@@ -1,7 +1,8 @@
-"""The historian: an operator who sets history policies, purges keys, and reads histories at any node.
+"""A client that sets history policies, purges keys and reads version histories on random nodes.
 
-The policies reach the nodes like any write, so some writes are made where they are not known yet. In some
-runs the historian later changes the limits or switches history off, and in some only begins in a storm.
+Policies replicate like any other write, so some writes happen on nodes that do not know them yet. In some
+runs the client later changes the limits or disables history. In others it starts late, possibly during a
+fault burst.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,7 +30,7 @@ PREFIXES = (Key(bytes([Kind.KV])), Key(bytes([Kind.MV]) + b"k"), Key(bytes([Kind
 
 
 class HistoryWorkload:
-    """Adds the checkers of the history to a cluster, and works until ``stop``."""
+    """Adds the version-history checkers to a cluster, and sends requests from ``start`` to ``stop``."""
 
     def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random], keys: Sequence[Key]) -> None:
         self._cluster = cluster
@@ -57,12 +58,12 @@ class HistoryWorkload:
 
     @property
     def is_cleaned_up(self) -> bool:
-        """True if no disk has anything that the cleanup must change."""
+        """True if the history cleanup has no work left on any disk."""
         nodes = self._cluster.nodes
         return not any(any(checker.find_leftovers(node.name)) for node in nodes for checker in self._cleanups)
 
     def read_all(self) -> None:
-        """Read every history of a cluster that has converged, each at some node."""
+        """Read each key's history on a random node. The cluster must have converged."""
         for key in self._keys:
             self._read(self._rng.choice(self._cluster.nodes), key, is_final=True)
 

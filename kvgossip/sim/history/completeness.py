@@ -1,9 +1,10 @@
-"""Every acknowledged write whose node knew the policy is in the history of every node.
+"""Every acknowledged write whose node knew the history policy is in the history of every node.
 
-Its record is durable in the same commit as the write, and says what the write did. At the end every node has
-it, unless it was lost with its only disk, or it was trimmed or has expired. A record may be trimmed only if
-the key has enough later versions, and it may not expire before the retention period has passed since its
-version stopped being current. That is the period of the policy on the node that sets the expiry.
+The record becomes durable in the same commit as the write, and describes it accurately. At the end every node
+has the record, unless it was lost with its only disk, was trimmed or has expired.
+
+A record may be trimmed only if the key has enough later versions. It may expire only one retention period
+after its version stopped being current. The period comes from the policy on the node that sets the expiry.
 """
 
 from collections import defaultdict, deque
@@ -29,7 +30,7 @@ from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome
 
 BATCHES = 3
-"""A write that is durable with one batch was staged when the batch before the last one had been reported."""
+"""How many batches of policies to keep. A write may be staged two batches before it is durable."""
 
 
 class HistoryIsComplete(Checker):
@@ -39,9 +40,9 @@ class HistoryIsComplete(Checker):
         """The acknowledged writes that must have a record."""
         self._lineage = lineage
         self._policies: dict[str, deque[dict[bytes, int]]] = {}
-        """By node, after each of its last batches: the retention period by prefix, 0 where history is off."""
+        """For each node and recent batch, the retention period by prefix (0 if history is off)."""
         self._checked: set[Dot] = set()
-        """A node whose disk was replaced copies its own earlier changes, and those are not judged again."""
+        """Changes that were already checked. A node with a replaced disk receives its own ones again."""
         self._last_batch: dict[str, DurableBatch] = {}
         self._versions: defaultdict[Key, set[VersionId]] = defaultdict(set)
         self._created_by: dict[Key, Dot] = {}
@@ -101,7 +102,7 @@ class HistoryIsComplete(Checker):
     def _check_change(
         self, node: str, row_key: Key, row: LwwRegister, periods: list[dict[bytes, int]]
     ) -> None:
-        """A node has made, changed or removed a record."""
+        """Check a record that ``node`` has created, changed or removed."""
         key, (version, _) = key_of(row_key), version_of(row_key)
         self._created_by.setdefault(row_key, row.dot)
         if row.value is None:

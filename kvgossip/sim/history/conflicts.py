@@ -1,13 +1,13 @@
-"""No write is ever falsely reported as lost, and in the end the reported conflicts are exact.
+"""The version history never falsely reports a lost write, and eventually reports all of them.
 
-A report is false unless the write that it names as the winner is later, has other bytes, and the loser is an
-ancestor neither of that write nor of the newest one in the report. Every read of a history is judged so.
+Every read of a history is checked for false reports. A report is valid only if the named winner is later and
+has a different value, and the loser is an ancestor of neither the winner nor the newest listed write.
 
-In the end, a write must be reported as lost exactly if it is not the newest, no write has replaced it, and
-the first later write of the winning line has other bytes. That is judged for each write of which all later
-ones have their records. There are two documented exceptions. Purged values cannot be compared. And if a later
-write found no row of the key, a write may be reported as unknown if it is more than the retention period
-older, or if the policy was changed between the two.
+At the end, a write must be reported as lost if and only if it is not the newest, no write has replaced it,
+and the first later write in the winning ancestry has a different value. This is checked for each write whose
+successors all still have records. There are two documented exceptions. Purged values cannot be compared. If a
+later write found no row for the key, a write may be reported as unknown, provided that it is more than a
+retention period older or the policy changed between the two.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ class ConflictsAreExact(Checker):
     def __init__(self, history: History, ledger: DiskOracle, lineage: Lineage) -> None:
         super().__init__(history, ledger)
         self.lost: set[VersionId] = set()
-        """The writes that were judged in the end, and had lost."""
+        """The writes that the final check confirmed as lost."""
         self._lineage = lineage
 
     def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:

@@ -1,7 +1,7 @@
-"""The history ends up within its limits, and a purge reaches every copy of a value.
+"""The version history eventually respects its limits, and a purge reaches every copy of a value.
 
-Both are the work of the cleanup, so a healed cluster has some time for them. A read, however, never returns a
-value that a purge on its node covers.
+Both rely on background cleanup, so a healed cluster is given time for them. Reads, however, must never return
+a value that a purge on their node covers.
 """
 
 from collections.abc import Iterator, Sequence
@@ -19,7 +19,7 @@ from kvgossip.sim.world.history import History
 
 
 class CleanupChecker(Checker):
-    """Judges in the end what ``find_left`` still finds on some disk."""
+    """Fails at the end of a run if ``find_leftovers`` finds anything on any disk."""
 
     def find_leftovers(self, node: str) -> Iterator[str]:
         raise NotImplementedError
@@ -33,7 +33,7 @@ class CleanupChecker(Checker):
 class HistoryIsBounded(CleanupChecker):
     """No key has more replaced versions than its limit allows, and each of them will expire.
 
-    Not judged: a record whose write, or whose policy, was lost with its only disk.
+    A record is skipped if its write or its policy was lost with its only disk.
     """
 
     def find_leftovers(self, node: str) -> Iterator[str]:

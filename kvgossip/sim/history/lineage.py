@@ -1,4 +1,7 @@
-"""The true parent of every ``kv`` write, taken from its node's staged state and never from a record."""
+"""Tracks the true parent of every ``kv`` write, as ground truth for the conflict checker.
+
+Parents come from the node's staged state, never from the history records under test.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -16,7 +19,7 @@ from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 
 
 class TracedWrite(NamedTuple):
-    """If the key had no row, ``parent`` is the latest write of it that the node had seen."""
+    """A write and its parent. Without a row, the parent is the latest write that the node had seen."""
 
     operation: ClientWrite
     parent: VersionId | None
@@ -30,7 +33,7 @@ class Lineage:
     def write(
         self, replica: Replica, operations: Sequence[ClientWrite], writes: Sequence[Write], now: Now
     ) -> Ticket:
-        """Submit writes, each under the number of its operation as the account, and note their parents."""
+        """Submit writes and record their parents. The account field carries the operation number."""
         group_commit, current = replica._group_commit, dict[Key, VersionId]()
         seen = group_commit.clock
         for key in [write.key for write in writes if write.key[0] == Kind.KV]:
@@ -57,7 +60,7 @@ class Lineage:
         return ticket
 
     def of_key(self, key: Key) -> dict[VersionId, TracedWrite]:
-        """The writes of a key that were not refused, whether they became durable or not."""
+        """Return the writes of a key that were not rejected, whether or not they became durable."""
         writes = self._writes[key].items()
         return {
             version: write

@@ -1,4 +1,4 @@
-"""The mutants of the history. They are hunted in runs that have history switched on."""
+"""Deliberate bugs in the version history, which runs with history enabled must detect."""
 
 from functools import partial
 

@@ -1,4 +1,4 @@
-"""The rows of the history as the ledger has them."""
+"""Reads version-history rows from the disk oracle's view of a disk."""
 
 from collections import defaultdict
 from typing import NamedTuple

@@ -1,7 +1,7 @@
-"""What membership costs while the cluster never comes to rest: no figure may grow without end.
+"""Experiments that check that membership overhead stays bounded under continuous faults.
 
-An experiment samples the cluster once a simulated second. A figure that grows without end is greatest in the
-last third of a run, so that is compared with the third before it.
+Each experiment samples the cluster once per simulated second. To detect unbounded growth, it compares the
+last third of the run with the middle third.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ from kvgossip.sim.world.network import links_between
 MESSAGE_BYTES_MAX = 8 << 10
 GROWTH_MAX = 1.5
 BYTES_SLACK = 250.0
-"""Bytes/s by which two thirds of a run may differ by chance, because one has two more crashes."""
+"""Allowed difference in bytes/s between those two periods, one of which may have more crashes."""
 LOAD_INTERVAL_MS = Tuning().vitals_interval_ms
 FLAP_MS = 3_000
 QUIET_MS = 5_000
@@ -35,19 +35,19 @@ INITIAL_NODES = 10
 MASS_JOIN_MS_MAX = 20_000
 AGE_MS_MAX = 60_000
 DOWNTIME_MS = (5_000, 40_000)
-"""How long a member that crashed stays away."""
+"""Minimum and maximum time before a stopped node restarts."""
 
 
 @dataclass(slots=True)
 class Series:
-    """One sample for each second."""
+    """Time series of membership metrics, with one sample per second."""
 
     incarnation: list[int] = field(default_factory=list)
-    """The highest of all members."""
+    """The highest incarnation number of any member."""
     news: list[int] = field(default_factory=list)
-    """The longest queue of news."""
+    """The length of the longest queue of membership updates."""
     bytes_per_s: list[float] = field(default_factory=list)
-    """Sent by a node, on average."""
+    """The mean send rate per node."""
 
     def sample(self, cluster: MemberCluster, sent_before: int) -> None:
         running = cluster.running
@@ -71,7 +71,7 @@ def run_and_sample(
     series: Series | None = None,
     each_second: Callable[[], None] = lambda: None,
 ) -> Series:
-    """Run and sample a cluster. Raises ``Violation`` if a figure grows without end."""
+    """Sample the cluster once per second. Raises ``Violation`` if a metric keeps growing."""
     series = series or Series()
     for _ in range(seconds):
         sent_before = cluster.sent_bytes()

@@ -1,7 +1,7 @@
-"""A cluster of members in simulated time: their frames cross a network that loses, cuts and delays them.
+"""A simulated SWIM cluster, on a network with message loss, delays and partitions.
 
-It begins like a cluster that has run for a long time: all tables are full and equal, and every member is
-proven to run. The same seed gives the same run, event by event.
+The cluster starts in steady state: all member tables are complete and identical, and every member is
+confirmed to be running. The same seed always produces the same sequence of events.
 """
 
 from collections import Counter
@@ -19,7 +19,7 @@ from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.scheduler import MS, Scheduler
 
 SEED_COUNT = 3
-"""How many nodes, counted from the first, are the seed addresses of all."""
+"""The first this many nodes are the seed nodes of the cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,11 +31,11 @@ class TableChange:
     kind: str
     subject: ReplicaId
     is_accurate: bool
-    """False for a *down* of a member that runs, and is not frozen."""
+    """False if the observer marked a member down that is running and not frozen."""
 
 
 class MemberCluster:
-    """Nodes have numbers from 0; node ``i`` is replica ``i + 1``."""
+    """A cluster of ``MemberNode`` objects. The node at index ``i`` has replica ID ``i + 1``."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class MemberCluster:
         zones: tuple[str, ...] = ("",),
         cross_zone_delay_us: int = 0,
     ) -> None:
-        """Nodes are dealt to ``zones`` in turn; a frame between zones takes ``far_us`` longer."""
+        """Assign nodes to ``zones`` round-robin. Frames between zones take ``cross_zone_delay_us`` longer."""
         self.tuning = tuning or Tuning()
         self.rng = Random(f"members {seed}")
         self.scheduler = Scheduler()
@@ -83,7 +83,7 @@ class MemberCluster:
         self.scheduler.run_until(self.scheduler.now_us + duration_ms * MS)
 
     def run_until(self, is_done: Callable[[], bool], limit_ms: int, step_ms: int = 20) -> int | None:
-        """Milliseconds until ``is_done``, or None if it is not within ``limit_ms``."""
+        """Run until ``is_done()``. Return the elapsed milliseconds, or None after ``limit_ms``."""
         started_ms = self.now_ms
         while not is_done():
             if self.now_ms - started_ms >= limit_ms:
@@ -121,9 +121,9 @@ class MemberCluster:
         node.is_frozen = True
 
     def thaw(self, node: MemberNode, *, timer_first: bool) -> list[TableChange]:
-        """Wake a frozen node: first its timers run, or first come the frames that have piled up.
+        """Resume a frozen node. If ``timer_first``, its timers fire before it handles its backlog.
 
-        Returns the changes in its table that its timers alone have made.
+        Returns the changes to its member table that the timers alone caused.
         """
         node.is_frozen = False
         before = len(self.table_changes)
@@ -160,7 +160,7 @@ class MemberCluster:
         return [node for node in self.nodes if node.is_running]
 
     def all_alive(self) -> bool:
-        """True if every running node holds every running one alive, in its present start."""
+        """Return True if all running nodes see each other's current generation as alive."""
         subjects = [(node.replica, node.membership.table.local_member.generation) for node in self.running]
         return all(
             observer.sees_alive(replica, generation)
@@ -170,7 +170,7 @@ class MemberCluster:
         )
 
     def all_see_state(self, replica: ReplicaId, state: MemberState) -> bool:
-        """True if every other running node holds ``replica`` to be ``state``."""
+        """Return True if every other running node sees ``replica`` in ``state``."""
         return all(node.state_of(replica) is state for node in self.running if node.replica != replica)
 
     def all_agree(self) -> bool:
@@ -192,7 +192,7 @@ class MemberCluster:
         for node in self.running:
             node.check()
 
-    # -- details
+    # -- internals
 
     def _start(self, me: Member, rows: list[MemberRow], replica_ids: dict[Address, ReplicaId]) -> MemberNode:
         return MemberNode(
@@ -206,7 +206,7 @@ class MemberCluster:
         )
 
     def _flush(self, node: MemberNode) -> None:
-        """Send the frames of a node, note its changes and set its timer. Called after every input."""
+        """Send a node's frames, record its table changes and set its timer. Called after every input."""
         for to, data in node.take_frames():
             self.frame_bytes_max = max(self.frame_bytes_max, len(data))
             self.sent_to[to] += len(data)

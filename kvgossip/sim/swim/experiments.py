@@ -1,7 +1,9 @@
-"""The promises of membership, an experiment for each: a cluster, a fault, what must hold, and the figures.
+"""Experiments on SWIM failure detection and recovery.
 
-An experiment raises ``Violation`` with the name of the promise that was broken. Its defaults are small, for
-the suite and the mutants; ``plan.py`` runs it at full size for the report.
+Each experiment builds a cluster, injects a fault, checks its invariants and returns metrics. It raises
+``Violation`` if an invariant fails. The default sizes are small, for the test suite and the mutants;
+``sim/swim/report.py`` runs the full sizes. Function names are arguments of ``kvgossip sim members``, and the
+first paragraph of each docstring appears in the report.
 """
 
 from collections.abc import Callable
@@ -20,16 +22,16 @@ Experiment = Callable[..., Metrics]
 WARMUP_MS = 5_000
 """Time before a fault."""
 DETECT_MS_MAX = 10_000
-"""Until all of up to a hundred nodes hold a crashed one down. It grows with the logarithm of their number."""
+"""Time limit for up to 100 nodes to mark a crashed node down. Detection time is O(log n)."""
 LARGE_DETECT_MS_MAX = 15_000
 SUSPECT_MS_MAX = 5_000
 RETURN_MS_MAX = 5_000
 HEAL_MS_MAX = 3_000
 JOIN_MS_MAX = 2_000
 HEAL_GRACE_MS = 450
-"""For this long after a heal a node may still be declared down, because the cut dropped the last ping."""
+"""A node may be declared down this long after a heal, if the partition dropped its last ping."""
 TIMEOUT_MS = 30_000
-"""How long to wait for what must happen in the end."""
+"""How long to wait for a condition that must hold eventually."""
 
 
 def loss(seed: int, nodes: int = 10, percent: int = 50, seconds: int = 30) -> Metrics:
@@ -59,7 +61,7 @@ def loss(seed: int, nodes: int = 10, percent: int = 50, seconds: int = 30) -> Me
 def crash(seed: int, nodes: int = 10) -> Metrics:
     """One node crashes. It is suspected quickly at any cluster size, and all nodes mark it down in time.
 
-    Then it restarts, and all hold it alive again.
+    Then it restarts, and all nodes must see it as alive again.
     """
     cluster = MemberCluster(nodes, seed)
     cluster.run(WARMUP_MS + cluster.rng.randrange(1_000))
@@ -88,7 +90,7 @@ def crash(seed: int, nodes: int = 10) -> Metrics:
 def freeze(seed: int, nodes: int = 10, seconds: int = 60, percent: int = 30) -> Metrics:
     """A node freezes and resumes. It suspects no other node as a result, and is soon seen as alive again.
 
-    Frames are lost before, so that the node is often frozen while it waits for an answer.
+    Message loss before the freeze makes it likely that the node is waiting for an ack when it freezes.
     """
     cluster = MemberCluster(nodes, seed)
     cluster.network.quality.loss = percent / 100
@@ -238,7 +240,7 @@ def zones(seed: int, nodes: int = 24, far_ms: int = 40) -> Metrics:
     }
 
 
-# -- promises ------------------------------------------------------------------------------------------------
+# -- invariant checks
 
 
 def check_no_false_down(cluster: MemberCluster, since_ms: int = 0) -> None:
@@ -265,7 +267,7 @@ def wait_all_alive(
 
 
 def _describe_missing(cluster: MemberCluster) -> str:
-    """The first node that is not held alive by another one, and by which."""
+    """Describe the first pair of running nodes in which one does not see the other as alive."""
 
     def describe_state(observer: MemberNode, subject: MemberNode) -> str:
         peer = observer.membership.table.peers.get(subject.replica)

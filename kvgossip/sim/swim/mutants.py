@@ -1,4 +1,4 @@
-"""The mutants of membership: faults of one line, each hunted by one experiment."""
+"""One-line bugs in the SWIM protocol, each with the experiment that must detect it."""
 
 from kvgossip.sim.world.mutant import Mutant
 

@@ -1,7 +1,7 @@
-"""A node of the membership simulator: the real membership machine and the real codec, without the rest.
+"""A node of the membership simulator, which runs only the production SWIM protocol and codec.
 
-Nodes do not say Hello. Instead, any frame counts as a sign of life of the replica that runs at its address,
-and the first frame of a new start stands for its Hello.
+There is no ``Hello`` handshake. Any frame counts as a sign of life from the replica at the sender's address,
+and the first frame after a restart takes the place of the handshake.
 """
 
 from collections import Counter
@@ -20,7 +20,7 @@ from kvgossip.wire import codec
 
 
 class MemberNode:
-    """One start of one member."""
+    """One generation of a member. A restart creates a new instance."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class MemberNode:
     # -- outputs
 
     def take_frames(self) -> Iterator[tuple[Address, bytes]]:
-        """Take the frames to send, with news of members attached."""
+        """Drain the outgoing frames, with membership updates piggybacked on them."""
         for to, message in self._outbox.take():
             is_table_message = isinstance(message, MEMBER_TABLE_MESSAGES)
             updates = (
@@ -117,12 +117,12 @@ class MemberNode:
         )
 
     def rows(self) -> list[MemberRow]:
-        """The rows that its disk would keep."""
+        """Return the member table as a real node would persist it."""
         peers = self.membership.table.peers.values()
         return [MemberRow(peer.member, peer.claim, 0) for peer in peers]
 
     def check(self) -> None:
-        """Check what must hold at any time. Raises ``Violation``."""
+        """Check the node's invariants. Raises ``Violation``."""
         try:
             self.membership.check_invariants()
         except AssertionError as error:

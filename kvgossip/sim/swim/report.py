@@ -1,6 +1,7 @@
-"""The report on membership: every experiment at full size over many seeds, with figures and pictures.
+"""Generates the membership report by running every experiment at full size over many seeds.
 
-``run_plan`` makes the JSON from which ``text`` writes the page and ``draw`` its pictures, all beside it.
+``run_plan`` produces the JSON results. ``format_report`` and ``draw_plots`` turn them into the Markdown page
+and its plots, which are written to the same directory.
 """
 
 import json
@@ -20,7 +21,7 @@ RESULTS, REPORT = f"{DIRECTORY}/members.json", f"{DIRECTORY}/members.md"
 
 @dataclass(frozen=True, slots=True)
 class PlannedExperiment:
-    """An experiment, its sizes and how many seeds of it."""
+    """An experiment with its size parameters and the number of seeds to run."""
 
     experiment: str
     seeds: int
@@ -60,7 +61,7 @@ PLAN: tuple[PlannedExperiment, ...] = (
 
 
 def run_plan(pool: Executor, log: Callable[[str], None]) -> dict[str, object]:
-    """Run all rows. Returns the least, median and greatest of each figure, and the series of the pictures."""
+    """Run ``PLAN``. Return each metric's minimum, median and maximum, and the series to plot."""
     rows = []
     for row in PLAN:
         outcomes = list(pool.map(_run, [(row, seed) for seed in range(row.seeds)]))
@@ -75,7 +76,7 @@ def run_plan(pool: Executor, log: Callable[[str], None]) -> dict[str, object]:
 
 
 def format_line(label: str, outcomes: list[ExperimentOutcome]) -> str:
-    """One line for a terminal: how many seeds kept every promise, and the medians."""
+    """Summarize a run for the terminal: how many seeds passed, and the median of each metric."""
     passed = [outcome for outcome in outcomes if outcome.violation is None]
     metrics = "; ".join(
         f"{name} {_format_number(values[1])}" for name, values in _metric_ranges(passed).items()
@@ -91,7 +92,7 @@ def write(results: dict[str, object], directory: Path) -> None:
 
 
 def format_report(results: dict[str, object]) -> str:
-    """``docs/simulation/members.md``."""
+    """Return the contents of ``docs/simulation/members.md``."""
     lines = [
         "# Membership experiments",
         "",
@@ -128,7 +129,7 @@ def format_report(results: dict[str, object]) -> str:
 
 
 def draw_plots(results: dict[str, object], directory: Path) -> None:
-    """Draw the pictures. Needs matplotlib, which comes with the extra ``plots``."""
+    """Draw the time series. Needs matplotlib, which the ``plots`` extra installs."""
     from matplotlib.figure import Figure
 
     plots = results["pictures"]
@@ -173,7 +174,7 @@ def _summary(row: PlannedExperiment, outcomes: list[ExperimentOutcome]) -> dict[
 
 
 def _metric_ranges(outcomes: list[ExperimentOutcome]) -> dict[str, tuple[float, float, float]]:
-    """By figure: least, median, greatest."""
+    """Return the minimum, median and maximum of each metric."""
     if not outcomes:
         return {}
     ranges = {}

@@ -1,4 +1,4 @@
-"""Runs a seed of an experiment by its name."""
+"""Looks up a membership experiment by name and runs it with one seed."""
 
 from dataclasses import dataclass
 
@@ -29,7 +29,7 @@ EXPERIMENTS: dict[str, Experiment] = {
 
 @dataclass(frozen=True, slots=True)
 class ExperimentOutcome:
-    """One seed of one experiment. ``violation`` is None if every promise held."""
+    """The result of one seed. ``violation`` is None if all invariants held."""
 
     seed: int
     metrics: Metrics

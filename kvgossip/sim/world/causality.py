@@ -1,10 +1,11 @@
-"""Causality: which write may have replaced a value, judged by what its client had been *shown*.
+"""Decides whether a value of a multi-value register was legitimately overwritten or was lost.
 
-Contexts and covers are the code under test, so they prove nothing here. Each operation remembers the values
-that its client had been shown when it wrote (``Operation.shown``). An entry that has seen a value may lack it
-only if a client that had been shown the value wrote after it, directly or through others. There are three
-exceptions: a delete without a context, which covers what its node held; a value that has expired; and one
-that equals what replaced it. If the outcome of a write is unknown, both outcomes are allowed.
+Causal contexts and version vectors are under test, so they cannot serve as evidence. Instead, each operation
+records the values that its client had observed (``ClientWrite.observed``). An entry that has seen a value may
+drop it only if a client observed that value, directly or transitively, and then wrote.
+
+There are three exceptions: a delete without a context removes whatever its node stored, a value may expire,
+and a value may be replaced by an equal one. If the outcome of a write is unknown, both outcomes are allowed.
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -21,19 +22,18 @@ EXPIRY_SLACK_MS = 6_000
 
 
 class Causality:
-    """Judges the lost values of one run, from its history and its ledger."""
+    """Detects lost updates in a run, using the client history and the disk oracle."""
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         self._history = history
         self._oracle = oracle
         self._replaced_by: dict[tuple[Key, Dot], ClientWrite] = {}
-        """A cache: the operation that was last found to have replaced a dot. Usually it still has."""
+        """Caches the operation that was last found to have replaced each dot."""
 
     def is_lost(self, key: Key, dot: Dot, value: Value | None, entry: Register) -> bool:
-        """True if an ``mv`` entry that has seen ``dot`` neither shows its value nor what may have replaced
-        it.
+        """Return True if ``entry`` has neither the value of ``dot`` nor a legitimate replacement.
 
-        A delete has no value to lose: what it covered is for ``NoResurrection``.
+        ``entry`` must have seen ``dot``. A delete has no value to lose; ``NoResurrection`` checks deletes.
         """
         if value is None or not isinstance(entry, MvRegister):
             return False
@@ -69,9 +69,10 @@ class Causality:
         )
 
     def _may_have_deleted(self, operation: ClientWrite, dot: Dot, entry: MvRegister) -> bool:
-        """A delete without a context covers what its node held.
+        """Return True if a delete without a context may have removed ``dot``.
 
-        One that was not answered may have left no trace: a later write of its node replaces the tombstone.
+        Such a delete covers whatever its node stored. If it was never acknowledged, it may have left no
+        trace, because a later write on that node replaces the tombstone.
         """
         if operation.written is not None:
             assert operation.written.context is not None

@@ -1,8 +1,9 @@
-"""The base of all checkers: what they are notified of, and how they report a violation.
+"""The base class of the invariant checkers, and the events that they receive.
 
-Safety is checked at every event that could break it, so a violation is found where it happens. Liveness is
-checked once, at the end, when all faults are healed and the cluster has had time. A checker knows the history
-(what clients saw), the ledger (what disks hold) and its notifications. It never asks a replica.
+Safety properties are checked at every event that could violate them, so a violation is reported where it
+happens. Liveness is checked once at the end, after all faults have healed and the cluster has had time to
+converge. A checker never queries a replica. It relies on its events, the history (what clients observed) and
+the disk oracle (what is durable).
 """
 
 import re
@@ -29,11 +30,11 @@ from kvgossip.sim.world.registers import Register
 from kvgossip.wire.messages import DeliveryConfirmation
 
 _PADDING = re.compile(r"\.{3,}")
-"""The dots that fill up large values of the workload: reports leave them out."""
+"""Matches the periods that pad large workload values, so that reports can omit them."""
 
 
 class Violation(Exception):
-    """A promise was broken. ``promise`` is the name of the checker."""
+    """An invariant was violated. ``invariant`` is the name of the checker."""
 
     def __init__(self, invariant: str, detail: str) -> None:
         super().__init__(invariant, detail)
@@ -46,7 +47,7 @@ class Violation(Exception):
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """What a node answers at the end: its root, its clock, its ids, and every entry that a read shows."""
+    """A node's final state: its Merkle root, node clock, IDs and all readable entries."""
 
     node: str
     root: str
@@ -59,7 +60,7 @@ class NodeState:
 
 @dataclass(frozen=True, slots=True)
 class ClockSample:
-    """How wrong the wall clock of a node is, and what the node makes of it."""
+    """The error of a node's wall clock, and the correction that the node applies."""
 
     node: str
     offset_ms: int
@@ -69,15 +70,15 @@ class ClockSample:
     correction_ms: int
     """The correction that the node reports."""
     live_count: int
-    """How many other nodes it holds alive."""
+    """The number of peers that the node considers alive or suspect."""
 
 
 class WatchedEntry(NamedTuple):
-    """What a client that follows changes holds of a key."""
+    """A watch client's copy of a key."""
 
     entry: Register
     live: Value | tuple[Sibling, ...] | None
-    """What of it was live when it was shown."""
+    """The value or siblings that were live when the entry was delivered."""
 
 
 class SessionRead(NamedTuple):
@@ -87,18 +88,18 @@ class SessionRead(NamedTuple):
     key: Key
     entry: Register | None
     before: Register | None
-    """What it was shown when it read the key last."""
+    """The result of the client's previous read of the key."""
     last_write: ClientWrite | None
-    """Its last acknowledged write of the key."""
+    """The client's last acknowledged write of the key."""
     gc_horizon: GcHorizon | None
-    """The one in effect at the node: what it has seen may have been deleted and forgotten."""
+    """The node's GC horizon. Writes within it may have been deleted and garbage-collected."""
 
     def may_be_collected(self, dots: Iterable[Dot]) -> bool:
         return self.gc_horizon is not None and self.gc_horizon.seen.covers_all(dots)
 
 
 def dots_without_ttl(entry: Register | None) -> set[Dot]:
-    """The writes of an entry that have a value, without those that expire: clocks differ about when."""
+    """Return the dots of values without a TTL. Nodes may disagree on when the others expire."""
     if entry is None:
         return set()
     versions = (entry,) if isinstance(entry, LwwRegister) else entry.siblings
@@ -107,7 +108,7 @@ def dots_without_ttl(entry: Register | None) -> set[Dot]:
 
 @dataclass(frozen=True, slots=True)
 class BootstrapState:
-    """What a node reports about its copy of the data. The fields are properties of ``Replica``."""
+    """A node's bootstrap progress. The fields mirror properties of ``Replica``."""
 
     cluster_id: bytes
     has_joined_data: bool
@@ -115,7 +116,7 @@ class BootstrapState:
 
 
 class Checker:
-    """Checks nothing itself: each checker overrides the notifications that its promise needs."""
+    """Base class with no-op event handlers. A checker overrides those that its invariant needs."""
 
     def __init__(self, history: History, ledger: DiskOracle) -> None:
         self._history = history
@@ -123,7 +124,7 @@ class Checker:
         self._causality = Causality(history, ledger)
 
     def on_durable(self, durable: DurableBatch) -> None:
-        """A batch became durable; the ledger shows it already."""
+        """A batch became durable. The disk oracle already includes it."""
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
         """A node sends a frame to another node."""
@@ -131,63 +132,63 @@ class Checker:
     def on_forwarding_suppressed(
         self, node: str, origin: str, note: DeliveryConfirmation, live: set[str]
     ) -> None:
-        """A node does not pass on some writes of ``origin``, which has sent it ``note``.
+        """A node skips forwarding writes of ``origin``, whose ``note`` confirmed their delivery.
 
-        ``live``: the nodes that it knows to be alive.
+        ``live`` contains the nodes that it considers alive.
         """
 
     def on_steady_write(self, node: str, value: Value) -> None:
         """A client is about to write this unique value, in a cluster that has long been free of faults."""
 
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
-        """A node showed an entry to a client."""
+        """A node returned an entry to a client."""
 
     def on_acked(self, operation: ClientWrite) -> None:
-        """A write was acknowledged; the history shows it already."""
+        """A write was acknowledged. The history already includes the outcome."""
 
     def on_rejected(self, operation: ClientWrite) -> None:
-        """A write was refused; the history shows it already."""
+        """A write was rejected. The history already includes the outcome."""
 
     def on_started(self, node: str) -> None:
-        """A node starts, whatever its disk holds."""
+        """A node is starting, with or without existing data."""
 
     def on_serving(self, node: str, known: set[str]) -> None:
-        """A node that had to wait may serve from now on. ``known``: its seeds, and the members it knows."""
+        """A node has finished bootstrapping. ``known`` contains its seeds and its known members."""
 
     def on_bootstrap_state(self, node: str, state: BootstrapState) -> None:
         """A node has started, changed its cluster, or become complete or incomplete."""
 
     def on_leaving(self, node: str) -> None:
-        """A node begins to leave in order."""
+        """A node begins a graceful leave."""
 
     def on_left(self, node: str, unreplicated_count: int, members: set[str]) -> None:
-        """A node has left, and reports this many writes as unreplicated.
+        """A node has left, and reports ``unreplicated_count`` writes that it could not hand off.
 
-        ``members``: those that it knows, and that have not left as far as it knows.
+        ``members`` contains the nodes that it still considers members.
         """
 
     def on_restarted(self, node: str, rows: dict[Key, Register], clock: NodeClock) -> None:
-        """A node opened its disk after a crash and found this."""
+        """A node is restarting, with ``rows`` and ``clock`` on its disk."""
 
     def on_disk_replaced(self, node: str) -> None:
-        """An operator has put another disk, or an empty one, in the place of this node's."""
+        """An operator has replaced the node's disk with a copy or an empty disk."""
 
     def on_disk_damaged(self, node: str) -> None:
-        """The disk of ``node`` has lost rows, maybe all. Its next start knows that."""
+        """The node's disk has lost some or all rows. The node detects the loss at its next start."""
 
     def on_event(self, node: str, event: Event) -> None:
         """A node has logged an event."""
 
     def on_clocks_sampled(self, samples: list[ClockSample]) -> None:
-        """The clocks of all running nodes: called regularly, and when a node has logged a clock event."""
+        """The clocks of all running nodes were sampled, periodically or after a clock event."""
 
     def on_watch_event(self, watcher: str, key: Key, before: Register | None, entry: Register) -> None:
-        """A client that follows changes was shown ``entry``. It held ``before`` until then."""
+        """A watch client received ``entry``, which replaces ``before``."""
 
     def on_watch_caught_up(
         self, watcher: str, received: dict[Key, Register], rows: dict[Key, Register]
     ) -> None:
-        """A client that follows keys was shown everything, and holds ``held``. Its node has ``rows``."""
+        """A watch client has caught up. It has ``received``, and its node stores ``rows``."""
 
     def on_session_read(self, read: SessionRead) -> None:
         """A client with a session has read a key."""
@@ -196,9 +197,10 @@ class Checker:
         """A client has read the history of a key. ``is_final``: the cluster has converged."""
 
     def on_copies(self, copies: WriteAckReport, holders: dict[ReplicaId, list[str]]) -> None:
-        """A node has told a client who has its write. ``holders``: the nodes of each one that says yes.
+        """A node has reported which replicas store a write.
 
-        Several have one id while one of them is a copy, and has not noticed it.
+        ``holders`` maps each confirming replica ID to its nodes. Several nodes share an ID while one of them
+        is a clone that has not detected it yet.
         """
 
     def on_watch_finished(
@@ -209,14 +211,14 @@ class Checker:
         states: list[NodeState],
         wall_ms: int,
     ) -> None:
-        """What a client that follows ``target`` holds at the end, and what the nodes hold.
+        """The run has ended, and the client that watches ``target`` has ``received``.
 
-        ``wall_ms``: the time by which its node goes.
+        ``states`` are the final node states, and ``wall_ms`` is the corrected time of the client's node.
         """
 
     def on_settled(self, states: list[NodeState]) -> None:
-        """What the nodes hold at the end, when all is healed, no client writes, and time has passed."""
+        """The run has ended: faults are healed, writes have stopped, and the nodes had time to converge."""
 
     def fail(self, detail: str) -> Violation:
-        """The violation to raise."""
+        """Return a violation of this checker's invariant, for the caller to raise."""
         return Violation(type(self).__name__, detail)

@@ -1,8 +1,8 @@
-"""The two clocks of one simulated node: each wrong in its own way.
+"""The monotonic clock and wall clock of a simulated node, with drift, offset and coarse ticks.
 
-The monotonic clock begins with any value at each start, and runs a little fast or slow. The wall clock has an
-offset that may jump, and shows whole ticks only. Coarse ticks make equal stamps common, and all nodes must
-break such ties the same way. If the rate changes, both clocks go on from where they are.
+The monotonic clock starts from an arbitrary value after each restart, and runs slightly fast or slow. The
+wall clock has an offset that may jump, and is rounded down to a tick. Coarse ticks make equal timestamps
+common, which tests that all nodes break ties the same way. A change of rate makes neither clock jump.
 """
 
 from dataclasses import dataclass
@@ -11,23 +11,23 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.sim.world.scheduler import MS
 
 EPOCH_MS = 1_700_000_000_000
-"""What a correct wall clock shows when a simulation begins."""
+"""The true wall-clock time at the start of a simulation."""
 _MILLION = 1_000_000
 
 
 @dataclass(slots=True)
 class SimClock:
-    """``skew_ppm``: microseconds that the clocks gain per second of simulated time."""
+    """A node's clocks, which gain ``skew_ppm`` microseconds per simulated second."""
 
     skew_ppm: int = 0
     wall_offset_ms: int = 0
     wall_tick_ms: int = 1
     _since_us: int = 0
-    """The moment of the last change of rate, or of the start."""
+    """The simulated time of the last rate change or restart."""
     _base_us: int = 0
-    """What the monotonic clock showed then, in microseconds."""
+    """The monotonic clock's reading at ``_since_us``."""
     _wall_us: int = 0
-    """What the wall clock had counted by then since the simulation began, without its offset."""
+    """Wall-clock time from the start of the simulation to ``_since_us``, excluding the offset."""
 
     def restart(self, now_us: int, base_ms: int) -> None:
         """Let the monotonic clock go on from ``base_ms``, as after a reboot. The wall clock is unchanged."""

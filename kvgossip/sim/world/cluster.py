@@ -1,7 +1,7 @@
-"""A simulated cluster: feeds inputs to the replicas, performs their effects, and notifies the checkers.
+"""A simulated cluster: feeds inputs to replicas, performs their effects and notifies checkers.
 
-It takes the place of the runtime on a real machine, with the same duties. After each input it asks the
-replica for its next deadline, and passes commits to the disk and frames to the network.
+It plays the role of the production runtime. After each input, it passes the replica's commits to the disk and
+its frames to the network, and sets a timer for its next deadline.
 """
 
 from collections import Counter
@@ -38,12 +38,12 @@ from kvgossip.wire.messages import RumorPush
 
 ROWS_MAX = 100_000
 GRACE_US = 5 * SECOND
-"""How long after its fault a node may still answer late: more than the longest sync takes."""
+"""How long after a fault a node may still respond late. This exceeds the slowest sync."""
 CLONE_EVENTS = ("copy-found", "writer-renewed")
 FAULT_ONLY_EVENTS = ("entry-refused", "frame-refused", "row-corrupt", "tree-mended")
-"""A node may log these only because of a fault that was injected: see ``Cluster.expected``."""
+"""Events that only an injected fault may cause. See ``Cluster.expected_events``."""
 CLOCK_EVENTS = ("clock-wrong", "clock-right")
-"""After these events the checkers look at all clocks at once."""
+"""Events that trigger an immediate check of all clocks."""
 TIMERS_AT_ONCE_MAX = 100
 """A replica that asks for this many timers without any time passing is in a loop."""
 
@@ -63,13 +63,13 @@ class Cluster:
         self.checkers: list[Checker] = []
         self.nodes: list[SimNode] = []
         self.expected_events: Counter[tuple[str, str]] = Counter()
-        """(node, event): how often the node may still log it, because of injected faults."""
+        """How many more times each (node, event) may be logged because of injected faults."""
         self.copied: set[str] = set()
         """Nodes whose directory was replaced by a copy, or copied for another node."""
         self.cluster_id_by_horizon: dict[int, str] = {}
-        """By the name of a frontier: the identity of the cluster in which it first took effect."""
+        """Maps each GC horizon to the ID of the cluster in which it first took effect."""
         self.joins_split_clusters = False
-        """True once an operator joins the clusters that a node says to be two."""
+        """If True, a simulated operator runs ``join`` whenever a node logs ``cluster-differs``."""
         self._by_address: dict[Address, SimNode] = {}
         self._connections = Connections(scheduler, self.feed, self.log)
         self.requests = Requests(
@@ -85,7 +85,7 @@ class Cluster:
         self._broken_exchange_count = 0
 
     def make_disk(self, name: str, digest_seed: int, rng: Random, view: DiskView | None = None) -> SimDisk:
-        """An empty disk for a new node. ``view``: what the ledger assumes that it holds."""
+        """Create an empty disk for a new node. ``view`` is its initial content in the disk oracle."""
         self.oracle.add_node(name, view)
         on_durable = partial(self.record_durable, name)
         return SimDisk(MemoryStore(digest_seed), self.scheduler, rng, self.injected, on_durable)
@@ -129,7 +129,7 @@ class Cluster:
         node.is_frozen = True
 
     def thaw(self, node: SimNode) -> None:
-        """Wake a frozen node, which then gets at once everything that arrived meanwhile."""
+        """Resume a frozen node and feed it all the inputs that arrived in the meantime."""
         if not node.is_frozen:
             return
         self.log(node, f"thaw, {len(node.backlog)} inputs behind")
@@ -141,14 +141,14 @@ class Cluster:
             self._perform_effects(node, node.replica)
 
     def excuse(self, node: SimNode, duration_us: int) -> None:
-        """Allow the node to answer clients late, or to refuse them, during a fault and shortly after it."""
+        """Exempt the node from availability checks during a fault, and for ``GRACE_US`` after it."""
         until_us = self.scheduler.now_us + duration_us + GRACE_US
         node.excused_until_us = max(node.excused_until_us, until_us)
         for operation in node.pending.values():
             operation.is_excused = True
 
     def _is_isolated(self, node: SimNode) -> bool:
-        """True if ``node`` and every other running node are cut off from each other."""
+        """Return True if ``node`` is partitioned from every other running node, in both directions."""
         return all(
             other is node
             or not other.is_up
@@ -209,7 +209,7 @@ class Cluster:
                 checker.on_serving(node.name, known)
 
     def _known_to(self, node: SimNode, replica: Replica) -> set[str]:
-        """The nodes that are members for ``node``, or its seeds."""
+        """Return the names of the members that ``node`` knows, and of its seeds."""
         members = {view.member.name for view in replica.members(node.now(self.scheduler.now_us))}
         return members | {self._by_address[seed].name for seed in node.seeds if seed in self._by_address}
 
@@ -230,7 +230,7 @@ class Cluster:
             self._join(node, Address(str(event.fields["peer"])))
 
     def _join(self, node: SimNode, address: Address) -> None:
-        """Make one cluster of two that have come from one, as ``kvgossip join`` does."""
+        """Merge the two halves of a cluster that has split, as ``kvgossip join`` does."""
         if {node.name, self._by_address[address].name}.isdisjoint(self.oracle.foreign_nodes):
             self.log(node, f"join {address}")
             self.scheduler.after(0, partial(self.feed, node, lambda replica, now: replica.join(address, now)))
@@ -318,7 +318,7 @@ class Cluster:
             return
         if not self._connections.is_open(sender, receiver):
             if not sender.is_up:
-                return  # a frame of a process that is gone, on a connection that is gone
+                return  # the sender has crashed, and its connection is closed
             self._connections.open(sender, receiver)
         self.trace.record(self.scheduler.now_us, receiver.name, f"receive from {sender.name}", data)
         self.feed(receiver, partial(self._receive, sender, receiver, data))
@@ -335,15 +335,15 @@ class Cluster:
             for checker in self.checkers:
                 checker.on_forwarding_suppressed(receiver.name, sender.name, push.confirmation, live)
 
-    # -- looking
+    # -- inspection
 
     @property
     def broken_exchange_count(self) -> int:
-        """Exchanges that ended before they were complete, over all starts of all nodes."""
+        """The number of aborted anti-entropy exchanges on all nodes, including before restarts."""
         return self._broken_exchange_count + sum(map(_broken_exchanges, self.nodes))
 
     def states(self) -> list[NodeState]:
-        """What each running node answers to a status request and to reads of all keys."""
+        """Return the status and all readable entries of each running node."""
         states = []
         for node in self.up_nodes():
             status = node.running.status()
@@ -357,7 +357,7 @@ class Cluster:
         return states
 
     def clock_samples(self) -> list[ClockSample]:
-        """How wrong the wall clock of each running node is, and what the node makes of it."""
+        """Return the wall-clock error and correction of each running node."""
         now_us = self.scheduler.now_us
         samples = []
         for node in self.up_nodes():
@@ -376,19 +376,19 @@ class Cluster:
         return samples
 
     def check_invariants(self) -> None:
-        """Check all that has invariants. That takes a scan of each store."""
+        """Check the invariants of all replicas, stores and clocks. This scans every store."""
         self.check_components()
         for node in self.up_nodes():
             node.disk.store.check_invariants()
         self.check_clocks()
 
     def check_components(self) -> None:
-        """Check the machines of all nodes, which costs little."""
+        """Check only the in-memory invariants of the replicas, which is cheap."""
         for node in self.up_nodes():
             node.running.check_invariants()
 
     def check_clocks(self) -> None:
-        """Let the checkers compare them. To be called whenever one was set."""
+        """Pass a sample of all clocks to the checkers. Call this after changing any clock."""
         samples = self.clock_samples()
         for checker in self.checkers:
             checker.on_clocks_sampled(samples)

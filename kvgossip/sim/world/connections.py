@@ -1,8 +1,8 @@
-"""Connections between simulated nodes: opened when a frame needs one, closed when either process ends.
+"""Connections between simulated nodes, opened on demand and closed when either process ends.
 
-As over TCP, both replicas get ``handle_connected`` when a connection opens. If a peer cannot be reached, the
-sender gets ``handle_send_failed``: at once if the host refuses, after a time-out if the link is cut. It gets
-one call for all frames that waited, and the connection is closed.
+As with TCP, both replicas get ``handle_connected`` when a connection opens. If a peer is unreachable, the
+sender gets ``handle_send_failed``: immediately if the connection is refused, or after a timeout during a
+partition. One call covers all pending frames, and closes the connection.
 """
 
 from collections.abc import Callable
@@ -22,14 +22,14 @@ Pair = tuple[str, str]
 
 
 class Connections:
-    """All connections of a cluster. ``feed`` gives a node an input, ``note`` writes the trace."""
+    """All connections of a cluster. ``feed`` gives a node an input; ``log`` writes to the trace."""
 
     def __init__(self, scheduler: Scheduler, feed: Feed, log: Log) -> None:
         self._scheduler = scheduler
         self._feed = feed
         self._log = log
         self._open: dict[Pair, tuple[int, int]] = {}
-        """By the sorted names of both ends: which start of each the connection belongs to."""
+        """Maps each sorted pair of node names to their start counts when the connection opened."""
         self._failing: set[Pair] = set()
         """(from, to) of links whose failure will be reported soon."""
 
@@ -50,7 +50,7 @@ class Connections:
         self._fail_later(sender, receiver, REFUSED_US)
 
     def time_out(self, sender: SimNode, receiver: SimNode) -> None:
-        """Nothing comes back from ``receiver``, not even a refusal: the sender waits for its time-out."""
+        """Fail the send after a timeout, because ``receiver`` is unreachable."""
         self._fail_later(sender, receiver, CONNECT_TIMEOUT_US)
 
     def _fail_later(self, sender: SimNode, receiver: SimNode, delay_us: int) -> None:

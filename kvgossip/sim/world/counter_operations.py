@@ -1,7 +1,8 @@
-"""What clients add up: numbers, members of sets and fields of maps, and what they did to them.
+"""Records client operations on counters, set members and map fields.
 
-These keys are judged apart from registers. A change to one is known by its name, and by all that its node had
-seen when it decided. So a judge knows which adds a PUT or DELETE has taken away, without asking the entries.
+These keys are checked separately from registers. Each operation records its dot and the node clock at the
+time of the write. From those, a checker can tell which increments a PUT or DELETE observed and removed,
+without trusting the stored entries.
 """
 
 from dataclasses import dataclass
@@ -13,12 +14,12 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.node.interface.results import RejectReason
 
 COUNTER_PREFIX = b"\1sum/"
-"""How the ``kv`` keys begin that clients add to."""
+"""The prefix of the ``kv`` keys that clients increment."""
 _LAST_REGISTER = int(Kind.MV)
 
 
 def is_non_register(key: Key) -> bool:
-    """True for a key that is no register."""
+    """Return True for a counter, and for any key whose kind is neither ``kv`` nor ``mv``."""
     return key[0] > _LAST_REGISTER or key.startswith(COUNTER_PREFIX)
 
 
@@ -31,19 +32,19 @@ class Op(Enum):
 
 @dataclass(slots=True, eq=False)
 class CounterOperation:
-    """One request of a client. ``value`` is what it adds or puts, or when a set expires."""
+    """A client request. ``value`` is the increment, the new value, or the expiry time of a set."""
 
     key: Key
     op: Op
     value: int
     dot: Dot
-    """The name that its node gave it."""
+    """The dot that the node assigned to the operation."""
     seen: NodeClock
-    """What its node had seen, staged writes included."""
+    """The node clock at that time, including staged writes."""
     rejection: RejectReason | None = None
     was_noop: bool = False
 
     @property
     def may_be_applied(self) -> bool:
-        """False if its node has said that it did nothing."""
+        """False if the node reported that the operation had no effect."""
         return not self.was_noop and self.rejection in (None, RejectReason.OUTCOME_UNKNOWN)

@@ -1,17 +1,17 @@
-"""The simulated disk of one node: commits take time, can fail, and a crash decides what was kept.
+"""A simulated disk, on which commits take time, can fail, and may be lost in a crash.
 
-A commit goes through the states of a write-ahead log: *staged* in the process, *cached* by the operating
-system, *durable* once its sync has ended, and only later *reported*. So a batch may be safe before the
-replica knows it, and for a while a power loss may destroy what a kill cannot:
+A commit passes through the states of a write-ahead log: *staged* in the process, *cached* by the operating
+system, *durable* after its sync, and only then *reported*. A batch can therefore be durable before the
+replica knows it, and a power loss can destroy a batch that would survive a kill:
 
-    state       kill                power loss
-    staged      lost                lost
-    cached      kept                the seed decides
-    durable     kept                kept
-    doubtful    the seed decides    the seed decides      (its sync failed: outcome unknown)
+    state       kill        power loss
+    staged      lost        lost
+    cached      kept        random
+    durable     kept        kept
+    in doubt    random      random        (the sync failed, so the outcome is unknown)
 
-There is one batch at a time. So the batches that survive are always the first ones written, and all
-acknowledged ones are among them.
+Only one batch is in flight at a time. The surviving batches are thus a prefix of those written, and include
+all acknowledged ones.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ _ERRORS: dict[Fault, StoreError] = {
 
 
 SYNC_US = (100, 3 * MS)
-"""How long a healthy disk takes."""
+"""The range of sync latencies on a healthy disk."""
 
 
 class _CommitState(Enum):
@@ -59,7 +59,7 @@ class _PendingCommit:
 
 
 class SimDisk:
-    """A disk around a ``MemoryStore``. ``on_durable`` gets each batch once nothing can undo it any more."""
+    """Wraps a ``MemoryStore``, and calls ``on_durable`` with each batch that becomes durable."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class SimDisk:
         self._injected = injected
         self._on_durable = on_durable
         self.has_lost_rows = False
-        """True after damage, until the node that was told of it has stored something."""
+        """True from data loss until the restarted node makes its first durable commit."""
         self._pending: _PendingCommit | None = None
 
     @property
@@ -142,9 +142,7 @@ class SimDisk:
     def _report(self, pending: _PendingCommit) -> None:
         if pending is not self._pending:
             return
-        if (
-            pending.state is not _CommitState.IN_DOUBT
-        ):  # only the next start shows whether a doubtful one was kept
+        if pending.state is not _CommitState.IN_DOUBT:  # a commit in doubt is resolved only by a restart
             self._pending = None
         pending.report(pending.error)
 

@@ -1,13 +1,13 @@
-"""The ledger: what every disk holds, as the simulator saw it written.
+"""The disk oracle: an independent record of what is durable on every simulated disk.
 
-The ledger does not ask replicas what they hold: it reads their batches as they become durable. So it always
-knows the durable rows and the durable clock of each node. For each dot it knows the write that the dot names,
-and whether that has become durable at the node that issued it.
+The oracle never queries a replica. It reads each batch as it becomes durable, so it always knows the durable
+rows and node clock of every node. It also maps each dot to its write, and knows whether that write is durable
+on the node that issued it.
 
-If an operator replaces a disk (``replace``), what no other disk covers is *erased*.
+When an operator replaces a disk (``replace``), writes that no other disk covers are *erased*.
 
-Tombstones that nodes have removed for good are *forgotten*. To most checkers they are still there
-(``with_forgotten``), because what they deleted must stay deleted.
+The oracle remembers tombstones that nodes have garbage-collected. Most checkers treat them as still present
+(``with_collected``), because deleted data must stay deleted.
 """
 
 from collections.abc import Iterable, Sequence
@@ -32,16 +32,19 @@ from kvgossip.sim.world.registers import Register, as_register, merge_registers
 from kvgossip.store.interface import Batch
 
 CLOCK_RECORD, REST_RECORD = "clock", "clock-rest"
-"""The names of the node clock among a store's records: what has changed, and the rest."""
+"""Metadata keys of the two parts of the node clock: recently changed writers, and the rest."""
 NEVER_MS = 1 << 60
 UNINDEXED_RECORD = "unindexed"
-"""The name of the record that says which rows a node has not looked at yet."""
+"""Metadata key that records which rows a node has not indexed yet."""
 HINT_RECORD = "clock-correction"
-"""The name of the last correction of the wall clock among them."""
+"""Metadata key of the last wall-clock correction."""
 
 
 class RowChange(NamedTuple):
-    """A row that was written. ``old`` and ``new`` include what was forgotten of its key."""
+    """A written row. ``old`` and ``new`` are merged with the key's collected tombstones.
+
+    ``replaced`` and ``written`` are the same two entries exactly as stored.
+    """
 
     key: Key
     old: Register | None
@@ -51,14 +54,14 @@ class RowChange(NamedTuple):
 
 
 class Removal(NamedTuple):
-    """A row that was removed for good."""
+    """A row that was physically removed."""
 
     key: Key
     old: Register
 
 
 class DurableBatch(NamedTuple):
-    """What one batch changed on one disk."""
+    """The changes that one batch made to one disk."""
 
     node: str
     changes: list[RowChange]
@@ -66,47 +69,47 @@ class DurableBatch(NamedTuple):
     old_clock: NodeClock
     new_clock: NodeClock
     history: Sequence[tuple[Key, LwwRegister | None]] = ()
-    """The rows of the history that were written or, with None, removed."""
+    """The version-history rows that were written, or removed (None)."""
 
 
 class DiskOracle:
-    """The disks by the name of their node, and the writes by dot."""
+    """Tracks the contents of each node's disk, and every durable write by its dot."""
 
     def __init__(self) -> None:
         self.zones: dict[str, str] = {}
         """The zone of each node; empty in a run without zones."""
         self.disks: dict[str, DiskView] = {}
         self.writes: dict[Dot, DiskWrite] = {}
-        """As they first became durable at the node that issued them."""
+        """Each write as it first became durable on the node that issued it."""
         self.erased: set[Dot] = set()
-        """Dots that no clock needs to cover: they were erased."""
+        """Dots that were lost with a disk, and that no node clock has to cover."""
         self.foreign_nodes: set[str] = set()
-        """Nodes at whose address another cluster has its first node now."""
+        """Nodes whose address is currently used by the first node of another cluster."""
         self.foreign_writers: set[ReplicaId] = set()
         """The ids under which other clusters write."""
         self.undecided: set[str] = set()
-        """Strangers that may join either cluster."""
+        """Foreign nodes that may join either cluster."""
         self.undecided_writers: set[ReplicaId] = set()
         self.collected_tombstones: dict[Key, Register] = {}
-        """The tombstones that were removed for good, merged."""
+        """The merge of all garbage-collected tombstones of each key."""
         self._removed: dict[Key, list[tuple[Register, NodeClock]]] = {}
-        """Each tombstone that was removed, in order, and what the nodes had seen that removed it."""
+        """Each collected tombstone in order, with the joined clocks of the nodes that collected it."""
         self._by_key: dict[Key, list[DiskWrite]] = {}
         self._writers: dict[ReplicaId, str] = {}
         self._issued = NodeClock()
         """Every dot that was ever durable at its issuer."""
         self._entries: dict[tuple[Key, bytes], Register] = {}
         self.counter_stamps: dict[Dot, Stamp] = {}
-        """The stamps of the PUTs and DELETEs of keys that are no registers."""
+        """The timestamps of PUTs and DELETEs on non-register keys."""
         self.collected: dict[Key, list[tuple[Entry, NodeClock]]] = {}
-        """Each row of such a key that was removed for good, and what its disk had seen before."""
+        """Each collected row of a non-register key, with its disk's node clock before the removal."""
 
     def add_node(self, node: str, disk: DiskView | None = None) -> None:
         """Register a new node. ``disk``: what its disk holds, from ``copy_disk``; None if it is empty."""
         self.disks[node] = disk or DiskView()
 
     def record_writer(self, writer: ReplicaId, node: str) -> None:
-        """Note that ``node`` issues dots under the id ``writer``."""
+        """Record that ``node`` issues dots under the ID ``writer``."""
         self._writers.setdefault(writer, node)
         if node in self.undecided:
             self.undecided_writers.add(writer)
@@ -125,7 +128,7 @@ class DiskOracle:
         return entry
 
     def apply(self, node: str, batch: Batch) -> DurableBatch:
-        """Note that ``batch`` has become durable at ``node``. Returns what it changed."""
+        """Record that ``batch`` has become durable on ``node``, and return its changes."""
         disk = self.disks[node]
         changes, removals, history = [], [], []
         for change in batch.changes:
@@ -176,7 +179,6 @@ class DiskOracle:
         return DurableBatch(node, changes, removals, old_clock, disk.clock, history)
 
     def _apply_non_register(self, disk: DiskView, key: Key, data: bytes | None, digest: int | None) -> None:
-        """Note a row of a key that is no register."""
         if data is None or digest is None:
             removed = disk.non_registers.pop(key)
             disk.collected[key] = (*disk.collected.get(key, ()), removed)
@@ -209,49 +211,49 @@ class DiskOracle:
             else:
                 removed.append((old, seen))
 
-    # -- questions
+    # -- queries
 
     def with_collected(self, key: Key, entry: Register | None) -> Register | None:
-        """An entry merged with the forgotten tombstones of its key."""
+        """Return ``entry`` merged with the garbage-collected tombstones of its key."""
         collected = self.collected_tombstones.get(key)
         return (
             entry if collected is None else collected if entry is None else merge_registers(entry, collected)
         )
 
     def is_collected(self, key: Key, entry: Register) -> bool:
-        """True if this tombstone, or a later one of its key, was forgotten."""
+        """Return True if this tombstone, or a later one of the same key, was garbage-collected."""
         collected = self.collected_tombstones.get(key)
         return collected is not None and merge_registers(collected, entry) is collected
 
     def row(self, node: str, key: Key) -> Register | None:
-        """What the disk of ``node`` holds of ``key``, with what was forgotten."""
+        """Return the durable entry of ``key`` on ``node``, merged with collected tombstones."""
         return self.with_collected(key, self.disks[node].rows.get(key))
 
     def is_missing(self, node: str, key: Key) -> bool:
-        """True if the disk of ``node`` has no row of ``key``, of whatever kind, and none was forgotten."""
+        """Return True if ``node`` has no durable row for ``key``, and none was ever collected."""
         if is_non_register(key):
             return key not in self.disks[node].non_registers and key not in self.collected
         return self.row(node, key) is None
 
     def was_unseen_at_gc(self, dot: Dot, earlier: DiskWrite) -> bool:
-        """True if those who deleted and forgot ``earlier`` had not seen the write ``dot`` of its key by then.
+        """Return True if the nodes that collected the tombstone of ``earlier`` had not seen ``dot``.
 
-        So ``dot`` counts as the later of the two, whatever their stamps say.
+        In that case ``dot`` counts as the later write of the key, regardless of timestamps.
         """
         for tombstone, seen in self._removed.get(earlier.key, ()):
             if contains_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
-                return not seen.covers(dot)  # the first one that took it along
+                return not seen.covers(dot)  # the first tombstone that superseded it decides
         return False
 
     def expired_value(self, write: DiskWrite) -> Value | None:
-        """The value of which ``write`` is the husk; None if it is none."""
+        """If ``write`` is the tombstone of an expired value, return that value."""
         value = self._stripped_value(write)
         return value if value is not None and value.expires_ms else None
 
     def is_recreated_tombstone(self, write: DiskWrite) -> bool:
-        """True if ``write`` is a tombstone in the place of a value whose delete was forgotten.
+        """Return True if ``write`` is a tombstone that stands in for an already collected delete.
 
-        A node makes one when it fetches that value from a peer that has missed the delete
+        A node creates one when it fetches the deleted value from a peer that missed the delete
         (``model/gc/resurrection.py``).
         """
         value = self._stripped_value(write)
@@ -283,21 +285,21 @@ class DiskOracle:
         """The dots that ``clock`` ought to cover and does not."""
         return [dot for dot in newly_covered_dots(clock, self._issued) if dot not in self.erased]
 
-    # -- disks that are replaced
+    # -- disk replacement
 
     def copy_disk(self, node: str) -> DiskView:
-        """What a backup or a clone of this disk holds."""
+        """Return a snapshot of the node's disk, for a backup or a clone."""
         return self.disks[node].copy()
 
     def replace(self, node: str, disk: DiskView | None) -> None:
-        """An operator has put a copy from ``copy_disk``, or an empty disk, in the place of this one."""
+        """Replace the node's disk with a snapshot from ``copy_disk``, or with an empty disk."""
         old, self.disks[node] = self.disks[node], disk or DiskView()
         self._mark_erased(newly_covered_dots(self.disks[node].clock, old.clock))
 
     def reset_node_clock(self, node: str) -> None:
-        """A node makes its clock of the rows that it has.
+        """Record that a node rebuilds its node clock from its surviving rows.
 
-        It may leave out single writes. No clock needs to cover these, unless another disk's does.
+        The rebuilt clock may omit some dots. They count as erased unless another disk covers them.
         """
         disk = self.disks[node]
         dots = newly_covered_dots(NodeClock(), disk.clock)
@@ -305,17 +307,17 @@ class DiskOracle:
         self._mark_erased(dots)
 
     def _mark_erased(self, dots: Iterable[Dot]) -> None:
-        """Those of ``dots`` that no disk's clock covers are gone."""
+        """Mark each of ``dots`` as erased, unless the node clock of some disk covers it."""
         clocks = [disk.clock for disk in self.disks.values()]
         self.erased |= {dot for dot in dots if not any(clock.covers(dot) for clock in clocks)}
 
     def is_stored(self, operation: ClientWrite) -> bool:
-        """True if some disk holds the effect of an answered operation."""
+        """Return True if some disk has the effect of an acknowledged operation."""
         return any(disk.clock.covers(operation.dot) for disk in self.disks.values())
 
 
 def combine_clock_records(rest: NodeClock, changed: NodeClock) -> NodeClock:
-    """The node clock of which a disk has two records."""
+    """Assemble a node clock from its two metadata records."""
     return NodeClock({**rest.ranges, **changed.ranges})
 
 

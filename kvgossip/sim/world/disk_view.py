@@ -1,4 +1,4 @@
-"""One disk as the ledger sees it, and the writes that an entry shows."""
+"""The disk oracle's model of a single disk, and of the writes stored on it."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
@@ -17,7 +17,10 @@ from kvgossip.sim.world.registers import Register
 
 
 class DiskWrite(NamedTuple):
-    """The write that a dot names. ``cover``: that of the row which first made it durable; None for ``kv``."""
+    """The write that a dot identifies.
+
+    ``version_vector`` comes from the row that first made the write durable. It is None for a ``kv`` key.
+    """
 
     dot: Dot
     key: Key
@@ -32,31 +35,31 @@ class DiskWrite(NamedTuple):
 
 @dataclass(slots=True)
 class DiskView:
-    """What one disk holds at present, and what was ever durable on it."""
+    """The current contents of a disk, and the digests of everything that was ever durable on it."""
 
     rows: dict[Key, Register] = field(default_factory=dict)
     non_registers: dict[Key, Entry] = field(default_factory=dict)
-    """The rows of keys that are no registers."""
+    """The rows of counters, collections and other non-register keys."""
     collected: dict[Key, tuple[Entry, ...]] = field(default_factory=dict)
-    """Those of these rows that were removed here for good."""
+    """The non-register rows that were garbage-collected on this disk."""
     clock: NodeClock = field(default_factory=NodeClock)
     clock_rest: NodeClock = field(default_factory=NodeClock)
-    """What the record of the rest has (``node/write_path/clock_record.py``)."""
+    """The rarely rewritten part of the node clock (``node/write_path/clock_record.py``)."""
     digests: set[tuple[Key, int]] = field(default_factory=set)
-    """Of every row that was ever durable here."""
+    """The digest of every row that was ever durable on this disk."""
     row_digests: dict[Key, int] = field(default_factory=dict)
     root: int = 0
     roots: set[int] = field(default_factory=lambda: {0})
-    """Of every state that was ever durable here."""
+    """The Merkle root of every state that was ever durable on this disk."""
     acked: set[int] = field(default_factory=set)
     """The numbers of the operations that were acknowledged on this disk, or on the one it is a copy of."""
     is_rebuilding_clock: bool = False
-    """True while the clock may lack dots of rows that are there, because some were lost."""
+    """True during the rebuild after data loss, when the clock may not yet cover all stored rows."""
     has_clock_hint: bool = False
-    """True if the disk has a record for the next start that the wall clock was wrong."""
+    """True if the disk stores a wall-clock correction for the next start."""
 
     def drop_rows(self, keys: Iterable[Key]) -> None:
-        """The disk has lost these rows. The clock speaks for those that are left."""
+        """Drop the rows of ``keys``, and reduce the node clock to the dots of the surviving rows."""
         for key in keys:
             del (self.rows if key in self.rows else self.non_registers)[key]
             self.root = (self.root - self.row_digests.pop(key)) & DIGEST_MASK
@@ -66,7 +69,7 @@ class DiskView:
         self.acked.clear()
 
     def reset_node_clock(self) -> None:
-        """From now on the node makes its clock of the rows that it finds."""
+        """Clear the node clock, which the node then rebuilds from its rows."""
         self.clock = self.clock_rest = NodeClock()
         self.is_rebuilding_clock = True
 
@@ -84,7 +87,7 @@ class DiskView:
 
 
 def writes_in(key: Key, entry: Register) -> list[DiskWrite]:
-    """The writes whose effect an entry shows."""
+    """Return the writes that ``entry`` contains."""
     if isinstance(entry, LwwRegister):
         return [DiskWrite(entry.dot, key, entry.stamp, entry.value, None)]
     return [DiskWrite(s.dot, key, s.stamp, s.value, entry.version_vector) for s in entry.siblings]

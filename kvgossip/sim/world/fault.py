@@ -1,7 +1,7 @@
-"""The kinds of fault, and how often each was really injected.
+"""The kinds of fault that the simulator injects, and a counter for them.
 
-A fault that was scheduled and did nothing proves nothing, so each is counted where it takes effect: a frame
-lost, a batch refused, a clock moved.
+A scheduled fault that had no effect tests nothing. Faults are therefore counted where they take effect: when
+a frame is lost, a batch is rejected or a clock is moved.
 """
 
 from collections import Counter
@@ -9,7 +9,7 @@ from enum import Enum
 
 
 class Fault(Enum):
-    """What can go wrong in a simulated world. The values are what reports print."""
+    """A kind of fault. The values appear in traces and reports."""
 
     LOSS = "loss"
     DELAY = "delay"
@@ -44,17 +44,20 @@ class Fault(Enum):
     RESTORE = "restore"
     CLONE = "clone"
     ADDRESS_TAKEOVER = "usurp"
-    """The first node of another cluster runs at the address of a node that is gone, until that comes back."""
+    """The first node of another cluster uses the address of a stopped node, until that node returns."""
     BETWEEN_CLUSTERS = "between-clusters"
-    """Beside that other cluster, a new node gets seeds in both, or one from a backup gets a seed there."""
+    """During an address takeover, a new or restored node is given a seed in the other cluster.
+
+    A new node has seeds in both clusters.
+    """
     DAMAGE = "damage"
-    """A directory has lost rows, and the next start knows it."""
+    """A data directory loses rows, and the node detects the loss at its next start."""
     FORGET = "forget"
-    """A node is away until the others have forgotten it, and comes back with its old directory."""
+    """A node stays down until the others remove it, and then returns with its old data directory."""
     LEAVE = "leave"
     JOIN = "join"
     PARTIAL_HEAL = "siege"
-    """Faults around and within a connected core that last while it converges: see ``sim/faults/partial_heal.py``."""
+    """Faults that persist while a connected core must converge (``sim/faults/partial_heal.py``)."""
 
 
 FaultCounts = Counter[Fault]

@@ -1,4 +1,4 @@
-"""What a frame shows of its sender's data: entries, digests, clocks, roots and dots."""
+"""Extracts the data that a frame reveals: entries, digests, node clocks, Merkle roots and dots."""
 
 from dataclasses import dataclass
 
@@ -15,7 +15,7 @@ from kvgossip.wire.codec import decode
 
 @dataclass(frozen=True, slots=True)
 class FrameContents:
-    """What one frame shows of its sender's data. All of it must have been committed before."""
+    """The sender's data in one frame. All of it must be durable before the frame is sent."""
 
     name: str
     entries: tuple[tuple[Key, Register], ...] = ()
@@ -23,9 +23,9 @@ class FrameContents:
     clocks: tuple[NodeClock, ...] = ()
     roots: tuple[int, ...] = ()
     dots: tuple[Dot, ...] = ()
-    """Dots whose effect the sender says it holds."""
+    """Dots that the sender claims to have applied."""
     referenced_dots: tuple[Dot, ...] = ()
-    """Dots that the sender says exist."""
+    """Dots that the sender only claims to exist."""
     rumor_response: messages.RumorAnswer | None = None
     relay_to: tuple[str, ...] = ()
     """The zones to which the receiver is asked to forward the entries."""

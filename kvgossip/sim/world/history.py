@@ -1,10 +1,11 @@
-"""The history of a run: every operation and every read, as clients saw them.
+"""The history of a run: every client write, with the outcome that the client observed.
 
-What a client knows of a write is its answer: *acknowledged* (it must survive), *refused* (it must never be
-seen), or *unknown* (the node died, or its disk did: it may have happened or not). Nearly every body is
-unique, so a value names the operation that wrote it; a few are written again and again. An acknowledged write
-is *erased* if an operator replaced the last disk that held it: it may be seen again (from a backup, or a
-frame under way), or never.
+A write is *acknowledged* (it must survive), *rejected* (it must never become visible), or *unknown* (the node
+or its disk failed, so it may or may not have been applied). An acknowledged write becomes *erased* when an
+operator replaces the last disk that stored it. It may then reappear from a backup or an in-flight frame, but
+need not.
+
+Almost all bodies are unique, so a value identifies the operation that wrote it. A few are written repeatedly.
 """
 
 from collections import defaultdict
@@ -24,7 +25,7 @@ from kvgossip.sim.world.registers import Register
 
 
 class WriteOutcome(Enum):
-    """What the client knows. ``PENDING`` becomes one of the others."""
+    """The outcome of a write as its client knows it. Every write starts as ``PENDING``."""
 
     PENDING = "pending"
     ACKED = "acknowledged"
@@ -34,7 +35,7 @@ class WriteOutcome(Enum):
 
 
 ObservedValues = frozenset[tuple[bytes, str]]
-"""Bodies and content types."""
+"""A set of (body, content type) pairs."""
 
 
 @dataclass(slots=True, eq=False)
@@ -46,27 +47,27 @@ class ClientWrite:
     key: Key
     value: Value | None
     context: VersionVector | None
-    """What the client sent: None for a write without a context."""
+    """The causal context that the client sent, if any."""
     before: Register | None
-    """What a read at the same node showed at the moment of the call."""
+    """The entry that a read on the same node returned at invocation."""
     invoked_us: int
     condition: Condition | None = None
-    """What the client demanded of the version that it replaces."""
+    """The precondition of a conditional write."""
     observed: ObservedValues = frozenset()
-    """The values of this key that the client had been shown, or had written, when it got ``context``."""
+    """The values of this key that the client had read or written when it obtained ``context``."""
     version_before: str | None = None
-    """The version that the disk held at the moment of the call."""
+    """The version on the node's disk at invocation."""
     outcome: WriteOutcome = WriteOutcome.PENDING
     completed_us: int | None = None
     written: Written | None = None
-    """The answer, if ``outcome`` is ``ACKED`` or ``ERASED``."""
+    """The response, if ``outcome`` is ``ACKED`` or ``ERASED``."""
     rejection: RejectReason | None = None
     returned_context: VersionVector | None = None
-    """The context that a refusal returned."""
+    """The causal context that came with a rejection."""
     is_excused: bool = False
-    """Its node was down, frozen, starting, or had a bad disk while it waited."""
+    """True if the node was down, frozen, starting or had a disk fault while the write was pending."""
     is_isolated: bool = False
-    """Its node could reach no other node when it was invoked."""
+    """True if the node could reach no other node at invocation."""
 
     @property
     def is_delete(self) -> bool:
@@ -74,7 +75,7 @@ class ClientWrite:
 
     @property
     def is_blind_delete(self) -> bool:
-        """True for a delete without a context: of an ``mv`` key it deletes whatever its node holds."""
+        """True for a delete without a context, which removes all siblings that its node stores."""
         return self.value is None and self.context is None
 
     @property
@@ -99,14 +100,14 @@ class ClientWrite:
 
 
 class History:
-    """All operations, and where to find one: by key, by dot, by body."""
+    """All client writes of a run, indexed by key, dot and body."""
 
     def __init__(self, wall_ms: Callable[[], int] = lambda: 0) -> None:
-        """``wall_ms``: what a correct wall clock shows."""
+        """``wall_ms`` returns the true wall-clock time."""
         self.wall_ms = wall_ms
         self.operations: list[ClientWrite] = []
         self.counter_operations: list[CounterOperation] = []
-        """Of keys that are no registers."""
+        """The operations on non-register keys."""
         self.read_count = 0
         self._by_key: defaultdict[Key, list[ClientWrite]] = defaultdict(list)
         self._by_dot: defaultdict[Dot, list[ClientWrite]] = defaultdict(list)
@@ -132,15 +133,15 @@ class History:
         operation.rejection, operation.returned_context = rejected.reason, rejected.context
 
     def mark_unknown(self, operation: ClientWrite) -> None:
-        """The node died before it answered."""
+        """Record that the node crashed before it responded."""
         operation.outcome = WriteOutcome.UNKNOWN
 
     def mark_erased(self, operation: ClientWrite) -> None:
-        """The last disk that held it is gone."""
+        """Record that the last disk that stored the write is gone."""
         operation.outcome = WriteOutcome.ERASED
 
     def of_key(self, key: Key) -> list[ClientWrite]:
-        """In order of invocation."""
+        """Return the operations on ``key``, in order of invocation."""
         return self._by_key.get(key, [])
 
     def of_dot(self, dot: Dot) -> list[ClientWrite]:

@@ -1,8 +1,8 @@
-"""Whole replicas in one process, where frames and commits take no time.
+"""A cluster of complete replicas in which frames and commits take no time.
 
-``cluster.py`` simulates latency, disks and crashes, and picks the faults at random. This cluster is for
-scripted experiments: the caller moves the clock, and decides in ``passes`` which frames are lost. Frames are
-delivered in the order in which they were sent, and two nodes connect at their first frame.
+``sim/world/cluster.py`` simulates latency, disks and crashes for randomized runs. This cluster is for
+scripted experiments: the caller advances the clock, and overrides ``should_deliver`` to drop frames. Frames
+arrive in the order in which they were sent, and two nodes connect on their first frame.
 """
 
 from collections import deque
@@ -22,7 +22,7 @@ from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
 WALL_MS = 1_700_000_000_000
-"""What a correct wall clock shows when the cluster starts."""
+"""The true wall-clock time when the cluster starts."""
 
 
 @dataclass(eq=False, slots=True)
@@ -123,7 +123,7 @@ class InstantCluster:
             self.perform(node)
 
     def receive(self, sender: InstantNode, to: InstantNode, frame: bytes) -> None:
-        """Hand one frame to a node, without asking ``passes``. Its replies wait for ``deliver``."""
+        """Hand one frame to a node, bypassing ``should_deliver``. Its replies wait for ``deliver``."""
         to.replica.receive(sender.address, frame, self.now(to))
         self.perform(to)
 

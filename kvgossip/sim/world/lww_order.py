@@ -1,7 +1,7 @@
-"""The order of ``kv`` writes, written down a second time.
+"""An independent implementation of the last-write-wins order, for the checkers.
 
-The checkers must not ask the code under test which of two writes wins, so this repeats docs/PROTOCOL.md in
-its own words: stamp, then replica id, then tombstone over value, then the value's bytes.
+Checkers must not rely on the code under test to decide which write wins. This module follows
+docs/PROTOCOL.md: timestamp, then writer ID, then tombstone over value, then the bytes of the value.
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -14,7 +14,7 @@ Rank = tuple[int, int, bool, bytes, str, int, int]
 
 
 def kv_rank(dot: Dot, stamp: Stamp, value: Value | None) -> Rank:
-    """Greater wins."""
+    """Return the sort key of a write. The greater rank wins."""
     body = Value(b"") if value is None else value
     return (stamp, dot.writer, value is None, body.body, body.content_type, body.expires_ms, dot.counter)
 
@@ -29,10 +29,10 @@ def has_regressed(old: Register | None, new: LwwRegister) -> bool:
 
 
 def contains_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value: Value | None) -> bool:
-    """True if ``entry`` shows the effect of this write of its key, or of something that came after it.
+    """Return True if ``entry`` contains this write or a later one.
 
-    For ``mv`` keys this only checks that the cover has the dot. ``Causality`` judges whether the write was
-    rightly superseded.
+    For ``mv`` keys, this checks only that the version vector covers the dot. ``Causality`` decides whether
+    the write was legitimately superseded.
     """
     if entry is None:
         return False

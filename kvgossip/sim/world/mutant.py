@@ -1,4 +1,4 @@
-"""A mutant: a fault of one line in the code under test, aimed at one promise."""
+"""Defines a mutant: a deliberate one-line bug that should violate one invariant."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,14 +10,14 @@ PACKAGE = Path(kvgossip.__file__).parent
 
 
 class MutantError(KvGossipError):
-    """The text that a mutant replaces is not there exactly once, or its run failed or did not end."""
+    """A mutant's target text does not occur exactly once, or its run failed or timed out."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """``old`` occurs once in ``path`` and becomes ``new``. ``promise``: the one that this should break.
+    """Replaces ``old``, which occurs once in ``path``, with ``new``. This should violate ``invariant``.
 
-    ``experiment``: the membership experiment that should catch it; None for runs of whole clusters.
+    ``experiment`` names the experiment that should catch the bug. It is None for full cluster simulations.
     """
 
     name: str
@@ -27,10 +27,10 @@ class Mutant:
     invariant: str
     experiment: str | None = None
     first_seed: int = 0
-    """Where the hunt begins. Not 0 for a fault that shows in very few seeds."""
+    """The first seed to try. It is nonzero for bugs that very few seeds expose."""
 
     def source(self) -> str:
-        """The file with the fault in it. Raises ``MutantError`` if the text is not there exactly once."""
+        """Return the mutated source. Raises ``MutantError`` unless ``old`` occurs exactly once."""
         source = (PACKAGE / self.path).read_text()
         count = source.count(self.old)
         if count != 1:

@@ -1,14 +1,14 @@
-"""The simulated network: carries the replicas' real bytes between addresses, late, twice, or not at all.
+"""A simulated network that delays, duplicates, reorders and drops the replicas' encoded frames.
 
-Frames on a link arrive in order, as on a connection, unless they are reordered on purpose. A *cut* link
-drops everything silently, even what was on its way, as an iptables DROP does. Cuts may overlap: each one is
-counted and undone separately.
+Frames on a link arrive in order, as on a TCP connection, unless reordering is injected. A partitioned link
+silently drops all frames, including those in flight, like an iptables DROP rule. Partitions may overlap, and
+each one is healed separately.
 
-Nodes may be placed in zones. All frames from one zone to another share one ``Line``, with its delay and its
-bandwidth. Bulk frames queue for it, and control frames overtake them, as in the send queue of a real link.
+Nodes may be placed in zones. All frames from one zone to another share a ``WanLink`` with its own delay and
+bandwidth. Bulk frames queue for it and control frames overtake them, as in the send queue of a real link.
 
-A *narrow* network is a fault. It limits the bytes per second of each link, or of each line between zones, and
-drops frames that would wait too long. When the fault ends, the frames that still wait are sent at once.
+The ``NARROW_LINK`` fault throttles each link, or each WAN link between zones, and drops frames that would
+wait too long. When the fault ends, the queued frames are sent immediately.
 """
 
 from collections import deque
@@ -34,11 +34,11 @@ OnFrame = Callable[[Address, Address, bytes, int | None], None]
 REPLAY_FRAMES_MAX = 1_000
 """Frames kept for replay."""
 QUEUE_WAIT_US_MAX = 4_000 * MS
-"""How long a frame may wait for a narrow link, or for a line between zones."""
+"""How long a frame may queue for a throttled link or a WAN link."""
 FUTURE_FRAMES = (b"\x01\x92\x7b\xc0", b"\x02\x92\x01\xc0", b"\x01\x93\xcc\xc8\x01\x90")
 """Message types 123 and 200 of this wire version, and a message of version 2."""
 DUPLICATE_DELAY_US_MAX = 5_000 * MS
-"""How late the copy of a frame can come: long after its exchange has ended or its sender has restarted."""
+"""A duplicate may arrive this late, long after its exchange ended or its sender restarted."""
 
 
 class _Host(Protocol):
@@ -53,25 +53,25 @@ def links_between(group: Iterable[_Host], others: Sequence[_Host]) -> list[Link]
 
 @dataclass(slots=True)
 class NetworkQuality:
-    """How bad the network is at present: probabilities for each frame, and times in microseconds."""
+    """Current network conditions. Probabilities are per frame, and times are in microseconds."""
 
     delay_us: tuple[int, int] = (100, 2 * MS)
     loss: float = 0.0
     duplication: float = 0.0
     reorder: float = 0.0
     tail: float = 0.0
-    """The share of frames with an extra delay, which has a Pareto distribution: rarely it is seconds."""
+    """The probability of an extra delay, which is Pareto-distributed and occasionally lasts seconds."""
     tail_us: tuple[int, int] = (20 * MS, 5_000 * MS)
-    """The least and the greatest extra delay."""
+    """The minimum and maximum extra delay."""
     replay: float = 0.0
-    """The share of frames after which an earlier frame of the run arrives once more."""
+    """The probability that sending a frame also replays an earlier frame."""
     later: frozenset[Address] = frozenset()
-    """Nodes of a later version: their messages have one more field than this version knows."""
+    """Nodes that imitate a later release by appending an unknown field to their messages."""
     bytes_per_s: int | None = None
 
 
 class WanLink(NamedTuple):
-    """What connects two zones, in each direction."""
+    """The delay and bandwidth between two zones, in each direction."""
 
     delay_us: int
     bytes_per_s: int
@@ -88,7 +88,7 @@ class _Frame(NamedTuple):
 class _ThrottledQueue:
     frames: deque[_Frame] = field(default_factory=deque)
     free_us: int = 0
-    """When the last of them will have been sent."""
+    """When the last queued frame will have been sent."""
 
 
 class SimNetwork:
@@ -110,15 +110,15 @@ class SimNetwork:
         self._injected = injected
         self._blocked: dict[Link, list[Fault]] = {}
         self._last_arrival_us: dict[tuple[Address, Address, bool], int] = {}
-        """The latest arrival on each link. Between zones, bulk frames (True) have an order of their own."""
+        """The latest arrival on each link. Between zones, bulk frames (True) are ordered separately."""
         self._throttled: dict[tuple[str, str], _ThrottledQueue] = {}
-        """By link, or by pair of zones."""
+        """The queue of each throttled link or pair of zones."""
         self._wan_free_us: dict[tuple[str, str], int] = {}
-        """When the line from one zone to another will have sent all that it was given."""
+        """When the WAN link from one zone to another becomes idle."""
         self._sent_frames: deque[tuple[Address, Address, bytes]] = deque(maxlen=REPLAY_FRAMES_MAX)
 
     def send(self, source: Address, target: Address, data: bytes, *, is_bulk: bool = False) -> bool:
-        """Take a frame. False if a cut or a full queue dropped it: a real sender learns it by a time-out."""
+        """Send a frame. Return False if a partition or full queue dropped it, which causes a timeout."""
         self.frame_count += 1
         self.byte_count += len(data)
         if self._is_dropped(source, target):
@@ -140,7 +140,7 @@ class SimNetwork:
         return False
 
     def unthrottle(self) -> None:
-        """End the fault of a narrow network, and send the frames that were waiting."""
+        """Remove the bandwidth limit and send the queued frames."""
         self.quality.bytes_per_s = None
         queues, self._throttled = self._throttled, {}
         for queue in queues.values():
@@ -148,13 +148,13 @@ class SimNetwork:
                 self._transmit(queue.frames.popleft())
 
     def partition(self, links: Sequence[Link], fault: Fault = Fault.PARTITION) -> Action:
-        """Returns the action that mends them."""
+        """Block ``links``, and return an action that heals them."""
         for link in links:
             self._blocked.setdefault(link, []).append(fault)
         return partial(self.heal, links, fault)
 
     def heal(self, links: Iterable[Link], fault: Fault) -> None:
-        """Undo one ``cut`` of the same links."""
+        """Undo one call of ``partition`` with the same links."""
         for link in links:
             faults = self._blocked[link]
             faults.remove(fault)
@@ -162,7 +162,6 @@ class SimNetwork:
                 del self._blocked[link]
 
     def blocked_links(self) -> list[Link]:
-        """All links that are cut, sorted."""
         return sorted(self._blocked)
 
     def is_blocked(self, source: Address, target: Address) -> bool:
@@ -198,7 +197,7 @@ class SimNetwork:
             self._schedule_arrival(source, target, data, self._scheduler.now_us + self._rng.randrange(2 * MS))
 
     def _enqueue(self, frame: _Frame, bytes_per_s: int) -> bool:
-        """Put a frame into the queue of a narrow link. False if there is no room for it."""
+        """Queue a frame on a throttled link. Return False if the queue is full."""
         queue = self._throttled.setdefault(
             self._zone_pair(frame) or (frame.source, frame.target), _ThrottledQueue()
         )
@@ -217,7 +216,7 @@ class SimNetwork:
             self._transmit(queue.frames.popleft())
 
     def _zone_pair(self, frame: _Frame) -> tuple[str, str] | None:
-        """The zones from which and to which a frame goes; None if it does not use a line."""
+        """Return the source and target zones of a frame, or None if it uses no WAN link."""
         if self.wan_link is None:
             return None
         zones = self.zones.get(frame.source, ""), self.zones.get(frame.target, "")
@@ -230,7 +229,7 @@ class SimNetwork:
         )
 
     def _send_over_wan(self, frame: _Frame, zones: tuple[str, str]) -> int:
-        """Send a frame over the line between two zones. Returns when it reaches the other end."""
+        """Send a frame between two zones, and return its arrival time."""
         assert self.wan_link is not None
         now_us, transmit_us = self._scheduler.now_us, len(frame.data) * SECOND // self.wan_link.bytes_per_s
         free_us = self._wan_free_us[zones] = max(now_us, self._wan_free_us.get(zones, 0)) + transmit_us
@@ -278,7 +277,7 @@ class SimNetwork:
 
 
 def _with_extra_field(frame: bytes) -> bytes:
-    """The same message as a later version might write it. News of members behind it stays as it is."""
+    """Append a field to the message, as a later release might. Piggybacked updates are unchanged."""
     message, updates = decode_frame(frame)
     packed: bytes = msgpack.packb((*all_fields(message), None))
     return frame[:1] + packed + (b"" if updates is None else encode(updates)[1:])

@@ -20,7 +20,7 @@ Input = Callable[[Replica, Now], None]
 
 @dataclass(slots=True, eq=False)
 class SimNode:
-    """What a node keeps over restarts, and the replica of its present start (None while it is down)."""
+    """A node's persistent state, and its current replica (None while the node is down)."""
 
     name: str
     address: Address
@@ -31,31 +31,31 @@ class SimNode:
     disk: SimDisk
     rng: Random
     display_name: str = ""
-    """What people call it, if not ``name``."""
+    """The name that the node advertises, if it differs from ``name``."""
     zone: str = ""
     replica: Replica | None = None
     start_count: int = 0
     is_started: bool = False
-    """True once the first commit of this start is done."""
+    """True once the first commit since the last start has completed."""
     is_bootstrapping: bool = False
-    """True while it must not serve, because it may lack what others hold."""
+    """True while the node must not serve clients, because it may be missing data."""
     bootstrap_state: tuple[bytes, bool, bool] | None = None
-    """The fields of the last ``CopyState`` that the checkers were given."""
+    """The fields of the last ``BootstrapState`` that was reported to the checkers."""
     deadline_ms: int | None = None
     """The replica's next deadline, by its monotonic clock."""
     timer_us: int | None = None
     """The moment for which the node's one timer is set."""
     pending: dict[int, ClientWrite] = field(default_factory=dict)
-    """Operations that clients wait for, by number."""
+    """Operations that await a response, by operation number."""
     tickets: dict[Ticket, list[ClientWrite]] = field(default_factory=dict)
-    """Those of them that the replica has accepted."""
+    """The pending operations that the replica has accepted."""
     on_next_commit: Action | None = None
     """Called once, when the next commit begins."""
     is_frozen: bool = False
     backlog: list[Input] = field(default_factory=list)
-    """What arrived while the node was frozen."""
+    """Inputs that arrived while the node was frozen."""
     excused_until_us: int = 0
-    """Until then the node may answer clients late, or refuse them."""
+    """Until this time, the node may respond late or reject requests."""
 
     @property
     def is_up(self) -> bool:
@@ -71,7 +71,7 @@ class SimNode:
         return self.clock.read(now_us)
 
     def open(self, now_us: int) -> Replica:
-        """Start the node on what its disk holds, with a new start number and a new random generator."""
+        """Start the node from its disk, with a new start number and a new random generator."""
         assert self.replica is None
         self.start_count += 1
         self.clock.restart(now_us, self.rng.randrange(1 << 40))
@@ -96,7 +96,7 @@ class SimNode:
         return self.replica
 
     def crash(self, *, is_power_loss: bool) -> list[ClientWrite]:
-        """End the process. Returns the operations that it has not answered."""
+        """Kill the process, and return the operations that were still pending."""
         self.disk.crash(is_power_loss=is_power_loss)
         self.replica = None
         self.is_started = self.is_frozen = self.is_bootstrapping = False

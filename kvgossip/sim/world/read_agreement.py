@@ -1,4 +1,4 @@
-"""Whether nodes would answer all reads alike.
+"""Checks whether all nodes return the same results for reads.
 
 Reads can agree before Merkle roots do, because a root also covers tombstones and expired values, which no
 client sees.
@@ -13,10 +13,10 @@ from kvgossip.sim.world.node import SimNode
 
 
 def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
-    """True if all of ``nodes`` that serve reads return the same values for every key.
+    """Return True if all serving nodes return the same values for every key.
 
-    All are read at ``wall_ms``, so that clock skew alone does not count as a difference. A node that is
-    catching up refuses reads, and is left out.
+    All nodes are read at ``wall_ms``, so that clock skew alone causes no difference. Bootstrapping nodes
+    reject reads, and are skipped.
     """
     serving = [node.replica for node in nodes if node.replica is not None and not node.is_bootstrapping]
     by_root = {replica.status().root: replica for replica in serving}

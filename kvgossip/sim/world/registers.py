@@ -1,6 +1,6 @@
-"""Registers: the entries of keys that clients write as a whole. The history of a run is of them.
+"""Type-narrowing helpers for LWW and multi-value registers, which most checkers work on.
 
-Numbers that clients add to, sets and maps are judged apart (``sim/world/counter_operations.py``).
+Counters, sets and maps are checked separately (``sim/world/counter_operations.py``).
 """
 
 from kvgossip.model.crdt.entry import Entry, merge_entries
@@ -11,11 +11,10 @@ Register = LwwRegister | MvRegister
 
 
 def as_register(entry: Entry) -> Register:
-    """The entry of a key that clients write as a whole."""
+    """Assert that ``entry`` is a register, and return it."""
     assert isinstance(entry, LwwRegister | MvRegister), "a client has added to a register"
     return entry
 
 
 def merge_registers(local: Register | None, remote: Register) -> Register:
-    """``merge_entries``, of registers."""
     return as_register(merge_entries(local, remote))

@@ -1,4 +1,4 @@
-"""Requests of clients: each write becomes an operation of the history, and the checkers judge each answer."""
+"""Submits client requests to nodes, records writes in the history and notifies the checkers."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -60,7 +60,7 @@ class Requests:
         self._is_isolated = is_isolated
         self._write_callbacks: dict[int, OnResponse] = {}
         self._result_callbacks: dict[tuple[SimNode, Ticket], Callable[[Any], None]] = {}
-        """Who gets the result of each request that is no operation of the history."""
+        """Callbacks for pending requests other than register writes."""
 
     def write(
         self,
@@ -73,14 +73,14 @@ class Requests:
         condition: Condition | None = None,
         observed: ObservedValues = frozenset(),
     ) -> ClientWrite:
-        """Send a running node a put, or a delete if ``value`` is None. ``on_answer`` is called once."""
+        """Send a put, or a delete if ``value`` is None, to a running node. Calls ``on_response`` once."""
         write = Write(key, value, context, condition or NO_CONDITION)
         return self.write_batch(node, [(write, observed)], on_response)[0]
 
     def write_batch(
         self, node: SimNode, writes: Sequence[tuple[Write, ObservedValues]], on_response: OnResponse
     ) -> list[ClientWrite]:
-        """Send several writes in one request. ``on_answer`` is called once for each."""
+        """Send several writes in one request. ``on_response`` is called once per write."""
         operations = [self._begin(node, write, observed, on_response) for write, observed in writes]
         self._feed(node, partial(self._invoke, node, operations, [write for write, _ in writes]))
         return operations
@@ -120,7 +120,7 @@ class Requests:
         return view
 
     def wall_ms(self, node: SimNode) -> int:
-        """The wall time that a node uses: its clock, corrected."""
+        """Return the node's corrected wall-clock time."""
         return node.running.wall_ms(node.now(self._scheduler.now_us))
 
     def check(self, node: SimNode, on_checked: OnChecked) -> None:
@@ -130,7 +130,7 @@ class Requests:
     def find_copies(
         self, node: SimNode, dot: Dot, goal: AckGoal | None, wait_ms: int, on_copies: OnCopies
     ) -> None:
-        """Ask a node that is up who has a write."""
+        """Query a running node for the replicas that store a write."""
         self._request(
             node, lambda replica, now: replica.find_copies(dot, now, goal=goal, wait_ms=wait_ms), on_copies
         )
@@ -146,7 +146,7 @@ class Requests:
         self._request(node, begin, lambda left: self._scheduler.after(0, partial(on_left, left)))
 
     def handle_done(self, node: SimNode, done: Done) -> None:
-        """Handle an answer of a node."""
+        """Dispatch a node's response to the request that is waiting for it."""
         on_result = self._result_callbacks.pop((node, done.ticket), None)
         if on_result is not None:
             on_result(done.result)
@@ -178,14 +178,13 @@ class Requests:
         self._reply(operation)
 
     def change(self, node: SimNode, change: Change, on_changed: OnChanged) -> None:
-        """Send a running node a change of a key that is no register. ``on_changed`` is called unless the node
-        dies."""
+        """Send an operation on a non-register key. Calls ``on_changed`` unless the node crashes."""
         self._feed(node, partial(self.begin_change, node, change, on_changed))
 
     def begin_change(
         self, node: SimNode, change: Change, on_changed: OnChanged, replica: Replica, now: Now
     ) -> None:
-        """The same, once the request has arrived."""
+        """Submit such an operation directly to the replica, after the request has reached the node."""
 
         def unpack(result: WriteOutcomes) -> None:
             (outcome,) = result.per_change
@@ -196,12 +195,12 @@ class Requests:
         self._result_callbacks[node, replica.write([change], now)] = unpack
 
     def drop_tickets(self, node: SimNode) -> None:
-        """The node has died, and its next start numbers its answers anew."""
+        """Drop the callbacks of a crashed node, which will reuse ticket numbers after its restart."""
         for ticket in [name for name in self._result_callbacks if name[0] is node]:
             del self._result_callbacks[ticket]
 
     def abandon(self, operation: ClientWrite) -> None:
-        """End an operation whose node died before it answered."""
+        """Complete an operation with an unknown outcome, because its node crashed."""
         self._history.mark_unknown(operation)
         self._reply(operation)
 

@@ -1,8 +1,8 @@
-"""A deterministic scheduler of events in simulated time.
+"""A deterministic discrete-event scheduler.
 
-Events of one moment happen in the order in which they were scheduled. So a run depends on nothing but what
-was scheduled: no clock, no thread, no hash order. Events cannot be cancelled: an action that may have become
-pointless checks that when its time comes.
+Events with the same time run in the order in which they were scheduled, so a run never depends on a real
+clock, threads or hash order. Events cannot be canceled. An action that may become obsolete must check for
+that when it runs.
 """
 
 import heapq
@@ -16,7 +16,7 @@ SECOND = 1_000_000
 
 
 class Scheduler:
-    """A heap of (moment, sequence number, action)."""
+    """A heap of (time, sequence number, action)."""
 
     def __init__(self) -> None:
         self.now_us = 0
@@ -25,7 +25,7 @@ class Scheduler:
         self._sequence = 0
 
     def at(self, time_us: int, action: Action) -> None:
-        """Do ``action`` at ``moment_us``; if that has passed, now, after everything that is already due."""
+        """Schedule ``action`` for ``time_us``. If that has passed, it runs after the events already due."""
         self._sequence += 1
         heapq.heappush(self._heap, (max(time_us, self.now_us), self._sequence, action))
 
@@ -33,7 +33,7 @@ class Scheduler:
         self.at(self.now_us + delay_us, action)
 
     def run_until(self, end_us: int) -> None:
-        """Perform every event up to ``end_us``, which is the time when this returns unless it has passed."""
+        """Run all events up to ``end_us``, and advance the time to at least ``end_us``."""
         heap = self._heap
         while heap and heap[0][0] <= end_us:
             self.now_us, _, action = heapq.heappop(heap)

@@ -9,14 +9,14 @@ from hashlib import blake2b
 
 
 class Trace:
-    """``write``, if given, gets each line."""
+    """A running hash of all events. Each line is also passed to ``write``, if given."""
 
     def __init__(self, write: Callable[[str], None] | None = None) -> None:
         self._write = write
         self._hash = blake2b(digest_size=16)
 
     def record(self, now_us: int, source: str, message: str, data: bytes = b"") -> None:
-        """Record an event. ``data`` goes into the hash as it is, and as its length into the line."""
+        """Record an event. ``data`` is hashed in full, but only its length is printed."""
         line = f"{now_us / 1_000_000:12.6f} {source} {message}"
         self._hash.update(line.encode())
         self._hash.update(data)

@@ -28,7 +28,7 @@ BYTES_PER_S = (125_000, 1_250_000)
 
 @dataclass(frozen=True, slots=True)
 class ZoneLayout:
-    """The zones of the nodes that a run starts with, and the line between any two zones."""
+    """The zone of each initial node, and the WAN link between any two zones."""
 
     zones: tuple[str, ...]
     wan_link: WanLink

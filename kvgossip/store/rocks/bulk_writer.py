@@ -1,4 +1,4 @@
-"""Writing a whole database at once: for a repair and for a restore, which have no readers beside them."""
+"""Bulk loading of a new database during a repair or restore, when there are no concurrent readers."""
 
 from rocksdict import WriteBatch
 
@@ -11,7 +11,7 @@ WRITE_BYTES = 1 << 20
 
 
 class BulkWriter:
-    """Collects rows into batches. They are durable after ``Database.sync``, in the order of their writes."""
+    """Buffers rows into write batches, in order. They are durable after ``Database.sync``."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -19,14 +19,14 @@ class BulkWriter:
         self._bytes = 0
 
     def put(self, family: Family, key: bytes, data: bytes) -> None:
-        """Raises ``StoreError`` if the database takes no more."""
+        """Buffer one record. Raises ``StoreError`` if writing a full buffer fails."""
         self._records.put(key, data, self._database.handles[family])
         self._bytes += len(key) + len(data)
         if self._bytes >= WRITE_BYTES:
             self.write()
 
     def write(self) -> None:
-        """Write what was collected. Raises ``StoreError``."""
+        """Write the buffered records. Raises ``StoreError``."""
         try:
             self._database.write_blocking(self._records)
         except Exception as error:

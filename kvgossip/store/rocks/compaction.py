@@ -1,14 +1,13 @@
-"""Compactions that leave the reserve of a disk alone.
+"""Runs RocksDB compactions without using up the disk's reserved space.
 
-RocksDB compacts by itself and never looks at the free space. After an ENOSPC it takes no more writes. So:
+RocksDB's automatic compaction ignores free space, and after an ENOSPC the database rejects all writes.
+Automatic compaction is therefore enabled only while the largest one that it might start would fit.
 
-* While there is room for whatever RocksDB may begin, it decides by itself.
-* Otherwise the disk is *tight*. RocksDB begins no compaction then. All are steps of a single key
-  (``rocks/steps.py``), one after the other. Each begins only if it fits into what is free above
-  ``RESERVE_BYTES``.
+Otherwise the store is in *low-space mode*. It then compacts manually, in sequential single-key steps
+(``compaction_planner.py``), and starts a step only if it fits in the free space above ``RESERVE_BYTES``.
 
-On a tight disk whoever writes also keeps the tables in order, before each batch. Else level 0 would grow, and
-its tables can only be compacted together. So writes are slower there, and never outrun the compactions.
+In that mode the writer thread also compacts the upper levels before each batch. Otherwise level 0 would grow,
+and its SST files can only be compacted together. Writes are thus slower, but never outpace compaction.
 """
 
 from collections.abc import Callable, Mapping
@@ -23,14 +22,14 @@ from kvgossip.store.rocks.limits import MEMTABLE_BYTES_MAX, RESERVE_BYTES, free_
 from kvgossip.store.rocks.schema import Family
 
 COMPACTION_BYTES_MAX = 32 << 20
-"""RocksDB adds no more tables to a compaction that reads this much."""
+"""RocksDB stops adding SST files to a compaction whose input has reached this size."""
 AUTO_COMPACTION_BYTES_MAX = 512 << 20
-"""More than this no compaction took that RocksDB began by itself."""
+"""The most space that an automatic compaction has been observed to need."""
 LEVEL_0_TABLES_MAX = 1
 BASE_BYTES_MAX = 16 << 20
-"""The size of the level below level 0, which each step from there may read as a whole."""
+"""The target size of the base level, all of which a compaction from level 0 may read."""
 STEPS_MAX = 32
-"""So many in a row at most: a step that fails would come again and again."""
+"""The limit on consecutive steps, because a failing step would otherwise be retried forever."""
 _FILE_BYTES = "rocksdb.live-sst-files-size"
 _NORMAL_OPTIONS = {
     "disable_auto_compactions": "false",
@@ -45,40 +44,40 @@ _LOW_SPACE_OPTIONS = {
 
 
 def is_low_on_space(data_bytes: int, free: int) -> bool:
-    """True if a compaction that RocksDB begins by itself may take more than is free above the reserve."""
+    """Return True if an automatic compaction might need more than the free space above the reserve."""
     return free - RESERVE_BYTES < min(data_bytes, AUTO_COMPACTION_BYTES_MAX)
 
 
 class Compactor:
-    """Those of one open database. Its methods do not hold the interpreter lock while they work."""
+    """Controls the compactions of one open database. The GIL is released while they run."""
 
     def __init__(self, path: Path, families: Mapping[Family, Rdict], *, is_low_space: bool) -> None:
-        """``is_tight``: the database was opened so that RocksDB begins none."""
+        """``is_low_space`` means that the database was opened with automatic compaction disabled."""
         self._path = path
         self._families = families
         self._is_low_space = is_low_space
         self._options = CompactOptions()
-        self._options.set_exclusive_manual_compaction(False)  # RocksDB's own ones go on beside it
+        self._options.set_exclusive_manual_compaction(False)  # automatic compactions keep running
         self.lock = Lock()
         """Held during each step."""
 
     @property
     def file_bytes(self) -> int:
-        """The size of all tables, without the log."""
+        """The total size of all SST files, excluding the write-ahead log."""
         return sum(family.property_int_value(_FILE_BYTES) or 0 for family in self._families.values())
 
     def run(self, check: Callable[[], None]) -> int:
-        """Drop what was replaced from all tables, once through all keys.
+        """Compact the entire key space once, to drop overwritten and deleted data.
 
-        Tables that hold nothing but the latest rows, and that no later one overlaps, stay as they are.
-        ``check`` is called before each step and at the end. It raises if the last step has failed. Returns
-        how much room the smallest step needs that had none; 0 if all is done.
+        SST files that contain only current rows and that no newer file overlaps are left alone. ``check`` is
+        called before each step and at the end, and raises if the previous step failed. Return the size of the
+        smallest step that was skipped for lack of space, or 0 if none was.
         """
         skipped_sizes = []
         for family in Family:
             with self.lock:
                 check()
-                with suppress(Exception):  # of the library: ``check`` tells why
+                with suppress(Exception):  # ``check`` reports the RocksDB error
                     self._families[family].flush()
                 skipped_sizes += self._empty_level_0(family)
             start: bytes | None = b""
@@ -94,21 +93,21 @@ class Compactor:
         return min(skipped_sizes, default=0)
 
     def update_mode(self, free: int) -> None:
-        """Let RocksDB compact by itself if ``free`` bytes are enough for that, and only then."""
+        """Enable or disable automatic compaction, depending on whether ``free`` bytes are enough for it."""
         if not self._is_low_space and free - RESERVE_BYTES >= AUTO_COMPACTION_BYTES_MAX:
             return
         data_bytes = self.file_bytes
         if self._is_low_space:
-            data_bytes += data_bytes // 4  # or it would change all the time
+            data_bytes += data_bytes // 4  # hysteresis
         is_low_space = is_low_on_space(data_bytes, free)
         if is_low_space is not self._is_low_space:
-            with suppress(Exception):  # of the library: the batch that follows finds out what is wrong
+            with suppress(Exception):  # the next write reports the RocksDB error
                 for family in self._families.values():
                     family.set_options(_LOW_SPACE_OPTIONS if is_low_space else _NORMAL_OPTIONS)
                 self._is_low_space = is_low_space
 
     def compact_upper_levels(self) -> None:
-        """On a tight disk, take out of the upper levels what would make later steps large."""
+        """In low-space mode, compact level 0 and the base level, so that later steps stay small."""
         if not self._is_low_space:
             return
         for family, column_family in self._families.items():
@@ -122,7 +121,7 @@ class Compactor:
                         break
 
     def _empty_level_0(self, family: Family) -> list[int]:
-        """Returns the size of the step that had no room, if there was one."""
+        """Compact level 0. Return the size of the step that did not fit, if any, as a list."""
         for _ in range(STEPS_MAX):
             step = self._tables(family).next_from_level_0()
             if step is None:
@@ -132,10 +131,10 @@ class Compactor:
         return []
 
     def _try_step(self, family: Family, step: CompactionStep) -> bool:
-        """Perform a step. False if there is no room for it."""
+        """Run ``step``, or return False if there is not enough free space."""
         if step.size > free_bytes(self._path) - RESERVE_BYTES:
             return False
-        self._families[family].compact_range(step.key, step.key, self._options)  # it hides errors
+        self._families[family].compact_range(step.key, step.key, self._options)  # swallows errors
         return True
 
     def _tables(self, family: Family) -> CompactionPlanner:

@@ -1,13 +1,13 @@
-"""What one step of a compaction takes, and which one comes next.
+"""Plans manual compactions as small steps, and estimates the disk space that each one needs.
 
-RocksDB sorts its tables into levels. New ones come into level 0. A compaction merges tables with those that
-they overlap in the next level, and there the older versions of their rows are dropped. It writes its result
-before it gives the old tables back, so it takes as much space as the tables that it reads.
+RocksDB arranges its SST files (tables) in levels, and new files enter level 0. A compaction merges files with
+those that they overlap in the next level, and drops old versions of rows. It writes its output before it
+deletes its input, so it temporarily needs as much space as it reads.
 
-A compaction of a range of keys can become large without need. RocksDB 9.8 takes tables of a level together
-that lie far apart, and with them everything in between in the next level: 300 MB for two tables of 17 MB. So
-here a step is that of a single key. In each level it takes the one table with this key, and what that
-overlaps. Only the tables of level 0 are taken together. They are kept few.
+Compacting a key range can be needlessly large. RocksDB 9.8 combines distant files of one level, along with
+everything between them in the next level: 300 MB for two files of 17 MB. Each step here therefore compacts a
+single key, which involves one file per level and the files that it overlaps. Only level 0 files are compacted
+together, and their number is kept low.
 """
 
 import re
@@ -19,7 +19,7 @@ _LEVEL = re.compile(r"^--- level (\d+) ", re.MULTILINE)
 
 
 class SstFile(NamedTuple):
-    """A file of rows. It has none below the key ``first`` or above ``last``."""
+    """An SST file whose keys lie between ``first`` and ``last``, inclusive."""
 
     level: int
     first: bytes
@@ -28,18 +28,18 @@ class SstFile(NamedTuple):
 
 
 class CompactionStep(NamedTuple):
-    """The compaction of one key."""
+    """A compaction of the files that contain one key."""
 
     key: bytes
     size: int
-    """The space that it takes for a moment."""
+    """The temporary disk space that it needs, in bytes."""
 
 
 class CompactionPlanner:
-    """The tables of one column family."""
+    """Chooses compaction steps from the SST files of one column family."""
 
     def __init__(self, tables: Iterable[SstFile], *, base_level: int) -> None:
-        """``base_level``: where the tables of level 0 go."""
+        """``base_level`` is the level into which level 0 is compacted."""
         self._levels: dict[int, list[SstFile]] = {}
         for table in tables:
             self._levels.setdefault(table.level, []).append(table)
@@ -47,19 +47,19 @@ class CompactionPlanner:
 
     @classmethod
     def parse(cls, text: str, *, base_level: int) -> "CompactionPlanner":
-        """``text``: the property ``rocksdb.sstables``."""
+        """Parse the value of the ``rocksdb.sstables`` property."""
         parts = _LEVEL.split(text)[1:]
         return cls(
             (
                 SstFile(int(level), bytes.fromhex(match[2]), bytes.fromhex(match[3]), int(match[1]))
                 for level, lines in zip(parts[::2], parts[1::2], strict=True)
-                for match in _TABLE.finditer(lines)  # one by one, so that other threads get their turn
+                for match in _TABLE.finditer(lines)  # lazily, so that other threads can run
             ),
             base_level=base_level,
         )
 
     def plan_step(self, key: bytes) -> CompactionStep:
-        """What a compaction of ``key`` takes. It must be in a table, or RocksDB does nothing."""
+        """Estimate the compaction of ``key``, which must lie within a file or RocksDB does nothing."""
         size = 0
         bottom = max(self._levels, default=0)
         for level in self._levels:
@@ -71,9 +71,9 @@ class CompactionPlanner:
         return CompactionStep(key, size)
 
     def next_above_bottom(self, start: bytes) -> CompactionStep | None:
-        """The step of the first table above the bottom that begins at ``start`` or later; None if none does.
+        """Return the step for the first file above the bottom level that begins at or after ``start``.
 
-        Without the tables of level 0: each step takes them along.
+        Level 0 is ignored, because every step includes it.
         """
         bottom = max(self._levels, default=0)
         first_keys = [
@@ -86,26 +86,26 @@ class CompactionPlanner:
         return self.plan_step(min(first_keys)) if first_keys else None
 
     def next_from_level_0(self) -> CompactionStep | None:
-        """The step that takes the oldest table out of level 0; None if there is none."""
+        """Return the step that compacts the oldest file of level 0, or None if that level is empty."""
         tables = self._levels.get(0)
         return self.plan_step(tables[-1].first) if tables else None
 
     def next_from_base(self, size_max: int) -> CompactionStep | None:
-        """The step that makes the level below level 0 smaller; None if it has no more than ``size_max``."""
+        """Return a step that shrinks the base level, or None if it is within ``size_max``."""
         tables = self._levels.get(self._base_level, ())
         if self._base_level == max(self._levels, default=0) or sum(t.size for t in tables) <= size_max:
             return None
         return self.plan_step(max(tables, key=lambda table: table.size).first)
 
     def _overlap_in_next_level(self, level: int, inputs: Sequence[SstFile]) -> list[SstFile]:
-        """What ``taken`` overlap where they go."""
+        """Return the files that ``inputs`` overlap in their output level."""
         next_level = self._base_level if level == 0 else level + 1
         return self._overlapping(next_level, *_span(inputs))
 
     def _overlapping(self, level: int, first: bytes, last: bytes) -> list[SstFile]:
-        """The tables of a level that a compaction of these keys takes.
+        """Return the files of ``level`` that a compaction of this key range reads.
 
-        Those of level 0 overlap each other, and none is taken without those that it overlaps.
+        Level 0 files overlap each other, so there the result is closed transitively.
         """
         overlapping: list[SstFile] = []
         while True:

@@ -1,21 +1,23 @@
-"""What a compaction would free, and when one is worth what it writes.
+"""Estimates the reclaimable disk space, and decides when a manual compaction is worthwhile.
 
-RocksDB keeps a value that was deleted or overwritten until a compaction meets both it and its successor. On a
-quiet node none comes. So the store adds up the sizes of the values that are replaced. A client's write has
-read the old one. Of the others the store reads a sample, because reading all would delay the commit. The sum
-is an estimate: RocksDB compresses, and compacts by itself while there are many writes.
+RocksDB keeps a deleted or overwritten value until a compaction sees both it and its successor, which may
+never happen on an idle node. The store therefore sums the sizes of replaced values (the *garbage*). A client
+write has already read the old value. Other changes are sampled, because reading them all would delay the
+commit. The sum is only an estimate, because RocksDB compresses data and also compacts automatically under
+load.
 
-A compaction writes anew what stands beside the garbage, at worst all data, and flash disks wear out. So:
+A compaction rewrites the data next to the garbage, at worst the entire database, which wears out SSDs. Hence
+these rules:
 
-* Nothing was replaced: there is no compaction, ever. After one the sum is 0, so an idle node writes nothing.
-* It waits for quiet, a time in which the sum hardly grew. Under a trickle of writes without end, the sum must
-  first become large beside the trickle. That takes ``GROWTH_PARTS`` times as long.
-* A tenth of the data is enough garbage, and so are ``ENOUGH_BYTES``.
-* On a disk that is short of space it does not wait for quiet, and rests as long as it has worked. Nearly any
-  garbage is enough there, but for little it rests ten times as long.
+* Without garbage there is no compaction. A compaction resets the sum, so an idle node writes nothing.
+* A compaction waits for a quiet period, in which the garbage barely grows. Under a steady trickle of
+  writes, the growth becomes negligible after ``QUIET_GROWTH_DIVISOR`` such periods.
+* The threshold is a tenth of the data, but at most ``GARBAGE_THRESHOLD_MAX``.
+* When space is low, it does not wait for quiet, but pauses for as long as the last compaction took.
+  Garbage below the threshold then qualifies too, with a pause that is ten times as long.
 
-A record beside the rows keeps the sum. Release 0.1.0 kept none. All data in its directories counts as
-garbage, so they are compacted once.
+The sum is persisted in a metadata record. Release 0.1.0 has no such record, so all data in its directories
+counts as garbage and is compacted once.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,25 +27,25 @@ from kvgossip.model.ids import Key
 from kvgossip.store.interface import RowChange
 
 DELETED_SAMPLE_ROWS = 32
-"""How many of the deleted rows of a batch are read."""
+"""The sample size for the deleted rows of a batch."""
 OVERWRITTEN_SAMPLE_ROWS = 4
-"""And how many of those that get another value. The errors of many batches cancel out."""
+"""The sample size for overwritten rows. Sampling errors cancel out over many batches."""
 GARBAGE_THRESHOLD_MIN = 8 << 20
-"""Less garbage than this stays, but on a full disk."""
+"""Less garbage than this is only compacted when space is low."""
 GARBAGE_THRESHOLD_MAX = 64 << 20
 QUIET_GROWTH_DIVISOR = 64
-"""Writers are quiet while the sum grows by less than one part in this many."""
+"""The store counts as quiet while the garbage grows by less than its size divided by this."""
 URGENT_BYTES = 1 << 20
 """On a full disk, less garbage than this is not worth a compaction."""
 URGENT_PAUSE_S = 10.0
 PERSIST_STEP_BYTES = 1 << 20
-"""The record is written with the next batch once the sum has moved this far from it."""
+"""The estimate is persisted with the next batch once it has changed by this much."""
 
 ReadMany = Callable[[Sequence[Key]], Sequence[bytes | None]]
 
 
 def measure_replaced(changes: Iterable[RowChange], read_many: ReadMany) -> int:
-    """About how many bytes ``changes`` replace. To be called before they are written."""
+    """Estimate the bytes that ``changes`` overwrite or delete. Call this before writing them."""
     known_bytes = 0
     deleted: list[tuple[int, Key]] = []
     overwritten: list[tuple[int, Key]] = []
@@ -58,64 +60,64 @@ def measure_replaced(changes: Iterable[RowChange], read_many: ReadMany) -> int:
 
 
 def _estimate(replaced: list[tuple[int, Key]], rows_max: int, read_many: ReadMany) -> int:
-    """The bytes of the rows with these digests and keys, of which ``rows_max`` are read."""
+    """Extrapolate the total size of the ``(digest, key)`` rows from a sample of ``rows_max``."""
     if not replaced:
         return 0
-    replaced.sort()  # digests are random, so the sample follows no pattern of the keys
+    replaced.sort()  # digests are random, so the sample is independent of the keys
     sample = [key for _, key in replaced[:rows_max]]
     try:
         values = read_many(sample)
-    except Exception:  # a damaged row, or too many open files: the write may succeed all the same
+    except Exception:  # a corrupt row or too many open files; the write may still succeed
         return 0
     return len(replaced) * sum(len(data or b"") for data in values) // len(sample)
 
 
 class CompactionPolicy:
-    """The size of what was replaced since the last compaction, and the rules above.
+    """Tracks the garbage since the last compaction, and applies the rules of this module.
 
-    The thread that writes, the one that compacts and the one that asks each set fields of their own.
+    It needs no lock: the writer, compaction and polling threads each modify separate fields.
     """
 
     def __init__(self, record: bytes | None, *, data_bytes: int) -> None:
-        """``record``: as ``next_record`` made it."""
+        """``record`` is the persisted output of ``next_record``, if any."""
         self._persisted_bytes = None if record is None else int.from_bytes(record, "big")
         self.replaced_bytes = data_bytes if self._persisted_bytes is None else self._persisted_bytes
-        """All that was ever replaced, as far as this object knows."""
+        """The cumulative size of replaced values."""
         self._reclaimed_bytes = 0
-        """The part of it that compactions have dropped."""
+        """The share of ``replaced_bytes`` that compactions have reclaimed."""
         self._quiet_since_s = 0.0
         self._quiet_bytes = 0
         self._next_s = 0.0
         self._next_urgent_s = 0.0
-        """On a disk that is short of space: when the next one may begin, and when for nearly any garbage."""
+        """When space is low, the earliest time to compact garbage below the threshold.
+
+        ``_next_s`` applies above it.
+        """
 
     @property
     def garbage_bytes(self) -> int:
         """About how many bytes a compaction would free."""
         return self.replaced_bytes - self._reclaimed_bytes
 
-    # -- the thread that writes
+    # -- writer thread
 
     def next_record(self, replaced_bytes: int) -> bytes | None:
-        """What to write with a batch that replaces so much; None if the record still fits."""
+        """Return the estimate to persist with a batch, or None if the stored one is close enough."""
         total = self.garbage_bytes + replaced_bytes
         if self._persisted_bytes is not None and abs(total - self._persisted_bytes) < PERSIST_STEP_BYTES:
             return None
         return total.to_bytes(8, "big")
 
     def handle_written(self, replaced_bytes: int, record: bytes | None) -> None:
-        """The batch is durable, and ``record`` with it."""
+        """Account for a batch that is now durable, together with its ``record``."""
         self.replaced_bytes += replaced_bytes
         if record is not None:
             self._persisted_bytes = int.from_bytes(record, "big")
 
-    # -- the thread that asks
+    # -- polling thread
 
     def is_due(self, now_s: float, *, quiet_s: float, data_bytes: int, is_low_space: bool) -> bool:
-        """True if a compaction is worth it now.
-
-        ``data_bytes``: what it would write at worst. ``is_short``: True if the disk is short of space.
-        """
+        """Return True if a compaction, which may rewrite up to ``data_bytes``, is worthwhile now."""
         garbage = self.garbage_bytes
         is_enough = garbage >= max(min(data_bytes // 10, GARBAGE_THRESHOLD_MAX), GARBAGE_THRESHOLD_MIN)
         if is_low_space:
@@ -125,12 +127,12 @@ class CompactionPolicy:
         is_quiet = now_s - self._quiet_since_s >= quiet_s
         return is_quiet and is_enough
 
-    # -- the thread that compacts
+    # -- compaction thread
 
     def handle_compacted(self, covered_bytes: int | None, *, started_s: float, now_s: float) -> None:
-        """A compaction has ended that began when ``replaced_bytes`` was ``covered_bytes``.
+        """Account for a finished compaction.
 
-        None if it has left garbage for want of space.
+        ``covered_bytes`` is the value of ``replaced_bytes`` when it started, or None if it ran out of space.
         """
         if covered_bytes is not None:
             self._reclaimed_bytes = covered_bytes

@@ -1,24 +1,24 @@
-"""Opening the directory of a ``RocksStore``: its files, the limits of RocksDB, and what a crash may leave.
+"""Opens and configures RocksDB, and recovers it after a crash.
 
-The families are flushed atomically, so after a crash all of them are of the same moment.
+The column families are flushed atomically, so they are consistent with each other after a crash.
 
-**The log after a crash.** A torn last record is what a power loss leaves. Nobody was told that it was stored,
-so it is cut off without a word (``rocks/log_end.py``). Other damage is a loss: the directory is opened
-point-in-time, which drops everything behind the damage, maybe acknowledged batches too. What RocksDB would
-overlook is mended first, or made visible to it (``rocks/heads.py``). ``lost_log`` then says why, and the
-node must write under a new id. A file ``LOST-LOG`` keeps the reason until the first batch under the new id is
-durable, in case the node crashes before that.
+**WAL recovery.** A power loss can leave a torn last record. It was never acknowledged, so it is truncated
+silently (``wal_tail.py``). Any other corruption means data loss: the database is opened in point-in-time
+mode, which drops everything after the corruption, possibly including acknowledged batches. Corruption that
+RocksDB would overlook is first repaired or made detectable (``record_headers.py``). ``data_loss_reason`` is
+then set, and the node must use a new writer ID. In case the node crashes again, the file ``LOST-LOG``
+preserves the reason until the first batch under the new ID is durable.
 
-**A full disk at the start.** RocksDB cannot open for writing without space. It is opened read-only, after a
-sync of the log. Without the sync reads could show rows that a power loss still takes away.
+**A full disk at startup.** RocksDB cannot open for writing without space, so it is opened read-only. The WAL
+is synced first, because reads could otherwise return rows that a power loss would still remove.
 
-**Space.** Below ``RESERVE_BYTES`` nothing is written (``rocks/limits.py``). Values need more, so that a
-compaction has room as well (``rocks/space.py``). If one fails all the same, its inputs stay. If writes stall
-then, the database is opened again once there is space.
+**Disk space.** Nothing is written below ``RESERVE_BYTES`` (``limits.py``). New values require more, to leave
+space for compaction (``disk_space.py``). If a compaction fails anyway, its inputs remain. If writes then
+stall, the database is reopened once there is space.
 
-**Memory** is the memtables (at most twice ``MEMTABLE_BYTES_MAX``), one block cache for all families, in which
-indexes and filters count, and nothing that grows with the rows. ``python -m bench memory`` measures it at
-1,000,000 rows of 20-byte keys and 100-byte values.
+**Memory** consists of the memtables (at most twice ``MEMTABLE_BYTES_MAX``) and one shared block cache, which
+includes indexes and filters. It does not grow with the number of rows. ``python -m bench memory`` measures it
+with 1,000,000 rows of 20-byte keys and 100-byte values.
 """
 
 import os
@@ -58,19 +58,20 @@ from kvgossip.store.rocks.wal_tail import SyncMarker, find_lost_tail, truncate_t
 CACHE_BYTES = 32 << 20
 """The block cache of offline commands, such as a repair. A node sizes its own (``block_cache_bytes``)."""
 DELETES_WINDOW = 1_024
-"""A file is compacted soon if half of so many records in a row, or half of all, are deletes: each scan has to
-step over them."""
+"""A file is marked for compaction if deletes make up half of this many consecutive records, or half of the
+file, because every scan has to skip them.
+"""
 QUICK_SYNC_S = 0.05
-"""On a disk that syncs within this time the log is flushed when the database is closed."""
+"""Memtables are flushed on close only if the disk syncs within this time."""
 
 _TOLERANT = DBRecoveryMode.tolerate_corrupted_tail_records()
 
 
 class Database:
-    """An open directory: its rows as they are now, committed or not, and the way to write.
+    """An open RocksDB instance. Its reads also see batches that have not been published yet.
 
-    To give it up, call ``close`` and drop every iterator, snapshot and handle: RocksDB keeps the directory
-    locked as long as one of them is referenced, even by a traceback.
+    To release it, call ``close`` and drop every iterator, snapshot and handle. RocksDB keeps the directory
+    locked while any of them is referenced, even by a traceback.
     """
 
     def __init__(
@@ -102,13 +103,13 @@ class Database:
         return value
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values of ``keys`` in *entries*, None where there is none."""
+        """Look up ``keys`` in the *entries* family. Absent keys yield None."""
         values: list[bytes | None] = self._families[Family.ENTRIES].get(list(keys))  # type: ignore[assignment]
         return values
 
     def get_hash_records(self, positions: Sequence[TreePosition]) -> list[bytes | None]:
-        """The values at ``places`` in *hashes*, None where there is none."""
-        db_keys = [hash_.to_bytes(HASH_BYTES, "big") + key for hash_, key in positions]  # ``place_name``
+        """Look up ``positions`` in the *hashes* family. Absent rows yield None."""
+        db_keys = [hash_.to_bytes(HASH_BYTES, "big") + key for hash_, key in positions]  # ``position_key``
         values: list[bytes | None] = self._families[Family.HASHES].get(db_keys)  # type: ignore[arg-type,assignment]
         return values
 
@@ -123,39 +124,39 @@ class Database:
         return self._families[family].iter(options)
 
     def uncached_iterator(self, family: Family) -> RdictIter:
-        """``rows`` for a walk over all of them, which does not take the place of others in the cache."""
+        """Return an iterator for a full scan, which does not evict other data from the block cache."""
         options = ReadOptions()
         options.fill_cache(False)  # type: ignore[call-arg]  # the stub of rocksdict 0.3.29 lacks the argument
-        options.set_background_purge_on_iterator_cleanup(True)  # or whoever drops it deletes old files
+        options.set_background_purge_on_iterator_cleanup(True)  # or dropping it blocks on file deletion
         return self._families[family].iter(options)
 
     def snapshot(self, family: Family) -> Snapshot:
         return self._families[family].snapshot()
 
     def write(self, batch: WriteBatch) -> None:
-        """Write ``batch`` to the log, without a sync.
+        """Append ``batch`` to the WAL without syncing.
 
-        Raises at once in a write stall, because RocksDB would wait with the interpreter lock held.
+        During a write stall this raises immediately, because RocksDB would block while holding the GIL.
         """
         self._rdict.write(batch, self._without_slowdown)
 
     def write_blocking(self, batch: WriteBatch) -> None:
-        """Write ``batch`` to the log, without a sync, and wait while RocksDB is in a write stall.
+        """Append ``batch`` to the WAL without syncing, and wait out any write stall.
 
-        All other threads stand still meanwhile, so this is for programs that have none, such as a repair.
+        This blocks all other threads, so it is only for single-threaded commands such as repair.
         """
         self._rdict.write(batch)
 
     def sync(self) -> None:
-        """Wait until the log is on the disk. Does not hold the interpreter lock."""
+        """Sync the WAL to disk. Releases the GIL."""
         end = self._sync_marker.measure()
         self._rdict.flush_wal(True)
         self._sync_marker.record(end)
 
     def compact(self) -> int:
-        """Drop from the files what was replaced. Does not hold the interpreter lock.
+        """Run a full compaction, and return the result of ``Compactor.run``. Releases the GIL.
 
-        Returns what ``Compactions.run`` does. Raises ``StoreError`` if it fails or the database is closed.
+        Raises ``StoreError`` if it fails or the database is closed.
         """
         with self.compactor.lock:  # so that the database is not closed meanwhile
             self._check_open()
@@ -176,39 +177,39 @@ class Database:
 
     @property
     def sequence(self) -> int:
-        """The number of the last write. Equal before and after an opening if nothing was lost or added."""
+        """The sequence number of the last write. It survives a reopen if nothing was lost or added."""
         return self._rdict.latest_sequence_number()
 
     def is_compacting(self) -> bool:
         return bool(self._rdict.property_int_value("rocksdb.num-running-compactions"))
 
     def background_error_count(self) -> int:
-        """Failed flushes and compactions since the opening."""
+        """Return the number of failed flushes and compactions since the database was opened."""
         return self._rdict.property_int_value("rocksdb.background-errors") or 0
 
     def clear_data_loss_marker(self) -> None:
-        """To be called when a batch under a new id is durable: the next start need not take another."""
+        """Remove ``LOST-LOG``. Call this once a batch under the new writer ID is durable."""
         if self.data_loss_reason is not None:
             self.data_loss_reason = None
-            with suppress(OSError):  # then the next start takes one more id, which does no harm
+            with suppress(OSError):  # harmless: the next start takes another writer ID
                 (self.path / LOST_LOG).unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Give up the directory. Waits for a flush that is under way, without the interpreter lock.
+        """Close the database. Waits, without the GIL, for a flush that is in progress.
 
-        Every committed batch is in the log already, and the next opening reads it. ``Rdict.close`` and the
-        end of each family flush it, so that the next start has less to do. That takes a dozen syncs in a row,
-        too long on a slow disk. RocksDB leaves it out once background work has been cancelled
-        (``shutting_down_`` in its ``db/db_impl/db_impl.cc``). The same ends a compaction, at any moment.
+        Every committed batch is already in the WAL. ``Rdict.close`` and the destructor of each family also
+        flush the memtables, which speeds up the next start but takes a dozen consecutive syncs, too long on a
+        slow disk. Canceling background work first skips that flush (``shutting_down_`` in RocksDB's
+        ``db/db_impl/db_impl.cc``), and also aborts a running compaction.
         """
         self.is_closed = True
         if not self.is_read_only and (self.compactor.lock.locked() or not self._syncs_quickly()):
             with suppress(Exception):  # closed already
                 self._rdict.cancel_all_background(False)
-        with self.compactor.lock:  # it references the database
+        with self.compactor.lock:  # wait for a compaction step, which references the database
             pass
         self._families.clear()
-        with suppress(Exception):  # it says that there was no flush, and closes
+        with suppress(Exception):  # it reports the skipped flush, but still closes
             self._rdict.close()
         self._sync_marker.close()
 
@@ -217,10 +218,10 @@ class Database:
             raise StoreError(f"the database in {self.path} is closed")
 
     def _stopped_reason(self) -> str | None:
-        """Why RocksDB does nothing until it is opened again, as after a damaged block; None if it works."""
+        """Return the background error that has stopped RocksDB until it is reopened, or None."""
         try:
-            self._rdict.flush()  # of the family "default", which is always empty
-        except Exception as error:  # of the library, without a class of its own
+            self._rdict.flush()  # flushes the "default" family, which is always empty
+        except Exception as error:  # rocksdict raises plain ``Exception``
             return str(error)
         return None
 
@@ -228,15 +229,15 @@ class Database:
         started_s = time.monotonic()
         try:
             self.sync()
-        except Exception:  # of the library, without a class of its own: the disk has failed, or it is closed
+        except Exception:  # from rocksdict: the disk has failed, or the database is closed
             return False
         return time.monotonic() - started_s < QUICK_SYNC_S
 
 
 def open_database(path: Path, cache_bytes: int = CACHE_BYTES) -> Database:
-    """Open, or make, the database in ``path``.
+    """Open or create the database in ``path``.
 
-    Raises ``StoreError`` (``StoreFullError`` if there is no space even to make it), with one line of text.
+    Raises ``StoreError`` with a one-line message, or ``StoreFullError`` if there is no space to create it.
     """
     check_directory(path)
     try:
@@ -258,10 +259,10 @@ def open_for_reading(path: Path, cache_bytes: int) -> Database:
 
 
 def open_damaged(path: Path) -> Database:
-    """Open a database for a repair, although files are damaged. Reading a row that was in them raises.
+    """Open a corrupt database for repair. Reading a row from a corrupt file raises.
 
-    RocksDB may skip records of the log without an error, so the node must write under a new id. Raises
-    ``StoreError`` if a file that names the others is damaged.
+    RocksDB may silently skip WAL records, so the node must use a new writer ID afterwards. Raises
+    ``StoreError`` if ``CURRENT`` or the MANIFEST is corrupt.
     """
     try:
         damage = "files were damaged, and records of the log may have been skipped"
@@ -308,7 +309,7 @@ def _open_read_only(path: Path, data_loss_reason: str | None, cache_bytes: int) 
         raise StoreFullError(f"no space left to create a database in {path}: free some and start again")
     for log in log_files(path):
         _sync_file(log)
-    # Point-in-time mode opens any log, damaged or not. The next opening for writing looks for damage.
+    # Point-in-time mode accepts even a corrupt WAL. The next read-write open checks for corruption.
     return _open_with(path, DBRecoveryMode.point_in_time(), data_loss_reason, cache_bytes, is_read_only=True)
 
 
@@ -339,7 +340,7 @@ def _open_with(
     options.set_paranoid_checks(paranoid_checks)
     families["default"] = options
     is_low_space = is_low_on_space(used_bytes(path), free_bytes(path))
-    if is_low_space:  # until the first batch finds room
+    if is_low_space:  # until a write finds enough free space
         for family_options in families.values():
             family_options.set_disable_auto_compactions(True)
     access = AccessType.read_only(False) if is_read_only else AccessType.read_write()
@@ -366,7 +367,7 @@ def _options(cache: Cache, recovery: DBRecoveryMode, *, is_compressed: bool) -> 
     options.set_db_write_buffer_size(MEMTABLE_BYTES_MAX)
     options.set_write_buffer_size(MEMTABLE_BYTES_MAX)
     options.set_max_total_wal_size(LOG_BYTES_MAX)
-    options.set_memtable_whole_key_filtering(True)  # most reads are of what is on the disk
+    options.set_memtable_whole_key_filtering(True)  # most lookups miss the memtable
     options.set_memtable_prefix_bloom_ratio(0.05)
     options.set_block_based_table_factory(table)
     options.set_compression_type(DBCompressionType.lz4() if is_compressed else DBCompressionType.none())
@@ -383,13 +384,11 @@ def _options(cache: Cache, recovery: DBRecoveryMode, *, is_compressed: bool) -> 
     return options
 
 
-# MERGED: The CPU priority of RocksDB's background threads.
+# Background thread priority. A flush takes tens of milliseconds of CPU time, and a compaction up to seconds.
+# If they share a core with the event loop and the writer thread, requests queue up. At a lower priority they
+# take longer, but leave most of the core to requests. With a spare core, the priority has no effect.
 #
-# A flush takes tens of milliseconds of CPU time, and a compaction up to seconds. If they share a core with the
-# event loop and the disk writer, requests queue up meanwhile. At a lower priority they take longer, and leave
-# most of the core to requests. With a core to spare, the priority changes nothing.
-#
-# RocksDB's own ``LowerThreadPoolCPUPriority`` goes to the lowest priority there is. A node that is saturated
+# RocksDB's own ``LowerThreadPoolCPUPriority`` uses the lowest possible priority. A node that is saturated
 # with reads would then hardly compact at all, and its writes would stall.
 
 NICE_INCREMENT = 5

@@ -1,12 +1,12 @@
-"""Whether a directory can be used for a database, found out without changing anything in it.
+"""Checks that a directory is suitable as a data directory, without modifying its contents.
 
-A directory with a database is used if that is ours, whatever else lies there. One without is used if it is
-empty, but for what file systems, crashes and people leave (``rocks/files.py``). So a wrong ``--data-dir``
-does not mix our files with somebody's work.
+A directory that contains a kvgossip database is accepted, whatever else is in it. Any other directory must be
+empty, apart from common stray files (``files.py``). A mistyped ``--data-dir`` therefore cannot mix database
+files with unrelated ones.
 
-A look by opening would change another program's database: rocksdict 0.3.29 writes ``rocksdict-config.json``
-even if it opens read-only (``Rdict::new`` in its ``src/rdict.rs``), and that program then reads its own keys
-wrongly. So the names of the column families decide, and the options that RocksDB has recorded.
+The check must not open the database. rocksdict 0.3.29 writes ``rocksdict-config.json`` even in read-only mode
+(``Rdict::new`` in its ``src/rdict.rs``), after which another program would misread its own keys. Ownership is
+decided from the column family names and RocksDB's OPTIONS files instead.
 """
 
 import os
@@ -28,7 +28,10 @@ _FAMILIES = {"default", *(family.value for family in Family)}
 
 
 def check_directory(path: Path) -> None:
-    """Make ``path`` if it is missing. Raises ``StoreError`` if it is used for anything that is not ours."""
+    """Create ``path`` if necessary, and finish any interrupted repair.
+
+    Raises ``StoreError`` if the directory is used for something else.
+    """
     try:
         if not path.exists():
             path.mkdir(mode=0o700, parents=True)
@@ -49,7 +52,7 @@ def check_directory(path: Path) -> None:
 
 
 def has_database(path: Path) -> bool:
-    """Raises ``StoreError`` if this process may not look."""
+    """Return True if ``path`` contains a database. Raises ``StoreError`` if it is not accessible."""
     try:
         os.stat(path / "CURRENT")
     except (FileNotFoundError, NotADirectoryError):
@@ -60,7 +63,7 @@ def has_database(path: Path) -> bool:
 
 
 def check_writable(path: Path) -> None:
-    """Raise ``StoreError`` if the database in ``path`` is not there, or no file can be made beside it."""
+    """Raise ``StoreError`` unless ``path`` contains a database and files can be created there."""
     probe = path / _PROBE
     try:
         os.stat(path / "CURRENT")
@@ -75,13 +78,13 @@ def _is_ours(path: Path, names: list[str]) -> bool:
     try:
         if options and not any(_OUR_OPTION in file.read_text(errors="replace") for file in options):
             return False
-        if any(map(has_corrupt_headers, manifest_files(path))):  # or RocksDB may never return
+        if any(map(has_corrupt_headers, manifest_files(path))):  # RocksDB might loop forever
             raise DamagedError(str(path), "a record header in the MANIFEST is damaged")
         families = set(Rdict.list_cf(str(path)))
     except StoreError:
         raise
     except Exception as error:
         raise open_error(path, str(error)) from None
-    # A first start makes all families before RocksDB records its options. So with neither, this is a start
-    # that was cut short, or another program's database.
+    # The first start creates all families before RocksDB records its options. If both are missing, this is
+    # either an interrupted first start or another program's database.
     return families == _FAMILIES or (families < _FAMILIES and not options and ROCKSDICT_CONFIG in names)

@@ -1,18 +1,18 @@
-"""How much of a disk is kept free, and what a disk that is nearly full still takes.
+"""Free-space watermarks, which decide what a nearly full disk still accepts.
 
-RocksDB writes by itself: it flushes its memtables and compacts its files. After an ENOSPC it takes nothing
-more until it is opened again. So two marks are kept:
+RocksDB flushes and compacts in the background, and after an ENOSPC it rejects all writes until it is
+reopened. The store therefore enforces two watermarks:
 
-    VALUES_BYTES_MIN   below it a node takes deletes, and no values
-    RESERVE_BYTES      below it nothing is written (``rocks/limits.py``)
+    VALUES_BYTES_MIN   below this, the node accepts deletes but no new values
+    RESERVE_BYTES      below this, nothing is written (``limits.py``)
 
-A delete frees nothing by itself. It adds a tombstone, and a compaction drops the value. A compaction works in
-steps (``rocks/compaction.py``), and each writes its result before it gives space back. The room between the
-marks is for that.
+A delete only adds a tombstone, and the space is freed by a later compaction. Each compaction step
+(``compaction.py``) writes its output before it frees its input. The space between the watermarks is reserved
+for that.
 
-A batch holds what many clients asked for, and is stored or refused as a whole. One value in it would refuse
-all its deletes. So the store says when there is no room for values (``why_full``), and the node refuses them
-before they reach a batch.
+A batch combines the requests of many clients and succeeds or fails as a unit, so a single value could cause
+all its deletes to be rejected. The store therefore exposes ``full_reason``, and the node rejects values
+before they enter a batch.
 """
 
 import time
@@ -26,15 +26,17 @@ from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
 VALUES_BYTES_MIN = RESERVE_BYTES + (64 << 20)
 RECHECK_S = 0.1
 REJECT_VALUES_S = 1.0
-"""After a batch was refused, values are refused for so long. Else every large batch would be refused with its
-deletes, while there is room for small ones."""
+"""How long values are rejected after a batch did not fit.
+
+Otherwise every large batch would fail along with its deletes, although small ones would fit.
+"""
 COMPACTION_WAIT_S_MAX = 1.0
-"""How long a batch waits for the space that a compaction will give back."""
+"""How long a batch waits for a running compaction to free space."""
 POLL_S = 0.005
 
 
 class DiskSpace:
-    """The free space of one data directory, asked for before each batch."""
+    """Monitors the free space of one data directory. It is checked before each batch."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -43,25 +45,24 @@ class DiskSpace:
 
     @property
     def full_reason(self) -> str | None:
-        """Why there is no room for values; None if there is. Cheap, so it can be asked for each write."""
+        """Why there is no space for values, or None if there is. Cheap enough to check on every write."""
         if self._full_reason is not None and time.monotonic() >= self._recheck_at_s:
-            with suppress(OSError):  # the next batch finds out what is wrong
+            with suppress(OSError):  # the next batch reports the error
                 self._update(free_bytes(self._path))
         return self._full_reason
 
     def clear_full(self) -> None:
-        """Something was given back: the next batch finds out whether that is enough."""
+        """Accept values again after space was freed. The next batch checks whether it is enough."""
         self._full_reason = None
 
     def bytes_above_reserve(self) -> int:
-        """How much is free above the reserve; negative if that is used up. Raises ``CommitRefusedError``."""
+        """Return the free space minus the reserve, which may be negative. Raises ``CommitRefusedError``."""
         return self._free_bytes() - RESERVE_BYTES
 
     def check(self, batch_bytes: int, database: Database) -> int:
-        """How much is free. Raises ``StoreFullError`` if that is not enough for a batch, or
-        ``CommitRefusedError``.
+        """Check that a batch fits, and return the free space. Waits briefly for a running compaction.
 
-        Waits a moment if ``database`` compacts, because that gives space back.
+        Raises ``StoreFullError`` if it does not fit, and ``CommitRefusedError`` if the free space is unknown.
         """
         free, needed = self._free_bytes(), RESERVE_BYTES + 2 * batch_bytes
         until_s = time.monotonic() + COMPACTION_WAIT_S_MAX
@@ -75,14 +76,14 @@ class DiskSpace:
         return free
 
     def _update(self, free: int) -> None:
-        """Decide whether there is room for values, now that ``free`` bytes are."""
+        """Set or clear ``full_reason`` according to the ``free`` bytes."""
         if free < VALUES_BYTES_MIN:
             self._mark_full(free, VALUES_BYTES_MIN, pause_s=RECHECK_S)
         else:
             self._full_reason = None
 
     def _mark_full(self, free: int, needed: int, *, pause_s: float) -> str:
-        """Take no values for ``pause_s``. Returns why."""
+        """Reject values for at least ``pause_s``, and return the reason."""
         self._recheck_at_s = time.monotonic() + pause_s
         self._full_reason = (
             f"the disk of {self._path} has {free:,} bytes free, but writes need a reserve of {needed:,};"

@@ -1,11 +1,11 @@
-"""What the errors of RocksDB mean. The library raises one class for all of them, so their text decides.
+"""Classifies RocksDB errors by their message, because rocksdict raises one class for all of them.
 
-Most errors of a file system pass: missing permissions, too many open files, a stale mount, no space. RocksDB
-takes no more writes after one (``db/error_handler.cc``: an IO error of a write or a flush is fatal), so the
-database is opened again.
+Most file system errors are transient: missing permissions, too many open files, a stale mount, a full disk.
+RocksDB still stops accepting writes after any I/O error in a write or flush (``db/error_handler.cc``), so the
+store reopens the database.
 
-Two do not pass. After a failed sync the page cache may have dropped what it could not write, and a later sync
-that succeeds proves nothing. After an EIO the disk itself is in doubt.
+Two errors are fatal. After a failed sync, the kernel may have dropped the unwritten pages, so a later
+successful sync proves nothing. After an EIO, the disk itself is suspect.
 """
 
 from pathlib import Path
@@ -20,23 +20,23 @@ def is_no_space(reason: str) -> bool:
 
 
 def is_fatal(reason: str) -> bool:
-    """True if nothing that the disk says can be trusted until a restart."""
+    """Return True if the disk cannot be trusted until the node restarts."""
     return "Input/output error" in reason or any(sync in reason for sync in _SYNC_ERRORS)
 
 
 def is_corruption(reason: str) -> bool:
-    """True if a file has changed since it was written, or if ``CURRENT`` names one that does not exist."""
+    """Return True if a file is corrupt, or if ``CURRENT`` refers to a missing MANIFEST."""
     return reason.startswith("Corruption") or ("No such file" in reason and "MANIFEST-" in reason)
 
 
 def read_error(subject: str, reason: str) -> CorruptRowError:
-    """The error for a read. A file that cannot be opened now says nothing about the rows in it."""
+    """Build the error for a failed read. A transient I/O error does not imply that rows are corrupt."""
     is_transient = reason.startswith("IO error") and not is_fatal(reason) and "No such file" not in reason
     return (ReadFailedError if is_transient else CorruptRowError)(f"{subject} cannot be read: {reason}")
 
 
 def open_error(path: Path, reason: str) -> StoreError:
-    """The error for the operator: why the database in ``path`` cannot be opened."""
+    """Build an error that tells the operator why the database in ``path`` cannot be opened."""
     if "lock hold by current process" in reason or "While lock file" in reason:
         return StoreError(f"{path} is in use by another process: stop that process, or use another directory")
     if is_no_space(reason):

@@ -1,7 +1,7 @@
-"""The files of a data directory: which of them are the database, and what others may leave beside it.
+"""The names of the files in a data directory, and which of them belong to the database.
 
-RocksDB ignores a file whose name it does not know, and so does everything here: a core dump, a note or a
-folder of the file system keeps no node from starting, is not read, and stays where it is.
+Like RocksDB, the store ignores files that it does not know. A core dump, a README or ``lost+found`` does not
+prevent a node from starting, and is neither read nor removed.
 """
 
 import re
@@ -14,17 +14,19 @@ LOST_LOG = "LOST-LOG"
 REPAIRED = "REPAIRED"
 DAMAGED = "DAMAGED"
 RESTORING = "RESTORING"
-"""Lies in a directory that a restore is filling. One that was killed at once would otherwise leave what looks
-like the directory of a new node."""
+"""Marks a restore in progress.
+
+Without it, a restore that was killed early would look like a new node's directory.
+"""
 SYNCED = ".synced"
-"""How much of the log was synced (``rocks/log_end.py``). Release 0.2.0 ignores a file with such a name."""
+"""Records how much of the WAL has been synced (``wal_tail.py``). Release 0.2.0 ignores this file name."""
 ROCKSDICT_CONFIG = "rocksdict-config.json"
 SECRET = "secret"
 JOINED = "joined.toml"
 INVITATIONS = "invitations"
 APPLICANT = "applicant"
 _NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
-"""What a node keeps beside its database: the secret of its cluster, how it joined, and whom it invites."""
+"""The node's other files: the cluster secret, its join settings and its invitations."""
 
 _LOG = re.compile(r"\d+\.log")
 _DATABASE_FILE = re.compile(
@@ -35,21 +37,20 @@ _STRAY = (
     *("lost+found", "aquota.*", "quota.*", "#snapshot", "~snapshot", "@eaDir", ".*"),
     *("core", "core.*", "*.core", "README*", "*.txt", "*.md"),
 )
-"""What file systems, crashes and people leave in a directory that is meant to be empty."""
+"""Files that file systems, crashes and users commonly leave in an otherwise empty directory."""
 
 
 def is_database_file(name: str) -> bool:
-    """True if ``name`` is that of a file of the database."""
     return _DATABASE_FILE.fullmatch(name) is not None
 
 
 def database_files(path: Path) -> list[Path]:
-    """The files of the database in ``path``, without folders."""
+    """Return the database's files in ``path``, excluding directories."""
     return [file for file in path.iterdir() if is_database_file(file.name) and not file.is_dir()]
 
 
 def used_bytes(path: Path) -> int:
-    """The size of all files of the database in ``path``, without space that the log has only reserved."""
+    """Return the total size of the database's files, excluding space preallocated for the WAL."""
     total = 0
     for file in database_files(path):
         with suppress(FileNotFoundError):  # RocksDB removes files at any time
@@ -64,12 +65,12 @@ def log_files(path: Path) -> list[Path]:
 
 
 def manifest_files(path: Path) -> list[Path]:
-    """The files that name the tables. ``CURRENT`` names the one in force."""
+    """Return the MANIFEST files, which list the SST files. ``CURRENT`` names the active one."""
     return sorted(path.glob("MANIFEST-*"))
 
 
 def find_foreign(names: Iterable[str]) -> str | None:
-    """The first of ``names`` that shows that a directory is used for something else; None if it is not."""
+    """Return the first name that suggests that the directory has another use, or None."""
     for name in sorted(names):
         is_ours = is_database_file(name) or name in (REPAIRED, DAMAGED, *_NODE_FILES)
         if not is_ours and not any(fnmatchcase(name, pattern) for pattern in _STRAY):

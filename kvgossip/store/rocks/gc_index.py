@@ -1,10 +1,11 @@
-"""Where the dues in RocksDB begin.
+"""Lower bounds for scans of the GC deadline index, which let them skip deleted index records.
 
-An iterator of RocksDB walks over every record that was deleted, until a compaction drops it. Dues are deleted
-from the least one on, and readers ask for the least one that is left. Without a note of where that is, each
-question would take longer with each due that was deleted: 20 ms or more after 150,000.
+A RocksDB iterator steps over every deleted record until a compaction removes it. The index is used like a
+queue: the earliest deadlines are deleted, and the next scan looks for the earliest remaining one. Without a
+lower bound, scans would slow down with every deletion, to 20 ms or more after 150,000.
 
-Values and tombstones have halves of their own (``model/gc/deadline.py``), and each half has a note.
+Expiry times and tombstones occupy separate sections of the index (``model/gc/deadline.py``), and each section
+has its own bound.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,17 +17,17 @@ from kvgossip.store.rocks.schema import gc_index_key
 
 
 class GcIndexBounds:
-    """For each half a name such that no committed due of the half is below it."""
+    """For each section of the index, a key below which there is no committed deadline."""
 
     def __init__(self) -> None:
         self._lower_bounds = [gc_index_key(1), gc_index_key(TOMBSTONE_BIT)]
 
     def seek_key(self, first: int) -> bytes:
-        """The name at which a scan from ``first`` on may begin."""
+        """Return the index key at which a scan for deadlines from ``first`` on can start."""
         return max(gc_index_key(first), self._lower_bounds[first >= TOMBSTONE_BIT])
 
     def record_scan(self, first: int, last: int, results: Sequence[tuple[int, Key]]) -> None:
-        """Of the committed dues from ``first`` to ``last``, these are the least ones."""
+        """Raise the bound, given the earliest committed deadlines between ``first`` and ``last``."""
         section = first >= TOMBSTONE_BIT
         if section is (last >= TOMBSTONE_BIT) and gc_index_key(first) <= self._lower_bounds[section]:
             self._lower_bounds[section] = (
@@ -34,7 +35,7 @@ class GcIndexBounds:
             )
 
     def record_commit(self, changes: Iterable[RowChange]) -> None:
-        """These changes are committed, with the dues that they add."""
+        """Lower the bounds to include the deadlines that the committed ``changes`` add."""
         for change in changes:
             if change.gc_deadline and change.gc_deadline != change.old_gc_deadline:
                 section, index_key = (

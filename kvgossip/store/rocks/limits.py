@@ -1,13 +1,13 @@
-"""What RocksDB may take of a disk without a compaction, and how much of it is therefore kept free.
+"""Size limits for the WAL and the memtables, and the disk reserve that follows from them.
 
-After an ENOSPC RocksDB takes no batch until it is opened again. So ``RESERVE_BYTES`` must be free before a
-batch is handed to it, and twice the batch (log and flush). The reserve is for what RocksDB may still write by
-itself:
+After an ENOSPC, RocksDB rejects all writes until it is reopened. A batch is therefore written only if
+``RESERVE_BYTES`` plus twice its size (for the WAL and the flush) are free. The reserve covers what RocksDB
+may still write on its own:
 
-    the log until it is cut      LOG_BYTES_MAX
-    what is in memory, flushed   MEMTABLE_BYTES_MAX filling + as much being flushed
+    the WAL, until it is rotated   LOG_BYTES_MAX
+    memtable flushes               MEMTABLE_BYTES_MAX being filled + the same being flushed
 
-Compactions leave it alone (``rocks/compaction.py``). So only other programs can use it up.
+Compactions never use the reserve (``compaction.py``), so only other programs can exhaust it.
 """
 
 import os
@@ -15,7 +15,7 @@ from pathlib import Path
 
 LOG_BYTES_MAX = 32 << 20
 MEMTABLE_BYTES_MAX = 16 << 20
-"""For the memtables of all families together; above it they are flushed."""
+"""The combined size of all families' memtables, above which they are flushed."""
 RESERVE_BYTES = LOG_BYTES_MAX + 2 * MEMTABLE_BYTES_MAX
 
 

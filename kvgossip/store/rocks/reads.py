@@ -1,20 +1,19 @@
-"""Reads of a ``RocksStore``, each of one view of committed rows.
+"""Point reads and scans over a consistent view of the committed rows.
 
-While no batch is in flight, the database itself is that view. Before a batch is handed to RocksDB, the view
-is *pinned*: it is a snapshot of each family for the rows that the batch changes, and an iterator, made before
-the write, for scans. (The iterators of a rocksdict 0.3.29 snapshot ignore the snapshot and show later writes;
-but an iterator shows what there was when it was made, wherever it seeks.) All other rows are read from the
-database, which can read many at a time. A pinned view keeps files that compaction has replaced, so it lives
-only until the batch is published.
+While no batch is in flight, the database itself is that view. Before a batch is written, the view is
+*pinned*: snapshots serve the rows that the batch changes, and iterators created before the write serve scans.
+(In rocksdict 0.3.29, a snapshot's iterators ignore the snapshot, but any iterator sees the state at its
+creation, wherever it seeks.) Unchanged rows are still read from the database, which supports multi-gets. A
+pinned view retains files that compaction has replaced, so it is dropped as soon as the batch is published.
 
-An iterator walks over all rows that were deleted and not yet compacted away, up to the next one that is left.
-So each scan gives the bound at which that ends. (A pinned iterator has none: it was made before the scan.)
-There is no such bound for the way back, on which each deleted row takes 1.2 µs. So a scan in reverse first
-looks for the row at which it ends.
+An iterator steps over all deleted but uncompacted rows until it finds a live one, so each scan sets an upper
+bound. (A pinned iterator has none, because it predates the scan.) No lower bound is available, and each
+deleted row costs 1.2 µs in reverse, so a reverse scan first finds its last row with a forward seek.
 
-For a missing key and for a corrupt block a snapshot raises the same class; only the message differs. An
-iterator that meets a corrupt block just ends, so every scan asks for its status. At its end its key is None
-(``src/iter.rs`` of rocksdict). Iterators are dropped before anything is raised: see ``Database``.
+A snapshot raises the same exception class for a missing key and a corrupt block, and only the message
+differs. An iterator simply ends at a corrupt block, so every scan checks its status. An exhausted iterator's
+key is None (``src/iter.rs`` of rocksdict). Iterators are dropped before any error is raised: see
+``Database``.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,32 +42,32 @@ _new = tuple.__new__
 
 
 class Scannable(Protocol):
-    """Rows in order, as they were at one moment."""
+    """A source of iterators over a point-in-time state."""
 
     def iterator(self, family: Family, end: bytes | None) -> RdictIter:
-        """An iterator, which need not show what is at ``end`` or above.
+        """Return an iterator, which may omit keys from ``end`` on.
 
-        The caller must be done with it before it asks for the next one.
+        It may be shared, so the caller must finish with it before requesting another.
         """
         ...
 
 
 class ReadView(Scannable, Protocol):
-    """The rows as they were at one moment."""
+    """A point-in-time view that also supports lookups by key."""
 
     def get(self, family: Family, key: bytes) -> bytes | None: ...
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
-        """The values of ``keys`` in *entries*, None where there is none."""
+        """Look up ``keys`` in the *entries* family. Absent keys yield None."""
         ...
 
     def get_hash_records(self, positions: Sequence[TreePosition]) -> list[bytes | None]:
-        """The values at ``places`` in *hashes*, None where there is none."""
+        """Look up ``positions`` in the *hashes* family. Absent rows yield None."""
         ...
 
 
 class PinnedView:
-    """The rows as they were before ``batch`` was written. Made before the write."""
+    """A view that hides ``batch``. It must be created before the batch is written."""
 
     def __init__(self, database: Database, batch: Batch) -> None:
         self._database = database
@@ -124,7 +123,7 @@ def get_many(view: ReadView, keys: Sequence[Key]) -> list[bytes | None]:
 
 
 def get_summaries(view: ReadView, positions: Sequence[TreePosition]) -> list[RowSummary | None]:
-    """The marks at ``places``, None where there is no row."""
+    """Return the row summary at each position, or None where there is no row."""
     try:
         return [None if data is None else decode_summary(data) for data in view.get_hash_records(positions)]
     except Exception as error:
@@ -138,7 +137,7 @@ def scan(
 ) -> list[StoredRow]:
     results: list[StoredRow] = []
     if reverse:
-        with suppress(CorruptRowError):  # the way back shows what is behind such a row
+        with suppress(CorruptRowError):  # the reverse scan can still return the rows after it
             first = scan(view, start, end, rows_max=1, bytes_max=1, reverse=False)
             if not first:
                 return results
@@ -211,9 +210,9 @@ def _scan_by_hash(
 
 
 def scan_ranges(view: ReadView, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
-    """The rows of each (first, last) of ``bounds``, read with one iterator.
+    """Return the rows of each (first, last) hash range, using a single iterator.
 
-    Without ``bounds`` the iterator is not touched: a pinned one may still stand at a corrupt row.
+    With no ``bounds`` the iterator is not touched, because a pinned one may still be in an error state.
     """
     results: list[list[HashRow]] = []
     if not bounds:
@@ -262,7 +261,7 @@ def _collect_positions(cursor: RdictIter, last: int, rows_max: int, results: lis
 def scan_gc_deadlines(
     view: ReadView, start: bytes, last: int, *, rows_max: int, is_exclusive: bool
 ) -> list[tuple[int, Key]]:
-    """From the name ``start`` on, or behind it, up to the due ``last``."""
+    """Scan the GC index from the index key ``start`` up to the deadline ``last``."""
     results: list[tuple[int, Key]] = []
 
     def collect(cursor: RdictIter) -> None:
@@ -313,7 +312,7 @@ def read_digests(view: ReadView, first: int, last: int) -> list[tuple[int, int]]
 
 
 def scan_meta(view: Scannable, prefix: bytes) -> list[tuple[bytes, bytes]]:
-    """All records whose name starts with ``prefix``: the rest of the name, and the record."""
+    """Return the metadata records under ``prefix``, with the prefix removed from their names."""
     results: list[tuple[bytes, bytes]] = []
 
     def collect(cursor: RdictIter) -> None:
@@ -336,8 +335,10 @@ def scan_meta(view: Scannable, prefix: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _upper_bound(prefix: bytes) -> bytes:
-    """A bound above every name that starts with ``prefix``: neither a key nor a text goes on with 255, and
-    no page of a tree has so high a number."""
+    """Return a bound above every database key that starts with ``prefix``.
+
+    No storage key, UTF-8 name or tree page number can continue with the byte 0xff.
+    """
     return prefix + b"\xff"
 
 
@@ -348,9 +349,9 @@ def _with_iterator(
     collect: Callable[[RdictIter], None],
     describe_position: Callable[[], str],
 ) -> None:
-    """Let ``take`` use an iterator of the rows below ``end``.
+    """Call ``collect`` with an iterator over the keys below ``end``.
 
-    Raises ``CorruptRowError`` if it ended because a row cannot be read.
+    Raises ``CorruptRowError`` if the iteration stopped at an unreadable row.
     """
     cursor = view.iterator(family, end)
     try:

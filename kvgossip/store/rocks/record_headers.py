@@ -1,28 +1,28 @@
-"""Damage to the head of a record in RocksDB's files, which RocksDB would overlook.
+"""Detects and repairs corrupt record headers in the WAL and MANIFEST, which RocksDB would overlook.
 
-A checksum shows most damage. But the head of a record decides what is read at all, and with one wrong bit it
-may look like something else:
+Checksums reveal most corruption. But a record's header determines what is read at all, and one flipped bit
+can make it look like something harmless:
 
-* type and length zero: space that was never written. The rest of the block is dropped.
-* a type that only recycled files have: an earlier use of the file. The rest of the file is dropped, or the
-  reader loops for ever.
-* a length that reaches beyond the end of the file: what a power loss has cut off. It is dropped, and so are
-  all records behind it.
+* Type and length zero look like unwritten space. The rest of the block is dropped.
+* A type used only in recycled files looks like an earlier use of the file. The rest of the file is
+  dropped, or the reader loops forever.
+* A length beyond the end of the file looks like a torn write. This and all later records are dropped.
 
-Acknowledged batches would be lost without a word. So heads are checked before RocksDB opens a file. The
-checksum is one of type and payload, and thus tells what they were: then the head is put right and nothing is
-lost. Otherwise it gets a type that RocksDB refuses, except at the end of a file, where a cut is normal.
+Acknowledged batches would be lost silently, so headers are checked before RocksDB opens a file. The checksum
+covers the type and payload, so it can often recover the original header, and nothing is lost. Otherwise the
+header is given a type that RocksDB rejects, except at the end of a file, where truncation is normal.
 
-A power loss may leave zeros at the end of a file. In the log they may stand for an acknowledged batch, so
-RocksDB has to refuse them, and ``rocks/log_end.py`` finds out. In the MANIFEST they do not matter: RocksDB
-relies on no record there before it is synced.
+A power loss may leave zeros at the end of a file. In the WAL they may have replaced an acknowledged batch, so
+RocksDB must reject them, and ``wal_tail.py`` then decides. In the MANIFEST they are harmless, because RocksDB
+relies on no record there until it is synced.
 
-The log and the MANIFEST have one format. They are a sequence of blocks, a block of fragments, a fragment a
-head (checksum 4 bytes, length 2, type 1, little-endian) and its payload. If the rest of a block is shorter
-than a head, it is filled with zeros. RocksDB writes other types than these four only with options that this
-store does not set.
+Both files are a sequence of blocks, each containing fragments. A fragment is a header (4-byte checksum,
+2-byte length and 1-byte type, little-endian) and a payload. A block's remainder is zero-filled if it is too
+short for a header. RocksDB writes types other than the four below only with options that this store does not
+set.
 
-Sources: RocksDB 9.8, ``db/log_format.h``, ``db/log_reader.cc`` and ``util/crc32c.h``; each case was tried.
+Sources: RocksDB 9.8, ``db/log_format.h``, ``db/log_reader.cc`` and ``util/crc32c.h``. Each case was
+reproduced.
 """
 
 import struct
@@ -32,15 +32,15 @@ from pathlib import Path
 BLOCK_BYTES = 32 << 10
 _HEADER = struct.Struct("<IHB")
 _FULL, _FIRST, _MIDDLE, _LAST = _TYPES = range(1, 5)
-"""A whole record, or its first fragment, one in the middle, or the last one."""
+"""Fragment types: a complete record, or its first, a middle or its last fragment."""
 _INVALID_TYPE = 0x7F
 _ALL_BITS = 0xFFFF_FFFF
 _POLYNOMIAL = 0x82F6_3B78
-"""That of CRC-32C, with its bits in reverse."""
+"""The CRC-32C polynomial, bit-reversed."""
 
 
 def repair_headers(path: Path) -> None:
-    """Put the heads in a file right, or let RocksDB see that they are not. Raises ``OSError``."""
+    """Repair the corrupt headers in a file, or make them detectable by RocksDB. Raises ``OSError``."""
     for position, header in _find_corrupt_headers(path):
         with path.open("r+b") as file:
             file.seek(position)
@@ -53,7 +53,7 @@ def has_corrupt_headers(path: Path) -> bool:
 
 
 def find_last_record(data: bytes) -> int:
-    """Where the last record in a log begins. What follows the last good head belongs to it."""
+    """Return the offset of the last WAL record. Anything after the last valid header counts as part of it."""
     position = begin = 0
     is_mid_record = False
     while position + _HEADER.size <= len(data):
@@ -72,7 +72,7 @@ def find_last_record(data: bytes) -> int:
 
 
 def is_valid_fragment(data: bytes, position: int) -> bool:
-    """True if a fragment lies at ``position``, and has the checksum that its head names."""
+    """Return True if a complete fragment with a matching checksum starts at ``position``."""
     left_in_block = BLOCK_BYTES - position % BLOCK_BYTES
     if left_in_block < _HEADER.size or position + _HEADER.size > len(data):
         return False
@@ -84,7 +84,7 @@ def is_valid_fragment(data: bytes, position: int) -> bool:
 
 
 def _find_corrupt_headers(path: Path) -> Iterator[tuple[int, bytes]]:
-    """The places of wrong heads, and what belongs there."""
+    """Yield the offset and the replacement of each corrupt header."""
     data, is_log, position = path.read_bytes(), path.suffix == ".log", 0
     while position + _HEADER.size <= len(data):
         left_in_block = BLOCK_BYTES - position % BLOCK_BYTES
@@ -105,7 +105,7 @@ def _find_corrupt_headers(path: Path) -> Iterator[tuple[int, bytes]]:
 
 
 def _match_checksum(rest: bytes, checksum: int) -> tuple[int, int] | None:
-    """The length and the type with which a payload at the start of ``rest`` has this checksum."""
+    """Search for the payload length and type for which a prefix of ``rest`` has this checksum."""
     rotated = (checksum - 0xA282_EAD8) & _ALL_BITS
     expected = (rotated >> 17 | rotated << 15) & _ALL_BITS ^ _ALL_BITS
     table = _crc_table()
@@ -121,7 +121,7 @@ def _match_checksum(rest: bytes, checksum: int) -> tuple[int, int] | None:
 
 
 def _crc_table() -> list[int]:
-    """What each byte does to a CRC-32C."""
+    """Build the CRC-32C lookup table."""
     table = []
     for crc in range(256):
         for _ in range(8):

@@ -1,21 +1,21 @@
-"""Repair of a data directory: all rows that can be read move to a new database, the others are named.
+"""Offline repair: copies all readable rows to a new database, and reports the lost keys.
 
-A block with a wrong checksum cannot be deleted out of RocksDB: scans stop at it, and a compaction that meets
-it ends all writes. So the rows are copied. What is lost is not guessed: the node clock is copied as it is. To
-the peers the node just lacks these rows, and the first exchange after its start brings them back.
+A corrupt block cannot be deleted from RocksDB. Scans stop at it, and a compaction that reaches it halts all
+writes. The rows are therefore copied, and the node clock is copied unchanged. To its peers the node simply
+lacks the lost rows, and its first anti-entropy exchange restores them.
 
-Rows are read in order. Each *gap*, a range of keys that cannot be read, is skipped; its end is found by
-doubling and halving. A key that *hashes* has and the copy lacks is read once more by itself, and is lost if
-that fails, too. A row that is newer than a damaged block is never replaced by an older one, because RocksDB
-refuses every read that would have to look into the block. Hashes, digests and tree are not copied but
-computed at the next start.
+Rows are read in key order. Each *gap*, an unreadable key range, is skipped by exponential and binary search.
+A key that is in the *hashes* family but not in the copy is retried with a point read, and is reported as lost
+if that fails too. An old version cannot resurface in place of a corrupt newer one, because RocksDB fails
+every read that would need the corrupt block. Hashes, digests and the Merkle tree are rebuilt at the next
+start.
 
-A file that cannot be opened at all is left out (``open_past_damage``). If the database still cannot be
-opened, or the node's own records (replica id, clock) are in a damaged block, nothing is kept: all files are
-set aside, the node begins anew as another replica, and its peers bring the data.
+A file that cannot be opened is skipped (``open_damaged``). If the database still cannot be opened, or if the
+node's metadata (replica ID, node clock) is corrupt, all files are set aside. The node then starts as a new
+replica and bootstraps from its peers.
 
-The copy is made in ``REPAIRED`` and replaces the old files, which move to ``DAMAGED``. If this is
-interrupted, the next repair or the next opening completes it (``rocks/swap.py``).
+The copy is built in ``REPAIRED`` and replaces the old files, which move to ``DAMAGED``. If this is
+interrupted, the next repair or start completes it (``repair_swap.py``).
 """
 
 from collections.abc import Iterator
@@ -38,22 +38,22 @@ LOST_KEYS_LISTED_MAX = 1_000
 
 @dataclass(slots=True)
 class RepairResult:
-    """What a repair kept and lost. ``lost`` holds the first ``LOST_NAMED_MAX`` keys of ``lost_count``."""
+    """The rows that a repair kept and lost. ``lost`` lists at most ``LOST_KEYS_LISTED_MAX`` keys."""
 
     kept_count: int = 0
     lost_count: int = 0
     lost: list[Key] = field(default_factory=list)
     gap_count: int = 0
-    """Places at which rows, or what is computed from them, could not be read."""
+    """The number of unreadable ranges, in rows or in derived data."""
     discard_reason: str | None = None
-    """Why nothing was kept and the directory no longer holds a database; else None."""
+    """If set, the reason why nothing was kept. The directory then no longer contains a database."""
 
 
 def repair_directory(path: Path) -> RepairResult:
-    """Copy what can be read of the database in ``path``. No node may run on it meanwhile.
+    """Rebuild the database in ``path`` from its readable rows. No node may be using it.
 
-    Raises ``StoreError`` if ``path`` holds no database of kvgossip, is in use, or cannot be written. It is
-    then as it was.
+    Raises ``StoreError`` and leaves the directory unchanged if it has no kvgossip database, is in use, or is
+    not writable.
     """
     if not has_database(path):
         raise StoreError(f"{path} holds no database")
@@ -78,7 +78,7 @@ def _open_for_repair(path: Path) -> Database:
 
 
 def _copy_directory(path: Path, damaged: Database) -> RepairResult:
-    """Raises ``CorruptRowError`` if the records of the node itself cannot be read."""
+    """Copy the database and swap it in. Raises ``CorruptRowError`` if the node's metadata is unreadable."""
     try:
         target = begin_copy(path)
         copy = open_database(target)
@@ -121,25 +121,25 @@ def _copy(damaged: Database, copy: Database) -> RepairResult:
 
 
 def _read_metadata(damaged: Database) -> list[tuple[bytes, bytes]]:
-    """The records of identity, clock and members. Raises ``CorruptRowError`` unless all can be read."""
+    """Read the identity, clock and member records. Raises ``CorruptRowError`` if any is unreadable."""
     records = []
     progress = RepairResult()
     for name, data in _read_past_gaps(damaged, Family.META, progress, start=GC_INDEX_END):
         if progress.gap_count or name.startswith(TREE_PREFIX):
             break
         records.append((name, data))
-        if name == FORMAT_KEY:  # the last of them
+        if name == FORMAT_KEY:  # the last essential record
             return records
     raise CorruptRowError("the node's own metadata cannot be read")
 
 
 def _salvage(damaged: Database, copy: Database, writer: BulkWriter, key: Key, result: RepairResult) -> None:
-    """Copy the row of ``key`` if the scan has missed it, or note it as lost."""
+    """Copy the row of ``key`` if the scan missed it, or record it as lost."""
     if copy.get(Family.ENTRIES, key) is not None:
         return
     try:
         data = damaged.get(Family.ENTRIES, key)
-    except Exception:  # of the library, without a class of its own: the row is in a damaged block
+    except Exception:  # from rocksdict: the row is in a corrupt block
         data = None
     if data is not None:
         writer.put(Family.ENTRIES, key, data)
@@ -153,7 +153,7 @@ def _salvage(damaged: Database, copy: Database, writer: BulkWriter, key: Key, re
 def _read_past_gaps(
     database: Database, family: Family, result: RepairResult, *, start: bytes = b""
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The rows of a family in order of key, without those that cannot be read. Counts the gaps."""
+    """Yield the readable rows of a family in key order, and count the gaps in ``result``."""
     while True:
         rows, is_intact = _read(database, family, start, STEP_ROWS)
         yield from rows
@@ -170,7 +170,7 @@ def _read_past_gaps(
 
 
 def _end_of_gap(database: Database, family: Family, start: bytes) -> bytes | None:
-    """The first key behind ``start`` from which rows can be read again; None if there is none."""
+    """Return the first key after ``start`` at which reading succeeds again, or None."""
     width = len(start) + 8
     low = int.from_bytes(start.ljust(width, b"\0"), "big")
     end = 1 << 8 * width
@@ -196,7 +196,7 @@ def _is_readable(database: Database, family: Family, key: bytes) -> bool:
 def _read(
     database: Database, family: Family, start: bytes, rows_max: int
 ) -> tuple[list[tuple[bytes, bytes]], bool]:
-    """Up to ``rows_max`` rows from ``start`` on, and whether all rows on the way could be read."""
+    """Return up to ``rows_max`` rows from ``start`` on, and whether they were read without an error."""
     records: list[tuple[bytes, bytes]] = []
     cursor = database.iterator(family)
     try:
@@ -205,7 +205,7 @@ def _read(
             records.append((cursor.key(), cursor.value()))
             cursor.next()
         cursor.status()
-    except Exception:  # of the library, without a class of its own: a block that cannot be read
+    except Exception:  # from rocksdict: an unreadable block
         return records, False
     finally:
         del cursor

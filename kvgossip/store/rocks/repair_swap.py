@@ -1,11 +1,12 @@
-"""How a repaired database takes the place of a damaged one, inside the data directory.
+"""Crash-safe replacement of a corrupt database with its repaired copy.
 
-The copy is in ``REPAIRED``, and the directory itself may be a mount point, so files are moved one by one:
+The copy is in the subdirectory ``REPAIRED``. The data directory may be a mount point and cannot be renamed,
+so files are moved individually. A marker file records the phase:
 
-    REPAIRED/COMPLETE    the copy is whole: replace the content of ``DAMAGED`` by the old files
-    REPAIRED/SWAPPING    the old files have moved: move those of the copy up, and delete ``REPAIRED``
+    REPAIRED/COMPLETE    the copy is complete: clear ``DAMAGED`` and move the old files there
+    REPAIRED/SWAPPING    the old files have moved: move the new ones up, and delete ``REPAIRED``
 
-Each step can be repeated after a crash at any point. A copy without either mark is not whole, and the next
+Each phase can be repeated after a crash at any point. A copy with neither marker is incomplete, and the next
 repair deletes it.
 """
 
@@ -28,14 +29,14 @@ def begin_copy(path: Path) -> Path:
 
 
 def mark_complete(path: Path) -> None:
-    """Mark the copy as whole. To be called when all its files are on the disk."""
+    """Mark the copy as complete. All its files must already be durable."""
     (path / REPAIRED / _COMPLETE).touch()
     sync_directory(path / REPAIRED)
     sync_directory(path)
 
 
 def finish_swap(path: Path) -> None:
-    """Replace the old files by a whole copy. Does nothing if there is none."""
+    """Replace the old files with the completed copy, if there is one."""
     copy, damaged = path / REPAIRED, path / DAMAGED
     if (copy / _COMPLETE).exists():
         if not damaged.exists() or (path / "CURRENT").exists():
@@ -57,7 +58,7 @@ def finish_swap(path: Path) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make new file names in the directory ``path`` durable: a power loss may undo them before this."""
+    """Fsync the directory ``path``, so that new or renamed files survive a power loss."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)

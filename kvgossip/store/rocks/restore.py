@@ -1,7 +1,7 @@
-"""A new data directory from a backup: rows and records as they were. The first start computes the rest.
+"""Creates a data directory from a backup. Derived data is rebuilt at the first start.
 
-Until all rows and records are there, a file says that the directory is not whole. So no node starts on a part
-of a backup. After a failure all files of the database are removed.
+A marker file flags the directory until all rows and metadata are written, so that no node starts from a
+partial restore. After a failure, all database files are removed.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -25,9 +25,9 @@ from kvgossip.store.rocks.schema import (
 
 
 def restore_directory(path: Path, rows: Iterable[Sequence[BackupRow]], records: Mapping[str, bytes]) -> None:
-    """Make a database in ``path``, which must be empty or missing. ``records`` are those of the replica.
+    """Create a database from ``rows`` and metadata ``records``. ``path`` must be empty or absent.
 
-    Raises ``StoreError``, or whatever ``rows`` raises. Then ``path`` is as it was.
+    Raises ``StoreError``, or any error from ``rows``, and then leaves ``path`` as it was.
     """
     is_new_directory = not path.exists()
     check_directory(path)
@@ -70,5 +70,5 @@ def _fill(database: Database, rows: Iterable[Sequence[BackupRow]], records: Mapp
 def _sync(database: Database) -> None:
     try:
         database.sync()
-    except Exception as error:  # of the library, without a class of its own
+    except Exception as error:  # rocksdict raises plain ``Exception``
         raise open_error(database.path, str(error)) from None

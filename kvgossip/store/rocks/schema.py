@@ -1,11 +1,13 @@
-"""What lies where in RocksDB: the names of records at rest, and a batch as RocksDB takes it.
+"""The RocksDB schema: column families, key layout, and the translation of a ``Batch``.
 
-entries  key                       -> bytes of the entry
-hashes   hash (8, big-endian) key  -> digest (16, big-endian) stamp (8, big-endian) [due (8, big-endian)]
-meta     "d" due (8) key           -> nothing: this row has to be looked at again then (``model/gc/deadline.py``)
-         "m" name                  -> record of the replica
-         "t" number (8)            -> record of the tree (``leaves.py``)
-         "s" name                  -> record of the store: its format, its garbage, the number of tombstones
+    entries  key                   -> encoded entry
+    hashes   hash (8) key          -> row summary: digest (16) stamp (8) [GC deadline (8)]
+    meta     "d" deadline (8) key  -> empty: the GC index (``model/gc/deadline.py``)
+             "m" name              -> replica metadata
+             "t" number (8)        -> Merkle tree record (``store/merkle_leaves.py``)
+             "s" name              -> store metadata: format, garbage estimate, tombstone count
+
+Sizes are in bytes, and integers are big-endian.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -21,16 +23,18 @@ from kvgossip.store.merkle_leaves import HEADER_RECORD
 
 STORE_FORMAT = b"4"
 TYPES_FORMAT = b"5"
-"""That of a database in which there were numbers that clients add to, renewals, sets or maps. Release 0.2.0
-does not open it."""
+"""The format once a database has held counters, touches, sets or maps. Release 0.2.0 cannot open it."""
 TYPES_RECORD = "types"
-"""The replica's record that says so."""
+"""The metadata record whose presence triggers ``TYPES_FORMAT``."""
 HISTORY_FORMAT = b"6"
-"""That of a database that has held history. Release 0.3.0 does not open it."""
+"""The format once a database has held history. Release 0.3.0 cannot open it."""
 HISTORY_RECORD = "history"
 FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT, HISTORY_FORMAT)
-"""Those that this release opens. Release 0.1.0 wrote 2. Marks have dues from 4 on. The first batch raises an
-earlier format."""
+"""The formats that this release opens.
+
+Release 0.1.0 wrote format 2, and row summaries have GC deadlines from format 4 on. The first batch upgrades
+an older format.
+"""
 FORMAT_KEY = b"sformat"
 GARBAGE_KEY = b"sgarbage"
 TOMBSTONE_COUNT_KEY = b"stombstones"
@@ -38,24 +42,24 @@ TOMBSTONE_COUNT_KEY = b"stombstones"
 HASH_BYTES = 8
 DIGEST_BYTES = 16
 SUMMARY = Struct(">16sQ")
-"""Digest and stamp. A due may follow."""
+"""Digest and timestamp, optionally followed by a GC deadline."""
 _SUMMARY_WITH_DEADLINE = Struct(">16sQQ")
 _COUNT = Struct(">Q")
 _new = tuple.__new__
 GC_INDEX_PREFIX = b"d"
 GC_INDEX_END = b"e"
-"""Dues are computed from the rows, like the tree. All other records come behind them."""
+"""The end of the GC index, which is derived data like the tree. All other records sort after it."""
 TREE_PREFIX = b"t"
 _TREE_END = b"u"
 _META_PREFIX = b"m"
 _HASHES_END = b"\xff" * (HASH_BYTES + 1)  # no kind of key starts with 255
 
 ROW_OVERHEAD_BYTES_MAX = 2_600
-"""What a row takes besides its data: its key twice, hash, mark, page of the tree, framing."""
+"""The space that a row needs besides its data: its key twice, hash, summary, tree page and framing."""
 
 
 class Family(StrEnum):
-    """The column families, by their names at rest."""
+    """The column families, with their on-disk names."""
 
     ENTRIES = "entries"
     HASHES = "hashes"
@@ -96,7 +100,7 @@ def decode_summary(data: bytes) -> RowSummary:
 
 
 def batch_bytes_max(batch: Batch) -> int:
-    """An upper limit of the bytes by which ``batch`` makes the log grow."""
+    """Return an upper bound on the bytes that ``batch`` adds to the WAL."""
     meta_bytes = sum(len(data) for data in batch.meta.values() if data is not None)
     data_bytes = sum(
         [len(data) for change in batch.changes if (data := change.data) and not change.keeps_data]
@@ -107,8 +111,11 @@ def batch_bytes_max(batch: Batch) -> int:
 def encode_batch(
     batch: Batch, format_: bytes | None, handles: Handles, garbage: bytes | None = None
 ) -> WriteBatch:
-    """``format_``: that of the database before; None for a new one. ``garbage``: the record of it, if it has
-    changed."""
+    """Translate ``batch`` into a RocksDB write batch.
+
+    ``format_`` is the current disk format, or None for a new database. ``garbage`` is the garbage estimate to
+    persist, if it has changed.
+    """
     entries, meta = handles[Family.ENTRIES], handles[Family.META]
     records = encode_indexes(batch.changes, batch.leaves, handles)
     for change in batch.changes:
@@ -130,7 +137,7 @@ def encode_batch(
 
 
 def encode_indexes(changes: Iterable[RowChange], leaves: Mapping[int, bytes], handles: Handles) -> WriteBatch:
-    """The records that are computed from rows: *hashes*, dues and the tree."""
+    """Encode the updates to derived data: the *hashes* family, the GC index and the Merkle tree."""
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
     for change in changes:
@@ -141,7 +148,7 @@ def encode_indexes(changes: Iterable[RowChange], leaves: Mapping[int, bytes], ha
             change.gc_deadline,
             change.old_gc_deadline,
         )
-        position = change.hash.to_bytes(HASH_BYTES, "big") + key  # ``place_name``
+        position = change.hash.to_bytes(HASH_BYTES, "big") + key  # ``position_key``
         if data is None or digest is None:
             records.delete(position, hashes)
         else:
@@ -162,7 +169,7 @@ def encode_indexes(changes: Iterable[RowChange], leaves: Mapping[int, bytes], ha
 
 
 def encode_clear_indexes(handles: Handles) -> WriteBatch:
-    """A batch that removes all records that are computed from rows."""
+    """Return a write batch that deletes all derived data."""
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
     records.delete_range(b"", _HASHES_END, hashes)
@@ -172,7 +179,7 @@ def encode_clear_indexes(handles: Handles) -> WriteBatch:
 
 
 def format_after(format_: bytes | None, names: Collection[str]) -> bytes:
-    """The format of a database that had ``format_``, once the records ``names`` are in it."""
+    """Return the disk format that is required once the metadata records ``names`` are written."""
     if format_ == HISTORY_FORMAT or HISTORY_RECORD in names:
         return HISTORY_FORMAT
     return TYPES_FORMAT if format_ == TYPES_FORMAT or TYPES_RECORD in names else STORE_FORMAT
@@ -181,7 +188,7 @@ def format_after(format_: bytes | None, names: Collection[str]) -> bytes:
 def encode_header(
     leaves: Mapping[int, bytes], tombstone_count: int, format_: bytes, handles: Handles
 ) -> WriteBatch:
-    """The header of the tree and the disk format, which make the computed records valid."""
+    """Encode the tree header and the disk format, which mark the rebuilt indexes as valid."""
     records = encode_indexes((), {HEADER_RECORD: leaves[HEADER_RECORD]}, handles)
     records.put(FORMAT_KEY, format_, handles[Family.META])
     records.put(TOMBSTONE_COUNT_KEY, encode_count(tombstone_count), handles[Family.META])

@@ -1,10 +1,10 @@
-"""All rows of a ``RocksStore`` at one moment, read step by step while the store goes on.
+"""Point-in-time snapshots of a ``RocksStore``, which backups read while writes continue.
 
-An iterator of rocksdict shows what there was when it was made, wherever it seeks. So a snapshot is one
-iterator for the rows and one for the records, both made while no batch is written.
+A rocksdict iterator sees the state at its creation, wherever it seeks. A snapshot is therefore one iterator
+for rows and one for metadata, both created while no batch is being written.
 
-RocksDB keeps the files and memtables that an iterator reads, and keeps the directory locked as long as there
-is one. So the store closes its snapshots before it gives up a database, and when the disk is full.
+An iterator pins the files and memtables that it reads, and keeps the directory locked. The store therefore
+closes its snapshots before it closes a database, and when the disk is full.
 """
 
 from threading import Lock
@@ -21,8 +21,6 @@ from kvgossip.store.rocks.schema import Family, meta_key
 
 
 class SnapshotIterators:
-    """The iterators of a snapshot."""
-
     def __init__(self, database: Database) -> None:
         self._iterators = {
             family: database.uncached_iterator(family) for family in (Family.ENTRIES, Family.META)
@@ -33,9 +31,9 @@ class SnapshotIterators:
 
 
 class RocksSnapshot:
-    """A ``Snapshot``. ``lock`` is that of the store: another thread may close a snapshot during a read.
+    """A ``Snapshot`` that shares the store's ``lock``, because another thread may close it during a read.
 
-    ``had_room``: the disk was not full when it was taken.
+    ``had_free_space`` is True if the disk was not full when the snapshot was taken.
     """
 
     def __init__(self, source: Scannable, lock: Lock, *, had_free_space: bool) -> None:
@@ -64,7 +62,7 @@ class RocksSnapshot:
             self.close_locked("the snapshot is closed")
 
     def close_locked(self, reason: str) -> None:
-        """``close`` for the store, which holds the lock. Every later read says ``why``."""
+        """Close the snapshot while the caller holds the lock. Later reads fail with ``reason``."""
         if self._source is not None:
             self._source, self._close_reason = None, reason
 

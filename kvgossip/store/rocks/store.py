@@ -1,26 +1,23 @@
-"""The store on RocksDB: one directory, three column families, a commit of one write and one sync.
+"""``RocksStore``: the durable store, in which each commit is one RocksDB write and one WAL sync.
 
-``write`` pins a view of the committed rows, hands the batch to RocksDB, and waits until the log is on the
-disk. Reads go through the pinned view until ``publish`` drops it, so nothing is seen before it is durable.
+``write`` pins a view of the committed rows, passes the batch to RocksDB, and syncs the WAL. Reads use the
+pinned view until ``publish`` drops it, so no data is visible before it is durable. If the RocksDB write
+fails, nothing was stored. If the sync fails, or any call returns EIO, the outcome is unknown (``errors.py``).
+The view then stays pinned, and the store rejects all batches until the node restarts.
 
-If RocksDB's write fails, nothing was stored. If the sync fails, or anything with an EIO, the outcome is
-unknown (``rocks/errors.py``). The view then stays pinned, and the store takes no more batches until the node
-is restarted.
+After any other file system error, or a start on a full disk, RocksDB must be reopened before it accepts
+writes. The next ``write`` does this if there is space and the directory is writable. Until then, readers use
+a read-only instance with the same rows. (rocksdict holds the GIL while it opens a database: for about 10 ms,
+or 0.3 s with a full WAL.)
 
-After any other error of the file system, or a start on a full disk, RocksDB takes no batch until the
-directory is opened again. The next ``write`` does that if there is space and a file can be made there. Until
-it succeeds, readers have a read-only view of the same rows. (While rocksdict opens a database it holds the
-interpreter lock: for some 10 ms, and for 0.3 s with a full log.)
+See ``schema.py`` for the key layout, ``database.py`` for crash recovery, and ``disk_space.py`` for the
+behavior on a nearly full disk.
 
-See ``rocks/records.py`` for what lies where, ``rocks/opening.py`` for the directory and its recovery, and
-``rocks/space.py`` for what is still written to a disk that is nearly full.
+Hash ranges that are empty according to the Merkle tree are not scanned, because the scan might have to step
+over many deleted rows (``reads.py``).
 
-Ranges of hashes in which the tree has no row are not looked up: what was deleted may still be there to step
-over (``rocks/reads.py``).
-
-Invariants: there is exactly one row in *hashes* for each in *entries*. The records of the tree fit the rows,
-or their header is missing; in that case the next start computes hashes, digests, dues and tree anew from
-*entries*.
+Invariants: *hashes* has exactly one record for each row in *entries*. The persisted tree either matches the
+rows or has no header, in which case the next start rebuilds all derived data from *entries*.
 """
 
 import time
@@ -79,18 +76,21 @@ from kvgossip.store.rocks.schema import (
 from kvgossip.store.rocks.snapshot import RocksSnapshot, SnapshotIterators
 
 STALL_MS_MAX = 10_000
-"""A batch that RocksDB does not accept within this time is refused."""
+"""A batch is rejected if a write stall lasts longer than this."""
 STALL_PAUSE_MS = 5
 SCAN_ROWS = 512
 CLUSTERED_LOOKUPS_MIN = 64
 CLUSTERED_SPAN_MAX = HASH_MAX // 16
-"""This many places this close together are probably from a stream. One scan can show that all are new."""
+"""Many lookups within this span of hashes probably come from a bulk transfer.
+
+A single scan can then show that none of the rows exists yet.
+"""
 LOW_SPACE_DIVISOR = 4
-"""A disk is short of space if the garbage is more than one part in this many of what is free."""
+"""Space counts as low if the garbage exceeds the available space divided by this."""
 
 
 class CompactionResult(NamedTuple):
-    """What a compaction gave back to the disk, and what the files of the database have now."""
+    """The space that a compaction freed, and the size of the database afterwards."""
 
     freed_bytes: int
     disk_bytes: int
@@ -107,11 +107,11 @@ class RocksStore:
         keeps_data_loss_marker: bool = False,
         cache_bytes: int = CACHE_BYTES,
     ) -> None:
-        """Open the database in ``path``, or make it. Raises ``StoreError`` with a message of one line.
+        """Open or create the database in ``path``. Raises ``StoreError`` with a one-line message.
 
-        ``digest_seed`` may be a function that finds it in the records of the directory. ``keeps_lost_log``:
-        True for a command that changes a record, so that the next start of the node still hears of lost rows.
-        ``cache_bytes``: the size of the block cache.
+        ``digest_seed`` may be a function that reads the seed from the store's metadata. Offline commands that
+        edit metadata set ``keeps_data_loss_marker``, so that the node still learns of lost rows at its next
+        start. ``cache_bytes`` is the size of the block cache.
         """
         self._lock = Lock()
         self._cache_bytes = cache_bytes
@@ -119,19 +119,18 @@ class RocksStore:
         self._must_reopen = self._database.is_read_only
         self._keeps_data_loss_marker = keeps_data_loss_marker
         self.data_loss_reason = self._database.data_loss_reason
-        """Why records of the log were dropped at the start, or None. After that a node must write under a new
-        id."""
+        """Why WAL records were dropped at startup, or None. If set, the node must use a new writer ID."""
         self._failure: str | None = None
         self._space = DiskSpace(path)
         self._pinned: PinnedView | None = None
         self._in_flight: Batch | None = None
         self._snapshots: list[RocksSnapshot] = []
         self._compaction_bytes_needed = 0
-        """What the last compaction needed above the reserve to go on."""
+        """The space above the reserve that the last compaction would have needed to continue."""
         self._sequence = 0
-        """That of the last batch. The database must have it when it is opened again."""
+        """The sequence number after the last batch. A reopened database must have the same one."""
         self._format: bytes | None = None
-        """That on the disk; None in a new directory."""
+        """The on-disk format, or None in a new directory."""
         self._gc_index_bounds = GcIndexBounds()
         self.tombstone_count = 0
         try:
@@ -156,7 +155,10 @@ class RocksStore:
 
     @property
     def full_reason(self) -> str | None:
-        """A backup that was begun on a full disk goes on: it keeps little that was deleted since."""
+        """Why there is no space for values, after aborting any running backups to free some.
+
+        A backup that was started on a full disk continues, because it pins little deleted data.
+        """
         reason = self._space.full_reason
         if reason is None or not any(s.had_free_space and not s.is_closed for s in self._snapshots):
             return reason
@@ -238,7 +240,7 @@ class RocksStore:
     def take_snapshot(self) -> RocksSnapshot:
         with self._lock:
             view = self._view()
-            # After a sync that failed, the pinned view has the committed rows, and it stays as it is.
+            # After a failed sync, the pinned view has the committed rows and is never replaced.
             rows = SnapshotIterators(self._database) if self._pinned is None else view
             snapshot = RocksSnapshot(rows, self._lock, had_free_space=self._space.full_reason is None)
             self._snapshots = [*(other for other in self._snapshots if not other.is_closed), snapshot]
@@ -298,9 +300,9 @@ class RocksStore:
         return self._compaction_policy.garbage_bytes
 
     def needs_compaction(self, *, quiet_s: float) -> bool:
-        """True if a compaction is worth now what it writes, and has room (``rocks/garbage.py``).
+        """Return True if a compaction is worthwhile (``compaction_policy.py``) and has enough space.
 
-        ``quiet_s``: how long the writers must be quiet before. Raises ``StoreError``.
+        ``quiet_s`` is the required quiet period. Raises ``StoreError``.
         """
         if self._failure is not None or self.is_read_only:
             return False
@@ -317,9 +319,9 @@ class RocksStore:
         return is_due and available >= self._compaction_bytes_needed
 
     def compact(self) -> CompactionResult:
-        """Drop from the disk what was deleted or overwritten. Blocks; reads and writes go on meanwhile.
+        """Reclaim the space of deleted and overwritten data. This blocks, but reads and writes continue.
 
-        Raises ``StoreError`` if it fails, if there is no space for it, or if the store takes no writes.
+        Raises ``StoreError`` if it fails, if there is no space for it, or if the store is not writable.
         """
         database = self._database
         if self._failure is not None or database.is_read_only:
@@ -331,7 +333,7 @@ class RocksStore:
             self._compaction_bytes_needed = database.compact()
         except StoreError as error:
             if not is_fatal(str(error)):
-                self._must_reopen = True  # RocksDB may have stopped, and no batch need find that out
+                self._must_reopen = True  # RocksDB may have stopped; do not let a batch fail first
             raise
         covered = None if self._compaction_bytes_needed else covered_bytes
         self._compaction_policy.handle_compacted(covered, started_s=started_s, now_s=time.monotonic())
@@ -344,7 +346,7 @@ class RocksStore:
             self._close_snapshots("the database was closed")
             self._failure = self._failure or "the store is closed"
             self._database.is_closed = True
-        self._database.close()  # without the lock: readers need not wait until the disk is done
+        self._database.close()  # outside the lock, so that readers do not wait for the disk
 
     # -- checks
 
@@ -394,13 +396,13 @@ class RocksStore:
             start = Key(rows[-1].key + b"\0")
 
     def _close_snapshots(self, reason: str) -> None:
-        """Close all snapshots, so that the database keeps nothing for them. The caller must hold the lock."""
+        """Close all snapshots, which releases the files that they pin. The caller must hold the lock."""
         for snapshot in self._snapshots:
             snapshot.close_locked(reason)
         self._snapshots = []
 
     def _abort_backups(self) -> bool:
-        """On a full disk writes need the space that a backup keeps. False if there is none."""
+        """Abort running backups to free the space that they pin. Return False if there are none."""
         if not self._snapshots:
             return False
         with self._lock:
@@ -411,9 +413,9 @@ class RocksStore:
     # -- private: writes
 
     def _ensure_writable(self, batch_bytes: int) -> None:
-        """Open the database again if that is due. Raises ``CommitRefusedError`` if it cannot take a batch.
+        """Check the free space, and reopen the database if needed. Raises ``CommitRefusedError``.
 
-        On a full disk the snapshots end first, because they keep files that RocksDB could delete.
+        On a full disk, snapshots are closed first, because they pin files that RocksDB could delete.
         """
         if self._failure is not None:
             raise CommitRefusedError(self._failure)
@@ -454,7 +456,7 @@ class RocksStore:
             raise CommitRefusedError(self._failure)
 
     def _switch_database(self, database: Database) -> None:
-        """Let readers use ``database`` from now on. Raises ``StoreError`` if it is not as we left it."""
+        """Switch readers to ``database``. Raises ``StoreError`` if its contents have changed."""
         if database.sequence != self._sequence:
             database.close()
             raise StoreError(
@@ -474,8 +476,10 @@ class RocksStore:
             raise self._fail(f"a sync of the log failed: {error}") from None
 
     def _write_with_retry(self, encode: Callable[[], WriteBatch]) -> None:
-        """Give records to RocksDB, and wait while it is in a write stall. Each try encodes them anew, because
-        RocksDB consumes them."""
+        """Write a batch without syncing, and retry during a write stall.
+
+        Each attempt calls ``encode`` again, because RocksDB consumes the batch.
+        """
         reason = ""
         for _ in range(STALL_MS_MAX // STALL_PAUSE_MS):
             try:
@@ -490,20 +494,20 @@ class RocksStore:
         if is_fatal(reason):
             raise self._fail(reason)
         if "Write stall" not in reason or self._database.background_error_count():
-            self._must_reopen = True  # RocksDB takes nothing more, although the trouble may pass
+            self._must_reopen = True  # RocksDB stops writing even after a transient error
         if is_no_space(reason):
             raise StoreFullError(f"the disk is full: {reason}")
         raise CommitRefusedError(f"the database rejected a batch: {reason}")
 
     def _fail(self, reason: str) -> OutcomeUnknownError:
-        """Take no more batches. Returns the error to be raised."""
+        """Reject all further batches, and return the error to raise."""
         self._failure = f"{reason}. This node accepts no writes until it is restarted"
         return OutcomeUnknownError(reason)
 
-    # -- private: the start
+    # -- private: startup
 
     def _load(self) -> None:
-        """Load the tree, or compute it anew if it is missing or of another seed."""
+        """Check the format and load the Merkle tree. Rebuild it if it is missing or uses another seed."""
         path = self._database.path
         if (path / RESTORING).exists():
             raise StoreError(f"{path} is from an unfinished restore: delete it, and restore again")
@@ -530,10 +534,10 @@ class RocksStore:
             self._rebuild_indexes()
 
     def _rebuild_indexes(self) -> None:
-        """Compute hashes, digests, dues and tree from the rows.
+        """Rebuild the hashes, digests, GC index and Merkle tree from the rows.
 
-        The header is written last, so if this start is cut short, the next one computes everything again. The
-        log keeps the order of writes, so one sync at the end makes all of them durable.
+        The header is written last, so an interrupted rebuild is repeated at the next start. The WAL preserves
+        the order of writes, so one final sync makes them all durable.
         """
         database = self._database
         self._gc_index_bounds = GcIndexBounds()

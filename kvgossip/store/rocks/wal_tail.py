@@ -1,16 +1,16 @@
-"""What a power loss leaves at the end of the log, told apart from the loss of an acknowledged batch.
+"""Distinguishes a harmless torn write at the end of the WAL from the loss of an acknowledged batch.
 
-A batch is written after the one before it was synced. So a power loss can damage the last record only. It
-may be cut short, be zeros, or lack some of its pages, and nobody was told that it was stored. Such a record
-is cut off without a word. Damage is told as a loss in two cases:
+A batch is written only after its predecessor has been synced, so a power loss can corrupt only the last
+record. That record may be truncated, zeroed or missing some pages, but it was never acknowledged, and is
+removed silently. Corruption is reported as data loss in two cases:
 
-* Another record begins behind the damage. So the damaged one had been synced.
-* The file ``SYNCED`` says so. It names the log, and how much of it was synced when the last batch was
-  acknowledged. It has no sync of its own, so after a power loss it may say too little, and never too much.
-  After a crash of the process alone it is exact.
+* Another record starts after it, which proves that the corrupt record had been synced.
+* It lies within the synced length recorded in the ``SYNCED`` file. That file is not itself synced, so
+  after a power loss it may understate the length, but never overstates it. After a process crash it
+  is exact.
 
-A directory of an earlier release has no such file, and the first rule decides alone. Only a start that
-computes all digests anew writes several batches before a sync. A power loss then may be told without need.
+Directories from earlier releases have no such file, and rely on the first rule alone. Only an index rebuild
+writes several batches before a sync, so a power loss during one may cause a false report.
 """
 
 import os
@@ -24,13 +24,14 @@ from kvgossip.store.rocks.record_headers import find_last_record, is_valid_fragm
 
 _RECORD = Struct(">QQ")
 _FIRST_FRAGMENT = re.compile(rb"(?=[\1\2].{5}\0\0\0.{3}\0[\0-\x1f])", re.DOTALL)
-"""The type of a first fragment, and the start of a batch behind it: its sequence (8 bytes, little-endian),
-the number of its rows (4), and the type of the first one."""
+"""Matches the type byte of a first fragment and the start of a write batch: its sequence number (8 bytes,
+little-endian), its record count (4 bytes), and the type of its first record.
+"""
 _TYPE_OFFSET = 6
 
 
 class SyncMarker:
-    """Writes ``SYNCED``. An error of the disk is not one of the batch, which is stored already."""
+    """Maintains the ``SYNCED`` file. I/O errors are ignored, because the batch is already durable."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -39,13 +40,15 @@ class SyncMarker:
         self._file: int | None = None
 
     def measure(self) -> bytes | None:
-        """Where the log ends now; None if it cannot be found out. To be called before a sync.
+        """Return the encoded number and size of the current WAL, or None if unknown.
 
-        Each batch makes the log longer. If the last one has not grown, RocksDB has begun another one.
+        Call this before a sync.
+
+        Every batch extends the WAL, so if the file has not grown, RocksDB has started a new one.
         """
         try:
             size = -1 if self._log is None else os.stat(self._log).st_size
-        except OSError:  # RocksDB needs it no longer
+        except OSError:  # RocksDB has deleted it
             size = -1
         try:
             if self._log is None or size <= self._size:
@@ -58,7 +61,7 @@ class SyncMarker:
         return _RECORD.pack(_log_number(self._log), size)
 
     def record(self, end: bytes | None) -> None:
-        """The log is synced up to ``end``, as ``measure`` found it."""
+        """Record that the WAL is synced up to ``end``, a result of ``measure``."""
         if end is None:
             return
         with suppress(OSError):
@@ -76,7 +79,7 @@ class SyncMarker:
 
 
 def find_lost_tail(path: Path) -> str | None:
-    """Why the log in ``path`` is shorter than what was synced; None if it is not, or if nobody knows."""
+    """Return a message if a WAL file is shorter than its recorded synced length, and otherwise None."""
     for log in log_files(path):
         synced, size = _synced_bytes(log), log.stat().st_size
         if size < synced:
@@ -85,9 +88,9 @@ def find_lost_tail(path: Path) -> str | None:
 
 
 def truncate_torn_record(path: Path) -> bool:
-    """Cut the last record off the log if damage in it loses nothing. True if that was done.
+    """Remove the last WAL record if it was never acknowledged. Return True if it was removed.
 
-    Whoever calls this knows that there is damage. It may also be in an earlier record.
+    The caller has detected corruption, which may also be in an earlier record.
     """
     log = next((log for log in reversed(log_files(path)) if log.stat().st_size), None)
     if log is None:
@@ -104,7 +107,7 @@ def _synced_bytes(log: Path) -> int:
     """How much of a log is known to have been synced."""
     try:
         number, size = _RECORD.unpack((log.parent / SYNCED).read_bytes())
-    except (OSError, error):  # there is none, or it is not whole
+    except (OSError, error):  # the file is missing or incomplete
         return 0
     if number == _log_number(log):
         return int(size)
@@ -112,7 +115,7 @@ def _synced_bytes(log: Path) -> int:
 
 
 def _has_record_after(data: bytes, start: int) -> bool:
-    """True if a whole first fragment lies anywhere from ``start`` on."""
+    """Return True if a valid first fragment starts anywhere at or after ``start``."""
     candidates = _FIRST_FRAGMENT.finditer(data, start + _TYPE_OFFSET)
     return any(is_valid_fragment(data, match.start() - _TYPE_OFFSET) for match in candidates)
 

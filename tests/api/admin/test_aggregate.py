@@ -1,4 +1,4 @@
-"""``/v1/cluster/aggregate``: what a lone node says of itself, and what is refused."""
+"""``/v1/cluster/aggregate`` on a single node, and its parameter validation."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""``/v1/backup`` beside other requests, with clients that stop, and on a node that stops."""
+"""``/v1/backup`` with concurrent writes, stalled clients, a full disk and node shutdown."""
 
 import io
 import json
@@ -32,13 +32,13 @@ def until(condition: Callable[[], bool], timeout_s: float = 20.0) -> None:
 
 
 def fill(server: RunningServer) -> None:
-    """More than the buffers between a node and its client hold."""
+    """Store more data than fits in the socket buffers."""
     for number in range(40):
         server.put(f"/v1/kv/large/{number:02}", VALUE)
 
 
 def stalled_backup_client(server: RunningServer) -> socket.socket:
-    """A client that asks for a backup and reads only its start."""
+    """Request a backup and read only the start of the response."""
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     sock.settimeout(20)
@@ -74,7 +74,7 @@ def read_chunked_response(sock: socket.socket) -> bytes:
 
 
 def _decode_chunked(response: bytes) -> bytes:
-    """The body of an answer whose first bytes were read already."""
+    """Decode the body of a response whose first bytes have already been read."""
     _, _, rest = response.partition(b"\r\n\r\n")
     parts = []
     while rest:
@@ -192,7 +192,7 @@ def test_filling_disk_aborts_slow_backup_to_accept_writes(
 def test_backup_of_full_disk_completes_despite_deletes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An operator wants it before he makes room."""
+    """An operator will want a backup before freeing space."""
     with serving(disk_node(tmp_path)) as server:
         fill(server)
         monkeypatch.setattr(disk_space, "free_bytes", lambda path: disk_space.VALUES_BYTES_MIN - 1)
@@ -207,7 +207,7 @@ def test_backup_of_full_disk_completes_despite_deletes(
 
 
 def test_a_large_entry_is_sent_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each has its own time, or a slow client would lose the connection in the middle of it."""
+    """Each piece has its own timeout, or a slow client would be disconnected mid-entry."""
     sizes: list[int] = []
     write = StreamingResponse.write
 

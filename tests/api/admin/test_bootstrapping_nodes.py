@@ -1,4 +1,4 @@
-"""A node that may lack data says so: to load balancers, to clients, and to whoever takes a backup."""
+"""A node that may be missing data reports this in readiness checks, responses and backups."""
 
 import socket
 from collections.abc import Callable, Iterator
@@ -25,7 +25,7 @@ def run(server: RunningServer, *argv: object) -> int:
 
 @contextmanager
 def bootstrapping_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[RunningServer, Callable[[], None]]]:
-    """An empty node beside one with data, and what lets its copy become complete."""
+    """Yield a node whose bootstrap is paused, and a function that lets it finish."""
     handle_equal, is_paused = Bootstrap.handle_synced, [True]
 
     def handle_equal_unless_paused(bootstrap: Bootstrap, peer: Address, at_ms: int) -> None:
@@ -179,6 +179,6 @@ def test_last_backup_metric_survives_restart(tmp_path: Path) -> None:
         until(lambda: last_backup_s(server) > 0)
         taken_s = last_backup_s(server)
         assert abs(taken_s - server.node.now().wall_ms / 1_000) < 60
-        server.put("/v1/kv/k", b"1")  # its commit brings the record to the disk
+        server.put("/v1/kv/k", b"1")  # this commit persists the backup time
     with serving(disk_node(tmp_path / "data")) as server:
         assert last_backup_s(server) == taken_s

@@ -1,4 +1,4 @@
-"""A node that corrects its clock by the others' says so: in every answer, in its health and its status."""
+"""Clock correction is reported in response headers, the readiness check and the status."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,7 +8,7 @@ from tests.api.server import RunningServer
 
 HOUR_MS = 3_600_000
 TOLERANCE_MS = 5
-"""The two clocks of a machine are not read at the same moment."""
+"""The wall clock and the monotonic clock are not read at the same instant."""
 
 
 def vote(server: RunningServer, offset_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""Health, status, members, check and faults: what operators ask."""
+"""The health, status, membership, convergence check and fault injection endpoints."""
 
 import json
 import time
@@ -159,7 +159,7 @@ def test_faults_report_when_their_rules_last_changed(monkeypatch: pytest.MonkeyP
             (2, "POST", 1_001_000),  # the same rules again
             (3, "DELETE", 1_003_000),
             (4, "POST", 1_004_000),
-            (500, "DELETE", 1_064_000),  # they expired long before anybody looked
+            (500, "DELETE", 1_064_000),  # the rules expired long before this request
             (501, "GET", 1_064_000),
         ):
             clock["s"] = now_s

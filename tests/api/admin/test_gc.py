@@ -1,4 +1,4 @@
-"""What operators see of deleted keys that still take space."""
+"""The tombstone GC status in the API, the metrics and the CLI."""
 
 import pytest
 

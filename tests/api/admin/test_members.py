@@ -1,4 +1,4 @@
-"""Members over HTTP: what is shown of them, their events, and what an operator can do about them."""
+"""Membership over HTTP: listings, event streams, peer sampling and administration."""
 
 import json
 import time
@@ -27,8 +27,6 @@ Member = dict[str, object]
 
 
 class EventStreamClient:
-    """A client of a stream of events."""
-
     def __init__(self, server: RunningServer, path: str = "/v1/cluster/events") -> None:
         self._connection = HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_S)
         self._connection.request("GET", path)
@@ -82,7 +80,7 @@ def until(condition: Callable[[], bool]) -> None:
 def joined(
     server: RunningServer, name: str = "n2", *, zone: str = "", tag: tuple[str, ...] = ()
 ) -> Iterator[RunningServer]:
-    """Another node that knows ``served``, and is known to it as one that can serve."""
+    """Start a second node, and wait until it has joined ``server`` and is healthy."""
     peer = str(members_of(server)[server.node.settings.node]["peer"])
     with serving(memory_node(name, seeds=(peer,), zone=zone, tag=tag, tuning=QUICK)) as other:
         until(lambda: members_of(server).get(name, {}).get("state") == "alive")

@@ -1,4 +1,4 @@
-"""Batches from files as people save them: the result of the clean file, or a message that names the cause."""
+"""Batch files with byte order marks, CRLF or common mistakes either work or get a helpful error."""
 
 import json
 from typing import Any, cast

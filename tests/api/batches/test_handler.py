@@ -1,4 +1,4 @@
-"""``POST /v1/batch``: lines stream in both directions, each stands for itself, memory is bounded."""
+"""``POST /v1/batch`` streams in both directions, runs lines independently and bounds its memory."""
 
 import asyncio
 import json
@@ -332,7 +332,7 @@ def test_disconnect_leaks_no_connection_and_logs_no_error(caplog: pytest.LogCapt
                 raw.sendall(HEAD + b"\r\n" + chunk(lines_sent))
                 if number % 2:
                     receive_until(raw, b'"line":1,')
-                if number >= 2:  # a reset instead of an end
+                if number >= 2:  # close with RST instead of FIN
                     raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         deadline_s = time.monotonic() + 10
         while server.api.connection_count:

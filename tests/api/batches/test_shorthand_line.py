@@ -1,4 +1,4 @@
-"""What a node answered can be sent back as lines of a batch, and is then stored again."""
+"""The output of reads and listings can be resubmitted as batch lines."""
 
 import json
 from typing import Any, cast

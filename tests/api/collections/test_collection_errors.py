@@ -1,4 +1,4 @@
-"""A request for several elements that fails has stored nothing, or says that its outcome is unknown."""
+"""A failed bulk update either stores nothing or reports an unknown outcome."""
 
 import json
 

@@ -228,7 +228,7 @@ def test_json_lines_end_with_the_session(server: RunningServer) -> None:
 def test_collection_delete_is_reported_once_with_its_cutoff_stamp(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch, has_recent_changes: bool
 ) -> None:
-    if not has_recent_changes:  # so a watch that goes on walks over all that there is
+    if not has_recent_changes:  # forces a resumed watch to do a full scan
         monkeypatch.setattr(RecentChanges, "since", lambda recent, clock: None)
     delete(server, "/v1/set/told")
     post(server, "/v1/set/told", b'{"add": ["old"]}')

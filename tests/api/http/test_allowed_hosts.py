@@ -1,4 +1,4 @@
-"""With accounts or TLS a node answers to its own names alone, so a page that rebinds its name reads none."""
+"""With accounts or TLS, a node accepts only allowed host names, which defeats DNS rebinding."""
 
 from collections.abc import Collection, Iterator
 from dataclasses import replace
@@ -44,7 +44,7 @@ def status(
 )
 def test_allowed_host_is_accepted(server: RunningServer, host: str) -> None:
     assert status(server, host) == 404
-    assert status(server, host) == 404  # now remembered, and on the short path
+    assert status(server, host) == 404  # now cached, and on the fast path
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ def test_any_host_is_accepted_without_accounts_or_tls() -> None:
 
 def test_tls_alone_enables_host_check() -> None:
     node = memory_node()
-    node.settings = replace(node.settings, tls_cert=Path("n1.pem"))  # its port stays as it is
+    node.settings = replace(node.settings, tls_cert=Path("n1.pem"))  # the port itself stays plaintext
     with serving(node) as server:
         for host, expected in (("localhost", 404), ("evil.example", 421), ("localhost", 404)):
             assert server.call("GET", "/v1/kv/a", headers={"Host": host}).status == expected

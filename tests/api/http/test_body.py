@@ -1,4 +1,4 @@
-"""Bodies: read up to the limit, whatever length was announced; refused ones store nothing."""
+"""Request bodies are limited regardless of their declared length, and rejected ones store nothing."""
 
 import socket
 import time
@@ -70,7 +70,7 @@ def test_expect_header_gets_100_continue(server: RunningServer) -> None:
 
 
 def test_http_1_0_client_gets_no_interim_response(server: RunningServer) -> None:
-    """It would take ``100 Continue`` for the answer to its request."""
+    """It would mistake ``100 Continue`` for the final response."""
     head = b"PUT /v1/kv/expect-1-0 HTTP/1.0\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n"
     assert server.send_raw(head + b"abc").startswith(b"HTTP/1.1 201 ")
 
@@ -135,7 +135,7 @@ def test_a_multipart_form_is_stored_with_a_hint_how_to_send_only_the_file(
 
 
 def test_a_value_that_was_posted_is_405_and_says_how_to_send_it(server: RunningServer) -> None:
-    """As ``curl -F`` and ``curl -d`` send it by themselves."""
+    """``curl -F`` and ``curl -d`` use POST by default."""
     response = server.call(
         "POST", "/v1/kv/upload", b"--x\r\n", {"Content-Type": "multipart/form-data; boundary=x"}
     )

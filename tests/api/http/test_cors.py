@@ -1,4 +1,4 @@
-"""A foreign web page changes nothing, an allowed one may use the whole API, and programs notice nothing."""
+"""Cross-origin writes are rejected unless the origin is allowed. Other clients are unaffected."""
 
 import json
 import socket
@@ -19,11 +19,11 @@ EVIL = "http://evil.example"
 APP = "https://app.example"
 ALLOWED = frozenset({Origin.parse(APP)})
 SAFELISTED_HEADERS = {"Cache-Control"}
-"""Headers of ours that every page may see, by the Fetch Standard."""
+"""Response headers that the Fetch Standard exposes to every origin."""
 
 
 def rejection_reason(*fields: str, method: str = "POST", target: str = "/v1/batch") -> str:
-    """Why a request with these fields is refused; empty if it is not."""
+    """Return why a request with these headers is rejected, or an empty string if it passes."""
     headers = CIMultiDict((name, text) for name, _, text in (field.partition(": ") for field in fields))
     try:
         check_origin(method, target, headers, ALLOWED)
@@ -38,11 +38,11 @@ LOCAL = "Host: 127.0.0.1:7700"
 @pytest.mark.parametrize(
     "fields",
     [
-        # programs
+        # non-browser clients
         (LOCAL,),
         ("Host: any.example",),
         (),
-        # what the browser says
+        # fetch metadata from the browser
         (LOCAL, "Sec-Fetch-Site: same-origin"),
         (LOCAL, "Sec-Fetch-Site: none"),
         (LOCAL, "sec-fetch-site: Same-Origin"),
@@ -61,7 +61,7 @@ LOCAL = "Host: 127.0.0.1:7700"
         ("Host: LOCALHOST.:7700", "Origin: http://localhost:7700"),
         ("Host: [::1]:7700", "Origin: http://[::1]:7700"),
         ("Host: [0:0:0:0:0:0:0:1]", "Origin: http://[::1]"),
-        # an allowed page
+        # an allowed origin
         (LOCAL, f"Origin: {APP}"),
         (LOCAL, f"Origin: {APP}:443", "Sec-Fetch-Site: cross-site"),
         ("Host: app.example", f"Origin: {APP}"),
@@ -98,7 +98,7 @@ def test_non_browser_same_origin_and_allowed_origin_requests_pass(fields: tuple[
         ("Host: localhost:80", "Origin: https://localhost"),
         ("Host: [::1]:7700", "Origin: http://[::2]:7700"),
         ("Host: app.example", "Origin: chrome-extension://app.example"),
-        # it is unclear which host was asked
+        # the requested host is ambiguous
         ("Origin: http://127.0.0.1:7700",),
         ("Origin: http://127.0.0.1:7700", "Sec-Fetch-Site: same-origin"),
         (LOCAL, LOCAL, "Origin: http://127.0.0.1:7700"),
@@ -159,7 +159,7 @@ def test_no_cors_headers_without_allowed_origins() -> None:
     assert cors_headers(CIMultiDict(Origin=APP), frozenset()) == {}
 
 
-# -- a node
+# -- against a running node
 
 
 @pytest.fixture(scope="module")

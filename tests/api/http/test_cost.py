@@ -1,6 +1,6 @@
-"""What a request costs, counted in calls: unlike its time, that is the same on every machine, at any load.
+"""Budgets for function calls per request, which unlike timings do not depend on machine or load.
 
-If a change exceeds a bound, ask whether it is worth what it costs every request. If it is, raise the bound.
+If a change exceeds a budget, decide whether it is worth its cost on every request. If so, raise the budget.
 """
 
 import asyncio
@@ -26,9 +26,9 @@ PUT = b"PUT /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\nContent-Length: 100\r\n\r\n" +
 
 CONNECTIONS = 16
 REQUESTS = {"GET": (GET, 61), "PUT": (PUT, 104)}
-"""Each with its bound, about 5 % above what it takes. For a PUT, the calls until its commit count."""
+"""Each request with its budget, about 5% above the actual count. A PUT is counted up to its commit."""
 ACCOUNT_CALLS_MAX = 8
-"""How many more a request may take that names an account which is known."""
+"""The extra calls allowed for a request with cached credentials."""
 VARIANTS = {
     "GET if-match": (GET, b"If-Match: *", 3),
     "GET if-none-match": (GET, b"If-None-Match: *", 3),
@@ -37,22 +37,22 @@ VARIANTS = {
     "PUT if-match": (PUT, b"If-Match: *", 25),
     "PUT session": (PUT, b"Kv-Session: new", 14),
 }
-"""Other requests, each with a header, and how many more calls it may take than a plain one.
+"""Request variants, each with its additional header and the extra calls allowed.
 
-Most of those for an ``mv`` key decode its entry.
+Most of the extra calls for an ``mv`` key decode its entry.
 """
 _TOKEN = re.compile(rb"(?<=Kv-Session: )[^\r]+")
 
 
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
-    """Only the short path is counted."""
+    """Measure only the fast path."""
 
 
 def count_calls(action: Callable[[], None]) -> int:
-    """Functions called while ``act`` runs, in Python and in C, by this thread.
+    """Count the Python and C function calls that ``action`` makes on this thread.
 
-    The garbage collector is off: else what it calls for objects of other tests would count, too.
+    The garbage collector is disabled, so that finalizers from other tests are not counted.
     """
     count = 0
 
@@ -103,9 +103,9 @@ def test_a_condition_a_session_or_an_mv_key_costs_little(kind: str) -> None:
 
 
 async def count_request(request: bytes, accounts: Path | None = None, authorization: str = "") -> float:
-    """The calls for one request among those of many connections. The first rounds fill the caches.
+    """Return the mean calls per request over many connections, after warming the caches.
 
-    A session goes on with the token of each answer.
+    A session continues with the token from each response.
     """
     node = memory_node(accounts=accounts)
     node.read_cache.admit = lambda keys: ()  # these are the costs of a miss

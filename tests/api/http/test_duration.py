@@ -1,4 +1,4 @@
-"""Durations as people write them, over HTTP and on the command line."""
+"""Parsing of durations, and their use in query parameters."""
 
 import pytest
 

@@ -15,7 +15,7 @@ from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
 from tests.security.accounts import token, write_accounts
 
 DIGITS = "9" * 5_000
-"""More than ``int`` converts."""
+"""Exceeds the digit limit of ``int``."""
 EXTREME_VALUES = (
     *("", "0", "-1", "1e999", "nan", "9" * 19, "9" * 20, "9" * 400, DIGITS, f"-{DIGITS}", f"0.{DIGITS}"),
     *("0" * 5_000, "0" * 5_000 + "1", "1d" * 2_000, "9" * 20 + "d", "²", "٣", "é" * 300, "A" * 4_000),
@@ -34,15 +34,15 @@ HEADER_TEMPLATES = {
         ("Last-Event-ID", "Upgrade", *sorted({n for r in ROUTES for n in r.headers} - {"Accept"})), ()
     ),
 }
-"""Every header that a node reads, with the forms in which it has a text besides the bare one."""
+"""Every header that a node reads, with templates to try in addition to the bare value."""
 DEFAULT_HEADERS = {"Host": "localhost", "Authorization": "Bearer sesame"}
 EXCLUDED_PATHS = ("/v1/cluster/leave", "/v1/cluster/join/{node}")
-"""One would stop the node, and the other would make it connect to the absurd address."""
+"""Leaving would stop the node, and joining would make it connect to the generated address."""
 COMPANIONS = {
     **dict.fromkeys(("wait", "token", "only-new"), "watch&"),
     "add": "field=f&",
 }
-"""What a parameter needs beside it to be read at all, if the route has that."""
+"""Parameters that are read only together with another one, if the route supports it."""
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["open", "accounts"])

@@ -1,4 +1,4 @@
-"""An invalid ``Host`` is refused on either path, and no valid one."""
+"""Both the fast path and the router reject an invalid ``Host`` header."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A method that HTTP does not have is 501, whether the parser knows it or not."""
+"""A nonstandard HTTP method gets 501, whether or not the parser knows it."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Parameters: an unknown one is refused, not ignored."""
+"""Query parsing, which rejects unknown parameters rather than ignoring them."""
 
 import pytest
 

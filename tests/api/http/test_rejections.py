@@ -1,4 +1,4 @@
-"""Every reason to refuse a write has its status and problem. Few of them can be caused for real."""
+"""Maps each write rejection to a status and problem type, using stubs since most are hard to cause."""
 
 from collections.abc import Iterator
 
@@ -53,9 +53,7 @@ def test_every_rejection_maps_to_a_problem(
     for method in ("PUT", "DELETE"):
         response = server.call(method, "/v1/mv/refused", b"x")
         assert (response.status, response.problem) == EXPECTED[reason]
-        if (
-            reason is not RejectReason.PRECONDITION_FAILED
-        ):  # test_why_preconditions_fail.py is about its detail
+        if reason is not RejectReason.PRECONDITION_FAILED:  # see keys/test_precondition_errors.py
             assert response.json()["detail"] == "why it was"
         assert "kv-context" in response.headers
         assert ("retry-after" in response.headers) == (reason is RejectReason.OVERLOADED)

@@ -1,4 +1,4 @@
-"""Keys are opaque bytes: the raw target is decoded once and never normalised."""
+"""Keys are opaque bytes: the raw target is decoded once and never normalized."""
 
 from contextlib import suppress
 from urllib.parse import quote

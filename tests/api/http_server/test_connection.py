@@ -1,4 +1,4 @@
-"""A connection by hand: bytes in, bytes out, on a transport that the test owns."""
+"""The connection state machine, driven directly over an in-memory transport."""
 
 import asyncio
 import gc
@@ -34,7 +34,7 @@ class Client:
         self.connection.connection_made(self.transport)
 
     async def send(self, *pieces: bytes) -> bytes:
-        """What comes back within some turns of the event loop."""
+        """Send data, and return the output of the next few event loop iterations."""
         for piece in pieces:
             self.connection.data_received(piece)
         for _ in range(IDLE_ITERATIONS):
@@ -42,7 +42,7 @@ class Client:
         return self._take_output()
 
     async def request(self, *pieces: bytes) -> bytes:
-        """What comes back as soon as something does."""
+        """Send data, and wait until there is output."""
         for piece in pieces:
             self.connection.data_received(piece)
         async with asyncio.timeout(TIMEOUT_S):
@@ -126,7 +126,7 @@ def test_every_state_can_reach_lost_which_is_final() -> None:
 
 
 def test_partial_first_request_has_deadline() -> None:
-    """Before any task runs: nothing but the connection itself knows of it."""
+    """The deadline must be set before any task has run."""
 
     async def scenario(connections: Connections) -> None:
         client = Client(connections)
@@ -145,7 +145,7 @@ def test_partial_first_request_has_deadline() -> None:
 @pytest.mark.parametrize("part_bytes", [16 << 10, 250_000])
 @pytest.mark.parametrize("target", [b"/v1/kv/a", b"/v1/kv/a?ttl=9"])
 def test_a_body_never_counts_as_headers(target: bytes, part_bytes: int) -> None:
-    """However it is cut, and even if no task has run since its head came."""
+    """This holds however the body is split, even if no task has run since its head arrived."""
     head = b"PUT %b HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % (target, VALUE_BYTES_MAX)
     assert VALUE_BYTES_MAX > HEAD_BYTES_MAX
 
@@ -160,7 +160,7 @@ def test_a_body_never_counts_as_headers(target: bytes, part_bytes: int) -> None:
 
 
 def test_excess_pipelining_pauses_reading(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Until its requests are answered; and then it is read again, however large the last one was."""
+    """Reading resumes after the responses are sent, however large the last request was."""
     reading = [True]
     monkeypatch.setattr(FakeTransport, "pause_reading", lambda _: reading.append(False))
     monkeypatch.setattr(FakeTransport, "resume_reading", lambda _: reading.append(True))
@@ -224,7 +224,7 @@ def test_a_lost_connection_is_freed_without_the_collector() -> None:
         gc.enable()
 
 
-# -- at the socket
+# -- over a real socket
 
 
 @pytest.mark.parametrize(
@@ -248,7 +248,7 @@ def test_parse_error_response_has_cors_headers(
 
 @pytest.mark.linux
 def test_listen_backlog_is_configured(server: RunningServer) -> None:
-    """Linux tells the length of the queue of a listening socket where others have the selective ACKs."""
+    """For a listening socket, Linux reports the backlog in the SACK field of TCP_INFO."""
     listening = server.api._listen_socket
     info = listening.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
     with open("/proc/sys/net/core/somaxconn") as file:

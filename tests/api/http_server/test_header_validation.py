@@ -1,4 +1,4 @@
-"""What headers say, and which of them are plain."""
+"""Header validation, and eligibility for the fast path."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Idle connections: kept, announced, reclaimed, and closed so that no request is answered by a reset."""
+"""Keep-alive, idle timeouts, eviction and half-close, none of which may reset a request."""
 
 import asyncio
 import json
@@ -42,7 +42,7 @@ def round_trip(sock: socket.socket, request: bytes = GET) -> bytes:
 
 
 def in_loop(server: RunningServer, step: Callable[[], object]) -> None:
-    """Do something while the node reads nothing."""
+    """Run ``step`` on the node's event loop, which cannot read sockets in the meantime."""
 
     async def do() -> None:
         step()
@@ -51,7 +51,7 @@ def in_loop(server: RunningServer, step: Callable[[], object]) -> None:
 
 
 def only_connection(server: RunningServer) -> Connection:
-    """Once the node has noticed that earlier clients are gone."""
+    """Wait until exactly one connection is left, and return it."""
     open_now = server.api._connections._served
     deadline_s = time.monotonic() + TIMEOUT_S
     while len(open_now) != 1:
@@ -59,7 +59,7 @@ def only_connection(server: RunningServer) -> Connection:
     return next(iter(open_now))
 
 
-# -- what answers announce
+# -- Keep-Alive headers
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_a_stream_without_chunks_ends_with_its_connection(server: RunningServer)
     assert b"Keep-Alive" not in server.send_raw(request)
 
 
-# -- when they are closed
+# -- idle timeout
 
 
 @pytest.fixture
@@ -144,7 +144,7 @@ def test_request_racing_with_close_causes_no_reset(server: RunningServer) -> Non
         assert sock.recv(1) == b""
 
 
-# -- when connections run short
+# -- eviction at the connection limit
 
 
 def test_longest_idle_connection_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -211,7 +211,7 @@ def test_shutdown_lets_slow_reader_finish_response(
             return opened.has_unsent
 
         def has_unsent() -> bool:
-            """Asked in the thread of the node, which changes it."""
+            """Read the flag on the node's thread, which modifies it."""
             return asyncio.run_coroutine_threadsafe(read_unsent(), loop).result(TIMEOUT_S)
 
         while not has_unsent():
@@ -221,7 +221,7 @@ def test_shutdown_lets_slow_reader_finish_response(
                 pass
         stopping = asyncio.run_coroutine_threadsafe(server.api.close(), loop)
         started_s = time.monotonic()
-        while time.monotonic() < started_s + 0.1:  # the client is slow, and the node must not lose patience
+        while time.monotonic() < started_s + 0.1:  # the node must keep waiting for the slow client
             assert not stopping.done()
         output = read_to_end(slow)
         started_s = time.monotonic()
@@ -236,7 +236,7 @@ def test_shutdown_lets_slow_reader_finish_response(
 
 
 def send_and_half_close(server: RunningServer, data: bytes) -> bytes:
-    """What comes back if the client closes its sending side at once."""
+    """Send ``data``, half-close the connection, and return all output."""
     with dial(server) as sock:
         sock.sendall(data)
         sock.shutdown(socket.SHUT_WR)

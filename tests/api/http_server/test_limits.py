@@ -113,7 +113,7 @@ def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(connection, "CONNECTIONS_MAX", 3)
     with serving(memory_node()) as server:
         sockets = [socket.create_connection(("127.0.0.1", server.port), timeout=10) for _ in range(3)]
-        for sock in sockets:  # an answer shows that the connection is counted
+        for sock in sockets:  # a response proves that the connection is counted
             sock.sendall(b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n")
             assert sock.recv(12) == b"HTTP/1.1 200"
         response = server.send_raw(b"")

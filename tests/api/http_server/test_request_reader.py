@@ -1,9 +1,9 @@
-"""Bytes in, requests out: wherever they are cut, from the memory or not, and however a request is hidden.
+"""Request parsing with arbitrary fragmentation, with the head cache, and under request smuggling.
 
-The cases of request smuggling are published ones. In each, a second request is hidden in the body of the
-first, and a proxy would have passed on both as one. Sources: RFC 9112, section 11.2; CVE-2021-22959,
-CVE-2022-32213, CVE-2022-32214 and CVE-2022-32215, all of the parser that httptools wraps; the issue "Request
-body lost when Upgrade: h2c + Transfer-Encoding: chunked is used" of httptools.
+The smuggling cases are published ones. In each, a second request is hidden in the body of the first, and a
+proxy would forward both as one. Sources: RFC 9112, section 11.2; CVE-2021-22959, CVE-2022-32213,
+CVE-2022-32214 and CVE-2022-32215, all in the parser that httptools wraps; the httptools issue "Request body
+lost when Upgrade: h2c + Transfer-Encoding: chunked is used".
 """
 
 import pytest
@@ -29,8 +29,6 @@ ParsedRequest = tuple[str, bytes, bytes]
 
 
 class StubConnection:
-    """What a reader needs of a connection."""
-
     client = ""
     idle_timeout_s = 1.0
 
@@ -40,7 +38,7 @@ class StubConnection:
 
 
 def read(*pieces: bytes, head_cache: HeadCache | None = None) -> list[ParsedRequest | int]:
-    """The method, target and body of each request, and the status of what is none."""
+    """Return the method, target and body of each request, or the error status for invalid input."""
     reader = RequestReader(HeadCache() if head_cache is None else head_cache)
     parsed: list[ParsedRequest | int] = []
     requests = []
@@ -63,7 +61,7 @@ def read(*pieces: bytes, head_cache: HeadCache | None = None) -> list[ParsedRequ
 
 
 def complete_body(request: Request) -> bytes:
-    """The body, which has come: nothing needs to be waited for."""
+    """Read a fully received body without an event loop."""
     if request.content.at_eof():
         return b""
     with pytest.raises(StopIteration) as result:
@@ -181,7 +179,7 @@ def test_upgrade_request_body_is_not_parsed_as_request(framing: str) -> None:
         f"{framing if is_chunked else framing % len(SMUGGLED)}\r\n\r\n"
     ).encode()
     head_cache = HeadCache()
-    for _ in range(2):  # the second time the head is known
+    for _ in range(2):  # the head is cached the second time
         assert read(head + body + LIVEZ, head_cache=head_cache) == [("PUT", b"/a", SMUGGLED), PARSED_LIVEZ]
 
 
@@ -194,7 +192,7 @@ def test_a_request_line_has_three_parts_and_single_spaces(line: bytes) -> None:
 
 
 def test_chunked_encoding_requires_http_1_1() -> None:
-    """A server of HTTP/1.0 knows none: it would take what follows for another request."""
+    """An HTTP/1.0 server would mistake the chunks for another request."""
     assert read(CHUNKED.replace(b"1.1", b"1.0") + b"0\r\n\r\n") == [400]
 
 
@@ -241,7 +239,7 @@ def test_one_byte_chunks_are_accepted() -> None:
     assert read(CHUNKED + b"1\r\na\r\n" * 30_000 + b"0\r\n\r\n") == [("PUT", b"/a", b"a" * 30_000)]
 
 
-# -- the memory
+# -- head cache
 
 
 def test_head_cache_is_bounded_and_omits_rejected_heads() -> None:

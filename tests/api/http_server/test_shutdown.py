@@ -1,4 +1,4 @@
-"""While a node drains, its API says so, and still answers requests that only read."""
+"""A draining node reports that it is not ready, and still responds on existing connections."""
 
 import asyncio
 import socket
@@ -24,13 +24,13 @@ def test_draining_node_is_live_but_rejects_requests() -> None:
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["before", "after"])
 def test_request_racing_with_listener_close_gets_response(is_late: bool) -> None:
-    """Its client was connected before, and cannot tell whether a request that is reset was carried out."""
+    """After a reset, a connected client could not tell whether its request had been applied."""
 
     async def connect_and_stop() -> socket.socket:
         client = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
         if not is_late:
             client.sendall(REQUEST)
-        stopping = asyncio.create_task(server.api.close())  # the loop was held: nobody has accepted it yet
+        stopping = asyncio.create_task(server.api.close())  # the connection is not accepted yet
         while is_late and not server.api._connections.is_shutting_down:
             await asyncio.sleep(0)
         if is_late:

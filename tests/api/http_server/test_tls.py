@@ -1,4 +1,4 @@
-"""The API under TLS, on both event loops: no answer is lost, and every limit holds as without it."""
+"""The API over TLS on both event loops: no response is lost, and all limits still apply."""
 
 import asyncio
 import socket
@@ -48,7 +48,7 @@ def secured(directory: Path, make_loop: Callable[[], asyncio.AbstractEventLoop])
 
 @pytest.fixture
 def context(directory: Path) -> ssl.SSLContext:
-    """That of a client which checks everything."""
+    """A client context with full certificate verification."""
     return ssl.create_default_context(cafile=directory / "one-ca.pem")
 
 
@@ -104,7 +104,7 @@ def test_close_shuts_down_tls_without_reset(secured: RunningServer, context: ssl
     with dial(secured, context) as sock:
         last = round_trip(sock, LIVEZ.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n"))
         assert last.endswith(b"ok\n")
-        sock.sendall(LIVEZ)  # it crosses the end
+        sock.sendall(LIVEZ)  # races with the close
         assert sock.recv(100) == b""
         sock.unwrap()  # raises if the other side has not ended TLS too
 
@@ -125,7 +125,7 @@ def test_shutdown_lets_slow_reader_finish_response(
         head = b"PUT /v1/kv/big HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % VALUE_BYTES_MAX
         assert round_trip(other, head + b"x" * VALUE_BYTES_MAX).startswith(b"HTTP/1.1 201 ")
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
-        for opened in server.api._connections.opened:  # so that the kernels do not hold all of it
+        for opened in server.api._connections.opened:  # keep the response out of kernel buffers
             assert opened._transport is not None
             opened._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65_536)
         slow.sendall(b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -143,7 +143,7 @@ def test_shutdown_lets_slow_reader_finish_response(
 def test_client_connected_before_listener_closes_gets_response(
     directory: Path, context: ssl.SSLContext, make_loop: Callable[[], asyncio.AbstractEventLoop]
 ) -> None:
-    """It has not begun its handshake then."""
+    """The client has not started its handshake when the listener closes."""
 
     def handshake_and_request(raw: socket.socket) -> bytes:
         with context.wrap_socket(raw, server_hostname="localhost") as client:
@@ -164,7 +164,7 @@ def test_client_connected_before_listener_closes_gets_response(
 def test_close_requires_two_polls_showing_all_data_acknowledged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Between them the loop would have sent what the transport below TLS may still hold."""
+    """Between the polls, the event loop flushes any data buffered below the TLS layer."""
     samples = iter([(10, True), (20, False), (30, False), (30, False)])
 
     def read_progress(sock: object) -> Progress:

@@ -1,4 +1,4 @@
-"""``?ttl=``: a value that expires is absent afterwards, and says before when that will be."""
+"""``?ttl=``: a value reports its expiry time, and is absent once that has passed."""
 
 import time
 

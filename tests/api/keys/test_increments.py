@@ -1,4 +1,4 @@
-"""Numbers that clients add to, and touches, over HTTP."""
+"""Counter increments and TTL resets over HTTP."""
 
 import json
 

@@ -18,7 +18,7 @@ Page = dict[str, Any]
 
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
-    """Run once only: no listing takes the short path."""
+    """Run only once, because listings never take the fast path."""
 
 
 @pytest.fixture

@@ -58,7 +58,7 @@ def test_text_sent_with_curl_default_type_is_served_as_text(
 
 
 def test_responses_require_revalidation(server: RunningServer) -> None:
-    """Without a word about caching, Varnish would keep a value, or its absence, for two minutes."""
+    """Without ``Cache-Control``, Varnish would cache a value or a 404 for two minutes."""
     etag = server.put("/v1/kv/cached", b"1").headers["etag"]
     not_modified = server.call("GET", "/v1/kv/cached", headers={"If-None-Match": etag})
     assert not_modified.status == 304

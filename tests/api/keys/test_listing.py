@@ -37,7 +37,7 @@ def page(server: RunningServer, kind: str = "kv", **parameters: str) -> dict[str
 
 
 def list_all(server: RunningServer, kind: str = "kv", **parameters: str) -> list[object]:
-    """All that is listed, following cursors."""
+    """Follow the cursors, and return the items of all pages."""
     items: list[object] = []
     while True:
         document = page(server, kind, **parameters)

@@ -153,7 +153,7 @@ def test_a_too_large_entry_is_413_until_a_reader_resolves_it(server: RunningServ
 
 
 def test_retried_write_is_deduplicated(server: RunningServer) -> None:
-    """Proxies and clients repeat requests by themselves."""
+    """Proxies and client libraries retry requests automatically."""
     base = server.put("/v1/mv/twice", b"0").headers["kv-context"]
     first, second = (server.put("/v1/mv/twice", b"1", Kv_Context=base) for _ in range(2))
     assert (first.status, second.status) == (204, 204)
@@ -188,7 +188,7 @@ def test_concurrent_clients_with_contexts_lose_no_updates(server: RunningServer)
 
 
 def test_read_merges_client_context(server: RunningServer) -> None:
-    """So a client that moves to a node which lags still covers its own write."""
+    """This keeps a client's own write in its context when it moves to a lagging node."""
     target = "/v1/mv/joined"
     first = server.put(target, b"1").headers["kv-context"]
     server.put(target, b"2")

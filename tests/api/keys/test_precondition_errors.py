@@ -1,4 +1,4 @@
-"""A failed precondition says why: the client may have sent the very version that the key has."""
+"""A failed precondition explains its cause, since even the key's current ETag can fail to match."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""If-Match and If-None-Match, against what this node holds."""
+"""If-Match and If-None-Match, evaluated against the node's local state."""
 
 from http.client import HTTPConnection
 

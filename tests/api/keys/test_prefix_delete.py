@@ -1,4 +1,4 @@
-"""``DELETE /v1/kv?prefix=``: what the node held goes, what is written later stays."""
+"""``DELETE /v1/kv?prefix=`` deletes the keys that the node had at the start, and keeps later writes."""
 
 import socket
 import subprocess
@@ -185,6 +185,6 @@ def test_delete_stops_when_cli_is_killed(server: RunningServer, monkeypatch: pyt
     )
     command.wait(30)
     remaining = [200, 0]
-    while remaining[0] != remaining[-1]:  # a delete that went on would take some keys between two looks
+    while remaining[0] != remaining[-1]:  # a running delete would change the count between polls
         remaining = [count(server, "kv", "killed/") for _ in range(50)]
     assert 0 < remaining[0] < 200

@@ -1,4 +1,4 @@
-"""A listing for an account is that of a node which holds nothing else, and costs no more."""
+"""Keys that an account may not read affect neither the result nor the cost of its listings."""
 
 import json
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ LINES = "application/x-ndjson"
 
 @pytest.fixture(scope="module", autouse=True)
 def request_path_mode() -> None:
-    """Run once only: no listing takes the short path."""
+    """Run only once, because listings never take the fast path."""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""The forms of an ``mv`` key: as it is, a JSON list, multipart; 406 when none is acceptable."""
+"""Content negotiation for ``mv`` keys (raw, JSON or multipart), and the ETag of each format."""
 
 import json
 from base64 import b64decode

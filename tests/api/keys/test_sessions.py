@@ -1,4 +1,4 @@
-"""``Kv-Session``: own writes, and nothing older than was read, on every node."""
+"""``Kv-Session``: read-your-writes and monotonic reads across nodes."""
 
 import socket
 import time
@@ -45,7 +45,7 @@ def test_read_your_writes_holds_across_nodes(pair):
 
 
 def test_tokens_of_concurrent_requests_are_merged(pair):
-    """Each answer knows only what its own request knew."""
+    """Each token covers only its own request."""
     node_a, other = pair
     tokens = [session_of(node_a.put(f"/v1/kv/together/{name}", b"1", Kv_Session="new")) for name in "ab"]
     read = other.call("GET", "/v1/kv/together/a", headers={"Kv-Session": ", ".join(tokens)})
@@ -147,7 +147,7 @@ def test_request_waiting_for_session_fails_on_shutdown():
 
 
 def trailing_token(response):
-    """The session at the end of JSON lines."""
+    """Return the session token from the last line of a JSON Lines response."""
     return loads(response.body.splitlines()[-1])["session"]
 
 
@@ -190,7 +190,7 @@ def test_a_batch_ends_with_the_session(pair):
 
 @pytest.fixture(scope="module")
 def server_after_gc(request_path_mode):
-    """A node that has advanced its frontier once. It will not do so again for two minutes."""
+    """A node that has advanced its GC horizon once, and will not do so again for two minutes."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(coordinator, "POLLS_PER_INTERVAL", 1_000)  # the first round begins sooner
         with serving(memory_node()) as server:
@@ -215,7 +215,7 @@ def server_after_gc(request_path_mode):
     ],
 )
 def test_empty_result_records_gc_horizon_in_session(server_after_gc, method, target, accept, body):
-    """The key may have been deleted and forgotten. A node with an earlier frontier may still have it."""
+    """The key's tombstone may have been collected, while a node at an earlier horizon still has the value."""
     server = server_after_gc
     server.put("/v1/kv/forgotten", b"1")
     server.call("DELETE", "/v1/kv/forgotten")
@@ -271,7 +271,7 @@ def test_a_short_stream_has_the_session_in_its_headers_too(server):
 
 
 def test_interactive_batch_with_session_does_not_deadlock(server):
-    """The client sends the second line when it has the first answer."""
+    """The client sends the second line only after it has received the first result."""
     with socket.create_connection(("127.0.0.1", server.port), timeout=10) as client:
         head = "POST /v1/batch HTTP/1.1\r\nHost: a\r\nKv-Session: new\r\nTransfer-Encoding: chunked\r\n\r\n"
         line = b'{"op": "put", "key": "slow", "value": "1"}\n'

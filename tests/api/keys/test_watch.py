@@ -1,4 +1,4 @@
-"""``watch`` over HTTP: server-sent events, JSON lines, and a client that waits."""
+"""Watches over HTTP: server-sent events, JSON Lines and long polling."""
 
 import json
 import time
@@ -19,7 +19,7 @@ from tests.faults.calls import until
 
 
 class EventReader:
-    """The events of one stream, as they come."""
+    """Parses the events of one stream, and tracks the latest resume token."""
 
     def __init__(self, response):
         self.response, self.token = response, None
@@ -157,7 +157,7 @@ def test_long_poll_supports_only_new(server):
 def test_repeated_short_polls_reset_when_a_write_is_lost(server, monkeypatch):
     monkeypatch.setattr(watch_feed, "CATCH_UP_S_MAX", 0.5)
     server.put("/v1/kv/lost/a", b"1")
-    lost = NodeClock({ReplicaId(77): ((1, 1),)})  # of a node that nobody reaches any more
+    lost = NodeClock({ReplicaId(77): ((1, 1),)})  # a write of a permanently unreachable node
     scope = WatchTarget((make_key(Kind.KV, b"lost/"),)).scope
     position = WatchToken(scope, server.node.replica.clock.join(lost), wall_ms=int(time.time() * 1_000))
     token = quote(encode_token(server.node.secret, position, server.node.replica.frontier))

@@ -1,4 +1,4 @@
-"""``copies`` and ``/v1/writes/``: who has a write; ``max-staleness``: how old the data of a node may be."""
+"""Write acknowledgments (``copies``, ``/v1/writes/``) and bounded staleness (``max-staleness``)."""
 
 import time
 
@@ -11,7 +11,7 @@ from tests.faults.calls import until
 
 @pytest.fixture(scope="module")
 def cluster():
-    """Three nodes that know each other; the last one is of another zone."""
+    """A cluster of three nodes, the last of which is in another zone."""
     with serving(memory_node("a")) as node_a:
         peer = node_a.node.replica.members(node_a.node.now())[0].member.peer
         with (
@@ -123,4 +123,5 @@ def test_partitioned_node_rejects_stale_reads():
             assert "increase max-staleness" in str(rejected.json()["detail"])
             assert node_a.get("/v1/kv/a?max-staleness=25h").status == 400
             assert node_a.get("/v1/kv/a?max-staleness=1h").body == b"1"
-            node_a.call("POST", "/v1/faults", b'{"drop_to": [], "drop_from": []}')  # or b waits to hand over
+            # heal, or b delays its shutdown
+            node_a.call("POST", "/v1/faults", b'{"drop_to": [], "drop_from": []}')

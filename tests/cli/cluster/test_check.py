@@ -1,4 +1,4 @@
-"""What ``kvgossip check`` says of a cluster, for answers that real clusters seldom give."""
+"""The output of ``kvgossip check``, tested with canned responses that real clusters rarely give."""
 
 import json
 from types import SimpleNamespace
@@ -11,7 +11,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 JOINED = {"has_joined": True, "refused_because": None, "seeds": [], "retirement": {"held_up_by": []}}
-"""What a member says besides."""
+"""The remaining fields in the response of a node that has joined."""
 
 
 def test_missing_link_is_reported_even_when_converged(
@@ -83,7 +83,7 @@ def test_duplicate_names_of_live_members_are_reported(
 def test_forget_is_not_advised_for_a_member_that_may_be_healthy(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], problem: str
 ) -> None:
-    """As members that advertise loopback, which this node can neither reach nor judge."""
+    """For example, a member that advertises a loopback address is unreachable but may be fine."""
     local = {"name": "n1", "state": "alive", "troubles": [], "entries": 1, "root": "ab", "link_trouble": ""}
     other = {
         "name": "n2",

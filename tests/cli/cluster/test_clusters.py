@@ -1,4 +1,4 @@
-"""Data stays in its cluster, by the name and by what nodes remember of each other."""
+"""Clusters stay separate: a node checks both the cluster name and the cluster identity."""
 
 import errno
 import json
@@ -87,7 +87,7 @@ def test_unreadable_data_directory_is_reported(
 
 
 def test_rename_preserves_the_data_loss_marker(tmp_path: Path) -> None:
-    """The node must write under a new id then (``node/write_path/writer_id.py``)."""
+    """After data loss, the node must use a new writer ID (``node/write_path/writer_id.py``)."""
     data = tmp_path / "data"
     with command("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", data) as process:
         url_of(process)
@@ -130,7 +130,7 @@ def test_status_explains_a_failed_join() -> None:
 
 
 def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> None:
-    """Both have the default name and no secret, and take writes all the time."""
+    """Both clusters have the default name and no secret, and accept writes throughout."""
     addresses = free_addresses(3)
     with ExitStack() as running:
 
@@ -150,7 +150,7 @@ def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> No
         _, foreign_url = start("theirs", addresses[2])
         local_keys, foreign_keys = [], []
         rejection_count = 0
-        while rejection_count < 3:  # at each try of a cluster to reach the address that it remembers
+        while rejection_count < 3:  # one rejection per attempt to reconnect to the dead node's address
             local_keys.append(put(first_url, f"ours-{len(local_keys)}"))
             foreign_keys.append(put(foreign_url, f"theirs-{len(foreign_keys)}"))
             rejection_count = foreign_node_count(first_url) + foreign_node_count(second_url)

@@ -1,4 +1,4 @@
-"""``kvgossip invite`` and ``serve --invitation`` on real processes, as people use them."""
+"""End-to-end tests of ``kvgossip invite`` and ``serve --invitation`` with real processes."""
 
 import json
 import os
@@ -34,7 +34,7 @@ COMMAND_TIMEOUT_S = 3 * TIMEOUT_S
 
 @dataclass
 class NodeSpec:
-    """Where a node is, on this machine."""
+    """The name, addresses and data directory of a local node."""
 
     name: str
     api: str
@@ -49,7 +49,7 @@ class NodeSpec:
         )
 
     def run(self, *argv: object, **env: str) -> subprocess.CompletedProcess[str]:
-        """A command that asks this node."""
+        """Run a command against this node."""
         return subprocess.run(
             [sys.executable, "-m", "kvgossip", *map(str, argv)],
             capture_output=True,
@@ -89,7 +89,7 @@ def start() -> Iterator[Start]:
 
 
 def rejected_start(node: NodeSpec, *flags: object, **env: str) -> str:
-    """What a start says that is refused."""
+    """Start a node that must fail with a usage error, and return its stderr."""
     result = node.run(*node.flags, *flags, **env)
     assert result.returncode == ExitCode.USAGE, result.stdout + result.stderr
     return result.stderr
@@ -135,7 +135,7 @@ def test_first_invitation_creates_the_secret_and_admits_a_new_node(
         assert (n2.data_dir / "secret").read_bytes() == secret.read_bytes()
         assert signal_and_wait(second, signal.SIGTERM) == 0
 
-    start(n2)  # nothing but its directory says where the others are
+    start(n2)  # the seeds come only from the data directory
     assert n1.run("set", "greeting", "again").returncode == 0
     wait_for_value(n2, "greeting", "again")
     assert "Creating the cluster secret" not in n1.run("invite").stderr
@@ -177,7 +177,7 @@ def test_revoked_expired_and_used_invitations_are_listed_and_rejected(
 def test_invitation_is_ignored_by_a_member_or_a_node_with_a_secret(
     nodes: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    """A unit or a container keeps its invitation for ever."""
+    """A systemd unit or a container passes the same invitation on every start."""
     n1, n2, n3 = nodes
     start(n1, "--secret-file", write_secret(tmp_path))
     text = n1.invite()
@@ -207,7 +207,7 @@ def test_invitation_is_ignored_by_a_member_or_a_node_with_a_secret(
 def test_restored_node_joins_after_the_secret_is_copied(
     nodes: list[NodeSpec], start: Start, tmp_path: Path
 ) -> None:
-    """A backup has none, and people who only ever invited have no --secret-file."""
+    """Backups omit the secret, and a cluster built by invitations has no --secret-file."""
     n1, n2, _ = nodes
     n1.data_dir.mkdir()
     shutil.copy(write_secret(tmp_path), n1.data_dir / "secret")
@@ -254,7 +254,7 @@ def test_node_with_data_or_another_cluster_name_cannot_redeem_an_invitation(
     message = rejected_start(n4, "--cluster", "third", "--invitation", text)
     assert "this node belongs to third: correct --cluster" in message
     with command(*n4.flags, "--invitation", text) as joined:
-        read_until(joined, "is a member")  # nothing was used up
+        read_until(joined, "is a member")  # the failed attempts did not consume the invitation
 
 
 @pytest.mark.parametrize(
@@ -295,7 +295,7 @@ def test_invitation_key_is_redacted_in_all_output(nodes: list[NodeSpec]) -> None
 
 
 def test_invite_and_join_work_with_environment_variables_only(nodes: list[NodeSpec]) -> None:
-    """As the image has it: no flags, and a port for nodes that listens on all addresses."""
+    """This mirrors the container image: no flags, and a peer port that listens on all interfaces."""
 
     def environment(node: NodeSpec) -> dict[str, str]:
         port = node.peer.rpartition(":")[2]
@@ -376,7 +376,7 @@ def test_invite_requires_access_to_the_data_directory(
         read_until(in_memory, "is ready")
         assert "has no data directory in which to store a secret" in n1.run("invite").stderr
     start(n1)
-    n2.data_dir.mkdir()  # as another machine may have one, too
+    n2.data_dir.mkdir()  # another host may have a directory at the same path
     for directory in (tmp_path / "nowhere", n2.data_dir):
         message = n1.run("invite", "--data-dir", directory).stderr
         assert f"n1 does not keep its data in {directory} on this host: run this on the node's" in message

@@ -1,4 +1,4 @@
-"""Whom a node joins through a seed: nobody but the seed itself, and also without msgpack's version in C."""
+"""Joining through a seed: redirects are not followed, and pure-Python msgpack interoperates."""
 
 import socket
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ from tests.faults.calls import WriteLoad, check_writes_survive, converged, membe
 
 @contextmanager
 def canned_server(response: bytes) -> Iterator[tuple[str, list[bytes]]]:
-    """A server that gives every request the same answer: its address, and the requests that came."""
+    """Serve a fixed response. Yields the server's address and the list of received requests."""
     requests: list[bytes] = []
 
     def serve() -> None:

@@ -1,4 +1,4 @@
-"""``kvgossip backup`` and ``kvgossip restore`` as their users call them, good input and bad."""
+"""``kvgossip backup`` and ``kvgossip restore``, with valid and invalid input."""
 
 import io
 import json
@@ -44,7 +44,7 @@ Run = Callable[..., int]
 
 @pytest.fixture
 def server() -> Iterator[RunningServer]:
-    """A node of its own for each test: a backup holds everything."""
+    """A fresh node for each test, because a backup includes all keys."""
     with serving(memory_node()) as server:
         yield server
 
@@ -57,7 +57,7 @@ def run(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> Run:
         try:
             return main([str(argument) for argument in argv])
         except SystemExit as outcome:
-            return int(outcome.code or 0)  # argparse ends with a number
+            return int(outcome.code or 0)
 
     return run
 
@@ -173,7 +173,7 @@ def test_sigterm_during_a_backup_leaves_no_file(tmp_path: Path) -> None:
         url = f"http://127.0.0.1:{node.getsockname()[1]}"
         command = [sys.executable, "-m", "kvgossip", "backup", str(tmp_path / "x"), "--url", url]
         process = subprocess.Popen(command)
-        connection, _ = node.accept()  # and never answer
+        connection, _ = node.accept()  # and never respond
         with connection:
             until(lambda: any(tmp_path.iterdir()))
             process.terminate()
@@ -208,7 +208,7 @@ def test_a_device_is_written_and_not_replaced(run: Run, tmp_path: Path) -> None:
 
 
 def test_backup_writes_to_a_process_substitution(run: Run) -> None:
-    """As in ``kvgossip backup >(zstd > x.zst)``. The pipe has room for all of it."""
+    """As in ``kvgossip backup >(zstd > x.zst)``. The backup fits in the pipe buffer."""
     reading, writing = os.pipe()
     code = run("backup", f"/dev/fd/{writing}")
     os.close(writing)
@@ -219,7 +219,7 @@ def test_backup_writes_to_a_process_substitution(run: Run) -> None:
 
 @pytest.mark.linux
 def test_full_disk_is_reported(run: Run, server: RunningServer, capsys: Captured) -> None:
-    """/dev/full takes no byte, like a disk without space."""
+    """Every write to /dev/full fails with ENOSPC."""
     assert run("backup", "/dev/full") == ExitCode.FAILURE
     assert "No space left on device" in capsys.readouterr().err
 
@@ -451,7 +451,7 @@ def test_a_rewind_reads_keys_that_are_too_large_for_a_batch(
     run: Run, server: RunningServer, tmp_path: Path
 ) -> None:
     run("backup", tmp_path / "empty")
-    for number in range(4):  # each below the limit of a value, together above that of a line
+    for number in range(4):  # each fits the value limit, but together they exceed a batch line
         server.put("/v1/mv/large", bytes([number]) * 1_040_000)
     before = state(server)
     run("backup", tmp_path / "x")
@@ -484,7 +484,7 @@ def test_rewind_of_another_cluster_requires_the_flag(
 
 
 def merged_register(count: int, size: int) -> MvRegister:
-    """An entry as merges make it: each of its writes was made on a node that knew none of the others."""
+    """Return a register with ``count`` concurrent siblings, as merges can produce."""
     siblings = [
         Sibling(Dot(ONE, number), Stamp(number << 16), Value(b"%d " % number + bytes(size)))
         for number in range(1, count + 1)
@@ -496,7 +496,7 @@ def merged_register(count: int, size: int) -> MvRegister:
 def test_rewind_skips_a_key_that_exceeds_the_client_write_limits(
     run: Run, server: RunningServer, tmp_path: Path, capsys: Captured
 ) -> None:
-    """The first value would replace what is there, and then the others would be refused."""
+    """The first sibling would replace the stored value, and later ones would then be rejected."""
     entries = {
         make_key(Kind.MV, b"large"): merged_register(5, 1_000_000),
         make_key(Kind.MV, b"many"): merged_register(SIBLINGS_MAX + 1, 1),
@@ -554,7 +554,7 @@ def test_members_are_not_restored_from_an_old_backup(
 def test_format_1_backup_can_still_be_restored_and_rewound(
     run: Run, server: RunningServer, tmp_path: Path
 ) -> None:
-    """If this fails, the backups that people have are lost."""
+    """If this fails, users can no longer restore their existing backups."""
     assert run("restore", GOLDEN, "--into", tmp_path / "new") == ExitCode.OK
     with serving(disk_node(tmp_path / "new", cluster=ABOUT.cluster)) as restored:
         assert restored.get("/readyz").status == 200

@@ -1,4 +1,4 @@
-"""``kvgossip batch``: lines in, answers out in order, both ways at once."""
+"""``kvgossip batch`` streams operations and their results concurrently, in order."""
 
 import gzip
 import json

@@ -1,4 +1,4 @@
-"""Counters, sets and maps go through exports, comparisons and rewinds as keys do."""
+"""Export, diff and rewind handle counters, sets and maps like ordinary keys."""
 
 import json
 from collections.abc import Iterator

@@ -26,14 +26,14 @@ def server() -> Iterator[RunningServer]:
 
 @pytest.fixture
 def other() -> Iterator[RunningServer]:
-    """A node that knows nothing of the first one."""
+    """A second node in a separate cluster."""
     with serving(memory_node()) as server:
         yield server
 
 
 @pytest.fixture(autouse=True)
 def before_recheck(monkeypatch: pytest.MonkeyPatch) -> list[Callable[[], object]]:
-    """What happens before each further look, in place of a pause."""
+    """Callbacks that run before each recheck, in place of the delay."""
     events: list[Callable[[], object]] = []
     sleep = SimpleNamespace(sleep=lambda _: [event() for event in events])
     monkeypatch.setattr(diff_engine, "time", sleep)
@@ -100,7 +100,7 @@ def test_equal_etags_avoid_reading_values(
 
     fill(server)
     monkeypatch.delattr(diff_sources, "read_current_values")
-    elements = {Kind.SET: (), Kind.MAP: ()}  # which have no ETags in a listing
+    elements = {Kind.SET: (), Kind.MAP: ()}  # listings have no ETags for elements
     monkeypatch.setattr(diff_sources, "read_range", lambda nodes, kind, prefix: iter(elements[kind]))
     assert diff(server, server) == ExitCode.OK
     assert capsys.readouterr() == ("", "0 keys differ, 5 are the same\n")
@@ -132,7 +132,7 @@ def test_a_key_that_changes_all_the_time_is_counted_and_not_shown(
     out, err = capsys.readouterr()
     assert out == ""
     assert "1 key kept changing" in err
-    before_recheck[:] = [lambda: server.put("/v1/kv/a", b"%d" % next(numbers))]  # the other one hears nothing
+    before_recheck[:] = [lambda: server.put("/v1/kv/a", b"%d" % next(numbers))]  # only one side changes
     assert diff(server, other) == ExitCode.CONFLICT
 
 
@@ -175,7 +175,7 @@ def test_expired_value_in_an_export_counts_as_absent(server: RunningServer, tmp_
 
 def test_invalid_sources_are_reported(server: RunningServer, tmp_path: Path, capsys: Captured) -> None:
     reserved = socket.socket()
-    reserved.bind(("127.0.0.1", 0))  # nobody listens, and nobody else gets the port
+    reserved.bind(("127.0.0.1", 0))  # reserve a port without listening on it
     unreachable = f"http://127.0.0.1:{reserved.getsockname()[1]}"
     file = tmp_path / "x"
     file.write_text("".join(json.dumps({"op": "put", "key": key, "value": "1"}) + "\n" for key in "ba"))

@@ -1,4 +1,4 @@
-"""``kvgossip import`` reads what people bring from other stores and tools, and says what it took it for."""
+"""``kvgossip import`` detects, reports and reads the formats of other stores and tools."""
 
 import gzip
 import json
@@ -84,7 +84,7 @@ SECRET = {
     "stringData": {"password": "sesame"},
 }
 SECRET_LIST = {"kind": "SecretList", "items": [{"metadata": {"name": "login"}, "data": SECRET["data"]}]}
-"""As the API of Kubernetes itself writes it: the items do not say what they are."""
+"""In a response of the Kubernetes API, the items of a list have no ``kind``."""
 ENV = r"""
 # a comment
 PLAIN=two words   # another one
@@ -188,7 +188,7 @@ def test_common_encodings_and_line_endings_are_accepted(
 def test_json_output_of_kvgossip_round_trips(
     server: RunningServer, run_import: RunImport, capfd: Captured
 ) -> None:
-    """With types, expiries, siblings and bytes that are no text."""
+    """This includes content types, expiry times, siblings and binary values."""
     fill(server)
     server.put("/v1/kv/bytes", b"\xff\x00")
     url = f"http://127.0.0.1:{server.port}"

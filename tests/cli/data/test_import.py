@@ -1,4 +1,4 @@
-"""``kvgossip export`` and ``kvgossip import``: what one writes, the other brings to another node."""
+"""``kvgossip export`` and ``kvgossip import`` copy keys from one node to another."""
 
 import gzip
 import io
@@ -39,7 +39,7 @@ def server() -> Iterator[RunningServer]:
 
 @pytest.fixture
 def other() -> Iterator[RunningServer]:
-    """A node that knows nothing of the first one."""
+    """A second node in a separate cluster."""
     with serving(memory_node()) as server:
         yield server
 
@@ -140,7 +140,7 @@ def test_import_rejects_an_interrupted_export(
     capfd: Captured,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The node is gone after the ``kv`` keys: they are more than is held back before anything is written."""
+    """The node fails after the ``kv`` keys, which are large enough to flush the output buffer."""
     from kvgossip.cli.terminal.exit_code import CommandError
     from kvgossip.client import listings
 
@@ -171,7 +171,7 @@ def test_export_without_keys_differs_from_an_empty_file(
 
 @pytest.mark.linux
 def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
-    """/dev/full takes no byte, like a disk without space."""
+    """Every write to /dev/full fails with ENOSPC."""
     with Path("/dev/full").open("wb") as full:
         command = [sys.executable, "-m", "kvgossip", "export", "--url", url(server)]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60)

@@ -47,7 +47,7 @@ def closed_port() -> Iterator[int]:
 
 @contextmanager
 def replying(reply: Callable[[bytes], bytes]) -> Iterator[int]:
-    """A server that answers whatever its first connection sends with ``reply`` of it."""
+    """Serve one connection, responding to each chunk of data with ``reply(data)``."""
 
     def serve() -> None:
         with suppress(OSError), listener.accept()[0] as connection:

@@ -1,4 +1,4 @@
-"""Backups and copies beside the cluster that they are from: the two stay apart, and each keeps its keys."""
+"""Restoring, copying and renaming data directories never merges clusters or loses their keys."""
 
 import shutil
 import signal
@@ -32,7 +32,7 @@ class NodeProcesses:
         self._processes: dict[str, Popen[str]] = {}
 
     def start(self, name: str, address: str, *flags: object, seeds: str = "") -> str:
-        """The URL of the node. Its data directory has its name."""
+        """Start a node in the data directory of the same name, and return its URL."""
         arguments = ["--node", name, "--listen", ANY, "--peer-listen", address]
         if seeds:
             arguments += ["--seeds", seeds]
@@ -69,7 +69,7 @@ def is_ready(url: str) -> bool:
 
 
 def keys(url: str) -> set[str] | None:
-    """What a node serves; None while it is not ready."""
+    """Return the node's keys, or None while it is not ready."""
     return read_keys(url) if is_ready(url) else None
 
 
@@ -186,7 +186,7 @@ def test_a_backup_of_a_renamed_copy_does_not_empty_production(
 def test_cluster_renamed_on_all_nodes_stays_one_cluster(
     nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
-    """As when it is taken elsewhere: copies of all directories, with other addresses."""
+    """This simulates a move: all data directories are reused at new addresses."""
     for name in ("p1", "p2"):
         nodes.stop(name)
         assert run("rename", "shop", "--data-dir", nodes.directory(name)) == ExitCode.OK
@@ -204,7 +204,7 @@ def check_converged(url: str) -> None:
 def test_cluster_migrates_online_to_new_nodes(
     nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
-    """As docs/RUNNING.md has it for two places that are connected. The old nodes never come back."""
+    """The procedure of docs/RUNNING.md for connected sites. The old nodes never return."""
     old, urls = production
     before = cluster_id(urls[0])
     addresses = free_addresses(2)
@@ -223,7 +223,7 @@ def test_cluster_migrates_online_to_new_nodes(
 def test_cluster_migrates_offline_with_one_copied_directory(
     nodes: NodeProcesses, production: tuple[list[str], list[str]]
 ) -> None:
-    """As docs/RUNNING.md has it for two places that are not connected. The empty nodes start first."""
+    """The procedure of docs/RUNNING.md for disconnected sites. The empty nodes start first."""
     _, urls = production
     before = cluster_id(urls[0])
     for name in ("p1", "p2"):

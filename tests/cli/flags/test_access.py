@@ -1,4 +1,4 @@
-"""``--ca-file``, ``--token-file``, ``KVGOSSIP_TOKEN``: whom a command trusts, and who learns its secret."""
+"""Credentials and TLS trust of commands: ``--ca-file``, ``--token-file`` and ``KVGOSSIP_TOKEN``."""
 
 import json
 import ssl
@@ -46,7 +46,7 @@ def context_of(certificate: trustme.LeafCert) -> ssl.SSLContext:
 
 
 def unauthorized(detail: str) -> Callable[..., None]:
-    """A node that does not know who asks."""
+    """Return a handler that responds like a node that rejects the credentials."""
     problem = {"type": "/problems/unknown-account", "title": "Who is it", "status": 401, "detail": detail}
     return respond_with(401, json.dumps(problem).encode(), Content_Type="application/problem+json")
 
@@ -150,7 +150,7 @@ def test_unencrypted_credentials_warn_only_on_a_terminal(
     assert warnings_for("http://n1.example:7700", token=None) == ""
 
 
-# -- who asks
+# -- authentication errors
 
 
 def test_401_from_a_node_and_from_a_proxy_get_different_advice(
@@ -266,7 +266,7 @@ def test_eof_during_a_tls_request_is_not_reported_as_missing_tls(
     assert "may have been applied" in err
 
 
-# -- the node of this machine
+# -- the local node
 
 
 @pytest.mark.parametrize(
@@ -335,7 +335,7 @@ def test_batch_streams_in_both_directions_over_tls(
     monkeypatch: pytest.MonkeyPatch,
     capfd: Captured,
 ) -> None:
-    """More than the buffers of both sides hold, so a side that waits for its turn would wait for ever."""
+    """The batch exceeds both socket buffers, so a half-duplex client would deadlock."""
     monkeypatch.setenv("KVGOSSIP_LISTEN", f"127.0.0.1:{secured.port}")
     monkeypatch.setenv("KVGOSSIP_TLS_CERT", str(certificates / "node.pem"))
     put = json.dumps({"op": "put", "key": "large", "value": "x" * 500_000})

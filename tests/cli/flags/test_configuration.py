@@ -297,7 +297,7 @@ def test_a_tilde_is_the_home_directory_wherever_a_path_comes_from(
 
 
 def test_quoted_path_is_rejected(capfd: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Docker keeps those of an environment file."""
+    """Docker does not strip quotes from the values in an env file."""
     monkeypatch.setenv("KVGOSSIP_DATA_DIR", '"/data"')
     assert 'KVGOSSIP_DATA_DIR: the path "/data" includes quotation marks' in usage_error(capfd, "serve")
 

@@ -1,4 +1,4 @@
-"""How people call a command: options first, another tool's word, a typing error, ``help``."""
+"""Lenient parsing: options before the command, aliases, suggestions for typos, and ``help``."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""``kvgossip account``: what it writes, what it leaves alone, and what it says."""
+"""``kvgossip account``: its edits to the accounts file, and its messages."""
 
 import json
 import stat
@@ -259,7 +259,7 @@ def test_missing_directory_is_reported(run: Run, path: Path, capsys: pytest.Capt
 def test_concurrent_edits_lose_no_update(path: Path) -> None:
     def add(name: str) -> None:
         def edit(text: str, _: object) -> str:
-            sleep(0.002)  # the others would read the same text now
+            sleep(0.002)  # without the lock, other threads would now read stale text
             return with_account(text, name, [])
 
         change_file(path, edit)

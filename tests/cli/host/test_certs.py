@@ -1,4 +1,4 @@
-"""``kvgossip certs``: what it makes is taken by strict clients, and nothing that is there is lost."""
+"""``kvgossip certs`` creates certificates that strict clients accept, and keeps existing files."""
 
 import ssl
 from datetime import UTC, datetime, timedelta
@@ -24,12 +24,12 @@ def cert_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def connect(directory: Path, node: str, name: str, *, ca: Path | None = None) -> None:
-    """Shake hands as a strict client that calls ``node`` by ``name``, and also shows a certificate.
+    """Perform a strict mutual TLS handshake with ``node``, using ``name`` as the server name.
 
-    Raises ``SSLError`` if one side refuses the other.
+    Raises ``SSLError`` if either side rejects the other.
     """
     client = ssl.create_default_context(cafile=str(ca or directory / "ca.pem"))
-    client.verify_flags |= ssl.VERIFY_X509_STRICT  # as Python 3.13 has it
+    client.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
     client.load_cert_chain(directory / "n1.pem", directory / "n1.key")
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(directory / "ca.pem"))
     server.verify_mode = ssl.CERT_REQUIRED

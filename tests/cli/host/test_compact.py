@@ -1,4 +1,4 @@
-"""``kvgossip compact``: it waits until the node has done it, and says so if the node cannot."""
+"""``kvgossip compact`` waits for the compaction, and reports its result or failure."""
 
 import json
 import os
@@ -84,7 +84,7 @@ def test_older_release_gets_upgrade_advice(
 def test_node_restart_ends_the_wait(
     server: RunningServer, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its numbers begin anew, and it has forgotten what it was asked."""
+    """After a restart, compaction numbers start over and the request is lost."""
     monkeypatch.setattr(Compactor, "request", lambda compactor: 1_000)
     monkeypatch.setattr(compact, "IDLE_S_MAX", 0.5)
     assert run(server) == ExitCode.FAILURE

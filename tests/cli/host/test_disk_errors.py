@@ -1,4 +1,4 @@
-"""A disk that refuses writes for a while: the node says so everywhere, and goes on by itself afterwards."""
+"""After a transient disk error, a node reports the problem everywhere and then recovers."""
 
 import os
 import resource

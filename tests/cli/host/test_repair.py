@@ -1,4 +1,4 @@
-"""``kvgossip repair`` on directories that are sound, in use, or none."""
+"""``kvgossip repair`` on corrupt, intact and locked data directories."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""``kvgossip serve``: one line when ready, an orderly end, and clear words when it cannot start."""
+"""``kvgossip serve``: the ready line, graceful shutdown, and startup errors."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""A stop ends the process within ten seconds, whatever clients, peers, names and code outside Python do."""
+"""A node exits within ten seconds, even if clients, peers, DNS or native code hang."""
 
 import signal
 import socket
@@ -19,7 +19,7 @@ from tests.faults.calls import WriteLoad, call, check_writes_survive, until
 pytestmark = pytest.mark.long
 
 STOP_S = 7.0
-"""Of the ten seconds that it may take, these leave some for a disk that is slow as well."""
+"""Less than the ten-second limit, to leave a margin for a slow disk."""
 
 
 def test_stalled_connections_do_not_delay_shutdown() -> None:
@@ -38,7 +38,7 @@ def test_stalled_connections_do_not_delay_shutdown() -> None:
 
         for _ in range(3):
             reader = connect(node.api, b"GET /v1/kv/large HTTP/1.1\r\nHost: n\r\n\r\n" * 20)
-            assert reader.recv(8)  # its answers fill the buffers, and it reads no more
+            assert reader.recv(8)  # the unread responses fill the socket buffers
             writer = connect(
                 node.api,
                 b"PUT /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n",
@@ -87,7 +87,7 @@ def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
     ("hang", "code"),
     [
         ("time.sleep(60)", 0),
-        ("ctypes.PyDLL(None).sleep(60)", 1),  # it holds the interpreter, as a call of the database may
+        ("ctypes.PyDLL(None).sleep(60)", 1),  # holds the GIL, as a database call may
     ],
 )
 def test_hung_process_is_forced_to_exit(hang: str, code: int) -> None:

@@ -1,4 +1,4 @@
-"""``kvgossip edit``: an editor for one value, which loses neither its text nor that of others."""
+"""``kvgossip edit`` loses neither the user's text nor a concurrent write."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""A command that meets a name of another type says so on stderr; exit codes and stdout stay as they are."""
+"""Using a name of another data type gives a hint on stderr, with the same stdout and exit code."""
 
 import re
 import shlex

@@ -1,4 +1,4 @@
-"""``--prefix``: all keys that begin with a text are read, counted and deleted by one command."""
+"""Reading, counting and deleting all keys under a prefix."""
 
 import json
 from collections.abc import Callable

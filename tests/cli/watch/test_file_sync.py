@@ -1,4 +1,4 @@
-"""The folder of ``kvgossip watch --files`` has the keys and nothing else, whatever they are called."""
+"""``kvgossip watch --files`` mirrors keys with any name, and touches no other file."""
 
 import json
 

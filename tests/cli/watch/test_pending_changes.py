@@ -1,4 +1,4 @@
-"""Which keys a command hears of: those whose name, value or type has changed."""
+"""``ChangeTracker`` reports the keys whose existence, value or content type has changed."""
 
 from types import SimpleNamespace
 
@@ -10,7 +10,7 @@ from kvgossip.cli.watch.pending_changes import ChangeTracker
 
 @pytest.fixture
 def tracker(monkeypatch: pytest.MonkeyPatch) -> ChangeTracker:
-    """Two keys that a command has heard of."""
+    """A tracker that has already reported two keys."""
     monkeypatch.setattr(pending_changes, "DEBOUNCE_S", 0.0)
     tracker = ChangeTracker(keeps_events=True)
     put(tracker, "a", "1")
@@ -87,7 +87,7 @@ def test_debouncing_has_a_maximum_delay(monkeypatch: pytest.MonkeyPatch) -> None
     tracker = ChangeTracker(keeps_events=False)
     tracker.handle_event("present", {})
     assert tracker.wait_s() == pytest.approx(pending_changes.DEBOUNCE_S)
-    for number in range(30):  # without an end
+    for number in range(30):  # continuous changes
         now_s[0] += pending_changes.DEBOUNCE_S / 2
         put(tracker, "a", str(number))
         if tracker.take_changed() is not None:

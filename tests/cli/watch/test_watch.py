@@ -18,7 +18,7 @@ from tests.suites import long
 
 @contextmanager
 def watch(server, *arguments):
-    """The command of ``--exec`` ends with it, too, or it would keep the output of the test."""
+    """Run a watch, and stop it with SIGTERM so that its ``--exec`` child releases the pipes."""
     with command("watch", *arguments, "--url", f"http://127.0.0.1:{server.port}") as process:
         try:
             yield process
@@ -39,7 +39,7 @@ def test_each_change_is_a_line(server):
 @pytest.mark.long
 @pytest.mark.parametrize("arguments", [["watch", "--only-new"], ["events"]])
 def test_command_exits_when_its_output_pipe_closes(server, arguments):
-    """Behind ``| head -n 1`` no further line has to come first."""
+    """As with ``| head -n 1``, it must exit without having to write another line."""
     with command(*arguments, "-o", "plain", "--url", f"http://127.0.0.1:{server.port}") as process:
         process.stdout.close()
         assert process.wait(TIMEOUT_S) == ExitCode.FAILURE
@@ -167,7 +167,7 @@ def test_only_new_skips_existing_keys(server, tmp_path):
         assert json.loads(process.stdout.readline())["key"] == "new/b"
     numbers = itertools.count()
     with watch(server, "new/", "--only-new", "--exec", f"sh -c 'echo $KVGOSSIP_CHANGED >> {log}'"):
-        until(  # nobody says when it has begun
+        until(  # there is no signal that the watch has started
             lambda: server.put("/v1/kv/new/c", b"%d" % next(numbers)) and log.exists(), "the command has run"
         )
     assert log.read_text().splitlines()[0] == "new/c"

@@ -60,7 +60,7 @@ class Browser(requests.Session):
         self.submit(f"{worker}/password", old_password=old, new_password1=new, new_password2=new)
 
     def clone(self) -> "Browser":
-        """Somebody who has copied the cookies."""
+        """Return another browser with a copy of the cookies."""
         clone = Browser()
         clone.cookies.update(self.cookies)
         return clone

@@ -1,4 +1,4 @@
-"""The page of a node in a browser: every screen, what people write, and what goes wrong."""
+"""The web UI in a browser: every screen, editing, and error handling."""
 
 import json
 import shlex

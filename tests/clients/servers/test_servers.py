@@ -81,7 +81,7 @@ def environment(tmp_path_factory):
 
 @pytest.fixture
 def variables(tmp_path):
-    """Those of an application with two nodes, which have the same keys."""
+    """The environment variables for an application that uses two nodes with the same keys."""
     for name in ("application.py", "forking.py"):
         shutil.copy(Path(__file__).with_name(name), tmp_path)
     encrypted = memory_node(tls_cert=write_certificate(tmp_path / "node.pem"))

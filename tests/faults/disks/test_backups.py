@@ -1,4 +1,4 @@
-"""Backups of a running cluster, and what comes of them: a node, or a whole cluster, on real processes."""
+"""Backs up a running cluster of real processes, and restores one node or the entire cluster."""
 
 import shutil
 import subprocess
@@ -40,9 +40,9 @@ def wait_converged(nodes: list[NodeProcess]) -> None:
 
 
 def restore(backup: Path, node: NodeProcess) -> None:
-    """Give ``node``, which does not run, a directory that is made from a backup, and start it.
+    """Restore a stopped node from a backup and start it.
 
-    It is ready when it has caught up, or has given up all members that the backup names.
+    It becomes ready once it has bootstrapped, or has given up on all members that the backup lists.
     """
     shutil.rmtree(node.data_dir, ignore_errors=True)
     kvgossip("restore", backup, "--into", node.data_dir)
@@ -119,7 +119,7 @@ def test_restored_node_loses_nothing_and_resurrects_nothing(
 
 
 def test_write_that_only_the_backup_has_is_recovered(make_cluster: MakeCluster) -> None:
-    """Its node wrote it while it was cut off, and was lost before it met the others again."""
+    """The node made the write in isolation, and was lost before it could replicate it."""
     cluster = make_cluster(2)
     first, second = cluster.nodes
     cluster.start()
@@ -153,7 +153,7 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     for node in cluster.nodes:
         node.kill()
         shutil.rmtree(node.data_dir)
-    restore(backup, second)  # any machine will do, not only that of the backup
+    restore(backup, second)  # it need not be the node that made the backup
     assert get(second, "kept").body == b"old"
     first.start()
     first.wait_ready()
@@ -200,7 +200,7 @@ def test_old_node_returning_after_a_full_restore_contributes_its_newer_state(
 
 
 def members(node: NodeProcess) -> set[tuple[str, str]]:
-    """Name and state of each."""
+    """Return the name and state of each member."""
     listed = call(node, "GET", "/v1/cluster/members").json()["members"]
     return {(member["name"], member["state"]) for member in listed}
 

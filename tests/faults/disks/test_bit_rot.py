@@ -1,14 +1,13 @@
-"""One bit is flipped in the database of a node beside a healthy one, again and again.
+"""Repeatedly flips one bit in the database of a node that has a healthy peer.
 
 Two nodes are loaded once, and each flip starts from a copy of their directories. The kind of file is drawn
-first and the position second, so that small files get their share. Whatever bit is flipped:
+before the position, so that small files are also hit. For any flipped bit:
 
-* the node starts, or refuses with one line that names ``kvgossip repair``;
-* a GET answers the right bytes, or 503 with the name of the row, or 404 for a row that comes back from the
-  peer; if the node logged that log records are lost, it may serve an older value until it hears from the
-  peer;
-* the peer holds what it held before;
-* after ``kvgossip repair``, if a row or the start needs it, everything is back.
+* The node starts, or exits with one line that mentions ``kvgossip repair``.
+* A GET returns the correct value, 503 with the name of the row, or 404 until the peer restores the row.
+  If the node reported lost WAL records, it may serve an older value until it syncs with the peer.
+* The peer's data is unchanged.
+* After ``kvgossip repair``, if one is needed, all data is restored.
 """
 
 import json
@@ -30,7 +29,7 @@ from tests.faults.conftest import MakeCluster
 
 FLIPS, FLIPS_LONG = 24, 200
 RNG_SEED = 408_694
-"""Its seventh flip is in the type of a record in the MANIFEST, from which RocksDB alone never returns."""
+"""The seventh flip of this seed hits a record type in the MANIFEST, which makes RocksDB hang."""
 KINDS: dict[str, Callable[[str], bool]] = {
     "table (SST)": lambda name: name.endswith(".sst"),
     "log": lambda name: name.endswith(".log"),
@@ -151,7 +150,7 @@ def flip(directory: Path, rng: Random) -> str:
 
 
 def recover(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
-    """Start both nodes, and repair the rotten one if needed. Returns what became of the flipped bit."""
+    """Start both nodes, repair the corrupted one if needed, and describe the outcome."""
     healthy.start()
     healthy.wait_ready()
     root = status(healthy)["root"]

@@ -55,7 +55,7 @@ def load_until_killed(node: NodeProcess, prefix: str) -> dict[str, str]:
     try:
         node.wait_ready()
     except ClusterError:
-        return {}  # it came before the node was ready
+        return {}  # killed before it was ready
     load = WriteLoad(node, prefix, threads=2)
     with load:
         load.join()

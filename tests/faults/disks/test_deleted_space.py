@@ -1,4 +1,4 @@
-"""The space of deleted values comes back by itself."""
+"""The disk space of deleted values is reclaimed automatically."""
 
 import os
 
@@ -17,7 +17,7 @@ DELETED = 150
 def test_idle_node_reclaims_90_percent_of_deleted_space(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("KVGOSSIP_TUNING_COMPACTION_QUIET_MS", "1000")  # of three minutes
+    monkeypatch.setenv("KVGOSSIP_TUNING_COMPACTION_QUIET_MS", "1000")  # default: three minutes
     node = make_cluster(1).nodes[0]
     node.start()
     node.wait_ready()

@@ -71,7 +71,7 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         for n in range(20):
             rejected = put(node, f"full{n}", "v")
             assert (rejected.status, rejected.problem) == (507, "disk-full")
-        check_writes_survive(node, acknowledged)  # reads go on
+        check_writes_survive(node, acknowledged)  # reads still work
         assert status(node)["entries"] == len(acknowledged)
         check_reports_full(node)
         filler.unlink()
@@ -85,7 +85,7 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         node.kill()
         node.start()
         node.wait_ready()
-        check_writes_survive(node, acknowledged)  # reads go on
+        check_writes_survive(node, acknowledged)  # reads still work
         rejected = put(node, "full", "v")
         assert (rejected.status, rejected.problem) == (507, "disk-full")
         ready = call(node, "GET", "/readyz")
@@ -121,7 +121,7 @@ def test_node_reports_a_full_disk_as_long_as_it_rejects_client_writes(
 
 
 def test_deletes_on_a_full_disk_make_room_for_new_values(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    """Without a restart, and without anything else that frees space. Of some 500 MB every second key goes."""
+    """Deletes every second key of about 500 MB, without a restart or any other way to free space."""
     with small_disk(tmp_path / "disk", VALUES_BYTES_MIN + (500 << 20)) as disk:
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
@@ -174,7 +174,7 @@ def check_random(client: Client, kept: list[str], deleted: list[str]) -> None:
 
 
 def check_reports_full(node: NodeProcess) -> None:
-    """Check that everything that speaks of the node's health names the full disk."""
+    """Check that every health endpoint and command reports the full disk."""
     assert main(["status", "--url", node.url]) == ExitCode.UNHEALTHY
     assert "free" in status(node)["read_only_because"]
     assert members(node)["n1"]["troubles"] == ["disk-full"]
@@ -223,7 +223,7 @@ def test_unusable_directory_or_port_gives_one_error_line_and_exit_code_1(
         node.start()
         node.wait_ready()
         check_start_fails(node.data_dir, flags, named=str(node.data_dir))
-        assert put(node, "k", "v").status == 201  # the first one serves on
+        assert put(node, "k", "v").status == 201  # the first node keeps serving
     else:
         with create_server(("127.0.0.1", 0)) as taken:
             address = f"127.0.0.1:{taken.getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""A full disk of 500 MB of which half is deleted: every delete is taken, and the space returns soon."""
+"""Deletes half of a full 500 MB disk. Every delete is accepted, and the space is soon reclaimed."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -26,7 +26,7 @@ TOMBSTONE = bytes(26)
 
 
 class BackgroundCompactor:
-    """Compacts ``store`` whenever that is due, as a node does, and notes the least free space."""
+    """Compacts ``store`` when needed, as a node does, and tracks the minimum free space."""
 
     def __init__(self, store: RocksStore, disk: Path) -> None:
         self.min_free = DISK_BYTES
@@ -51,10 +51,10 @@ class BackgroundCompactor:
         assert self._failure is None
 
     def wait_for_space(self, target_bytes: float) -> None:
-        """Wait until ``wanted`` bytes are free.
+        """Wait until ``target_bytes`` are free.
 
-        Garbage that is little beside the free space waits for quiet. How much of it is left depends on when
-        the last compaction began, so quiet comes at once when the store says that the rest is that little.
+        Garbage that is small relative to the free space is compacted only after an idle period. How much
+        remains depends on timing, so the idle period is skipped once the store reports that little garbage.
         """
         until_s = time.monotonic() + RECLAIM_S
         while (free := free_bytes(self._disk)) < target_bytes:
@@ -94,7 +94,7 @@ def of_all_sizes(rng: Random, number: int) -> tuple[str, int]:
 def test_half_of_a_full_disk_can_be_deleted_and_its_space_returns(
     tmp_path: Path, make_row: Callable[[Random, int], tuple[str, int]]
 ) -> None:
-    """RocksDB alone would take all that is free for the first, and leave much of the others where it is."""
+    """Unaided, RocksDB would exhaust the disk with ordered keys, and reclaim little with the others."""
     rng, sizes = Random(1), dict[str, int]()
     with small_disk(tmp_path / "disk", DISK_BYTES) as disk:
         store = RocksStore(disk / "data", SEED)

@@ -40,7 +40,7 @@ def test_build_without_the_sync_is_detected(make_cluster: MakeCluster, tmp_path:
 
 
 def find_unsynced_writes(node: NodeProcess, trace: Path, prefix: list[str]) -> list[str]:
-    """Load the node. Returns the keys whose answer was sent before the log was synced."""
+    """Put the node under load, and return the keys that were acknowledged before the WAL sync."""
     need_strace()
     node.command = [*prefix, *traced(trace), *node.command]
     node.start()
@@ -56,9 +56,10 @@ def find_unsynced_writes(node: NodeProcess, trace: Path, prefix: list[str]) -> l
 
 
 def was_synced(calls: list[Call], key: str, dot: str) -> bool:
-    """True if a sync of the log began after the write of ``key`` and ended before its answer was sent.
+    """Return True if a WAL sync began after the write of ``key`` and ended before its response.
 
-    The log has the key three times, in two rows and in the value; at the end of a block one may be cut.
+    The key appears in the WAL three times, in two rows and in the value. A block boundary may split one of
+    them.
     """
     pattern = re.compile(re.escape(key) + r"(?!\d)")
     written = next(

@@ -1,4 +1,4 @@
-"""A sync of the log that fails, and one that takes its time."""
+"""Injects failing and slow syncs of the write-ahead log."""
 
 import time
 from functools import partial
@@ -35,7 +35,7 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     print(f"{len(load.acknowledged)} acknowledged before the EIO, {len(load.rejected)} refused after it")
     problems = [response.problem for response in load.rejected]
     assert len(load.acknowledged) >= 10
-    assert 1 <= problems.count("outcome-unknown") <= load.threads  # those of the batch that failed
+    assert 1 <= problems.count("outcome-unknown") <= load.threads  # the failed batch
     assert set(problems) == {"outcome-unknown", "read-only"}
     assert {response.status for response in load.rejected} == {503}
     acknowledged = dict(load.acknowledged)
@@ -43,7 +43,7 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     # The disk works again, but the node must not trust it.
     assert put(node, "late", "v").problem == "read-only"
     assert status(node)["read_only_because"]
-    check_writes_survive(node, acknowledged)  # reads go on
+    check_writes_survive(node, acknowledged)  # reads still work
     assert get(node, "late").status == 404
     node.stop()
     node.start()

@@ -1,4 +1,4 @@
-"""Machines whose nodes listen on all addresses: others reach them, whoever knows their host names."""
+"""Nodes that listen on all interfaces are reachable, whether or not their host names resolve."""
 
 import sys
 from functools import partial

@@ -25,7 +25,7 @@ LIBRARIES = (
 
 
 def wrong_clock(offset: Path) -> list[str]:
-    """The prefix of a command whose wall clock alone is off, by what the file says."""
+    """Return a command prefix that shifts only the wall clock, by the amount in the file ``offset``."""
     need("faketime")
     library = next((path for path in LIBRARIES if Path(path).exists()), None)
     if library is None:
@@ -97,7 +97,7 @@ def test_a_correction_outlives_the_stop_of_a_healthy_node(make_cluster: MakeClus
 
 
 def peer_clock_count(node: NodeProcess) -> int:
-    """How many others have told the node their time."""
+    """Return the number of peers whose clocks the node has sampled."""
     return call(node, "GET", "/metrics").body.count(b"\nkvgossip_peer_clock_offset_seconds{")
 
 
@@ -141,7 +141,7 @@ def serves(node: NodeProcess, value: str) -> bool:
 
 
 def test_clock_jump_is_corrected_immediately(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    """Ten minutes ahead, as after a wrong answer of a time server: nothing expires, not even for a second."""
+    """The clock jumps ten minutes ahead, as after a bad NTP response. No value may expire."""
     offset = tmp_path / "offset"
     cluster = make_cluster(3)
     skewed, _, writer = cluster.nodes

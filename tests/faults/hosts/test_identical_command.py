@@ -1,4 +1,4 @@
-"""The same short line on each machine makes a cluster: ``kvgossip serve --data-dir DIR --seeds …``."""
+"""The same command on each machine forms a cluster: ``kvgossip serve --data-dir DIR --seeds …``."""
 
 from pathlib import Path
 
@@ -15,7 +15,7 @@ ALL = "{0} n1\n{1} n2\n{2} n3\n"
 
 
 def check_healthy(cluster_hosts: list[Machine]) -> None:
-    """Nobody was ever taken for dead or refused, and each can write what all others read."""
+    """Check that writes replicate between all nodes, and that none was marked down or rejected."""
     for number, machine in enumerate(cluster_hosts):
         assert machine.run("set", f"from{number}", "hello").returncode == 0
     converged(cluster_hosts)
@@ -61,7 +61,7 @@ def test_three_machines(tmp_path: Path, host_names: tuple[str, ...], hosts: str,
 def test_three_machines_behind_address_translation(
     tmp_path: Path, inside: tuple[str, ...], host_names: tuple[str, ...], flags: tuple[str, ...]
 ) -> None:
-    """Their routers pass on port 7701. Containers whose ports are published are in the same place."""
+    """The routers forward port 7701. Containers with published ports are in the same situation."""
     secret = tmp_path / "secret"
     secret.write_text("a secret that three machines share")
     with machines(tmp_path, host_names, inside=inside) as cluster_hosts:
@@ -70,7 +70,7 @@ def test_three_machines_behind_address_translation(
         converged(cluster_hosts)
         assert cluster_hosts[0].run("set", "key", "value").returncode == 0
         converged(cluster_hosts)
-        if inside is CLOUD_NAT:  # nodes with one address may take each other for gone before they leave it
+        if inside is CLOUD_NAT:  # nodes with equal addresses may briefly mark each other down
             assert not any(machine.events("member-down") for machine in cluster_hosts)
 
 

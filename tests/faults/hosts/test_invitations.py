@@ -1,4 +1,4 @@
-"""Machines that join by an invitation, as a new user types it, and what comes in between."""
+"""Machines join a cluster by invitation, including races and crashes during the join."""
 
 import re
 import signal
@@ -39,7 +39,7 @@ def names(count: int) -> list[str]:
 
 
 def invite(machine: Machine) -> str:
-    """The line for another machine."""
+    """Create an invitation, and return the command to run on the new machine."""
     result = run(machine, "kvgossip invite")
     assert result.returncode == 0, result.stderr
     (line,) = result.stdout.splitlines()
@@ -47,7 +47,7 @@ def invite(machine: Machine) -> str:
 
 
 def serve(machine: Machine) -> BackgroundCommand:
-    """A node whose directory says the rest."""
+    """Start a node with the settings in its data directory."""
     node = start(machine, SERVE)
     node.wait_for("is ready")
     return node
@@ -62,7 +62,7 @@ def join(machine: Machine, line: str) -> BackgroundCommand:
 
 @contextmanager
 def capture_traffic(cluster_hosts: list[Machine]) -> Iterator[Path]:
-    """A file with all that is sent between machines, as somebody in their network sees it."""
+    """Yield a file that captures all traffic between the machines."""
     capture = cluster_hosts[0].directory / "frames"
     bridge = re.sub(r"n\d+$", "br", cluster_hosts[0].namespace)
     with subprocess.Popen(["ip", "netns", "exec", bridge, sys.executable, "-c", LISTEN, capture]) as listener:
@@ -74,7 +74,7 @@ def capture_traffic(cluster_hosts: list[Machine]) -> Iterator[Path]:
 
 
 def test_three_machines_form_an_encrypted_cluster_with_three_commands(tmp_path: Path) -> None:
-    """What is written on the first is read on the third, and nobody in the network reads along."""
+    """A write on the first machine is readable on the third, but not in the captured traffic."""
     with (
         machines(tmp_path, names(4), hosts=hosts(4)) as cluster_hosts,
         capture_traffic(cluster_hosts) as frames,
@@ -112,7 +112,7 @@ def test_three_machines_form_an_encrypted_cluster_with_three_commands(tmp_path: 
 
 
 def test_machines_with_one_host_name_find_each_other(tmp_path: Path) -> None:
-    """As clones of one Debian: each takes the name in the line for itself, and goes on with the address."""
+    """On clones of one Debian image the invitation's name resolves locally, so its address is used."""
     with machines(tmp_path, ("debian", "debian", "debian"), hosts="127.0.1.1 {me}") as cluster_hosts:
         serve(cluster_hosts[0])
         for machine in cluster_hosts[1:]:

@@ -1,4 +1,4 @@
-"""Names that do not resolve, while writes run: they hold up no other name, and no stop."""
+"""DNS lookups that hang delay neither other lookups nor a shutdown."""
 
 import pytest
 

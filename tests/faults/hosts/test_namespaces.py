@@ -1,4 +1,4 @@
-"""The networks of the fault matrix themselves."""
+"""Tests the network namespace helper that the fault tests use."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Nodes that are frozen, cut off, or killed all at once, and come back."""
+"""Nodes recover from process pauses, partitions, CPU starvation and a cluster-wide crash."""
 
 import signal
 import time

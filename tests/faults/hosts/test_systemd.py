@@ -60,7 +60,7 @@ def wait_converged(machines: list[SystemdHost]) -> None:
 
 
 def state(machine: SystemdHost) -> dict[str, str]:
-    """What systemd says of the service."""
+    """Return the service's properties from systemd."""
     output = machine.check_output(
         "systemctl show kvgossip --property=ActiveState,SubState,NRestarts,ExecMainStatus"
     )

@@ -1,4 +1,4 @@
-"""A hundred real processes replace each other, in order and by crashing, and no operator is needed."""
+"""Replaces a hundred real nodes, gracefully and by crashes, without operator intervention."""
 
 import json
 import multiprocessing
@@ -35,7 +35,7 @@ def serve(node: NodeProcess) -> None:
 
 
 class Fleet:
-    """Forks its nodes from a server that has done the imports, which cost more than all that a node does."""
+    """Starts nodes from a fork server, because imports would otherwise dominate the test's time."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

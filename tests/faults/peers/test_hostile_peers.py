@@ -1,4 +1,4 @@
-"""Peers that lie, with and without the cluster's secret: dropped and counted, and the data stays as it is."""
+"""Invalid frames from peers, with or without the secret, are dropped and counted and change no data."""
 
 import time
 from collections.abc import Iterator
@@ -25,11 +25,11 @@ pytestmark = pytest.mark.faults
 MEMORY_BYTES_MAX = 64 << 20
 EXAMPLES, RNG_SEED = 40, 1
 SILENT_S = OPENING_TIMEOUT_S + 4.0
-"""The node gives up a link that does not answer well before this."""
+"""The node closes an unresponsive link well within this time."""
 
 
 class NodeBaseline:
-    """Remembers a node before a peer lies to it, and checks that it is unharmed afterwards."""
+    """Records a node's state before a test, to check afterwards that it is unharmed."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
@@ -80,7 +80,7 @@ def test_bombs_from_a_peer_with_the_secret_are_dropped_and_counted(node: NodePro
         until(partial(baseline.has_rejected, before + 1), f"{name} is counted", 5.0)
         assert time.monotonic() - started_s < 2, name
         baseline.check()
-    assert request_root(peer) == root  # the link lives on
+    assert request_root(peer) == root  # the link is still open
 
 
 def test_frames_made_by_hypothesis_are_dropped_and_counted(node: NodeProcess) -> None:

@@ -1,4 +1,4 @@
-"""What stands between two nodes with a secret and no certificate learns nothing, whatever it does to TLS."""
+"""A proxy between two nodes that share a secret cannot read their data, even by tampering with TLS."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.faults
 
 @contextmanager
 def started_behind_proxies(nodes: list[NodeProcess], kind: type[Tap]) -> Iterator[list[Tap]]:
-    """Start nodes that reach each other through what stands between them, and in no other way."""
+    """Start nodes that can reach each other only through proxies of the given kind."""
     taps = [kind(node.peer) for node in nodes]
     with running(taps):
         for node, tap in zip(nodes, taps, strict=True):
@@ -41,7 +41,7 @@ def test_a_capture_between_two_nodes_shows_keys_and_values_only_without_a_secret
             until(lambda at=other, key=key: get(at, key).status == 200, "it has arrived")
         captured = b"".join(bytes(tap.seen) for tap in taps)
     assert len(captured) > 1_000
-    # A WebSocket masks what the side that dialled sends, so without TLS one of the two can be read as it is.
+    # WebSocket masks only the dialing side's frames, so without TLS one of the two writes is readable.
     assert any(value.encode() in captured for _, value in written) == (not has_secret)
     assert any(key.encode() in captured for key, _ in written) == (not has_secret)
 

@@ -1,4 +1,4 @@
-"""All nodes restart, one after the other, under load and with everyday flaws. It needs no hand."""
+"""A rolling restart under load needs no intervention, despite common configuration flaws."""
 
 from functools import partial
 
@@ -24,7 +24,7 @@ def test_rolling_restart_loses_nothing_despite_a_dead_seed_an_unknown_host_and_a
         on_machine(nodes[2], "vm3")
         for node in nodes:
             node.command += ["--seeds", f"gone.test:7701,{nodes[0].peer},{nodes[1].peer}"]
-        with name_server(net, {"vm3": UNKNOWN}):  # and it says nothing of gone.test
+        with name_server(net, {"vm3": UNKNOWN}):  # queries for gone.test time out
             cluster.start()
             cluster.wait_ready()
             until(lambda: all(len(members(node)) == 5 for node in nodes), "all know each other")

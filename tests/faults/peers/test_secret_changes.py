@@ -1,4 +1,4 @@
-"""The secret changes in three rolling steps: nobody notices, but a node that was away is told."""
+"""Rotates the cluster secret in three rolling steps, without affecting clients."""
 
 import json
 from functools import partial
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.faults
 OLD, NEW = "the old secret of this cluster", "the new secret of this cluster"
 STEPS = (f"kvgossip-secrets\n{OLD}\n{NEW}\n", f"kvgossip-secrets\n{NEW}\n{OLD}\n", f"{NEW}\n")
 REJECTION_EVENTS = ("peer-refused", "secret-differs", "cluster-differs")
-"""What a node logs if it does not talk to another one."""
+"""The events that a node logs when it cannot link with a peer."""
 
 
 def set_secret(cluster: LocalCluster, text: str) -> None:
@@ -32,7 +32,7 @@ def restart(node: NodeProcess) -> None:
 
 
 def know_each_other(nodes: list[NodeProcess]) -> bool:
-    """True if every node sees all others alive, and knows of none why it would have no link to it."""
+    """Return True if every node sees all others as alive, and reports no link problem."""
     tables = [members(node) for node in nodes]
     return all(
         len(table) == len(nodes)

@@ -30,7 +30,7 @@ PROBLEM_EVENTS = (
 
 
 class Caller:
-    """Asks nodes with a new connection for each request, under TLS once ``context`` is set."""
+    """Sends each request on a new connection, with TLS once ``context`` is set."""
 
     def __init__(self) -> None:
         self.context: ssl.SSLContext | None = None
@@ -89,7 +89,7 @@ class Caller:
 
 
 class Load:
-    """Clients that write and read back. Each goes on to another node if one is not there, or answers 503."""
+    """Clients that write and read, and fail over if a node is down or responds with 503."""
 
     def __init__(self, caller: Caller, nodes: list[NodeProcess]) -> None:
         self.written: dict[str, bytes] = {}

@@ -1,4 +1,4 @@
-"""Two versions in one cluster: new fields and messages are ignored, another wire version is refused."""
+"""Mixed versions: unknown fields and messages are ignored, and another wire version is rejected."""
 
 from functools import partial
 from pathlib import Path
@@ -55,7 +55,7 @@ def test_fields_and_messages_of_a_later_version_are_ignored_and_counted(make_clu
         until(lambda: converged(cluster.nodes), "all agree")
         for node in cluster.nodes:
             check_writes_survive(node, written)
-        assert status(old)["counters"].get("frames_refused", 0) == 0  # fields alone refuse no frame
+        assert status(old)["counters"].get("frames_refused", 0) == 0  # extra fields are accepted
         request_roots(later)
         until(lambda: status(old)["counters"].get("frames_refused", 0) >= 1, "the new message is counted")
         assert "frame-refused" in old.log.read_text()

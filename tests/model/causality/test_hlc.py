@@ -1,4 +1,4 @@
-"""Stamps of the hybrid logical clock: the traps of the field, each by name."""
+"""Hybrid logical clock timestamps, including the well-known edge cases."""
 
 import pytest
 from hypothesis import given
@@ -82,7 +82,7 @@ def test_stamps_are_strings_for_javascript() -> None:
 
 
 def test_timestamps_are_valid_only_until_the_year_3000() -> None:
-    """What a node could not issue itself it does not take either, or nothing could supersede it."""
+    """A node rejects timestamps that it could not issue itself, because no write could supersede them."""
     assert stamp_ms(STAMP_MAX) == STAMP_MS_MAX - 1
     for stamp, is_accepted in (
         (STAMP_MAX, True),

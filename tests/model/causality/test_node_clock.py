@@ -1,4 +1,4 @@
-"""The node clock against a naive set of dots; its bound leaves out, and never invents."""
+"""The node clock, checked against a naive set of dots. Its range limit may drop dots but never adds any."""
 
 import pytest
 from hypothesis import given, settings

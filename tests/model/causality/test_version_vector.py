@@ -1,4 +1,4 @@
-"""Covers: sets of dots with a vector and a cloud."""
+"""Version vectors with a dot cloud, checked against a naive set of dots."""
 
 from hypothesis import given
 from hypothesis import strategies as st

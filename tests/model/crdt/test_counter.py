@@ -1,4 +1,4 @@
-"""Numbers that many add to, held against a judge that knows who had seen what."""
+"""The counter CRDT, checked against an oracle that tracks which writes each node has observed."""
 
 from dataclasses import dataclass, field
 from random import Random
@@ -35,7 +35,7 @@ class Change:
 
 
 class World:
-    """Some nodes that write one key and merge now and then."""
+    """Three nodes that write to one key and merge at random."""
 
     def __init__(self, rng: Random, *, is_field: bool) -> None:
         self.rng, self.is_field = rng, is_field

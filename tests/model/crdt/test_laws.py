@@ -1,4 +1,4 @@
-"""One law suite that the entries of every kind pass: a join semilattice with canonical bytes."""
+"""The CRDT laws for every entry type: each is a join semilattice with a canonical encoding."""
 
 import pytest
 from hypothesis import given
@@ -57,7 +57,6 @@ def test_merge_is_idempotent(kind: Kind, data: st.DataObject) -> None:
 @LAWS
 @given(data=st.data())
 def test_merge_returns_the_same_object_only_if_nothing_changed(kind: Kind, data: st.DataObject) -> None:
-    """The merge is the object ``mine`` exactly if nothing changed, to the byte."""
     local, remote = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
     merged = merge_entries(local, remote)
     assert (merged is local) == (encode_entry(merged) == encode_entry(local))
@@ -100,7 +99,7 @@ def test_decoding_is_total_and_accepts_canonical_bytes_only(kind: Kind, data: st
 @LAWS
 @given(data=st.data(), expired_ms=st.sampled_from([0, 1, 7]))
 def test_node_can_drop_expired_values_independently(kind: Kind, data: st.DataObject, expired_ms: int) -> None:
-    """Others still hold them; a merge then keeps them gone, and readers see no difference."""
+    """A merge with a node that still has them does not restore them, and reads are unaffected."""
     entry = data.draw(ENTRIES[kind])
     expired = entry.after_expiry(expired_ms)
     assert (expired is entry) == (expired == entry)
@@ -120,7 +119,7 @@ def seen_by_readers(entry: Entry, wall_ms: int) -> object:
 @LAWS
 @given(data=st.data())
 def test_writes_deleted_before_a_cutoff_stay_deleted(kind: Kind, data: st.DataObject) -> None:
-    """Each node removes by itself what has ended for good. A merge with one that has not brings nothing."""
+    """Each node removes expired elements independently, and a merge with one that has not changes nothing."""
     entry = data.draw(ENTRIES[kind])
     if not isinstance(entry, MvRegister | CounterEntry) or isinstance(
         getattr(entry, "register", None), LwwRegister
@@ -157,7 +156,7 @@ def test_merge_loses_no_dot_that_the_other_side_does_not_supersede(kind: Kind, d
 
 
 def supersedes(entry: Entry, dot: Dot, source: Entry) -> bool:
-    """True if ``entry`` knows better than ``held_by`` about ``dot``."""
+    """Return True if ``entry`` supersedes the write ``dot`` of ``source``."""
     if isinstance(entry, MvRegister):
         return entry.version_vector.covers(dot) and dot not in entry.dots()
     assert isinstance(source, LwwRegister)

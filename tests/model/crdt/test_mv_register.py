@@ -1,4 +1,4 @@
-"""``mv`` entries: the traps of dotted version vectors by name, and clients that know what they were shown."""
+"""The multi-value register: known pitfalls of dotted version vectors, and a model-based test."""
 
 from dataclasses import dataclass, field
 
@@ -36,7 +36,7 @@ def put(
     counter: int,
     body: bytes | None = None,
 ) -> MvRegister:
-    """A value of its own, unless ``body`` says otherwise."""
+    """Write ``body``, or by default a value that is unique to the dot."""
     return write_mv(current, context, sibling(replica, counter, body or b"%d-%d" % (replica, counter)))[0]
 
 
@@ -58,7 +58,7 @@ def test_a_write_replaces_exactly_what_its_context_saw() -> None:
 
 
 def test_response_context_does_not_cover_a_concurrent_sibling() -> None:
-    """Alice and Bob write at one node, and meet at another: what Bob saw there is not what Alice wrote."""
+    """Alice and Bob write through one node. Bob's next write, on another node, must not remove hers."""
     alice = put(None, None, A, 1)
     both, bob = write_mv(alice, None, sibling(A, 2, b"bob 1"))
     assert bob == VersionVector().with_interval(A, 2, 2)
@@ -122,7 +122,7 @@ def test_put_after_a_delete_replaces_the_tombstone() -> None:
 
 
 def test_one_dot_with_two_values_still_has_one_winner_everywhere() -> None:
-    """Only a node that broke its word issues this."""
+    """Only a faulty node reuses a dot."""
     one = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, b"a"),))
     two = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, b"b"),))
     tombstone = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, None),))
@@ -130,7 +130,7 @@ def test_one_dot_with_two_values_still_has_one_winner_everywhere() -> None:
     assert one.merge(tombstone) == tombstone.merge(one) == tombstone
 
 
-# -- equal values, and writes that come twice
+# -- equal values and retried writes
 
 
 def test_retried_write_is_detected_as_a_duplicate() -> None:
@@ -193,7 +193,7 @@ def test_version_changes_when_one_of_two_values_expires() -> None:
 
 
 def test_response_context_has_a_bounded_cloud() -> None:
-    """Two clients in turn that never read: each context has a run for each write of the other in between."""
+    """Two clients alternate without reading, so each write adds an interval to its client's context."""
     entry, contexts = None, [EMPTY, EMPTY]
     for i in range(1, 6 * CONTEXT_CLOUD_MAX):
         entry, contexts[i % 2] = write_mv(entry, contexts[i % 2], sibling(A, i, b"%d" % i))
@@ -207,7 +207,7 @@ def test_response_context_has_a_bounded_cloud() -> None:
 
 @dataclass
 class Client:
-    """It always sends the last context that it got, with reads too."""
+    """A client that sends its latest context with every request, including reads."""
 
     context: VersionVector | None = None
     observed: frozenset[bytes] = frozenset()
@@ -215,12 +215,12 @@ class Client:
 
 @dataclass
 class World:
-    """Nodes that write and merge; what each write's client had been shown is the judge."""
+    """Nodes that write and merge, and an oracle that records what each write's client had observed."""
 
     entries: dict[ReplicaId, MvRegister | None] = field(default_factory=lambda: dict.fromkeys((A, B, C)))
     counters: dict[ReplicaId, int] = field(default_factory=lambda: dict.fromkeys((A, B, C), 0))
     replaced: dict[bytes, frozenset[bytes]] = field(default_factory=dict)
-    """Of each body written: what its client had been shown."""
+    """For each written body, the bodies that its client had observed."""
     dots: dict[Dot, bytes] = field(default_factory=dict)
     owners: dict[bytes, int] = field(default_factory=dict)
 
@@ -253,7 +253,7 @@ class World:
             client.observed |= {self.dots[dot] for dot in entry.dots()}
 
     def check(self, entry: MvRegister) -> None:
-        """Nothing that the entry has seen is gone unseen, and no client stands beside itself."""
+        """Assert that only observed values were superseded, and that no client has two siblings."""
         entry.check_invariants()
         surviving = {self.dots[dot] for dot in entry.dots()}
         past, todo = set(surviving), list(surviving)
@@ -279,7 +279,7 @@ def test_no_unobserved_value_is_lost_and_no_client_conflicts_with_itself(data: s
         match data.draw(st.sampled_from(("put", "put", "put", "repeat", "delete", "read", "merge", "merge"))):
             case "put":
                 world.write(replica, clients[client_id], client_id, b"%d by %d" % (step, client_id))
-            case "repeat":  # the answer goes the way of the first one
+            case "repeat":  # a retry; the client may receive either response
                 before = Client(clients[client_id].context, clients[client_id].observed)
                 world.write(replica, clients[client_id], client_id, b"%d by %d" % (step, client_id))
                 world.write(replica, before, client_id, b"%d by %d" % (step, client_id))

@@ -1,4 +1,4 @@
-"""Canonical encoding: the traps of the field, each by name."""
+"""The decoder accepts only canonical entries, and keys are validated."""
 
 import tracemalloc
 
@@ -129,7 +129,7 @@ def test_sibling_above_the_vector_is_rejected() -> None:
     "intervals", [((1, 2), (3, 4)), ((1, 2), (2, 4)), ((4, 4), (2, 2)), ((5, 4),), ((1, 1), (4, 3))], ids=str
 )
 def test_non_canonical_dot_cloud_is_rejected(intervals: Intervals) -> None:
-    """Runs that touch are one, in order, and not reversed."""
+    """Intervals must be sorted, not adjacent and not reversed."""
     assert_rejected(MvRegister(VersionVector({R1: intervals}), ()), Kind.MV, "cloud")
 
 

@@ -1,4 +1,4 @@
-"""Bytes at rest and in clients' hands, held still. Changing one means raising the version of its format."""
+"""Golden bytes for stored data and client tokens. Any change requires a new format version."""
 
 import pytest
 
@@ -193,7 +193,7 @@ def test_member_encoding_is_stable() -> None:
 
 
 def test_key_hash_and_entry_digest_are_stable() -> None:
-    """They are at rest in the Merkle tree, and what peers compare."""
+    """They are persisted in the Merkle tree and compared between peers."""
     data = bytes.fromhex(GOLDEN["kv value"])
     key = make_key(Kind.KV, b"k")
     assert f"{key_hash(SECRET.digest_seed, key):016x}" == GOLDEN["key hash"]

@@ -1,4 +1,4 @@
-"""When an entry has to be looked at again."""
+"""The GC deadlines of values, siblings and tombstones."""
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at

@@ -1,4 +1,4 @@
-"""Which tombstones a frontier retires, and how frontiers follow each other."""
+"""The encoding and ordering of GC horizons, and which tombstones they allow to be collected."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""What of a late entry is new, and what was deleted and forgotten meanwhile."""
+"""Distinguishing new writes from writes that were deleted and garbage collected."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""Causal contexts are untrusted input: whatever is not ours, for this key, is refused."""
+"""Causal contexts are untrusted input, and are accepted only if this cluster issued them for the key."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
@@ -21,7 +21,7 @@ CONTEXT = encode_context(SECRET, KEY, VECTOR)
 
 
 def with_mac(body: bytes) -> str:
-    """What only a holder of the secret can make."""
+    """Sign an arbitrary body with the cluster secret."""
     mac_input = b"%d:%b%b" % (len(KEY), KEY, body)
     return urlsafe_b64encode(body + mac(SECRET.context_key, mac_input)).decode()
 

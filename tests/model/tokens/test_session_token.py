@@ -1,4 +1,4 @@
-"""A session names what its client was shown, in at most 2 KiB, and no node that lacks it may serve."""
+"""A session token lists the observed writes in 2 KiB, and only a node that has them satisfies it."""
 
 import pytest
 from hypothesis import given
@@ -21,14 +21,14 @@ def round_trip(session, gc_horizon=INITIAL_HORIZON):
 
 
 def session_with(dots, gc_horizon=INITIAL_HORIZON):
-    """Of a client that was shown ``dots`` by a node that holds nothing else."""
+    """Return the session of a client that read ``dots`` from a node that has no other writes."""
     return Session().with_dots(dots, NodeClock().with_dots(dots), gc_horizon)
 
 
 @pytest.mark.long
 @given(some_dots, some_dots, some_dots, st.booleans())
 def test_only_a_node_with_all_observed_writes_satisfies_the_session(observed, beyond, agreed, is_new):
-    """Also if the frontier covers some of it, and if it had to be folded."""
+    """This also holds if the GC horizon covers some of them, or if intervals were coalesced."""
     gc_horizon = GcHorizon(2, NodeClock().with_dots(agreed))
     read_horizon = INITIAL_HORIZON if is_new else gc_horizon
     session = round_trip(session_with(observed, read_horizon), gc_horizon)

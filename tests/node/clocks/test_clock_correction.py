@@ -1,4 +1,4 @@
-"""A node whose wall clock is wrong goes by most others', says so, and still does when one of them goes."""
+"""A node with a wrong wall clock follows the majority, logs it, and copes when a peer departs."""
 
 from collections.abc import Callable
 
@@ -35,7 +35,7 @@ def test_clock_ten_years_ahead_of_three_peers_is_corrected_and_logged() -> None:
     after = skewed.write(kv("b"), b"now")
     assert stamp_ms(after.stamp) < WALL_MS + 60_000, "the mark from the future was given up"
     assert skewed.replica.status().counters["stamps_given_up"] == 1
-    # What it wrote before is superseded by whoever has seen it.
+    # A node that has seen the write from the future can still supersede it.
     assert others[0].bodies(kv("a")) == [b"from the future"]
     superseding = others[0].write(kv("a"), b"of today")
     assert superseding.stamp > before.stamp
@@ -56,7 +56,7 @@ def test_correction_ends_when_the_clock_is_fixed() -> None:
     others = [ManualReplica(f"n{i}", seeds=["n0"]) for i in (1, 2)]
     run([skewed, *others], 5_000)
     assert skewed.replica.status().clock_correction_ms != 0
-    skewed.wall_ms = WALL_MS  # somebody set it right
+    skewed.wall_ms = WALL_MS  # an operator fixes the clock
     run([skewed, *others], 5_000)
     assert skewed.replica.status().clock_correction_ms == 0
     assert clock_events(skewed) == ["clock-wrong", "clock-right"]
@@ -93,18 +93,18 @@ def test_clock_is_trusted_immediately_after_host_suspend() -> None:
     assert nodes[0].replica.wall_ms(after) == after.wall_ms
 
 
-# -- who goes away takes no vote along
+# -- the correction survives the departure of a peer
 
 
 def leaves(leaver: ManualReplica, others: list[ManualReplica]) -> None:
-    """Stopped in order, as for an upgrade."""
+    """Stop the node gracefully, as for an upgrade."""
     leaver.replica.leave(leaver.now)
     run([leaver, *others], 1_500)
     assert leaver.address in members_in_state(others[0], "left")
 
 
 def goes_down(leaver: ManualReplica, others: list[ManualReplica]) -> None:
-    """Its machine fails."""
+    """Let the node's host fail."""
     run(others, 30_000)
     assert leaver.address in members_in_state(others[0], "down")
 
@@ -114,7 +114,7 @@ def members_in_state(node: ManualReplica, state: str) -> list[Address]:
 
 
 def read_value(node: ManualReplica, key: Key) -> bytes | None:
-    """What a GET shows."""
+    """Return what a GET would return."""
     entry = node.replica.get(key)
     assert isinstance(entry, LwwRegister)
     value = entry.live(node.replica.wall_ms(node.now))
@@ -122,7 +122,7 @@ def read_value(node: ManualReplica, key: Key) -> bytes | None:
 
 
 def try_create(node: ManualReplica, key: Key) -> bool:
-    """True if a PUT with ``If-None-Match: *`` replaced what was there."""
+    """Return True if a PUT with ``If-None-Match: *`` succeeds."""
     ticket = node.put(key, b"created anew", condition=Condition(if_none_match=("*",)))
     node.commit()
     return isinstance(node.results[ticket], Written)
@@ -154,7 +154,7 @@ def test_expiry_is_unaffected_when_one_of_three_nodes_departs(
 
 
 def cluster_with_fast_clock(count: int = 3) -> list[ManualReplica]:
-    """A cluster that has voted; the clock of the first node is five minutes ahead."""
+    """Return a cluster whose first node is five minutes ahead and has corrected that."""
     nodes = [
         ManualReplica(f"n{i}", seeds=["n0"], wall_ms=WALL_MS + FIVE_MINUTES_MS * (i == 0))
         for i in range(count)
@@ -165,7 +165,7 @@ def cluster_with_fast_clock(count: int = 3) -> list[ManualReplica]:
 
 
 def error_ms(node: ManualReplica, accurate: ManualReplica) -> int:
-    """How far the time that ``hand`` goes by is ahead of the right one."""
+    """Return how far the corrected time of ``node`` is ahead of the true time."""
     return node.replica.wall_ms(node.now) - accurate.now.wall_ms
 
 
@@ -199,7 +199,7 @@ def test_isolated_restart_uses_the_local_clock_and_keeps_the_hint() -> None:
     assert abs(error_ms(skewed, survivor)) < 100
 
 
-# -- the record on the disk
+# -- persistence
 
 
 def test_correction_is_persisted_only_when_it_changes() -> None:

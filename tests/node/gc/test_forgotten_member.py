@@ -1,7 +1,7 @@
-"""A member that was cut off and forgotten still holds what the others have deleted and forgotten meanwhile.
+"""Watches and sessions on a forgotten member that still has values which its peers have collected.
 
-``test_forgetting.py`` is about its data, and this file about clients. Who follows keys there is told of each
-delete, and who has a session sees nothing again that it has seen gone.
+``test_tombstone_collector.py`` tests the data of such a member, and this file its clients. A watch must
+report every delete, and a session must never see a value again after seeing it deleted.
 """
 
 import pytest
@@ -21,13 +21,13 @@ ALL = WatchTarget((Key(bytes([Kind.KV])), Key(bytes([Kind.MV]))))
 
 
 class SessionClient:
-    """A client with a session, which it takes from node to node as its token."""
+    """A client that carries its session token from node to node."""
 
     def __init__(self) -> None:
         self.token = encode_session(SECRET, Session(), INITIAL_HORIZON)
 
     def read(self, node: ManualReplica, key: Key) -> list[bytes] | None:
-        """The values; None if the node must not answer yet."""
+        """Return the values, or None if the node is too stale for this session."""
         session, replica = decode_session(SECRET, self.token), node.replica
         if not session.is_satisfied_by(replica.clock, replica.frontier):
             return None
@@ -39,7 +39,7 @@ class SessionClient:
 
 
 def cluster_with_forgotten_member(key: Key) -> list[ManualReplica]:
-    """Three members that hold ``key``. The last one is cut off, and the others have forgotten it."""
+    """Return three nodes that store ``key``. The last is partitioned, and the others have forgotten it."""
     n1, n2, isolated = nodes = three_node_cluster()
     n1.write(key, b"1")
     run(nodes, 1_000)
@@ -58,7 +58,7 @@ def delete_and_collect(nodes: list[ManualReplica], key: Key) -> None:
 
 
 def is_clock_share(send: Send) -> bool:
-    """True for what ends an exchange. Without it, a member that was away stays behind."""
+    """Match the last messages of an exchange. Without them, a returning member stays behind."""
     return isinstance(codec.decode(send.data), messages.ClockShare | messages.ClockShared)
 
 
@@ -114,7 +114,7 @@ def test_session_never_sees_a_deleted_value_again(key: Key) -> None:
 
 
 def test_session_never_sees_a_deleted_sibling_next_to_a_new_one() -> None:
-    """The new write of an ``mv`` key does not say that the earlier one was deleted: that was forgotten."""
+    """The new ``mv`` write does not cover the deleted sibling, whose tombstone was collected."""
     key = Key(bytes([Kind.MV]) + b"a")
     *others, isolated = cluster_with_forgotten_member(key)
     reader = SessionClient()
@@ -139,7 +139,7 @@ def test_session_never_sees_a_deleted_sibling_next_to_a_new_one() -> None:
 @pytest.mark.long
 @EACH_KIND
 def test_session_that_saw_a_stale_row_dropped_rejects_another_stale_member(key: Key) -> None:
-    """Also after a restart: one has removed the value, and the other one still has it."""
+    """One member has dropped the value and the other still has it. This also holds after a restart."""
     *others, isolated = nodes = cluster_with_forgotten_member(key)
     clone = fast_gc_node("n4", store=isolated.store.copy(), start=4, wall_ms=WALL_MS + isolated.ms)
     early, late = SessionClient(), SessionClient()
@@ -155,7 +155,7 @@ def test_session_that_saw_a_stale_row_dropped_rejects_another_stale_member(key: 
 
 @pytest.mark.long
 def test_member_left_alone_while_dropping_stale_rows_serves_sessions_again() -> None:
-    """Nobody is left who could end it, and there is no tombstone to agree on."""
+    """No peer is left to catch up from, and no tombstone triggers a new GC round."""
     key = kv("a")
     *others, isolated = nodes = cluster_with_forgotten_member(key)
     delete_and_collect(others, key)

@@ -95,7 +95,7 @@ def test_lost_value_is_repaired_unless_a_sweep_may_have_removed_it(ttl_ms: int) 
 def test_an_element_that_becomes_a_tombstone_in_a_merge_is_collected_within_seconds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A slow member still has the element of a set that has ended, and offers it to the other one."""
+    """A slow member still has an element of an expired set, and sends it to its peer."""
     collection = make_collection_key(Kind.SET, b"session")
     element = make_element_key(collection, b"ada")
     n1, slow = nodes = two_node_cluster()
@@ -107,7 +107,7 @@ def test_an_element_that_becomes_a_tombstone_in_a_merge_is_collected_within_seco
     monkeypatch.setattr(slow.replica._components.gc_coordinator, "_read_cleared_ms", lambda: 0)
     while not n1.replica.frontier.expired_ms > n1.replica.get(collection).expiry.at_ms:
         run(nodes, 100)
-    for node in nodes:  # no later frontier starts another sweep
+    for node in nodes:  # prevent a later GC horizon from starting another sweep
         monkeypatch.setattr(node.replica._components.gc_coordinator, "_should_start_round", lambda: False)
     run(nodes, 8_000)
     assert [node.replica.get(element) for node in nodes] == [None, None]

@@ -1,16 +1,18 @@
-"""Each clause of the rule by which tombstones go has a directed case, and the case fails without it.
+"""Each safety condition of tombstone GC has a targeted test that fails if the condition is removed.
 
-Random schedules hardly ever show that a clause is missing: three things must go wrong in one order.
+Random schedules rarely expose a missing condition, because three things must go wrong in a specific order.
 
-Three clauses have no case, because others do their work:
+Three conditions have no test, because others make them redundant:
 
-* The whole cover of a tombstone is in its frontier: each cover enters the clocks with its entry.
-* Stamps are later than the frontier: a tombstone that is left loses by the verdict, whatever its stamp.
-* One exchange at a time brings entries: a new frontier ends all exchanges.
+* The GC horizon covers a tombstone's entire version vector: each vector enters the node clocks with its
+  entry.
+* New timestamps are later than the horizon: the stale-row check drops a leftover tombstone whatever its
+  timestamp.
+* Only one exchange at a time delivers entries: a new horizon ends all exchanges.
 
-They stay, because they cost nothing, and the last one saves traffic. Two clauses of the model are not in the
-code: what every member had seen when it was asked, and that most members must agree to forget one (see
-``test_two_sides_that_forgot_each_other_bring_no_delete_back``).
+They remain because they cost nothing, and the last one saves traffic. Two conditions of the model are not
+implemented: tracking what each member had seen when it was queried, and requiring a majority to forget a
+member (see ``test_partitions_that_forgot_each_other_resurrect_nothing``).
 """
 
 import os

@@ -1,4 +1,4 @@
-"""A restored or forgotten node brings back neither a TTL that was removed nor a sum that was deleted."""
+"""A restored or forgotten node resurrects neither a removed TTL nor a deleted counter total."""
 
 import pytest
 

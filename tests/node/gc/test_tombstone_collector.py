@@ -1,4 +1,4 @@
-"""Deleted keys and expired values go for good, and nothing that was deleted ever returns."""
+"""Tombstones and expired values are garbage-collected, and deleted data is never resurrected."""
 
 from dataclasses import replace
 
@@ -52,7 +52,7 @@ def three_node_cluster() -> list[ManualReplica]:
 
 
 def cluster_with_tombstone(*, frontier_interval_ms: int) -> tuple[list[ManualReplica], ManualReplica]:
-    """Three members, and the one of them that leads."""
+    """Return three nodes with a tombstone, and their GC leader."""
     tuning = replace(FAST_GC, frontier_interval_ms=frontier_interval_ms)
     nodes = [ManualReplica(f"n{i}", seeds=("n1",) * (i > 1), tuning=tuning, start=i) for i in (1, 2, 3)]
     run(nodes, 3_000)
@@ -63,7 +63,6 @@ def cluster_with_tombstone(*, frontier_interval_ms: int) -> tuple[list[ManualRep
 
 
 def write_with_ttl(node: ManualReplica, key: Key, ttl_ms: int) -> None:
-    """Write a value that expires."""
     node.begin(Write(key, Value(b"x" * 100, "", node.now.wall_ms + ttl_ms)))
     node.commit()
 
@@ -128,7 +127,7 @@ def test_all_nodes_collect_a_tombstone(key: Key) -> None:
 
 @pytest.mark.long
 def test_gc_proceeds_when_two_members_cannot_reach_each_other() -> None:
-    """The one that leads cannot ask all others. The next one can."""
+    """The leader cannot reach all members, but the next in line can."""
     nodes = three_node_cluster()
     first, second, last = sorted(nodes, key=lambda node: node.replica.status().replica)
     second.write(kv("a"), b"1")
@@ -208,7 +207,7 @@ def test_message_delayed_past_gc_resurrects_nothing(key: Key) -> None:
 
 @pytest.mark.long
 def test_reappearing_tombstone_is_collected_again() -> None:
-    """However it came there. Its frontier is in effect already, and no other one will follow."""
+    """The GC horizon already covers the tombstone, and no further horizon will follow."""
     n1, n2, _ = nodes = three_node_cluster()
     n1.write(kv("a"), b"1")
     n1.write(kv("a"), None)
@@ -228,7 +227,7 @@ def test_reappearing_tombstone_is_collected_again() -> None:
 
 @pytest.mark.long
 def test_formerly_fast_clock_neither_blocks_expiry_nor_expires_live_values() -> None:
-    """A day later it is set right; then its node is cut off from the others, and goes by what it knows."""
+    """The clock is set back by a day. The node is later partitioned, and relies on its stored time."""
     n1 = fast_gc_node("n1", wall_ms=WALL_MS + DAY_MS)
     run([n1], 3_000)
     write_with_ttl(n1, kv("old"), 100)
@@ -257,7 +256,7 @@ def test_formerly_fast_clock_neither_blocks_expiry_nor_expires_live_values() -> 
 def test_partitions_that_forgot_each_other_resurrect_nothing(
     key: Key, sizes: tuple[int, int], deleting: int, other_side_deletes: int
 ) -> None:
-    """``others``: how often the other side has deleted something too. Its frontier may be the later one."""
+    """If the other side deletes keys too, its GC horizon may be the later one."""
     nodes = [fast_gc_node("n1"), *(fast_gc_node(f"n{i}", "n1", start=i) for i in range(2, sum(sizes) + 1))]
     run(nodes, 4_000)
     sides = nodes[: sizes[0]], nodes[sizes[0] :]
@@ -290,7 +289,7 @@ def test_partitions_that_forgot_each_other_resurrect_nothing(
 
 @pytest.mark.long
 def test_gc_index_rebuild_starts_at_once_and_resumes_after_a_restart() -> None:
-    """Until all rows have theirs, nothing is removed, and exchanges find what others have forgotten."""
+    """Until it finishes, nothing is collected, and exchanges find rows that peers have removed."""
     old = fast_gc_node()
     for number in range(1_000):
         old.put(kv(f"{number:03}"), b"1")
@@ -339,7 +338,7 @@ def test_write_with_a_slow_clock_survives_a_collected_delete() -> None:
 
 @pytest.mark.long
 def test_write_on_a_new_node_with_a_slow_clock_beats_a_leftover_tombstone() -> None:
-    """A node that was away when all others forgot still has the tombstone. Two nodes correct no clock."""
+    """A node that missed the GC still has the tombstone. Two nodes are too few to correct a clock."""
     n1, n2, n3 = three_node_cluster()
     n1.write(kv("a"), b"1")
     n1.write(kv("a"), None)
@@ -368,7 +367,7 @@ def test_node_that_lost_rows_neither_deletes_nor_resurrects_data() -> None:
     n1.write(kv("new"), b"3")
     run(nodes, 12_000)
     assert is_collected(n2, kv("deleted"))
-    for name, record in n2.store._meta.items():  # its records are of today, its rows of yesterday
+    for name, record in n2.store._meta.items():  # current metadata with outdated rows
         before._meta[name] = record
     restarted = fast_gc_node("n2", "n1", start=22, store=before, lost_rows=True, wall_ms=WALL_MS + n2.ms)
     assert restarted.bodies(kv("deleted")) == [b"1"]
@@ -444,7 +443,7 @@ def test_gc_completes_despite_failed_commits() -> None:
 
 
 def test_tombstone_is_collected_only_after_the_horizon_is_durable() -> None:
-    """The record of the frontier is lost with a commit, and the disk takes the next ones."""
+    """The commit with the horizon record fails, and later commits succeed."""
     node, failure_count = fast_gc_node(), 0
     node.write(kv("a"), b"1")
     node.write(kv("a"), None)
@@ -481,14 +480,14 @@ def test_maximum_horizon_number_from_a_peer_does_no_harm() -> None:
     run([n1, faulty], 1_500)
     n1.write(kv("a"), b"1")
     n1.write(kv("a"), None)
-    run([n1], 4_000)  # it would ask nobody else, and agree with itself
+    run([n1], 4_000)  # it would now run a round without any peer
     assert not is_collected(n1, kv("a"))
     assert n1.replica.retirement().gc_horizon == HORIZON_NUMBER_MAX
 
 
 @pytest.mark.long
 def test_expiry_row_stays_until_all_members_have_removed_the_elements(monkeypatch):
-    """An element that comes from a slow member would else be there again, and never end."""
+    """Otherwise an element from a slow member would reappear and never expire."""
     collection = make_collection_key(Kind.SET, b"session")
     element = make_element_key(collection, b"ada")
     nodes = three_node_cluster()

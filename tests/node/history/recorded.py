@@ -1,4 +1,4 @@
-"""Replicas with history switched on, and what their histories show."""
+"""Test support for creating replicas with history enabled and inspecting their histories."""
 
 from kvgossip.model.history.record import record_bounds
 from kvgossip.model.ids import Key
@@ -36,7 +36,7 @@ def read_history(node, key):
 
 
 def version_states(node, key):
-    """(body, state) of each version, newest first."""
+    """Return the body and state of each version, newest first."""
     return [
         (version.record.value and version.record.value.body, version.state.value)
         for version in read_history(node, key)
@@ -44,6 +44,6 @@ def version_states(node, key):
 
 
 def stored_records(node, key):
-    """The values of the record rows that have one, oldest first."""
+    """Return the values of the record rows that are not tombstones, oldest first."""
     rows = node.replica.scan(*record_bounds(key), rows_max=100_000, bytes_max=1 << 30)
     return [entry.value for _, entry, _ in rows if entry.value is not None]

@@ -1,4 +1,4 @@
-"""What a write records, and what the history then says about conflicts."""
+"""The history records that writes create, and how the history reports conflicts."""
 
 from dataclasses import replace
 
@@ -104,7 +104,7 @@ def test_an_mv_write_replaces_only_the_siblings_that_its_client_has_seen():
     set_policy(node, b"\2")
     first = node.write(key, b"1")
     node.write(key, b"2")
-    node.write(key, b"2")  # a repeat is no write
+    node.write(key, b"2")  # a retry creates no new version
     node.write(key, b"3", context=first.context)
     assert version_states(node, key) == [(b"3", "current"), (b"2", "current"), (b"1", "replaced")]
     assert [bool(value.expires_ms) for value in stored_records(node, key)] == [True, False, False]
@@ -149,7 +149,7 @@ def test_history_is_rejected_while_a_member_is_too_old():
 
 
 def write_during_partition(nodes, *writes):
-    """Make each (node, body) while the nodes are cut off from each other, and heal."""
+    """Apply each (node, body) write during a network partition, then heal it."""
     for node, body in writes:
         node.write(KEY, body)
         run(nodes, 10, partitioned=nodes)

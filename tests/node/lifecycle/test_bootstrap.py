@@ -1,5 +1,4 @@
-"""A node from a backup shows nobody what was deleted since, and an empty one does not say that keys are
-missing."""
+"""A restored node never serves deleted data, and an empty node never reports existing keys as absent."""
 
 from collections.abc import Callable
 from itertools import permutations
@@ -21,11 +20,11 @@ from tests.suites import long
 
 OTHER_SEED = 4_711
 SLOW = with_tuning(batch_rows_max=4, exchange_requests_max=1)
-"""Makes a copy last for many milliseconds."""
+"""Slows a bootstrap down, so that a test can interrupt it."""
 
 
 def restore_backup(backup: MemoryStore, *, lists_members: bool = True) -> MemoryStore:
-    """What ``kvgossip restore --into`` makes of a node that was as ``backup``."""
+    """Return the store that ``kvgossip restore --into`` creates from ``backup``."""
     record = backup.get_meta(META_CLUSTER)
     assert record is not None
     identity = ClusterIdentity.restored(ClusterRecord.decode(record).identity.id, Random(1))
@@ -48,7 +47,7 @@ def events(node: ManualReplica) -> list[str]:
 def test_restored_node_serves_after_syncing_deletes_and_peers_keep_their_digest_seed(
     digest_seed: int,
 ) -> None:
-    """``digest_seed`` is of the secret at the birth of the cluster."""
+    """``digest_seed`` derives from the secret that the cluster had when it was created."""
     n1 = ManualReplica("n1", store=MemoryStore(digest_seed))
     n2 = ManualReplica("n2", store=MemoryStore(digest_seed), seeds=("n1",), start=2)
     run([n1, n2], 3_000)
@@ -88,7 +87,7 @@ def test_restored_node_serves_once_all_other_members_are_down() -> None:
 
 
 def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
-    """It has another secret, so no frame comes through. They may know of deletes."""
+    """It has a different secret, so no frame gets through. The peers may know of later deletes."""
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
     alone = ManualReplica("n3", store=restore_backup(n1.store), start=3)
@@ -124,7 +123,7 @@ def is_complete(node: ManualReplica) -> bool:
 
 
 def node_with_data() -> ManualReplica:
-    """A cluster of one node, as it was long ago."""
+    """Return a long-established single-node cluster with ``KEYS`` keys."""
     n1 = ManualReplica("n1", tuning=SLOW, wall_ms=WALL_MS - 1_000_000)
     for i in range(KEYS):
         n1.put(kv(f"k{i}"), b"%d" % i)
@@ -133,7 +132,7 @@ def node_with_data() -> ManualReplica:
 
 
 def run_until(condition: Callable[[], bool], nodes: list[ManualReplica], ms_max: int, **faults: Any) -> int:
-    """How long it took."""
+    """Run until ``condition`` holds, and return the elapsed milliseconds."""
     for ms in range(ms_max):
         if condition():
             return ms
@@ -142,7 +141,7 @@ def run_until(condition: Callable[[], bool], nodes: list[ManualReplica], ms_max:
 
 
 def copy_partially(n1: ManualReplica, n2: ManualReplica) -> None:
-    """Run until ``two`` has a part of the data."""
+    """Run until ``n2`` has part of the data."""
     run_until(lambda: n2.store.tree.root.row_count > 0, [n1, n2], 5_000)
     assert n2.store.tree.root.row_count < KEYS
     assert not is_ready(n2)
@@ -182,7 +181,7 @@ def test_empty_nodes_started_together_are_ready_and_complete_at_once() -> None:
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("round_", range(4))
 def test_write_during_cluster_formation_keeps_all_nodes_ready(round_: int) -> None:
-    """It reaches others before they have said Hello, so they seem to hold data, each to the other."""
+    """The write reaches nodes before they exchange Hellos, so each sees the other as having data."""
     names = [f"n{i}" for i in range(1, 6)]
     nodes = [
         ManualReplica(name, seeds=names if i else (), start=1 + i + 100 * round_)
@@ -260,12 +259,12 @@ def test_restart_during_bootstrap_stays_unready() -> None:
 
 @pytest.mark.long
 def test_restarted_node_does_not_mistake_a_partial_copy_for_a_source() -> None:
-    """A node has forgotten that the other one copies, too: its directory does not say."""
+    """The member table on disk does not record that the peer is bootstrapping too."""
     n1 = node_with_data()
     n2 = ManualReplica("n2", seeds=("n1", "n3"), start=3, tuning=SLOW)
     n3 = ManualReplica("n3", seeds=("n1", "n2"), start=4, tuning=SLOW)
     run_until(lambda: min(h.store.tree.root.row_count for h in (n2, n3)) > 0, [n1, n2, n3], 5_000)
-    n3.replica.set_tags((("rack", "7"),), n3.now)  # so its row is written
+    n3.replica.set_tags((("rack", "7"),), n3.now)  # so that its record is persisted
     run([n2, n3], 100)
     restarted = n2.crash_and_restart(start=5)
     for _ in range(10_000):
@@ -291,7 +290,7 @@ def test_node_without_a_source_serves_partial_data_and_reports_it() -> None:
 
 @pytest.mark.long
 def test_two_partial_copies_do_not_complete_each_other() -> None:
-    """Two new nodes copy from the same one, which stops. Each has all that the other one has."""
+    """Two new nodes copy from a source that stops. Afterward they are in sync with each other."""
     n1 = node_with_data()
     n2 = ManualReplica("n2", seeds=("n1", "n3"), start=3, tuning=SLOW)
     n3 = ManualReplica("n3", seeds=("n1", "n2"), start=4, tuning=SLOW)
@@ -310,7 +309,7 @@ def test_two_partial_copies_do_not_complete_each_other() -> None:
 
 @pytest.mark.long
 def test_empty_node_does_not_mistake_a_partial_copy_for_a_source() -> None:
-    """The only seed of a new node is one that is copying itself."""
+    """The new node's only seed is itself bootstrapping."""
     n1, n2 = node_with_data(), ManualReplica("n2", seeds=("n1",), start=3, tuning=SLOW)
     copy_partially(n1, n2)
     n3 = ManualReplica("n3", seeds=("n2",), start=4)
@@ -372,7 +371,7 @@ def test_peer_without_a_member_record_is_not_a_source() -> None:
 
 @pytest.mark.long
 def test_new_node_waits_for_the_write_that_a_hello_announced() -> None:
-    """Another member of its cluster, which has deleted and forgotten all, has not got that write yet."""
+    """Another member is empty after tombstone GC, and has not received that write yet."""
     n1, n2 = ManualReplica("n1", seeds=("n2",)), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 5_000)
     n1.write(kv("a"), b"0")
@@ -404,7 +403,7 @@ def test_new_node_waits_for_the_write_that_a_hello_announced() -> None:
 
 @pytest.mark.long
 def test_members_with_replaced_disks_are_not_sources() -> None:
-    """All nodes restart at once, three of five with an empty disk. Each is still known as what it was."""
+    """All five nodes restart, three with an empty disk. Their old member records still exist."""
     names = [f"n{i}" for i in range(1, 6)]
     nodes = [ManualReplica(name, seeds=names, start=i) for i, name in enumerate(names)]
     run(nodes, 2_500)
@@ -436,7 +435,7 @@ def test_complete_node_is_ready_at_once_after_a_restart() -> None:
 
 @pytest.mark.parametrize("second_stops", [False, True])
 def test_founding_nodes_do_not_bootstrap_from_a_newcomer(second_stops: bool) -> None:
-    """The newcomer says that its cluster holds data. Those are the writes of the first nodes."""
+    """The newcomer announces that its cluster has data, but that data came from the founding nodes."""
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 100)
     n1.write(kv("a"), b"1")
@@ -467,7 +466,7 @@ def test_empty_nodes_wait_if_the_source_stalls_after_its_first_hello(
 
 
 def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_restart() -> None:
-    """The two with seeds were stopped before they had noted that they are whole."""
+    """The two nodes with seeds were stopped before they had persisted that they are complete."""
     tuning = with_tuning(frontier_interval_ms=1_000)
     nodes = [
         ManualReplica(f"n{i}", seeds=("n1",) if i > 1 else (), start=i, tuning=tuning) for i in (1, 2, 3)
@@ -501,7 +500,7 @@ def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_rest
 def test_a_restart_does_not_complete_a_copy_whose_source_never_became_a_member(
     n3_seeds: tuple[str, ...], wait_ms: int
 ) -> None:
-    """The directory does not say who told the node that there is data."""
+    """The member table on disk does not list the peer that announced the data."""
     n1 = node_with_data()
     n2, n3 = ManualReplica("n2", seeds=("n1", "n3"), start=3), ManualReplica("n3", seeds=n3_seeds, start=4)
     run_until(lambda: "catching-up" in events(n2), [n1, n2], 1_000)
@@ -533,7 +532,7 @@ def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> N
 
 @pytest.mark.long
 def test_empty_cluster_bootstraps_after_joining_one_with_data() -> None:
-    """Two new nodes were cut off from the start. A third has only heard that there is data."""
+    """Two new nodes start in a partition. A third has only learned that the cluster has data."""
     n1 = node_with_data()
     n2, n3 = (
         ManualReplica("n2", seeds=("n1", "n3"), start=3),
@@ -556,7 +555,7 @@ def test_empty_cluster_bootstraps_after_joining_one_with_data() -> None:
     "order", [order if order == (0, 1, 2) else long(order) for order in permutations(range(3))], ids=str
 )
 def test_without_a_source_nodes_complete_only_after_syncing_with_all(order: tuple[int, ...]) -> None:
-    """The only source is lost and forgotten. Two nodes have nothing of it, and the third has a part."""
+    """The only source is lost and forgotten. Two nodes have none of its data, and the third has some."""
     n1 = node_with_data()
     names = ("n2", "n3", "n4")
     new = [

@@ -1,4 +1,4 @@
-"""A node that leaves hands on its news, tells its peers, and is alive again at once when it comes back."""
+"""A leaving node hands over its writes, notifies its peers, and is alive again as soon as it returns."""
 
 from dataclasses import replace
 
@@ -86,7 +86,7 @@ def start_leaving(*nodes: ManualReplica) -> None:
 
 
 def unreplicated_count(node: ManualReplica) -> int | None:
-    """None while ``hand`` has not left."""
+    """Return the count from the leave result, or None if ``node`` has not left yet."""
     return next((r.unreplicated_count for r in node.results.values() if isinstance(r, LeaveResult)), None)
 
 

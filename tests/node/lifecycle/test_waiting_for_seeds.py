@@ -54,7 +54,7 @@ def test_nodes_started_together_do_not_wait() -> None:
 
 
 def test_empty_nodes_that_reach_each_other_still_wait_for_a_silent_seed() -> None:
-    """``n3`` was not told to wait, and the seeds of ``n4`` lead only to itself."""
+    """``n3`` is not configured to wait, and the seeds of ``n4`` lead only to itself."""
     n2, n3, n4 = waiting_node(2, ["n1", "n3", "n4"]), ManualReplica("n3", seeds=["n2"]), waiting_node(4, [])
     run([n2, n4], 10_000)
     assert not is_ready(n4)

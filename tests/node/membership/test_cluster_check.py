@@ -1,4 +1,4 @@
-"""Which nodes are one cluster: who is asked for or known, and not who has a remembered address."""
+"""Nodes share a cluster if they know each other or were joined, not because of a reused address."""
 
 import pytest
 
@@ -45,7 +45,7 @@ def test_cluster_does_not_merge_with_a_foreign_node_at_a_former_address() -> Non
 
 
 def test_foreign_node_at_a_known_address_is_not_mistaken_for_the_member() -> None:
-    """Else data for that member would go to the stranger."""
+    """Otherwise data for that member would be sent to the foreign node."""
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
     assert n1.replica._peers.address_book.is_handshake_complete(n2.address)
@@ -140,7 +140,7 @@ def test_seed_with_another_advertised_address_is_not_logged_as_foreign() -> None
 
 
 def test_new_node_with_a_wrong_clock_does_not_change_the_digest_seed() -> None:
-    """Else every node with data computes all digests anew."""
+    """Otherwise every node with data would have to recompute all its digests."""
     n1 = ManualReplica("n1")
     n1.write(kv("a"), b"1")
     before = cluster_ids([n1])
@@ -166,7 +166,7 @@ def test_directories_of_release_0_1_0_that_know_each_other_are_one_cluster() -> 
 
 
 def test_node_created_after_a_secret_change_adopts_the_digest_seed() -> None:
-    """Digests are of the secret at the birth of a cluster, so a node that comes later has others."""
+    """The digest seed derives from the cluster's original secret, so a later node has a different one."""
     n1 = ManualReplica("n1")
     n1.write(kv("a"), b"1")
     n2 = ManualReplica("n2", seeds=("n1",), start=2, store=MemoryStore(OTHER_SEED), wall_ms=WALL_MS + 1)

@@ -1,4 +1,4 @@
-"""A member record on disk that cannot be read is named in the log, and gossip brings it anew."""
+"""A corrupt member record on disk is logged, and gossip restores it."""
 
 from kvgossip.store.interface import Batch
 from tests.node.manual_replica import ManualReplica, run

@@ -1,4 +1,4 @@
-"""Membership through the replica: what rides behind data, what the disk keeps, and who is forgotten."""
+"""Membership at the replica level: piggybacked updates, persistence, and forgetting members."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def table_of(node: ManualReplica) -> MemberTable:
 
 
 def cluster(count: int, tuning: Tuning | None = None) -> list[ManualReplica]:
-    """Nodes that know each other, and have told each other all."""
+    """Return nodes whose member tables have converged."""
     nodes = [
         ManualReplica(f"n{i}", seeds=("n1",) if i > 1 else (), start=i, tuning=tuning)
         for i in range(1, count + 1)
@@ -80,7 +80,7 @@ def test_nothing_is_piggybacked_on_membership_messages() -> None:
 
 
 def test_restarted_node_relearns_the_health_problems_of_its_peers() -> None:
-    """The rows on disk do not say, and the others' records have not changed since."""
+    """Health problems are not persisted, and the peers' records have not changed in the meantime."""
     n1, n2 = cluster(2)
     n1.replica.handle_vitals(Vitals(0, 0, 0, ("disk-full",)), n1.now)
     n1.replica.set_tags((("rack", "7"),), n1.now)
@@ -169,7 +169,6 @@ def test_member_announces_its_entry_count_and_staleness() -> None:
 
 @pytest.mark.long
 def test_unhealthy_member_stays_alive_but_is_not_chosen_for_anti_entropy() -> None:
-    """It is alive, and cannot serve."""
     n1, n2, n3 = nodes = cluster(3)
     n3.replica.handle_vitals(Vitals(0, 0, 0, ("disk-full",)), n3.now)
     n3.pump()
@@ -228,7 +227,7 @@ def test_member_that_stays_down_is_forgotten_and_later_dropped() -> None:
 
 @pytest.mark.long
 def test_minority_forgets_members_only_on_operator_request() -> None:
-    """It may be this side that is gone."""
+    """The minority may be the side that is partitioned."""
     n1, n2, *_ = nodes = cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
     run(nodes[:2], 40_000)
     assert sorted(states(n1).values()) == ["alive", "alive", "down", "down", "down"]

@@ -1,4 +1,4 @@
-"""What seeds join: a new node and its cluster, or the halves of a first run; never two clusters with data."""
+"""Seeds join a new node to its cluster and heal a split first start, but never merge settled clusters."""
 
 import pytest
 
@@ -15,7 +15,7 @@ LATER_MS = WALL_MS + 60_000
 def cluster(
     *names: str, start: int, wall_ms: int = WALL_MS, seeds: tuple[str, ...] | None = None
 ) -> list[ManualReplica]:
-    """Nodes that have met and hold a value of their own."""
+    """Return a converged cluster that stores one key, named after its first node."""
     seeds = names[:1] if seeds is None else seeds
     nodes = [
         ManualReplica(name, seeds=[seed for seed in seeds if seed != name], start=start + i, wall_ms=wall_ms)
@@ -43,7 +43,7 @@ def restart(node: ManualReplica, *seeds: str, start: int) -> ManualReplica:
 @pytest.mark.parametrize("wall_ms", [WALL_MS - 60_000, LATER_MS + 60_000])
 @pytest.mark.parametrize("has_written", [False, True])
 def test_a_new_node_whose_seeds_belong_to_two_clusters_joins_one(wall_ms: int, has_written: bool) -> None:
-    """Whether it is older or younger than they are, and whatever clients have written to it."""
+    """This holds whether the node is older or younger than the clusters, and whether it has data."""
     cluster_a, cluster_b = cluster("a1", "a2", start=1), cluster("b1", start=10, wall_ms=LATER_MS)
     new = ManualReplica("new", seeds=("a1", "b1"), start=20, wall_ms=wall_ms)
     if has_written:
@@ -193,7 +193,7 @@ def test_empty_nodes_adopt_the_identity_of_a_restored_node() -> None:
 
 
 def test_no_node_settles_in_the_cluster_that_a_new_node_is_leaving() -> None:
-    """It has found one that holds data, and its disk is busy, so it is not there yet."""
+    """The new node has found a cluster with data, but a pending commit delays the switch."""
     (cluster_a,) = cluster("a1", start=1)
     new, late = (
         ManualReplica("m", seeds=("a1",), start=20),

@@ -1,4 +1,4 @@
-"""Whole nodes exchange: entries come from one exchange at a time, and a heal is soon over."""
+"""Anti-entropy between replicas: one exchange at a time delivers entries, and partitions heal fast."""
 
 from collections.abc import Callable
 
@@ -18,7 +18,7 @@ from tests.node.manual_replica import ManualReplica, kv, mv, roots, run, with_tu
 
 
 class RepairedEntryCounter:
-    """Counts the entries on the wire that did not come by rumor."""
+    """Counts the entries that anti-entropy sends. Pass it to ``run`` as ``drops``."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -49,7 +49,7 @@ def test_joining_node_receives_each_entry_about_once() -> None:
 
 @pytest.mark.parametrize(("count", "least", "most"), [(16, 16, 16), (200, 6, 30)])
 def test_only_some_of_many_new_peers_are_synced_immediately(count: int, least: int, most: int) -> None:
-    """Two hundred that all exchanged with one that joins would overrun it, and suspect it for that."""
+    """Two hundred simultaneous exchanges would overload a joining node, and make peers suspect it."""
     node = ManualReplica("n1")
     exchanges, scheduler = node.replica._exchanges, node.replica._exchanges.scheduler
     peers = [Address(f"{'am'[i % 2]}{i}:1") for i in range(count)]
@@ -68,7 +68,7 @@ def test_healed_partition_converges_quickly_with_about_one_transfer_per_entry_an
     partition = {"is_on": True}
     by_address = {node.address: node for node in nodes}
 
-    for index, node in enumerate(nodes):  # different on each side, before either knows of it
+    for index, node in enumerate(nodes):  # both sides write before they notice the partition
         for i in range(100):
             node.put(kv(f"{index}/{i}"), b"x" * 50)
     assert len(by_address) == 6
@@ -160,7 +160,7 @@ def test_node_that_cannot_commit_does_not_block_convergence_of_the_others() -> N
 
 @pytest.mark.parametrize("count", [2, 3])
 def test_dropped_rumors_trigger_anti_entropy_in_a_small_cluster(count: int) -> None:
-    """The period is ten times as long."""
+    """The periodic exchange would take ten times as long."""
     nodes = [ManualReplica(f"n{i}", seeds=["n0"], tuning=with_tuning(rumors_hot_max=5)) for i in range(count)]
     run(nodes, 3_000)
     assert len(roots(nodes)) == 1
@@ -198,7 +198,7 @@ def test_hash_collision_never_makes_a_clock_cover_a_missing_key(
 
 
 def test_lost_pushes_among_three_nodes_do_not_wait_for_periodic_anti_entropy() -> None:
-    """Every second push is lost, and the period is ten minutes."""
+    """Every second push is lost, and the exchange interval is ten minutes."""
     nodes = [
         ManualReplica(f"n{i}", seeds=["n0"], tuning=with_tuning(exchange_interval_ms=600_000))
         for i in range(3)

@@ -1,4 +1,4 @@
-"""A large entry that could not be fetched: no clock speaks for what was not merged (found by seed 77)."""
+"""After a failed chunked transfer, no node clock covers an unmerged write (found by seed 77)."""
 
 from kvgossip.node.interface.effects import Send
 from kvgossip.wire import codec, messages
@@ -12,7 +12,7 @@ def test_clocks_are_not_exchanged_after_a_failed_fetch() -> None:
     large = peer.write(mv("a"), b"2" * 200)
 
     def is_dropped(send: Send) -> bool:
-        """Only ``hand`` asks; the chunks of the large entry never come, and no rumor tells."""
+        """Let only ``node`` initiate exchanges, and drop all chunks and rumors."""
         message = codec.decode(send.data)
         is_peer_initiating = isinstance(message, messages.ExchangeOpen) and send.to == node.address
         return is_peer_initiating or isinstance(message, messages.Chunk | messages.RumorPush)

@@ -1,4 +1,4 @@
-"""Which way a write takes between whole replicas: the log of its writer, rumors, or an exchange."""
+"""The route of a write between replicas: its writer's replication log, rumors, or anti-entropy."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -18,7 +18,7 @@ Drops = Callable[[Send], bool]
 
 
 def idle_cluster(count: int = 3, *, last_zone: str = "", **changes: int) -> list[ManualReplica]:
-    """A cluster at rest. No exchange comes by the clock."""
+    """Return a converged cluster in which periodic anti-entropy is effectively disabled."""
     tuning = with_tuning(exchange_interval_ms=600_000, **changes)
     nodes = [
         ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), tuning=tuning, start=n) for n in range(1, count + 1)
@@ -53,7 +53,7 @@ def write_many(node: ManualReplica, count: int) -> None:
 
 
 def take_down(nodes: list[ManualReplica]) -> None:
-    """The last one is cut off until the others take it for down."""
+    """Partition the last node until the others declare it down."""
     *others, isolated = nodes
     for _ in range(60):
         run(others, 1_000)
@@ -63,7 +63,7 @@ def take_down(nodes: list[ManualReplica]) -> None:
     raise AssertionError("it is still live")
 
 
-# -- all have it
+# -- delivery confirmations
 
 
 @pytest.mark.sampled(1)
@@ -183,7 +183,7 @@ def test_writes_unsuitable_for_the_log_spread_as_rumors(body_bytes: int, zone: s
     assert counter_values(nodes, "entries_by_rumor") == [0, 1, 1]
 
 
-# -- healing
+# -- log replay
 
 
 def test_a_member_that_was_down_gets_each_write_once_from_its_writer() -> None:

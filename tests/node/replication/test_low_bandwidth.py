@@ -1,4 +1,4 @@
-"""A link of 256 kbit/s: a batch takes 8 s, and the exchange completes all the same."""
+"""Anti-entropy completes over a link of 256 kbit/s, where one batch takes 8 s."""
 
 from collections import deque
 
@@ -10,7 +10,7 @@ STEP_MS = 10
 
 
 class OneWayLink:
-    """One direction: frames go one after another, each as long as its bytes take."""
+    """One direction of a link, which transmits frames one at a time at ``BYTES_PER_MS``."""
 
     def __init__(self) -> None:
         self.queue: deque[Send] = deque()
@@ -18,7 +18,7 @@ class OneWayLink:
         self.bytes_carried = 0
 
     def step(self) -> list[Send]:
-        """What arrives within one step."""
+        """Advance by ``STEP_MS``, and return the frames that arrive."""
         arrived = []
         budget = float(BYTES_PER_MS * STEP_MS)
         while self.queue and budget > 0:

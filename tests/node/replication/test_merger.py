@@ -1,4 +1,4 @@
-"""What comes from peers: news is passed on, the rest is not; a bad entry spoils itself only."""
+"""Merging entries from peers: only new updates are forwarded, and a bad entry affects no other."""
 
 from collections.abc import Sequence
 
@@ -104,7 +104,7 @@ def test_a_client_that_sends_the_last_context_never_makes_siblings_with_itself()
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])
     run([n1, n2], 50)
     context = VersionVector()
-    for i in range(10):  # it moves between nodes faster than the news does
+    for i in range(10):  # the client switches nodes faster than writes replicate
         result = (n1, n2)[i % 2].write(mv("a"), b"%d" % i, context=context)
         assert result.context is not None
         context = result.context
@@ -159,7 +159,7 @@ def test_mv_key_filled_to_its_limit_on_five_partitioned_nodes_replicates() -> No
     entry = entries[3]
     assert isinstance(entry, MvRegister)
     assert len(entry.siblings) == 20
-    # ... and its successor, still beyond an inline entry, by rumor.
+    # The resolving write is also too large to send inline, and must spread by rumor.
     nodes[3].write(mv("full"), b"y" * VALUE_BYTES_MAX, context=entry.version_vector)
     run(nodes, 600)
     assert all(node.bodies(mv("full")) == [b"y" * VALUE_BYTES_MAX] for node in nodes)

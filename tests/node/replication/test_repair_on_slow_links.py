@@ -33,7 +33,7 @@ def aborted_count(*nodes: ManualReplica) -> int:
 def pair(
     limited: str = "", bytes_per_s: int = 0, zones: tuple[str, str] = ("", "")
 ) -> tuple[ManualReplica, ManualReplica]:
-    """``n1`` has the lower address, so it opens the first exchange."""
+    """Return two nodes. ``n1`` has the lower address, so it initiates the first exchange."""
     n1, n2 = (
         ManualReplica(
             name,
@@ -47,7 +47,7 @@ def pair(
 
 
 def repair_within_limit(links: SlowLinks, nodes: list[ManualReplica], bytes_per_s: int, *, burst: int) -> int:
-    """Run until all are equal, checking every interval of whole seconds. Returns the seconds taken."""
+    """Run until convergence, checking the limit over every interval. Return the seconds taken."""
     totals = [dict(links.frame_bytes)]
     while not are_equal(*nodes):
         assert len(totals) < 200

@@ -1,4 +1,4 @@
-"""Writes that were overwritten before they had spread: rumors make them known all the same."""
+"""Gossip adds a write to all node clocks even if the write was overwritten before it spread."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Who has a write: each member answers from its own disk."""
+"""Write acknowledgments: each member confirms a write only once it is on its own disk."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A client that follows keys is shown what is there and what changes, and can go on at any node."""
+"""A watch delivers the current state and then each change, and can be resumed on any node."""
 
 from dataclasses import replace
 from random import Random
@@ -25,7 +25,7 @@ ALL = WatchTarget((Key(b"\1"),))
 
 
 class WatchClient:
-    """Holds what it was shown, by name."""
+    """A client that applies the events of a watch to its ``state``, a dictionary by key name."""
 
     def __init__(self, node: ManualReplica, target: WatchTarget = ALL, token: str = "") -> None:
         self.node, self.wake_count, self.state, self.events = node, 0, {}, []
@@ -41,7 +41,7 @@ class WatchClient:
         self.wake_count += 1
 
     def read(self) -> list[str]:
-        """Take all that there is. Returns the names that were shown."""
+        """Apply all available steps, and return the names of the delivered keys."""
         delivered = []
         while (step := self.watch.take(self.node.now)) is not None:
             delivered += self.take(step)
@@ -190,7 +190,7 @@ def test_node_behind_the_client_waits_and_then_resets():
     assert partitioned.read() == []
     late = n2.now._replace(monotonic_ms=n2.now.monotonic_ms + cursor.CATCH_UP_MS_MAX)
     partitioned.take(partitioned.watch.take(late))
-    n2.replica.check_invariants()  # there is more to show, and the client asks for it
+    n2.replica.check_invariants()  # more is pending, and the client is about to take it
     partitioned.read()
     assert partitioned.state == {"a": b"1"}
     assert partitioned.resets == [cursor.RESET_NODE_BEHIND]
@@ -276,7 +276,7 @@ def test_expiry_of_each_sibling_is_delivered(age_ms, connect_after_ms):
 
 
 def test_expiry_of_a_later_sibling_during_a_disconnect_is_delivered(monkeypatch):
-    """The store has the due of the first one, until that has lost its bytes."""
+    """The GC index has only the first sibling's deadline until that sibling is swept."""
     monkeypatch.setattr(recent_changes, "CHECKPOINT_INTERVAL", 1)
     node = ManualReplica(tuning=replace(FAST_GC, expired_kept_ms=60_000))
     run([node], 4_000)
@@ -464,7 +464,7 @@ def test_corrupt_row_stops_the_token_from_advancing(monkeypatch):
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(30))
 def test_watch_survives_a_disconnect_after_any_event(seed, monkeypatch):
-    """Whatever the client has been shown, nothing of it stays that was deleted meanwhile."""
+    """Wherever the stream breaks, the client keeps no key that was deleted in the meantime."""
     monkeypatch.setattr(cursor, "STEP_ROWS", 4)
     rng, node = Random(seed), ManualReplica()
     names = [f"{number:02}" for number in range(30)]
@@ -488,14 +488,14 @@ def test_watch_survives_a_disconnect_after_any_event(seed, monkeypatch):
             break
         for _ in range(rng.randrange(4)):
             node.write(kv(rng.choice(names)), rng.choice((None, b"%d" % disconnects)))
-        if rng.random() < 0.2:  # and go on elsewhere, or after a restart
+        if rng.random() < 0.2:  # resume on a node that has no recent changes
             node = node.crash_and_restart(start=disconnects + 2)
     stored = {name: node.bodies(kv(name)) for name in names}
     assert state == {name: bodies[0] for name, bodies in stored.items() if bodies}
 
 
 def test_expiry_swept_first_by_a_peer_is_delivered():
-    """Its husk comes from there before this node has looked, and does not say that a value expired."""
+    """The peer's tombstone arrives before this node polls, and does not show that a value expired."""
     n1, other = nodes = [ManualReplica("n1"), ManualReplica("n2", seeds=["n1"])]
     run(nodes, 2_000)
     value = Value(b"1", "", n1.now.wall_ms + 1_000)
@@ -506,7 +506,7 @@ def test_expiry_swept_first_by_a_peer_is_delivered():
     assert client.state == {"a": b"1"}
     entry = n1.replica.get(kv("a"))
     for node in nodes:
-        node.ms += 90_000  # without a timer: this node has not looked
+        node.ms += 90_000  # fire no timer, so the node does not poll
     data = encode_entry(entry.after_expiry(n1.now.wall_ms))
     n1.receive(other, messages.RumorPush(1, (messages.InlineEntry(kv("a"), data),), ()))
     n1.commit()

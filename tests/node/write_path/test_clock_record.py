@@ -1,4 +1,4 @@
-"""The two records of the node clock: together they are the clock, and a commit writes little of it."""
+"""The base and delta records add up to the node clock, and a commit writes only a small delta."""
 
 from random import Random
 

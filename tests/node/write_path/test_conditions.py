@@ -1,4 +1,4 @@
-"""Preconditions hold against what this node has staged, and are answered when that is durable."""
+"""Preconditions are evaluated against staged rows, and their result waits for those to be durable."""
 
 import pytest
 

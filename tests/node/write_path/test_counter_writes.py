@@ -1,4 +1,4 @@
-"""Numbers that clients add to, and touches, at one node and between two."""
+"""Counters, collection elements and TTL resets, on one node and between two."""
 
 import pytest
 
@@ -222,7 +222,7 @@ def test_expired_collection_is_fully_collected(kind):
 
 
 def test_late_touch_does_not_resurrect_a_collected_value():
-    """Its rumor was sent before its node knew of the delete."""
+    """The touch was gossiped before its node learned of the delete."""
     node, peer = ManualReplica("n1"), ManualReplica("n2")
     written = node.write(VISITS, b"text")
     value = node.replica.get(VISITS)

@@ -1,4 +1,4 @@
-"""A commit that fails for certain: nobody is told that what it held was merged (found by seed 174)."""
+"""After a failed commit, no peer gets an acknowledgment for its entries (found by seed 174)."""
 
 from kvgossip.errors import CommitRefusedError
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
@@ -33,7 +33,7 @@ def test_message_is_not_acknowledged_if_its_inline_entries_were_discarded_during
     assert node.bodies(kv("small")) == []
     assert not [message for message in node.take_messages() if isinstance(message, messages.Given)]
 
-    # The peer was told that its session is over, so it opens another one.
+    # The peer's session was ended, so it opens another one.
     node.receive(
         peer, messages.ExchangeOpen(8, 1, 1, row_count=2, clock_hash=1, gc_horizon_id=INITIAL_HORIZON.id)
     )

@@ -84,7 +84,7 @@ def test_rumor_ack_waits_for_the_commit() -> None:
     push = messages.RumorPush(7, (item,), ())
     node.receive(peer, push)
     assert node.take_messages() == []
-    node.receive(peer, push)  # a duplicate, known from the staged row only: its answer waits as well
+    node.receive(peer, push)  # a duplicate of a staged row, so its ack must wait too
     assert node.take_messages() == []
     node.commit()
     assert node.take_messages() == [messages.RumorAnswer(7, b"\x01"), messages.RumorAnswer(7, b"\x00")]

@@ -1,4 +1,4 @@
-"""The short ways for the usual write and the usual entry of a peer do exactly what the general ways do."""
+"""The fast paths for local writes and for merges behave exactly like the general paths."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -20,7 +20,7 @@ from tests.node.manual_replica import ManualReplica, kv
 
 KEYS = [kv(name) for name in "abcdefghijkl"]
 STAMP_OFFSETS_MS = (-5, 0, 0, 3, 3, 3, 10**9)
-"""Few, so that stamps tie. The last one is beyond the drift limit."""
+"""Few distinct offsets, so that timestamps tie. The last one is beyond the drift limit."""
 
 
 def random_value(rng: Random, wall_ms: int) -> Value | None:
@@ -37,7 +37,7 @@ def random_change(rng: Random, wall_ms: int) -> Change:
 
 
 def random_entry(rng: Random, node: ManualReplica) -> messages.InlineEntry:
-    """Its dot may be one that was seen before, or one under the id of ``hand``."""
+    """Return an entry whose dot may be a duplicate, or may use the writer ID of ``node``."""
     wall_ms = node.now.wall_ms
     writer = node.replica.writer if rng.random() < 0.03 else ReplicaId(rng.choice((7, 8)))
     stamp = Stamp(STAMP_MAX) if rng.random() < 0.02 else stamp_at(wall_ms + rng.choice(STAMP_OFFSETS_MS))
@@ -46,7 +46,7 @@ def random_entry(rng: Random, node: ManualReplica) -> messages.InlineEntry:
 
 
 def run_trace(seed: int) -> list[object]:
-    """All that a replica stores, answers and sends, while writes and pushes meet in its batches."""
+    """Interleave random writes and pushes, and return all that the replica stores, returns and sends."""
     rng, node, peer = Random(seed), ManualReplica(), ManualReplica("n2", start=2)
     node.meet(peer)
     trace: list[object] = []

@@ -1,4 +1,4 @@
-"""A node whose disk has no room for values takes deletes alone, from clients and from peers."""
+"""A node with a full disk accepts only deletes, from clients and from peers."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Writes that are begun together do what they do alone, and are answered together."""
+"""A batch of writes behaves like the same writes submitted one by one, but has a single response."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from tests.node.test_corrupt_rows import CorruptingStore
 
 
 class UndecodableStore(CorruptingStore):
-    """The row of one key is no entry."""
+    """A store in which the row of one key does not decode."""
 
     def get(self, key: Key) -> bytes | None:
         return b"\xff" if key == kv("garbled") else super().get(key)

@@ -1,4 +1,4 @@
-"""A write is refused if it makes too many siblings or too large an entry, and never if it makes fewer."""
+"""A write is rejected if it exceeds the sibling or size limit, but never if it shrinks the entry."""
 
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.crdt.mv_register import MvRegister

@@ -1,4 +1,4 @@
-"""A dot names one write for ever, whatever was copied, restored, cloned or repaired."""
+"""A dot is never reused, even if a data directory is copied, restored, cloned or repaired."""
 
 from collections.abc import Callable
 from random import Random
@@ -22,7 +22,7 @@ RESTARTED = Identity(ReplicaId(7), Generation(2), StartNumber(1))
 
 
 class StoreWithRecord(MemoryStore):
-    """What the last start left."""
+    """A store with the writer ID record of a previous run."""
 
     def get_meta(self, name: str) -> bytes | None:
         return STORED_ID.to_bytes(8, "big") + b"here" if name == META_WRITER else None
@@ -49,7 +49,7 @@ def make_issuer(
     )
 
 
-# -- the id of a start
+# -- choosing the writer ID
 
 
 def test_restart_uses_a_temporary_id_until_the_stored_one_is_verified() -> None:
@@ -107,7 +107,7 @@ def test_foreign_dot_under_the_local_id_forces_a_new_id() -> None:
     assert issuer.persistent_id != STORED_ID
 
 
-# -- the proof
+# -- the writer ID check
 
 
 @pytest.mark.long
@@ -165,7 +165,7 @@ def test_single_node_reuses_its_id_at_once_unless_it_has_unreached_seeds() -> No
         assert (restarted.write(kv("a"), b"2").dot.writer == before.writer) is reuses_id
 
 
-# -- copies
+# -- restored and cloned directories
 
 
 def backup_of(node: ManualReplica) -> MemoryStore:
@@ -173,7 +173,7 @@ def backup_of(node: ManualReplica) -> MemoryStore:
 
 
 def restored(node: ManualReplica, backup: MemoryStore, *, start: int) -> ManualReplica:
-    """The same name and address on an earlier state of its directory."""
+    """Restart a node under the same name and address, on an earlier copy of its directory."""
     return ManualReplica(node.address[:2], store=backup, seeds=["n1"], start=start, wall_ms=WALL_MS + node.ms)
 
 
@@ -187,7 +187,7 @@ def test_restored_node_loses_neither_original_nor_new_writes() -> None:
         n2.write(kv(f"k{i}"), b"original %d" % i)
     run([n1, n2], 500)
     restarted = restored(n2, backup, start=2)
-    for i in range(5):  # cut off, and restarted before it meets anybody
+    for i in range(5):  # partitioned, and restarted before it reaches any peer
         restarted.write(mv(f"m{i}"), b"restored %d" % i)
         restarted.write(kv(f"other{i}"), b"restored %d" % i)
         restarted = restarted.crash_and_restart(start=3 + i)
@@ -268,7 +268,7 @@ def test_context_from_before_a_restore_covers_no_new_write() -> None:
 
 
 def test_entry_covering_unissued_local_dots_is_merged_and_forces_a_new_id() -> None:
-    """A client read at another node on this directory and wrote elsewhere."""
+    """A client read from a clone of this directory, and then wrote to another node."""
     n1, n2 = ManualReplica("n1"), ManualReplica("n2")
     n1.meet(n2)
     before = n2.replica.writer
@@ -284,7 +284,7 @@ def test_entry_covering_unissued_local_dots_is_merged_and_forces_a_new_id() -> N
 
 @pytest.mark.long
 def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
-    """Its old self is a member at its own address: a Hello to that would show it as a copy of itself."""
+    """Its predecessor is a member at the same address. A Hello to it would look like a clone's."""
     n1, n2, n3 = ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), ManualReplica("n3", seeds=["n1"])
     run([n1, n2, n3], 3_000)
     n2.write(kv("a"), b"1")

@@ -1,6 +1,7 @@
-"""Many nodes that only aggregate: the real machine and codec over a simulated network.
+"""A simulated cluster that runs only aggregation, with the real state machine and codec.
 
-python -m tests.protocol.aggregation.cluster          prints the figures of docs/PROTOCOL.md, in some minutes
+``python -m tests.protocol.aggregation.cluster`` prints the figures in docs/PROTOCOL.md. It takes a few
+minutes.
 """
 
 from collections.abc import Collection, Sequence
@@ -18,7 +19,7 @@ from kvgossip.wire.messages import AggregateAnswer, AggregatePush
 
 
 class Node:
-    """One machine, and whom it takes for members: all that are up."""
+    """One aggregation state machine, which sees all running nodes as members."""
 
     def __init__(self, cluster: "Cluster", number: int, load: Load) -> None:
         self.number = number
@@ -45,7 +46,7 @@ class Node:
 
 
 class Cluster:
-    """Time, and a network that delays every frame by 1 to 20 ms and loses some."""
+    """A simulated clock and a lossy network that delays every frame by 1 to 20 ms."""
 
     def __init__(self, loads: Sequence[Load], *, seed: int, loss: float = 0.0, zone_count: int = 1) -> None:
         self.seed = seed
@@ -63,7 +64,7 @@ class Cluster:
         for load in loads:
             self.join(load)
 
-    # -- who is there
+    # -- membership
 
     def join(self, load: Load) -> Node:
         node = Node(self, len(self.nodes) + 1, load)
@@ -89,7 +90,7 @@ class Cluster:
         return [replica for replica in self._up if replica != number]
 
     def choose(self, node: Node, count: int) -> Sequence[Address]:
-        """One at random, in another zone with the chance ``cross_zone_share``; a lone node finds nobody."""
+        """Pick a random peer, if any. It is in another zone with probability ``cross_zone_share``."""
         assert count == 1
         if len(self._up) == 1:
             return []
@@ -124,7 +125,7 @@ class Cluster:
         self.now_ms = end_ms
 
     def flush(self, node: Node) -> None:
-        """Carry what it sends, and set its timer."""
+        """Transmit a node's outgoing messages and reschedule its timer."""
         for to, message in node.outbox.take():
             data = codec.encode(message)
             node.sent_bytes += len(data)
@@ -142,7 +143,7 @@ class Cluster:
         self._order += 1
         heappush(self._due, (due_ms, self._order, address, frame))
 
-    # -- what came of it
+    # -- results
 
     def aggregates(self, metric: str) -> list[Aggregate]:
         found = [node.aggregation.aggregate(metric, self.now_ms) for node in self.up()]
@@ -150,7 +151,7 @@ class Cluster:
 
 
 def loads(count: int, seed: int) -> list[Load]:
-    """Skewed, as loads are: a few nodes have most."""
+    """Return random loads with a realistic skew: a few nodes have most of the keys."""
     rng = Random(seed)
     return [
         Load(
@@ -165,12 +166,12 @@ def loads(count: int, seed: int) -> list[Load]:
 
 
 def run_epoch(cluster: Cluster) -> None:
-    """From the start until its first epoch is over everywhere."""
+    """Run until the first epoch has finished on every node."""
     cluster.run_until(START_DELAY_MS + epoch_ms(len(cluster.nodes)) + 2_000)
 
 
 def relative_error(aggregate: Aggregate, values: list[int]) -> float:
-    """How far count, sum and average are from those of ``values``, at worst, as ``error`` tells it."""
+    """Return the worst relative error of count, sum and average, comparable to ``Aggregate.error``."""
     count, total = len(values), sum(values)
     if not aggregate.sum:
         return 1.0
@@ -185,7 +186,7 @@ def relative_error(aggregate: Aggregate, values: list[int]) -> float:
 
 
 def rounds_to_one_percent(count: int, seed: int, loss: float) -> tuple[int, int]:
-    """(rounds until every node is within 1 % of all three, bytes that a node sent in the epoch)."""
+    """Return the rounds until all nodes' estimates are within 1%, and the bytes per node in the epoch."""
     node_loads = loads(count, seed)
     cluster = Cluster(node_loads, seed=seed, loss=loss)
     cluster.run_until(START_DELAY_MS)

@@ -1,7 +1,7 @@
-"""Aggregation: what an epoch gives at every node, through loss, churn and lies, and what it costs.
+"""Push-sum aggregation: its accuracy and cost under frame loss, churn and faulty members.
 
-The nodes run the real machine and codec over a simulated network (``aggregating.py``). To replay a failure,
-run the test that is named: its seeds are in its parameters.
+The nodes run the real state machine and codec over a simulated network (``cluster.py``). Seeds are test
+parameters, so rerunning a test replays its failure.
 """
 
 from random import Random
@@ -40,7 +40,7 @@ def starter_mass(keys: int = 0) -> Mass:
     return initial_mass(Load(keys), is_starter=True)
 
 
-# -- what an epoch gives -----------------------------------------------------------------------------------
+# -- accuracy
 
 
 @pytest.mark.sampled(1)
@@ -130,7 +130,7 @@ def test_epoch_after_churn_is_accurate(seed: int) -> None:
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_zones_converge_with_little_cross_zone_traffic(seed: int) -> None:
-    """At the default share of choices that fall on the other zone."""
+    """Uses the default ``cross_zone_share``."""
     node_loads = loads(20, seed)
     cluster = Cluster(node_loads, seed=seed, zone_count=2)
     run_epoch(cluster)
@@ -201,7 +201,7 @@ def test_concurrently_started_epochs_converge_to_one() -> None:
 
 
 def test_restarted_node_with_the_lowest_id_learns_the_current_epoch() -> None:
-    """The others refuse the first epoch that it begins, because they are further ahead."""
+    """The others reject the first epoch that it starts, because they are further ahead."""
     cluster = Cluster(loads(10, 1), seed=1)
     first = cluster.nodes[Address("n1:1")]
     cluster.crash(first)
@@ -231,7 +231,7 @@ def test_late_joiner_relays_mass_without_contributing() -> None:
 
 
 def running_pair() -> tuple[Node, Node]:
-    """Two nodes, of which the first has just sent its first half; nothing is carried."""
+    """Return two nodes. The first has just sent its first share, which has not been delivered."""
     cluster = Cluster([Load(keys=8), Load(keys=4)], seed=1)
     node, peer = cluster.up()
     node.aggregation.handle_timer(START_DELAY_MS)
@@ -293,7 +293,7 @@ def test_rejected_share_is_reclaimed_and_a_response_from_another_peer_is_ignored
     assert current_mass(node) == half.plus(half)
 
 
-# -- lies --------------------------------------------------------------------------------------------------
+# -- faulty members
 
 
 def test_an_epoch_from_the_far_future_is_not_joined() -> None:
@@ -322,7 +322,7 @@ def test_new_nodes_misled_to_the_highest_epoch_number_recover_in_the_next_epoch(
 
 @pytest.mark.long
 def test_member_that_keeps_starting_epochs_causes_bounded_traffic() -> None:
-    """And once it stops, the next epoch is right."""
+    """Once it stops, the next epoch is accurate."""
     cluster = Cluster(loads(20, 1), seed=1)
     number = 0
     for step in range(200):
@@ -342,7 +342,7 @@ def test_member_that_keeps_starting_epochs_causes_bounded_traffic() -> None:
 
 @pytest.mark.long
 def test_epoch_numbers_wrap_around() -> None:
-    """All nodes are new, and a liar has begun the last epoch at all of them."""
+    """A faulty member has started the highest-numbered epoch on all nodes of a new cluster."""
     cluster = Cluster(loads(20, 1), seed=1)
     for node in cluster.up():
         mass = Mass(float(node.number == 1), 0.001, (0.0,) * 5, (0,) * 5, (0,) * 5)

@@ -1,4 +1,4 @@
-"""Broken and hostile peers: the session ends with ``RemoteError``, nothing changed, nothing hangs."""
+"""Invalid anti-entropy messages raise ``RemoteError``, change no state and never hang a session."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -22,7 +22,7 @@ MANY = DESCRIBED_RANGES_MAX + 1
 
 
 def pair(count: int = 300) -> tuple[ExchangePeer, ExchangePeer]:
-    """Two stores of which ``b`` has one entry more and one other."""
+    """Return two stores, where ``b`` has one extra entry and one newer entry."""
     a, b = ExchangePeer(1), ExchangePeer(2)
     a.put_many(f"k{i}" for i in range(count))
     exchange_once(a, b)
@@ -34,7 +34,7 @@ def pair(count: int = 300) -> tuple[ExchangePeer, ExchangePeer]:
 def run_until_request(
     a: ExchangePeer, b: ExchangePeer, until: type
 ) -> tuple[Exchange, messages.ExchangeRequest]:
-    """An exchange whose last request, of type ``until``, has not reached the peer."""
+    """Run an exchange until it sends a request of type ``until``, and leave that undelivered."""
     exchange = a.open(b, session=9)
     for _ in range(20):
         for _, request in a.outbox.take():
@@ -64,12 +64,12 @@ def state_of(side: ExchangePeer) -> tuple[dict[Key, bytes], NodeClock]:
     return side.rows(), side.clock
 
 
-# -- answers to the asking side ----------------------------------------------------------------------------
+# -- responses to the initiator
 
 
 @pytest.mark.parametrize("length", [0, 8, 255 * 8, 257 * 8])
 def test_wrong_number_of_root_fingerprints_fails_the_session(length: int) -> None:
-    """It must not hang: one exchange runs at a time, so a session that never ends is the last one."""
+    """Only one exchange runs at a time, so a hanging session would block all later ones."""
     a, b = pair()
     exchange = a.open(b)
     before = state_of(a)
@@ -206,7 +206,7 @@ def open_message_of(exchange: Exchange) -> messages.ExchangeOpen:
     )
 
 
-# -- requests to the answering side ------------------------------------------------------------------------
+# -- requests to the responder
 
 
 def open_session(a: ExchangePeer, b: ExchangePeer) -> None:
@@ -342,7 +342,7 @@ def test_largest_clock_part_is_accepted_or_rejected_in_bounded_time() -> None:
 
 
 def test_idle_session_is_evicted_at_the_session_limit() -> None:
-    """Seed 494: a peer whose frames come, and who hears no answer, held the only session again and again."""
+    """Seed 494: a peer behind an asymmetric partition repeatedly occupied the only session."""
     a, c, b = ExchangePeer(1), ExchangePeer(3), ExchangePeer(2, tuning=with_tuning(exchange_sessions_max=1))
     b.put("x")
     a.put("y")
@@ -358,7 +358,7 @@ def test_idle_session_is_evicted_at_the_session_limit() -> None:
 
 
 def test_evicted_session_cannot_be_reopened() -> None:
-    """A session that gave way is not opened again: its second answer would have a later clock."""
+    """A second response would carry a clock that is newer than the rows already compared."""
     a, b, c = ExchangePeer(1), ExchangePeer(2, tuning=with_tuning(exchange_sessions_max=1)), ExchangePeer(3)
     b.put("x")
     a.put("y")

@@ -1,6 +1,6 @@
-"""Different keys with one hash: one exchange settles them, and no clock speaks for a row that is not there.
+"""Hash collisions: one exchange repairs all colliding keys, and no clock covers a missing row.
 
-A *tie* is a hash that two keys share. The hashes are forced, because real ones of 64 bits do not collide.
+The tests force collisions, because real 64-bit hashes practically never collide.
 """
 
 from collections.abc import Callable
@@ -34,7 +34,7 @@ TOP = 0xAB << 56
 
 
 def colliding_hash(key: Key) -> int:
-    """One hash for all keys that begin with "tied", others beside it."""
+    """Give all keys that start with "tied" the same hash, and other keys nearby hashes."""
     return TOP if key[1:].startswith(b"tied") else TOP | true_hash(key) >> 8
 
 
@@ -57,7 +57,7 @@ def write(side: ExchangePeer, key: Key, *, ms: int, written: Written) -> None:
 
 
 def exchange(initiator: ExchangePeer, responder: ExchangePeer, written: Written) -> Wire:
-    """One complete exchange, after which both hold the same and neither clock lies."""
+    """Run one exchange, and check that the stores converge and that both clocks are sound."""
     wire = Wire(initiator, responder)
     assert wire.run(initiator.open(responder, session=len(written))) is ExchangePhase.COMPLETE
     assert_clock_is_sound(initiator, written)
@@ -79,7 +79,7 @@ KINDS = {"kv": kv, "mv": mv}
 def test_one_exchange_repairs_colliding_keys(
     kinds: tuple[str, str], counts: tuple[int, int], neighbor_count: int, newer_side_initiates: bool
 ) -> None:
-    """Few rows are listed by the asking side, many by the answering one."""
+    """With few rows the initiator sends the listing, and with many the responder does."""
     sides = earlier, later = (
         ExchangePeer(1, hash_key=colliding_hash),
         ExchangePeer(2, hash_key=colliding_hash),
@@ -100,7 +100,7 @@ def test_one_exchange_repairs_colliding_keys(
     assert initiator.store.tree.root.row_count == neighbor_count + sum(counts)
 
 
-# -- whatever is written, whatever comes in between ---------------------------------------------------------
+# -- arbitrary writes and interleavings
 
 keys = st.sampled_from([kv("a"), kv("b"), kv("c"), kv("d"), mv("a"), mv("b")])
 writes = st.lists(st.tuples(st.sampled_from([0, 1]), keys, st.integers(1, 3)), min_size=2, max_size=6)
@@ -118,7 +118,7 @@ writes = st.lists(st.tuples(st.sampled_from([0, 1]), keys, st.integers(1, 3)), m
 def test_exchange_converges_when_all_keys_share_a_few_hashes(
     rounds: list[list[tuple[int, Key, int]]], bits: int, rows_listed_max: int, common_count: int, seed: int
 ) -> None:
-    """Although frames are doubled and late, and entries come by other ways meanwhile."""
+    """Frames are duplicated and delayed, and entries also arrive by gossip."""
     rng = Random(seed)
 
     def hash_key(key: Key) -> int:
@@ -144,7 +144,7 @@ def test_exchange_converges_when_all_keys_share_a_few_hashes(
 
 
 def gossip_one_entry(sides: list[ExchangePeer], rng: Random) -> None:
-    """Now and then an entry comes by a rumor, in the middle of an exchange."""
+    """Occasionally deliver an entry by gossip in the middle of an exchange."""
     source, target = rng.sample(sides, 2)
     rows = sorted(source.rows().items())
     if rows and rng.random() < 0.2:
@@ -152,7 +152,7 @@ def gossip_one_entry(sides: list[ExchangePeer], rng: Random) -> None:
 
 
 def test_lost_push_response_does_not_hide_a_collision() -> None:
-    """When the same is given again, its key is known: what else lies at the hash counts, not that."""
+    """On the retransmission the key already exists, but the other keys at its hash must still be reported."""
     a, b = ExchangePeer(1, hash_key=colliding_hash), ExchangePeer(2, hash_key=colliding_hash)
     written: Written = {}
     write(b, kv("tied1"), ms=1, written=written)
@@ -172,7 +172,7 @@ def test_lost_push_response_does_not_hide_a_collision() -> None:
 
 
 def test_rejected_entry_does_not_hide_a_colliding_key() -> None:
-    """The asking side still takes the clock of a peer that refuses something."""
+    """The initiator still adopts the clock of a peer that rejected an entry."""
     a, b = ExchangePeer(1, hash_key=colliding_hash), ExchangePeer(2, hash_key=colliding_hash)
     written: Written = {}
     write(b, kv("tied1"), ms=1, written=written)
@@ -185,7 +185,7 @@ def test_rejected_entry_does_not_hide_a_colliding_key() -> None:
     assert b.entry(kv("tied2")) is None
 
 
-# -- the checks can fail, and peers of an earlier release ----------------------------------------------------
+# -- mutants and older releases
 
 
 def disable_responder_check(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -208,7 +208,7 @@ def test_disabling_either_collision_check_makes_a_clock_unsound(
 
 
 class LegacySide(ExchangePeer):
-    """A node of a release whose messages do not tell of ties."""
+    """A node of an older release, whose messages do not report collisions."""
 
     def receive(self, sender: object, frame: bytes, now_ms: int) -> None:
         super().receive(sender, codec.encode(without_collision_fields(codec.decode(frame))), now_ms)  # type: ignore[arg-type]
@@ -227,7 +227,7 @@ def without_collision_fields(message: messages.Message) -> messages.Message:
 
 @pytest.mark.parametrize("a_initiates", [True, False])
 def test_second_exchange_repairs_collisions_with_an_older_release(a_initiates: bool) -> None:
-    """Both sides leave the fields out here: what one does not send, the other does not get."""
+    """Both sides drop the fields, because an older node neither sends nor reads them."""
     a, b = LegacySide(1, hash_key=colliding_hash), LegacySide(2, hash_key=colliding_hash)
     written: Written = {}
     for i in range(40):

@@ -1,4 +1,4 @@
-"""Ranges of hashes and how two sides describe theirs."""
+"""Hash ranges, and their descriptions by fingerprints and row listings."""
 
 from dataclasses import replace
 from itertools import pairwise

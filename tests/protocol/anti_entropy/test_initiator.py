@@ -1,4 +1,4 @@
-"""Both sides of the exchange against each other: every difference is settled, whatever the network does."""
+"""Initiator and responder together repair every difference, despite network faults."""
 
 from collections.abc import Callable, Sequence
 from random import Random
@@ -28,11 +28,11 @@ from tests.protocol.stores import (
 )
 
 Written = dict[Dot, tuple[Key, bytes]]
-"""Every write that was ever made: its key and the entry as its replica first held it."""
+"""Every write ever made: its key, and the entry as its writer first stored it."""
 
 
 def diverged(seed: int, *, keys: int = 60, hash_count: int = 0) -> tuple[ExchangePeer, ExchangePeer]:
-    """Two stores with a common past and random differences; with ``hash_count``, that few key hashes."""
+    """Return two stores with shared history and random differences. ``hash_count`` forces collisions."""
     rng = Random(seed)
 
     def colliding_hash(key: Key) -> int:
@@ -97,7 +97,7 @@ def test_two_empty_stores_are_equal() -> None:
 def test_entries_are_read_in_batches_with_few_wasted_reads(
     value_bytes: int, reads_max: int, rows_max: int
 ) -> None:
-    """Of 10 bytes 128 fit one answer, of 30 kB nine: after four and eight of those, three are read anew."""
+    """A response fits 128 values of 10 bytes or nine of 30 kB. Reading 4 + 8 of those wastes three."""
     a, b = ExchangePeer(1), ExchangePeer(2)
     b.put_many((f"k{i}" for i in range(300)), b"v" * value_bytes)
     reads: list[int] = []
@@ -262,7 +262,7 @@ def test_no_frame_is_too_large_however_large_the_rows_of_one_range() -> None:
     assert_converged(a, b)
 
 
-# -- writes meanwhile, and the clock -----------------------------------------------------------------------
+# -- concurrent writes and node clocks
 
 
 @pytest.mark.sampled(4)
@@ -273,7 +273,8 @@ def test_concurrent_writes_need_at_most_one_repeat_and_keep_clocks_sound(seed: i
     written = written_by(a, b)
 
     def write_a_little(message: messages.Message) -> None:
-        if rng.random() < 0.5 and not isinstance(message, messages.ClockShared):  # with that it is over
+        # that message ends the session
+        if rng.random() < 0.5 and not isinstance(message, messages.ClockShared):
             side = rng.choice((a, b))
             name = f"k{rng.randrange(120)}"
             dot = side.put(name, b"meanwhile")
@@ -292,16 +293,16 @@ def test_concurrent_writes_need_at_most_one_repeat_and_keep_clocks_sound(seed: i
         assert a.exchange.roots_differ_at_end
         exchange_once(a, b, session=2)
     assert_converged(a, b)
-    exchange_once(a, b, session=3)  # what lost meanwhile was not sent, but the clocks are shared
+    exchange_once(a, b, session=3)  # shares the dots of overwritten writes, which were never sent
     assert a.clock == b.clock
 
 
 @pytest.mark.long
 def test_local_row_is_pushed_if_the_remote_row_is_collected_before_the_fetch() -> None:
-    """Or the peer would take over a clock that speaks for an entry that it lacks."""
+    """Otherwise the peer would adopt a clock that covers an entry that it lacks."""
     few = with_tuning(rows_listed_max=4)
     a, b = ExchangePeer(1, tuning=few), ExchangePeer(2, tuning=few)
-    a.put_many(f"k{i}" for i in range(2_000))  # so many that the asked side lists its rows
+    a.put_many(f"k{i}" for i in range(2_000))  # enough for the responder to list its rows
     exchange_once(a, b)
     old, new = Dot(a.replica, 1_000), Dot(a.replica, 1_001)
     tombstone = MvRegister(VersionVector.up_to((old,)), (Sibling(old, Stamp(1), None),))
@@ -340,7 +341,7 @@ def test_shared_clock_is_the_snapshot_from_the_start_of_the_session(initiator_wr
 
 
 def test_duplicate_open_gets_the_original_response() -> None:
-    """Or the clock could be later than the fingerprints that are compared."""
+    """Otherwise the clock could be newer than the fingerprints that are compared."""
     a, b = ExchangePeer(1), ExchangePeer(2)
     a.put("x")
     b.put("y")
@@ -355,7 +356,7 @@ def test_duplicate_open_gets_the_original_response() -> None:
 
 
 def test_equal_trees_with_unequal_clocks_share_the_clocks_alone() -> None:
-    """Rumors coalesce overwrites, so without this equal trees would have clocks full of holes for ever."""
+    """Gossip coalesces overwrites, so without this the clocks would keep their gaps forever."""
     a, b = ExchangePeer(1), ExchangePeer(2)
     a.put("x", b"1")
     a.put("x", b"2")
@@ -404,7 +405,7 @@ def test_a_clock_of_many_replicas_and_ranges_travels_in_parts_that_fit_a_frame()
     assert len(a.clock.ranges) == 310
 
 
-# -- pace, silence, and merges that take time --------------------------------------------------------------
+# -- timeouts, retransmission and slow merges
 
 
 def test_request_to_a_silent_peer_is_retransmitted_until_the_session_fails() -> None:
@@ -486,7 +487,7 @@ def test_unrelated_traffic_does_not_extend_the_timeout_after_a_failed_send() -> 
 
 
 def test_open_is_retransmitted_after_one_timeout_despite_unrelated_traffic() -> None:
-    """Its answer overtakes bulk, so it is not on its way."""
+    """Its response has priority over bulk data, so it cannot merely be queued."""
     a, b = ExchangePeer(1), ExchangePeer(2)
     exchange = a.open(b)
     a.outbox.take()
@@ -506,7 +507,7 @@ def test_unrelated_traffic_keeps_a_slow_session_alive() -> None:
 
 
 def simulate_unrelated_traffic(a: ExchangePeer, exchange: Exchange, ms: int) -> list[messages.Message]:
-    """The peer talks for ``ms``, and answers nothing. Returns what it is sent meanwhile."""
+    """Simulate ``ms`` of frames from the peer without any response. Return the messages sent to it."""
     sends = []
     for now_ms in range(0, ms, 100):
         exchange.handle_peer_activity(now_ms)
@@ -523,7 +524,7 @@ def simulate_unrelated_traffic(a: ExchangePeer, exchange: Exchange, ms: int) -> 
 def test_session_eventually_fails_in_an_asymmetric_partition(
     begin: Callable[[ExchangePeer, ExchangePeer], Exchange], limit_s: int
 ) -> None:
-    """The link is cut one way: other peers must not wait for this one until it is mended."""
+    """Other peers must not have to wait until the partition heals."""
     a, b = ExchangePeer(1), ExchangePeer(2)
     exchange = begin(a, b)
     simulate_unrelated_traffic(a, exchange, limit_s * 1_000 + 100)

@@ -1,4 +1,4 @@
-"""The convergence check, by hand."""
+"""Unit tests of the Merkle root convergence check."""
 
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.root_check import CHECK_TIMEOUT_MS, RootChecks

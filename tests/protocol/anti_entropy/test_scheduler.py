@@ -1,4 +1,4 @@
-"""When to exchange and with whom, by hand: real exchanges over empty stores, ended as a test wants."""
+"""The anti-entropy scheduler, with real exchanges over empty stores whose outcome the test controls."""
 
 import itertools
 from random import Random
@@ -22,7 +22,7 @@ INTERVAL_MS = Tuning().exchange_interval_ms
 
 
 class SchedulerDriver:
-    """A node that begins exchanges, and what became of them."""
+    """Drives a scheduler and records the exchanges that it starts."""
 
     def __init__(self, *targets: Address, seed: int = 1) -> None:
         self.side = ExchangePeer(1)
@@ -50,7 +50,7 @@ class SchedulerDriver:
         return self.scheduler.current
 
     def complete(self, now_ms: int, *, roots_differ: bool = False) -> None:
-        """The peer has the same root and another clock; writes may have arrived meanwhile."""
+        """Complete the current exchange. ``roots_differ`` simulates concurrent writes."""
         exchange = self.current
         root = self.side.store.tree.root
         exchange.handle_opened(ExchangeOpened(exchange.session, root.sum, root.row_count, 5, b""), now_ms)
@@ -59,7 +59,7 @@ class SchedulerDriver:
         self.scheduler.handle_progress(now_ms)
 
     def retry_at_ms(self, peer: Address) -> int:
-        """When one that broke is tried again."""
+        """Return the retry time of a peer whose exchange failed."""
         retry_at_ms = self.scheduler._backoffs[peer].retry_at_ms
         assert retry_at_ms is not None
         return retry_at_ms
@@ -123,7 +123,7 @@ def test_requested_exchanges_run_back_to_back_in_request_order() -> None:
 
 
 def test_request_during_an_exchange_with_the_same_peer_starts_another() -> None:
-    """The first may have passed the place where the news is."""
+    """The first may already have compared the range that contains the update."""
     driver = SchedulerDriver(A)
     driver.scheduler.request(A, 0)
     driver.scheduler.request(A, 1)
@@ -196,7 +196,7 @@ def test_a_peer_that_is_busy_is_tried_again_soon() -> None:
 
 
 def test_no_exchange_starts_while_a_peer_is_pushing_entries() -> None:
-    """Or the same entries would come many times."""
+    """Otherwise the same entries would be received several times."""
     driver = SchedulerDriver(A)
     driver.is_receiving = True
     driver.scheduler.request(A, 0)
@@ -224,7 +224,7 @@ def test_planned_exchanges_with_a_dead_peer_are_canceled() -> None:
 
 
 def test_exchange_with_a_dead_peer_is_aborted_and_not_retried() -> None:
-    """Or it would keep those with live peers waiting, again and again."""
+    """Otherwise it would repeatedly delay the exchanges with live peers."""
     driver = SchedulerDriver(A, B)
     driver.scheduler.request(A, 0)
     driver.scheduler.request(B, 0)
@@ -267,7 +267,7 @@ def test_unanswered_open_yields_to_a_requested_peer_after_one_timeout() -> None:
 
 
 def test_unreachable_peers_do_not_starve_reachable_ones() -> None:
-    """Seed 494: nine of ten members are alive, say others, and out of this node's reach."""
+    """Seed 494: nine of ten members are reported alive, but are unreachable from this node."""
     unreachable = [Address(f"far{i}:1") for i in range(9)]
     driver = SchedulerDriver(*unreachable, A)
     synced_ms = []

@@ -1,4 +1,4 @@
-"""Replicas in zones, on a network that delays and counts what crosses between the zones."""
+"""Replicas in zones, on a simulated network that delays and counts cross-zone traffic."""
 
 import heapq
 from collections import Counter
@@ -136,7 +136,7 @@ class Sites:
         )
 
     def _send(self, sender: str, send: Send) -> int:
-        """Frames queue for the line between two zones, and overtake those of lower priority."""
+        """Queue a frame on the link between two zones, ahead of frames with lower priority."""
         receiver = send.to.split(":")[0]
         at_ms, link = self.ms + 1, (sender[0], receiver[0])
         if (sender, receiver) in self.blocked_links:

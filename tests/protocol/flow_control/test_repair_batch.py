@@ -1,4 +1,4 @@
-"""Repair sends its batches in parts, and has as many entries in flight as it would with whole batches."""
+"""Repair splits its batches, but keeps as many entries in flight as with unsplit batches."""
 
 from itertools import accumulate, count
 

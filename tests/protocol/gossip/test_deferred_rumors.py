@@ -1,4 +1,4 @@
-"""News that is held back, by hand: when it is dropped, and when it is passed on."""
+"""Deferred rumors are dropped when their delivery is confirmed, and are gossiped otherwise."""
 
 import pytest
 
@@ -13,7 +13,7 @@ NOTHING_YET = DeliveryConfirmation(MEMBERS, 0, 0)
 
 
 class DeferralDriver:
-    """Each letter is the news of one position."""
+    """Drives ``DeferredRumors``. Each letter stands for the update at one log position."""
 
     def __init__(self, **changes: int) -> None:
         self.forwarded: list[tuple[Address, str]] = []

@@ -1,4 +1,4 @@
-"""The log keeps no more than its bytes, and a node that leaves holds nothing back."""
+"""The replication log respects its size limit, and a leaving node flushes its deferred rumors."""
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber

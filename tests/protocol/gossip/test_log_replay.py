@@ -1,4 +1,4 @@
-"""What a peer has missed, by hand: what is sent, how often, and for how long exchanges wait."""
+"""Log replay: the entries that it sends, its retries, and how long it postpones anti-entropy."""
 
 from itertools import count
 
@@ -23,7 +23,7 @@ def entries(names: str, data: bytes = b"1") -> tuple[InlineEntry, ...]:
 
 
 class ReplayDriver:
-    """More than three keys are much, and more than twenty too much."""
+    """Drives ``LogReplay``. A backlog is large above three keys, and exceeds the limit above twenty."""
 
     def __init__(self, *, supports_wait_hint: bool = False, **changes: int) -> None:
         tuning = with_tuning(hot_after_exchange_max=3, rumors_hot_max=20, **changes)

@@ -1,4 +1,4 @@
-"""The log of own writes by hand: inputs, the time, and exactly what is sent."""
+"""Unit tests of the replication log: exactly which pushes follow from given inputs and times."""
 
 from random import Random
 
@@ -68,7 +68,7 @@ class LogDriver:
 
 
 def summarize(sent: Sent) -> list[str]:
-    """Each push as "a:xy": its peer and its keys."""
+    """Format each push as "a:xy": its peer and its keys."""
     return [f"{to[0]}:" + "".join(entry.key[1:].decode() for entry in push.entries) for to, push in sent]
 
 
@@ -270,7 +270,7 @@ def test_confirmations_cover_only_positions_acked_by_all_live_peers(seed: int) -
 
 
 def busy_driver(round_trips_ms: tuple[int, ...], names: str = "abcdefgh") -> LogDriver:
-    """A log that has sent a round at 52 ms, to peers whose answers took this long before."""
+    """Return a log that sent a round at 52 ms, after measuring the given round-trip times."""
     driver = LogDriver(A, B, C, batch_rows_max=16)
     for push, round_trip_ms in zip(driver.send(names), round_trips_ms, strict=True):
         driver.ack([push], 2 + round_trip_ms)

@@ -1,4 +1,4 @@
-"""Rumor mongering by hand: inputs, the time, and exactly what is sent."""
+"""Unit tests of rumor mongering: exactly which pushes follow from given inputs and times."""
 
 from random import Random
 
@@ -23,7 +23,7 @@ def with_tuning(**changes: int | RumorTargets) -> Tuning:
 
 
 class GossipDriver:
-    """A monger with a table of entries; ``size`` of what a key carries, or an offer if it is in ``large``."""
+    """Drives a ``RumorMonger``. Each key loads as ``body_bytes`` of data, or as an offer if in ``large``."""
 
     def __init__(self, *targets: Address, tuning: Tuning | None = None, seed: int = 1) -> None:
         self.tuning = tuning or with_tuning()
@@ -67,7 +67,7 @@ def keys_of(push: RumorPush) -> list[Key]:
     return [entry.key for entry in push.entries] + [offer.key for offer in push.offers]
 
 
-# -- when ----------------------------------------------------------------------------------------------------
+# -- timing
 
 
 def test_new_updates_are_sent_together_after_the_coalescing_window() -> None:
@@ -82,7 +82,7 @@ def test_new_updates_are_sent_together_after_the_coalescing_window() -> None:
 
 
 def test_round_includes_updates_that_arrived_after_the_first() -> None:
-    """Or each write of a steady stream is a message of its own, however long the window."""
+    """Otherwise each write of a steady stream would get its own message, however long the window."""
     driver = GossipDriver(A, tuning=with_tuning(rumor_coalesce_ms=200))
     driver.make_hot("x", now_ms=0)
     driver.make_hot("y", now_ms=150)
@@ -150,7 +150,7 @@ def test_unresponsive_peer_does_not_delay_the_others() -> None:
     assert {first, second} == {A, B}
 
 
-# -- to whom -------------------------------------------------------------------------------------------------
+# -- target selection
 
 
 def test_a_rumor_is_not_offered_to_the_peer_that_sent_it() -> None:
@@ -281,7 +281,7 @@ def test_k_useless_contacts_end_a_rumor() -> None:
 
 
 def test_the_counter_returns_to_zero_on_a_useful_contact() -> None:
-    """Or residue rises by half (Demers' Table 1 is met only so)."""
+    """Otherwise the residue is 50% higher, and the results do not match Table 1 of Demers et al."""
     driver = GossipDriver(A, B, C, D, E, tuning=with_tuning(fanout=1, rumor_k=2))
     driver.make_hot("x")
     now_ms = 5
@@ -325,7 +325,7 @@ def test_ack_for_an_overwritten_version_does_not_affect_the_new_one() -> None:
     assert len(driver.timer(20)) == 1
 
 
-# -- answers and silence -------------------------------------------------------------------------------------
+# -- acks and timeouts
 
 
 def test_late_duplicate_foreign_and_malformed_acks_are_ignored() -> None:
@@ -345,7 +345,7 @@ def test_late_duplicate_foreign_and_malformed_acks_are_ignored() -> None:
 
 
 def test_a_time_out_is_neither_useful_nor_useless() -> None:
-    """Or a partition would kill hot rumors."""
+    """Otherwise a partition would end hot rumors."""
     driver = GossipDriver(A, B, C, tuning=with_tuning(rumor_k=1, fanout=3))
     driver.make_hot("x")
     assert len(driver.timer(5)) == 3
@@ -479,7 +479,7 @@ def test_small_offers_share_a_push_with_entries_and_follow_them_in_the_ack() -> 
 
 
 def test_large_offers_travel_alone_and_other_rumors_overtake_them() -> None:
-    """Their answers take a transfer, for which the others must not wait."""
+    """They are acknowledged only after a transfer, which must not delay other rumors."""
     driver, large = GossipDriver(A), [f"large{number}" for number in range(LARGE_PUSHES_MAX + 1)]
     driver.large = set(map(kv, large))
     driver.make_hot("a", *large, "b")
@@ -567,7 +567,7 @@ def test_random_overwrites_leave_no_rumor_stuck(targets: RumorTargets) -> None:
                     driver.monger.handle_timer(now_ms)
             in_flight += driver.pushes()
         driver.monger.set_targets([A])
-        for _ in range(2):  # what was under way times out first, and mail is kept for a silent peer
+        for _ in range(2):  # outstanding pushes time out first, and direct mail is retained meanwhile
             driver.monger.handle_peer_activity(A, now_ms)
             driver.ack_all(driver.pushes(), WAS_NEW, now_ms)
             while (deadline_ms := driver.monger.next_deadline_ms()) is not None:

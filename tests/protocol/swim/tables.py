@@ -1,4 +1,4 @@
-"""Membership of some nodes by hand: frames through the codec, and a clock that moves when told."""
+"""A harness for SWIM: nodes that exchange frames through the real codec, on a manual clock."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -56,7 +56,7 @@ def rows(members: Iterable[Member]) -> list[MemberRow]:
 
 
 class SwimNode:
-    """The membership of one node."""
+    """One node's ``Membership``, driven by the test."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class SwimNode:
         return self.outbox.take()
 
     def receive(self, sender: "SwimNode", message: messages.Message, now_ms: int) -> None:
-        """As the replica does: something was heard, and then the message."""
+        """Deliver a message as the replica does: first as a heartbeat, and then to its handler."""
         frame = codec.encode(message)
         assert len(frame) <= self.tuning.member_message_bytes_max
         received = codec.decode(frame)
@@ -123,7 +123,7 @@ class SwimNode:
 
 
 Drops = Callable[[SwimNode, SwimNode], bool]
-"""(from, to): True if the frame is lost."""
+"""Given the sender and the receiver, returns True if the frame is lost."""
 
 
 def drops_nothing(sender: SwimNode, receiver: SwimNode) -> bool:
@@ -131,7 +131,7 @@ def drops_nothing(sender: SwimNode, receiver: SwimNode) -> bool:
 
 
 def deliver_all(nodes: list[SwimNode], now_ms: int, *, drops: Drops = drops_nothing) -> int:
-    """Deliver until nobody says anything more; returns how many messages arrived."""
+    """Deliver messages until none are left, and return how many arrived."""
     by_address = {node.address: node for node in nodes}
     count = 0
     while sent := [(node, to, message) for node in nodes for to, message in node.sent()]:
@@ -158,7 +158,7 @@ def run(
 
 
 def connected_nodes(*numbers: int, tuning: Tuning | None = None, zone: str = "") -> list[SwimNode]:
-    """Nodes that know and have heard each other."""
+    """Return nodes that all consider each other live."""
     everyone = [member(number, zone=zone) for number in numbers]
     nodes = [
         SwimNode(local_member, *(other for other in everyone if other is not local_member), tuning=tuning)

@@ -1,4 +1,4 @@
-"""Who is at an address, and how a copy of a directory shows: Hellos by hand."""
+"""The ``Hello`` handshake, and its detection of cloned data directories."""
 
 from dataclasses import replace
 
@@ -15,7 +15,7 @@ def identity(replica: int, *, generation: int = 1, start: int = 77, counter: int
 
 
 class HandshakeNode:
-    """One node: who it is, and what it has seen of others."""
+    """A node's identity and address book, with the highest dot counters that it has seen."""
 
     def __init__(self, name: str, local: ReplicaInfo) -> None:
         self.address = Address(f"{name}:1")
@@ -109,7 +109,7 @@ def test_restarted_peer_must_repeat_the_handshake() -> None:
 
 
 def test_hello_addressed_to_a_previous_process_does_not_complete_the_handshake() -> None:
-    """Seed 217: the peer greeted before it had heard of this start, and so gave its word to the last one."""
+    """Seed 217: the peer sent its view of the previous process before it learned of the restart."""
     a, b = HandshakeNode("a", identity(1)), HandshakeNode("b", identity(2))
     a.address_book.greet(b.address, a.local)
     deliver_all(a, b)
@@ -149,13 +149,13 @@ def test_every_decodable_hello_gets_a_response(start: int, generation: int) -> N
     assert hello.receiver == identity(2, generation=0, start=0)
 
 
-# -- copies --------------------------------------------------------------------------------------------------
+# -- clone detection
 
 
 def peer_view_after(*starts: ReplicaInfo, seen: int = 0) -> ReplicaInfo:
-    """What a peer says that it knows of the last of ``starts``, after it has met them in order.
+    """Return the view that a peer sends to the last of ``starts``, after meeting them in order.
 
-    ``seen``: the greatest counter that it has seen of their replica.
+    ``seen`` is the highest dot counter that the peer has seen from their replica.
     """
     peer = HandshakeNode("p", identity(9))
     peer.max_counters[starts[0].replica] = seen
@@ -180,7 +180,7 @@ def test_normal_restart_is_not_a_clone() -> None:
 
 
 def test_directory_restored_from_a_backup_is_a_clone() -> None:
-    """The peer knows a later start of it."""
+    """The peer knows a later generation of the replica."""
     later, restored = identity(1, generation=5, start=5), identity(1, generation=3, start=6)
     assert indicates_clone(restored, peer_view_after(later, restored))
 

@@ -1,4 +1,4 @@
-"""News of members: sent a bounded number of times, least sent first, within its bytes, the latest only."""
+"""Dissemination of membership updates: transmit limits, ordering, size limits and replacement."""
 
 from math import ceil, log10
 
@@ -24,7 +24,7 @@ UNLIMITED_BYTES = 1 << 20
 
 
 class QueueDriver:
-    """A queue and whom it chose."""
+    """A ``MemberUpdateQueue`` with a fixed list of peers."""
 
     def __init__(self, peers: int = 10) -> None:
         self.outbox = Outbox()
@@ -132,7 +132,7 @@ def test_updates_stay_queued_without_peers() -> None:
 
 
 def test_queued_updates_per_member_are_bounded() -> None:
-    """Of a suspicion by everybody no more is kept than the table passes on; see ``Suspicion.confirm``."""
+    """The number of confirmations is bounded separately, by ``Suspicion.confirm``."""
     queue = QueueDriver()
     for incarnation in range(100):
         queue.add(claim(1, SUSPECT, incarnation=incarnation, by=2))

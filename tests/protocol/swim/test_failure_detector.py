@@ -1,4 +1,4 @@
-"""The probe: ping, ping-req, nack; what proves life, who comes first, and what the own health changes."""
+"""SWIM probes: ping, ping-req and nack, target selection, and the effect of local health."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def of_type(node: SwimNode, kind: type) -> list[tuple[Address, messages.Message]
 
 
 def begin_probe(node: SwimNode) -> tuple[messages.Ping, int]:
-    """(the ping that it sent, when)."""
+    """Advance until a probe starts, and return its ping and its start time."""
     for now_ms in range(0, 3_000, 10):
         node.handle_timer(now_ms)
         for _, message in of_type(node, messages.Ping):
@@ -34,7 +34,7 @@ def begin_probe(node: SwimNode) -> tuple[messages.Ping, int]:
 
 
 def wait(node: SwimNode, from_ms: int, to_ms: int) -> None:
-    """Not asleep: its timer is handled on the way, up to just before ``to_ms``."""
+    """Advance to just before ``to_ms``, in steps small enough not to look like a stall."""
     for now_ms in (*range(from_ms, to_ms - 1, 100), to_ms - 1):
         node.handle_timer(now_ms)
 
@@ -127,7 +127,7 @@ def test_a_round_trip_is_measured_by_the_targets_own_ack_only() -> None:
     assert node.table.peers[next_ping.target].round_trip_ms == 7
 
 
-# -- whom ----------------------------------------------------------------------------------------------------
+# -- target selection
 
 
 @pytest.mark.long
@@ -161,7 +161,7 @@ def test_overdue_member_is_probed_first() -> None:
 
 @pytest.mark.long
 def test_only_a_few_nodes_prioritize_a_suspect() -> None:
-    """Eight of a hundred on average, not all: or a suspect would be buried under pings."""
+    """On average 8 of 100 nodes do, so that the suspect is not flooded with pings."""
     prioritized_count = 0
     for seed in range(300):
         node = SwimNode(1, *[member(i) for i in range(2, 101)], rng_seed=seed)
@@ -171,7 +171,7 @@ def test_only_a_few_nodes_prioritize_a_suspect() -> None:
 
 
 def test_ping_to_a_suspect_is_preceded_by_the_suspicion() -> None:
-    """It cannot refute what it has not heard."""
+    """The suspect must learn of the suspicion in order to refute it."""
     node = connected_nodes(1, 2)[0]
     node.table.suspect(ReplicaId(2), 0)
     node.sent()
@@ -189,7 +189,7 @@ def test_a_ping_for_another_replica_at_this_address_is_not_answered() -> None:
     assert node.sent() == [(Address("n2:1"), messages.Ack(5, node.table.fingerprint))]
 
 
-# -- for others ----------------------------------------------------------------------------------------------
+# -- acting as a helper
 
 
 def test_helper_forwards_the_ack_with_the_requesters_sequence_number() -> None:
@@ -224,11 +224,11 @@ def test_helper_limits_its_pings_and_ignores_unknown_targets() -> None:
     assert len(of_type(helper, messages.Ping)) == RELAYED_MAX
 
 
-# -- own health ----------------------------------------------------------------------------------------------
+# -- local health
 
 
 def test_failed_probe_degrades_local_health_only_without_a_nack() -> None:
-    """Suspicion from a node that is itself slow counts less: it comes later."""
+    """A node that is slow itself then takes longer to suspect others."""
     for nacks, multiplier in ((0, 2), (1, 1)):
         node = connected_nodes(1, 2, 3, 4, 5)[0]
         ping, started_ms = begin_probe(node)
@@ -275,7 +275,7 @@ def test_a_member_of_another_zone_is_given_more_time() -> None:
 
 
 def test_probe_during_a_local_stall_raises_no_suspicion() -> None:
-    """What it did not hear says nothing; nor does it owe anybody a nack by then."""
+    """The missing response proves nothing, and pending nacks are canceled too."""
     node = connected_nodes(1, 2, 3)[0]
     _, started_ms = begin_probe(node)
     node.membership.receive(Address("n3:1"), messages.PingReq(7, ReplicaId(2)), started_ms)

@@ -1,6 +1,6 @@
-"""One member gone bad, with the cluster secret: what it forges lasts no longer than a refutation takes.
+"""A faulty member that has the cluster secret: its forgeries last only until they are refuted.
 
-The liar is a node of the membership simulator whose frames are made here; all others run the real machine.
+The tests inject that member's frames into the membership simulator. All other nodes run the real protocol.
 """
 
 from collections import Counter
@@ -21,12 +21,12 @@ from kvgossip.sim.swim.node import MemberNode
 from kvgossip.wire import codec, messages
 
 REFUTED_MS = 1_000
-"""A refutation reaches everybody within this, on a network that works."""
+"""The time in which a refutation reaches all members on a healthy network."""
 THIRD_PARTY = Address("203.0.113.9:443")
 
 
 class ByzantineCluster:
-    """Ten nodes; the last one lies."""
+    """Ten simulated nodes, of which the last is faulty."""
 
     def __init__(self, seed: int = 1) -> None:
         self.cluster = MemberCluster(10, seed)
@@ -40,7 +40,7 @@ class ByzantineCluster:
                 self.cluster.inject(self.faulty.address, node.address, codec.encode(message))
 
     def absent_ms(self, inject: Callable[[], None], duration_ms: int = 30_000) -> int:
-        """The longest time for which an honest node held an honest one neither alive nor suspect."""
+        """Return the longest time for which one honest node considered another absent."""
         inject()
         absent: Counter[tuple[ReplicaId, ReplicaId]] = Counter()
         for _ in range(duration_ms // 50):
@@ -52,7 +52,7 @@ class ByzantineCluster:
         return max(absent.values(), default=0)
 
     def check(self) -> None:
-        """Everybody is there again, nobody has lost its mind."""
+        """Check the invariants, and that all members are alive again."""
         self.cluster.check()
         assert self.cluster.run_until(self.cluster.all_alive, 10_000) is not None
 
@@ -74,7 +74,7 @@ def test_false_suspect_or_down_claim_never_removes_a_live_node(state: MemberStat
 
 @pytest.mark.parametrize("state", [MemberState.LEFT, MemberState.FORGOTTEN])
 def test_false_left_claim_is_refuted_promptly(state: MemberState) -> None:
-    """Even if the liar takes care not to tell the victim."""
+    """This holds even if the claim is not sent to the victim."""
     scenario = ByzantineCluster()
     absent_ms = scenario.absent_ms(
         lambda: scenario.send_to_all(claim(scenario.victim, state), excluded=scenario.victim)
@@ -123,7 +123,7 @@ def test_out_of_range_incarnation_fails_to_decode() -> None:
     "state", [MemberState.ALIVE, MemberState.SUSPECT, MemberState.DOWN, MemberState.LEFT]
 )
 def test_claim_with_the_maximum_incarnation_does_not_remove_a_live_node(state: MemberState) -> None:
-    """The victim cannot outrank it. It is told so; a start of it that can is not up to this machine."""
+    """The victim cannot outrank it, so it reports a clone. The replica then takes a new identity."""
     scenario = ByzantineCluster()
     false_claim = claim(scenario.victim, state, incarnation=INCARNATION_MAX)
     if state is MemberState.LEFT:
@@ -136,7 +136,7 @@ def test_claim_with_the_maximum_incarnation_does_not_remove_a_live_node(state: M
 
 
 def test_forged_later_generation_triggers_clone_detection() -> None:
-    """It takes another replica id then, which is the answer to a copy of its directory, too."""
+    """The replica then takes a new ID, as it does for a real clone of its directory."""
     scenario = ByzantineCluster()
     forged = replace(scenario.victim.me, generation=Generation(9))
     record = messages.Record(forged, MemberClaim(forged.generation))
@@ -148,9 +148,10 @@ def test_forged_later_generation_triggers_clone_detection() -> None:
 
 @pytest.mark.long
 def test_fake_members_cause_little_traffic_to_a_third_party() -> None:
-    """Fifty members that do not exist, at the address of a third party: news and pings until they are given
-    up, and then a ping now and then. (A whole node sends none of it before whoever is there has proven that
-    it holds the secret.)
+    """Fifty fake members share the address of a third party.
+
+    It gets updates and pings until they are declared down, and then an occasional ping. A real node sends
+    none of this before the other side has proven that it has the cluster secret.
     """
     scenario = ByzantineCluster()
     fake_records = []
@@ -190,7 +191,7 @@ def fake_members(scenario: ByzantineCluster, first: int, count: int) -> messages
 def test_flood_of_fake_members_fills_a_bounded_table_and_evicts_no_real_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nor does it keep a real one out for longer than it takes to find out that its ghosts are none."""
+    """A real node can join again as soon as the fake members have been declared down."""
     limit = 60
     monkeypatch.setattr(member_table, "MEMBERS_MAX", limit)
     scenario = ByzantineCluster()
@@ -248,7 +249,7 @@ def test_a_forged_record_of_a_live_node_that_moves_it_elsewhere_is_corrected() -
 
 @pytest.mark.long
 def test_pings_on_behalf_of_a_faulty_member_are_bounded() -> None:
-    """A ping-req makes one ping, to a member; what comes faster than answers is dropped."""
+    """Each ping-req causes one ping to a member, and requests beyond the limit are dropped."""
     scenario = ByzantineCluster()
     before = scenario.cluster.sent_to[scenario.victim.address]
     helper = scenario.honest[0]

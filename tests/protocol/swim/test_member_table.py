@@ -1,4 +1,4 @@
-"""The member table: each transition, who may cause it, and the fingerprint by which two tables agree."""
+"""The member table: state transitions, refutation, and the table fingerprint."""
 
 from dataclasses import replace
 
@@ -30,7 +30,7 @@ R2 = ReplicaId(2)
 
 
 class TableDriver:
-    """One table and what it spreads."""
+    """A ``MemberTable`` and the updates that it has disseminated."""
 
     def __init__(self, *known: MemberRow, local_id: int = 1) -> None:
         self.disseminated: list[messages.Record | messages.Claim] = []
@@ -104,7 +104,7 @@ TRANSITIONS: list[tuple[MemberState, messages.Claim, MemberState, list[str]]] = 
 def test_each_transition(
     before: MemberState, update: messages.Claim, after: MemberState, kinds: list[str]
 ) -> None:
-    """Of a member of generation 3 and incarnation 5."""
+    """The member starts with generation 3 and incarnation 5."""
     driver = with_peer(before).merge(update)
     assert driver.state_of() is after
     assert driver.changes() == kinds
@@ -125,7 +125,6 @@ def test_restarted_member_is_alive_regardless_of_its_previous_state(state: Membe
 
 
 def test_claim_about_an_unknown_member_is_ignored() -> None:
-    """An incarnation is not taken from whom nobody has met."""
     driver = TableDriver().merge(claim(2, SUSPECT, incarnation=9, by=7), claim(3, DOWN))
     assert driver.table.peers == {}
     assert driver.disseminated == []
@@ -310,7 +309,7 @@ def test_fingerprints_are_equal_exactly_where_tables_agree(
 def test_merging_updates_is_commutative_and_idempotent(
     items: list[messages.Record | messages.Claim], random: object
 ) -> None:
-    """But for *down*, which each node finds for itself. Claims about strangers are ignored: all are known."""
+    """Excludes *down*, which each node decides for itself, and claims about unknown members."""
     items = [item for item in items if isinstance(item, messages.Record) or item.claim.state is not DOWN]
     first = [record(member(number, generation=2, version=2)) for number in range(2, 5)]
     shuffled = [*items, *items]

@@ -1,4 +1,4 @@
-"""Membership by hand: who learns of whom, who is live, who is given up, and who is blamed for nothing."""
+"""SWIM as a whole: joining, failure detection, restarts, and avoiding false positives."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -49,7 +49,7 @@ def test_a_node_joins_by_syn_ack_and_ack2() -> None:
 
 
 def test_chain_of_seeds_is_enough_to_discover_all_members() -> None:
-    """Each node is told of one other; all come to know all."""
+    """Each node is configured with only one other node."""
     nodes = [SwimNode(i, seeds=(f"n{i + 1}:1",)) for i in range(1, 6)]
     run(nodes, 0, 3_000)
     for node in nodes:
@@ -58,7 +58,7 @@ def test_chain_of_seeds_is_enough_to_discover_all_members() -> None:
 
 
 def test_isolated_group_finds_seeds_that_start_much_later() -> None:
-    """Nobody on the other side has ever heard of it."""
+    """No node on the other side knows of the group."""
     late_ms = 90_000
     left = [SwimNode(1, seeds=("n1:1", "n3:1")), SwimNode(2, seeds=("n1:1", "n3:1"))]
     run(left, 0, late_ms)
@@ -115,7 +115,7 @@ def test_isolated_node_contacts_a_few_members_and_seeds_per_round() -> None:
     assert len(contacted) == RECONNECT_FANOUT
 
 
-# -- life ----------------------------------------------------------------------------------------------------
+# -- liveness
 
 
 def test_a_member_known_from_the_disk_is_not_live_before_it_is_heard() -> None:
@@ -142,7 +142,7 @@ def test_a_member_that_falls_silent_is_suspected_then_down_and_alive_again_when_
 
 
 def test_a_member_that_only_one_node_cannot_hear_stays_alive() -> None:
-    """A bridge: 1 and 3 are cut off from each other, both talk with 2."""
+    """Nodes 1 and 3 are partitioned from each other, but both reach node 2."""
     nodes = connected_nodes(1, 2, 3)
     run(nodes, 0, 60_000, drops=lambda a, b: {a.replica, b.replica} == {1, 3})
     for node in nodes:
@@ -207,7 +207,7 @@ def test_a_replica_that_was_replaced_at_its_address_is_down() -> None:
 
 
 def test_replicas_that_have_exchanged_their_addresses_are_alive_there() -> None:
-    """As of containers that were started in another order: each Hello comes before its record."""
+    """This happens when containers start in a different order. Each Hello arrives before its record."""
     node = SwimNode(1, member(2, at="a:1"), member(3, at="b:1"))
     moved = SwimNode(member(2, generation=2, at="b:1")), SwimNode(member(3, generation=2, at="a:1"))
     for other in moved:
@@ -219,7 +219,7 @@ def test_replicas_that_have_exchanged_their_addresses_are_alive_there() -> None:
     assert node.live() == {2, 3}
 
 
-# -- whom to blame -------------------------------------------------------------------------------------------
+# -- false positives
 
 
 def test_stalled_node_suspects_no_peers() -> None:
@@ -250,7 +250,7 @@ def test_local_stall_extends_the_suspicion_timeout() -> None:
 
 
 def test_stall_detected_before_the_queued_frames_stays_out_of_the_phi_history() -> None:
-    """phi would take a pause of its own node for one of the peer's, and grant it the like."""
+    """Otherwise phi would attribute the local stall to the peer, and tolerate similar pauses."""
 
     def phi_after(*, detects_stall: bool) -> float:
         nodes = connected_nodes(1, 2)
@@ -268,7 +268,7 @@ def test_stall_detected_before_the_queued_frames_stays_out_of_the_phi_history() 
 
 
 def test_down_claim_from_a_peer_only_raises_a_suspicion() -> None:
-    """It becomes a suspect, and is asked itself; it answers, and is alive."""
+    """The suspect is then pinged directly, and refutes the claim."""
     nodes = connected_nodes(1, 2, 3)
     node1, node2, node3 = nodes
     node1.receive(node3, update_message(claim(2, DOWN)), 0)

@@ -1,4 +1,4 @@
-"""Phi accrual: the formula, and the traps of histories that are short, broken or the observer's own fault."""
+"""Phi accrual: the formula, and its handling of short histories, pauses and local stalls."""
 
 from math import log10
 from random import Random
@@ -22,7 +22,7 @@ def heard_at(*moments_ms: int) -> PhiHistory:
 
 
 def regular(count: int = 100, interval_ms: int = PROBE_MS) -> tuple[PhiHistory, int]:
-    """(a history, when its last heartbeat came)."""
+    """Return a history of evenly spaced heartbeats, and the time of the last one."""
     moments_ms = [i * interval_ms for i in range(count)]
     return heard_at(*moments_ms), moments_ms[-1]
 
@@ -77,7 +77,7 @@ def test_an_irregular_peer_is_given_more_time_than_a_regular_one() -> None:
 
 
 def test_a_long_pause_does_not_enter_the_window() -> None:
-    """It would teach that silence is normal."""
+    """It would make silence look normal."""
     history, last_ms = regular()
     before = history.phi(last_ms + 2_500, TUNING)
     back_ms = last_ms + 60_000
@@ -89,7 +89,7 @@ def test_a_long_pause_does_not_enter_the_window() -> None:
 
 
 def test_a_burst_is_one_heartbeat() -> None:
-    """A peer that answers a hundred messages at once does not promise to send a hundred every second."""
+    """A burst of responses must not raise the expected heartbeat rate."""
     steady, last_ms = regular()
     bursty = PhiHistory()
     for beat in range(100):

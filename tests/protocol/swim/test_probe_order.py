@@ -1,4 +1,4 @@
-"""Who is probed, and when: the successor, all others in turn, and other zones at a bounded rate."""
+"""Probe order: the ring successor, all other members round-robin, and other zones at a bounded rate."""
 
 from collections import Counter
 from random import Random
@@ -20,7 +20,7 @@ def member(number: int, zone: str = "") -> Member:
 
 
 class Prober:
-    """One node among members that answer every ping at once."""
+    """One node whose peers acknowledge every ping immediately."""
 
     def __init__(self, *members: Member, local_index: int = 0) -> None:
         self.outbox = Outbox()
@@ -32,7 +32,7 @@ class Prober:
             self.membership.table.confirm(other.replica)
 
     def probe(self, seconds: int, *, dead: tuple[int, ...] = ()) -> list[ReplicaId]:
-        """Whom it pings."""
+        """Run for ``seconds``, and return the targets of all pings."""
         pinged = []
         for now_ms in range(0, seconds * 1_000, 100):
             self.membership.handle_timer(now_ms)
@@ -87,7 +87,7 @@ def test_node_alone_in_its_zone_always_probes_other_zones() -> None:
 
 
 def test_down_member_gets_pings_rather_than_digests() -> None:
-    """The digest of a thousand members, each second, to an address where nobody is, is no small thing."""
+    """Sending the digests of a thousand members to a dead address every second would be expensive."""
     prober = Prober(*[member(number) for number in range(1, 20)])
     prober.membership.table.declare(ReplicaId(9), MemberState.DOWN)
     prober.membership.handle_timer(0)

@@ -1,4 +1,4 @@
-"""The pool that random members are drawn from: a set, with every member as likely as any other."""
+"""``ReplicaPool`` behaves like a set."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""A member whose address another replica of its name has taken is forgotten soon, and by all."""
+"""All nodes soon forget a member that a new replica with the same name has replaced."""
 
 from dataclasses import replace
 
@@ -31,7 +31,7 @@ def successor(name: str = "n3") -> Member:
 
 
 def cluster_after_replacement(name: str = "n3") -> list[SwimNode]:
-    """Two nodes that hold the third down, and whoever lives at its address now."""
+    """Return two nodes that consider the third down, and the new node at its address."""
     node1, node2, _ = connected_nodes(1, 2, 3)
     new = SwimNode(successor(name), *(node.table.local_member for node in (node1, node2)))
     for node in (node1, node2):

@@ -1,4 +1,4 @@
-"""The digest exchange: bounded whatever the cluster's size, freshest first, and nobody comes back from it."""
+"""Member table sync: bounded messages, recent changes first, and no resurrection of forgotten members."""
 
 from dataclasses import replace
 
@@ -70,7 +70,7 @@ def largest_member(number: int, letter: str = "x") -> Member:
 @pytest.mark.long
 @pytest.mark.parametrize("letter", ["x", "🜚"])
 def test_no_message_exceeds_its_bound_with_2000_members_with_the_longest_records(letter: str) -> None:
-    """``Hand.receive`` holds each of them against the bound."""
+    """``SwimNode.receive`` checks the size of every message."""
     members = [largest_member(number, letter) for number in range(2_000)]
     node1, node2 = SwimNode(members[0], *members[1:1_500]), SwimNode(members[1], members[0], *members[500:])
     for node, other in ((node1, node2), (node2, node1)):
@@ -177,7 +177,7 @@ def test_two_tables_that_differ_in_one_of_1000_members_agree_after_one_exchange(
     assert node2.state_of(777) is SUSPECT, "it is told of; each node looks for itself"
 
 
-# -- what is found -------------------------------------------------------------------------------------------
+# -- reconciliation
 
 
 def test_tables_that_agree_exchange_a_syn_and_an_empty_ack() -> None:
@@ -199,7 +199,7 @@ def test_newer_records_flow_in_both_directions() -> None:
 
 
 def test_generation_takes_precedence_over_version() -> None:
-    """A restart counts more than any number of changes of the start before it."""
+    """A restart outranks any number of changes before it."""
     node1 = SwimNode(1, member(2), member(3, generation=2, version=1))
     node2 = SwimNode(2, member(1), member(3, generation=1, version=900))
     node2.table.merge_claim(claim(3, SUSPECT, incarnation=800), 0)
@@ -268,7 +268,7 @@ def test_tables_that_differ_are_compared_at_most_once_an_interval() -> None:
 
 
 def test_response_that_changes_nothing_does_not_restart_the_sync() -> None:
-    """A peer that says ``has_more`` for ever must not make two nodes talk for ever."""
+    """A peer that always sets ``has_more`` must not cause an endless loop."""
     node, peer = connected_nodes(1, 2)
     node.membership.receive(peer.address, messages.MemberAck((), (), (), (), True), 0)
     assert node.sent() == []

@@ -1,4 +1,4 @@
-"""How long a suspect has: Lifeguard's formula, row by row, and what makes it shorter or longer."""
+"""The suspicion timeout: Lifeguard's formula, and the events that shorten or extend it."""
 
 from math import log, log10
 
@@ -51,7 +51,7 @@ def test_duplicate_confirmation_counts_once() -> None:
 
 
 def test_anonymous_suspicion_is_not_a_confirmation() -> None:
-    """As a digest does: the same suspicion may come from all sides."""
+    """Digests do not name the accuser, so the same suspicion may arrive from many peers."""
     pending = suspicion(100)
     before_ms = pending.deadline_ms
     assert not pending.confirm(ReplicaId(0))

@@ -1,4 +1,4 @@
-"""Which host a node advertises, by what its peers say; ``tests/faults`` has it on machines."""
+"""Tests discovery of the advertised address. ``tests/faults`` covers it on separate hosts."""
 
 import asyncio
 
@@ -27,7 +27,7 @@ def fake_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
 def run_discovery(
     *responses: list[str] | None, local_ip: str = LOCAL_IP, host: str = "vm2", same_peer: bool = False
 ) -> tuple[str, int]:
-    """The host after meetings with peers that answer so, and how many were asked."""
+    """Return the advertised host and the number of lookups, given each peer's response."""
     remaining, changes = list(responses), []
 
     async def remote_lookup(peer: Endpoint, name: str) -> list[str] | None:

@@ -1,4 +1,7 @@
-"""What its seeds tell a node of its own address; ``tests/faults/hosts/test_identical_command.py`` has it on hosts."""
+"""Tests inferring the advertised host from the seeds.
+
+``tests/faults/hosts/test_identical_command.py`` covers it on separate hosts.
+"""
 
 import asyncio
 from ipaddress import ip_address

@@ -1,4 +1,4 @@
-"""The place of a data directory, by which a node finds out that it runs on a copy."""
+"""Tests the location string by which a node detects that its data directory is a copy."""
 
 from pathlib import Path
 from socket import gethostname
@@ -9,7 +9,7 @@ from kvgossip.runtime.startup import _directory_location
 
 
 def test_inferred_address_does_not_change_the_directory_location(tmp_path: Path) -> None:
-    """It may be another one at each start. The text is that of 0.2.0, so an upgrade makes none either."""
+    """The address may change on restart. The format matches 0.2.0, so an upgrade is no change either."""
     inode = tmp_path.stat().st_ino
     alone, joined = Settings(data_dir=tmp_path), Settings(data_dir=tmp_path, seeds=("n2",))
     wildcard = Settings(data_dir=tmp_path, seeds=("n2",), peer_listen="0.0.0.0:7709")

@@ -1,4 +1,4 @@
-"""What an interface, a subnet and a wildcard mean on this machine."""
+"""Tests listen addresses that are given as an interface, a subnet or a wildcard."""
 
 import errno
 import socket
@@ -60,7 +60,7 @@ def test_ipv6_wildcard_listens_on_both_families(address: str) -> None:
 def test_only_interface_names_require_netlink(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As under the systemd units of earlier releases."""
+    """The systemd units of earlier releases forbid netlink."""
 
     def refuse(*_: object) -> NoReturn:
         raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")

@@ -1,4 +1,4 @@
-"""Nodes behind routers that all have one address there, as machines at home."""
+"""Tests nodes behind separate NAT routers that all have the same private address."""
 
 from contextlib import AsyncExitStack
 
@@ -18,7 +18,7 @@ PRIVATE_ADDRESS = Address("192.0.2.10:7701")
 
 
 class NodeBehindNat(LoopbackNode):
-    """A node that reaches itself at ``INSIDE``, as the others do."""
+    """A node for which dialing ``PRIVATE_ADDRESS`` reaches the node itself."""
 
     def _make_transport(self, address: Address, engine: Engine) -> Transport:
         transport = super()._make_transport(address, engine)

@@ -1,4 +1,4 @@
-"""Where a node listens for others if no setting says so, and how short a seed may be."""
+"""Tests the default peer listen address and the parsing of seeds."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What became of each seed, by the answers of the addresses behind it."""
+"""Tests how a seed's status is derived from the dial results of its addresses."""
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.seed_status import DialResult, DialResults, SeedState, seed_statuses
@@ -22,7 +22,7 @@ def test_seed_reports_the_best_result_of_its_addresses() -> None:
 
 
 def test_a_member_that_advertises_the_name_of_a_seed_is_that_seed() -> None:
-    """It may have dialled this node, which then never tries the addresses behind the name."""
+    """If that member connects first, this node never dials the resolved addresses."""
     results = DialResults()
     results.record(Address("n2:7701"), SeedState.REACHED)
     assert state(results, *RESOLVED) == SeedState.REACHED

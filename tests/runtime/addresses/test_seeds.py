@@ -1,4 +1,4 @@
-"""Seeds are resolved again and again, and each name stands alone."""
+"""Tests that seed names are resolved periodically and independently of each other."""
 
 import asyncio
 import socket
@@ -19,12 +19,12 @@ from tests.suites import long
 AddrInfo = list[tuple[int, int, int, str, tuple[str, int]]]
 SetDnsRecords = Callable[[Mapping[str, list[str] | None]], None]
 HANGS: list[str] = []
-"""The addresses of a host whose name server never answers."""
+"""A sentinel record for a host whose lookup never returns."""
 
 
 @pytest.fixture
 def set_dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[SetDnsRecords]:
-    """Let hosts have these addresses: None for a host without any, ``SILENT`` for one without an answer."""
+    """Return a function that sets fake DNS records. None fails the lookup, and ``HANGS`` blocks it."""
     records: dict[str, list[str] | None] = {}
     finished = Flag()
     real_getaddrinfo = socket.getaddrinfo
@@ -90,7 +90,7 @@ def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:
 def test_hanging_lookups_do_not_delay_other_seeds(
     set_dns: SetDnsRecords,
 ) -> None:
-    """Also not the last of many: each is looked up by itself."""
+    """This holds even for the last of many seeds."""
     hanging = {f"silent{index}.example": HANGS for index in range(20)}
     set_dns({**hanging, "healthy.example": ["127.0.0.1"]})
 
@@ -143,7 +143,7 @@ def test_peer_is_dialed_at_its_cached_address_when_dns_fails(
 
 
 def test_seed_resolved_at_startup_is_contacted_by_ip_address(set_dns: SetDnsRecords) -> None:
-    """By its name, the first seed that answered could be taken for a stranger, and a second was lost."""
+    """Regression: a seed contacted by name could be mistaken for a foreign node, costing a second."""
     set_dns({"n1": ["10.0.0.1"]})
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""The delay of a commit: whom it waits for, and what ends it."""
+"""Tests when the group-commit delay applies, and what ends it."""
 
 import pytest
 

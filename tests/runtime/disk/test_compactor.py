@@ -1,4 +1,4 @@
-"""The task that compacts lives as long as its node, whatever fails, and does not try too often."""
+"""Tests that the compaction task survives failures and backs off after them."""
 
 import asyncio
 import time
@@ -21,7 +21,7 @@ from tests.store.rows import SEED
 
 @asynccontextmanager
 async def running_compactor(store: RocksStore) -> AsyncIterator[tuple[Compactor, list[str]]]:
-    """A compactor that runs, and the names of the events that it has logged."""
+    """Yield a running compactor and the names of the events that it logs."""
     logged: list[str] = []
 
     def log(event: Event) -> None:
@@ -93,7 +93,7 @@ def test_each_failure_doubles_the_backoff(tmp_path: Path, monkeypatch: pytest.Mo
 def test_request_during_a_compaction_schedules_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first may have begun before the latest deletes."""
+    """The running compaction may predate the latest deletes."""
 
     async def main() -> None:
         store = RocksStore(tmp_path, SEED)

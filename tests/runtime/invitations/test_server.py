@@ -1,4 +1,4 @@
-"""A node hands its secret to one machine for each invitation, and tells all others why they get none."""
+"""Tests that each invitation gives the secret to exactly one applicant."""
 
 import asyncio
 import json
@@ -40,7 +40,7 @@ APPLICANT, OTHER = "a" * 32, "b" * 32
 
 @asynccontextmanager
 async def inviting_node(directory: Path):
-    """A node that can invite, with its invitations."""
+    """Yield a running node that can invite, and its invitation store."""
     (directory / "file").write_bytes(SECRET)
     async with AsyncExitStack() as stack:
         node = LoopbackNode(
@@ -114,7 +114,7 @@ def test_exactly_one_concurrent_applicant_gets_the_secret(tmp_path: Path) -> Non
         async with inviting_node(tmp_path) as (node, store):
             invitation = invitation_of(node, store.issue(time(), 60))
             loop = asyncio.get_running_loop()
-            with ThreadPoolExecutor(12) as pool:  # the node needs the threads of the loop
+            with ThreadPoolExecutor(12) as pool:  # leaves the default executor to the node
                 attempts = [
                     loop.run_in_executor(pool, redeem, invitation, f"{index:032x}") for index in range(12)
                 ]
@@ -128,7 +128,7 @@ def test_exactly_one_concurrent_applicant_gets_the_secret(tmp_path: Path) -> Non
 
 @pytest.mark.long
 def test_requests_without_the_key_get_404(tmp_path: Path) -> None:
-    """Whatever is sent, the answer is the 404 that everybody gets, and nothing is used up."""
+    """Such requests also do not consume the invitation."""
 
     def status(node: LoopbackNode, path: str, body: bytes, proof: str) -> int:
         host, port = Endpoint.parse(node.peer)
@@ -238,7 +238,7 @@ def test_client_of_release_0_3_0_is_accepted_without_channel_binding(tmp_path: P
 def test_lost_response_is_repeated_only_for_the_same_applicant(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As after a crash of the node that invites, between its decision and its answer."""
+    """Simulates a crash of the inviting node between the redemption and its response."""
 
     async def main() -> None:
         async with inviting_node(tmp_path) as (node, store):
@@ -287,7 +287,7 @@ def test_inviter_with_a_ca_requires_a_client_certificate(tmp_path: Path) -> None
 def test_client_never_reconnects_after_authenticating_the_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Python's client would open another connection by itself, perhaps to somebody else."""
+    """By default ``http.client`` reconnects, and could reach a different server."""
     monkeypatch.setattr(client, "RESPONSE_TIMEOUT_S", 5.0)
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""An invitation is a file, and whoever renames it first decides what becomes of it."""
+"""Tests the invitation store, where the first rename of a file decides its outcome."""
 
 import os
 import stat

@@ -1,4 +1,4 @@
-"""Who has connected to a listener before its end is accepted, and nobody connects after that."""
+"""Tests that draining a listener accepts queued connections and blocks new ones."""
 
 import asyncio
 import socket

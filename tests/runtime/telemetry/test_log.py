@@ -1,4 +1,4 @@
-"""Log lines: for machines and for people, bounded, and never in the way."""
+"""Tests the log's formats, rate limit, levels and non-blocking output."""
 
 import ast
 import io
@@ -22,7 +22,7 @@ class Terminal(io.StringIO):
 
 
 class BlockedStream(io.StringIO):
-    """A stream whose reader does not read until it is told to."""
+    """A stream whose writes block until ``unblocked`` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -118,7 +118,7 @@ def test_a_tls_write_to_a_connection_that_was_just_reset_is_no_error(reason: str
 
 
 def event_names_in_source() -> set[str]:
-    """The names of all events that are written to the log: constants that are given to what writes them."""
+    """Collect the event names that the source passes as literals to a logging function."""
     names = {f"member-{kind}" for kind in ("restarted", "changed", "alive", "joined")}
     names |= {f"member-{state.name.lower()}" for state in MemberState if state is not MemberState.ALIVE}
     writers = ("Event", "log", "_log_event", "_report")

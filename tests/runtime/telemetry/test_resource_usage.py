@@ -1,4 +1,4 @@
-"""What a node measures of itself: processor, memory, disk and stalls."""
+"""Tests the sampling of CPU, memory, disk space and loop stalls."""
 
 import time
 from pathlib import Path
@@ -17,9 +17,7 @@ def test_cpu_and_memory_use_are_measured() -> None:
     deadline_s = time.process_time() + 0.2
     while time.process_time() < deadline_s:
         pass
-    expected_permille = 200 / (
-        time.monotonic() - started_s
-    )  # on a busy machine it is not all that it asked for
+    expected_permille = 200 / (time.monotonic() - started_s)  # less than a full core on a busy host
     assert meter.read().cpu_permille == pytest.approx(expected_permille, rel=0.3)
     assert 10 << 20 < meter.read().memory_bytes < 8 << 30
 

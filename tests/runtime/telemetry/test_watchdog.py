@@ -1,4 +1,4 @@
-"""A loop that stands still is reported with the place where it stands, once a stall."""
+"""Tests the event loop watchdog and its lag histogram."""
 
 import time
 

@@ -5,6 +5,6 @@ from kvgossip.runtime.transport import secret_mismatch, transport
 
 @pytest.fixture
 def undelayed_mismatch_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Log a refusal that may be about secrets at once, instead of collecting others for two seconds."""
+    """Log secret mismatches immediately instead of deferring them for two seconds."""
     monkeypatch.setattr(secret_mismatch, "DECISION_DELAY_S", 0.0)
     monkeypatch.setattr(transport, "IDLE_TICK_S", 0.1)

@@ -23,7 +23,7 @@ HELLO, PROOF, WELCOME, REFUSE = b"\x01", b"\x03", b"\x04", b"\x05"
 
 @pytest.fixture
 def quick_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A peer counts as unreachable at once, tries overlap at every tick, and none times out."""
+    """Mark peers unreachable immediately, overlap dials at every tick, and never time them out."""
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.0)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_LAG_FACTOR", 0)
     monkeypatch.setattr(transport, "_TICK_S", 0.01)

@@ -1,4 +1,4 @@
-"""Long frames take turns with each other and with clients, and clients cannot starve them."""
+"""Tests that expensive frames share the loop with clients, and that neither starves."""
 
 import asyncio
 from collections.abc import Callable
@@ -18,7 +18,7 @@ FRAME_S = 2 * EXPENSIVE_FRAME_S
 
 
 class SimulatedLoad:
-    """Links and clients on a clock that only their work advances. ``events`` has a dot for each turn."""
+    """Links and clients on a fake clock. ``events`` has a letter per frame and a "." per iteration."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *, wait_s: float = 60.0) -> None:
         self.now_s = 0.0
@@ -34,7 +34,7 @@ class SimulatedLoad:
         return elapsed_s
 
     def serve(self, links: str, count: int, *, frame_s: float = FRAME_S, client_s: float = 0.0) -> str:
-        """Each link receives ``count`` frames, while clients take ``turn_s`` in every turn of the loop."""
+        """Handle ``count`` frames per link, while clients use ``client_s`` in every loop iteration."""
 
         async def read(link: str) -> None:
             for _ in range(count):

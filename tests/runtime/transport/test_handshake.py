@@ -1,4 +1,4 @@
-"""The opening handshake: who belongs together, and that nothing else opens a link."""
+"""Tests that the handshake authenticates compatible nodes and rejects everything else."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -28,10 +28,9 @@ from kvgossip.runtime.transport.tls_negotiation import TlsMode
 
 KEY = b"k" * 32
 GOLDEN_PROOFS = ["f390a284da643de7fade0339ee698cc4", "442bd829c94792606832e8e69edd2928"]
-"""What release 0.3.0 computes between ``hello(1)`` and ``hello(2)`` with this key."""
+"""The proofs that release 0.3.0 computes for ``hello(1)`` and ``hello(2)`` with ``KEY``."""
 SECRET = b"a secret that was typed"
 SECRET_WITH_BOM = b"\xef\xbb\xbf" + SECRET
-"""The same, as an editor on Windows saves it."""
 
 
 def hello(number: int, *, cluster: str = "c", address: str | None = None, nonce: int = 0) -> PeerHello:
@@ -46,7 +45,7 @@ def hello(number: int, *, cluster: str = "c", address: str | None = None, nonce:
 def exchange_frames(
     dialer: Handshake, acceptor: Handshake, tamper: Callable[[bytes], bytes] = bytes
 ) -> list[bytes]:
-    """Carry frames between two sides until both fall silent; return them in order."""
+    """Pass frames between the two sides until neither responds, and return them in order."""
     frames: list[bytes] = []
     sides, frame = [acceptor, dialer], dialer.start()
     while frame is not None:
@@ -124,7 +123,7 @@ def test_byte_order_mark_in_a_secret_is_ignored(secrets: tuple[bytes, bytes]) ->
 
 @pytest.mark.parametrize("is_old_dialer", [True, False])
 def test_release_before_0_3_0_is_rejected_with_upgrade_advice(is_old_dialer: bool) -> None:
-    """Its nonce has no sign. Release 0.1.0 also proves another key, which must not read as a wrong secret."""
+    """Its nonce has no TLS mode. The different key of 0.1.0 must not be reported as a wrong secret."""
     old = Handshake(replace(hello(1), nonce=bytes(32)), b"x" * 32, is_dialer=is_old_dialer)
     current = Handshake(hello(2), KEY, is_dialer=not is_old_dialer)
     with pytest.raises(HandshakeError, match=r"upgrade through 0\.3\.0, or stop all nodes") as caught:
@@ -140,7 +139,7 @@ def test_release_before_0_3_0_is_rejected_with_upgrade_advice(is_old_dialer: boo
     ("mode", "expected"), [(TlsMode.PLAIN, PEER_REQUIRES_TLS), (TlsMode.ANY, RELEASE_IS_OUTDATED)]
 )
 def test_missing_tls_complaint_to_a_tls_node_indicates_release_0_2_0(mode: TlsMode, expected: str) -> None:
-    """With ``--tls-ca``, that release refuses a node without a certificate before it shows its nonce."""
+    """With ``--tls-ca``, that release rejects a node without a certificate before sending its nonce."""
     dialer = Handshake(replace(hello(1), nonce=mode.value.ljust(32)), KEY, is_dialer=True)
     with pytest.raises(HandshakeError) as caught:
         dialer.receive(b"\x05" + PEER_LACKS_TLS.encode())
@@ -159,7 +158,7 @@ def test_replayed_handshake_is_rejected() -> None:
 
 
 def test_reflected_proof_is_rejected() -> None:
-    # A stranger opens, gets the acceptor's proof, and plays it back as its own.
+    # An outsider obtains the acceptor's proof and sends it back as its own.
     acceptor = Handshake(hello(2), KEY, is_dialer=False)
     outsider = hello(3)
     response = acceptor.receive(b"\x01" + outsider.encode())
@@ -220,13 +219,13 @@ def test_decoding_a_hello_is_total(raw: bytes) -> None:
 
 OLD, NEW = b"the old secret of all", b"the new secret of all"
 ROTATION_STEPS = [(OLD,), (OLD, NEW), (NEW, OLD), (NEW,)]
-"""The files of a cluster that changes its secret, one after the other."""
+"""The content of the secret file in each step of a rotation."""
 
 
 def with_secrets(
     number: int, secrets: Sequence[bytes], *, is_dialer: bool, cert_hash: bytes = b""
 ) -> Handshake:
-    """A side that holds ``secrets``, and sees the certificate with the hash ``seen``."""
+    """Return a handshake that holds ``secrets`` and sees the certificate ``cert_hash``."""
     keys = ClusterSecret.derive("c", *secrets)
     return Handshake(
         hello(number),
@@ -238,7 +237,7 @@ def with_secrets(
 
 
 def succeeds(dialer: Handshake, acceptor: Handshake) -> bool:
-    """True if the handshake opens a link. Else one of the two says that the secrets differ."""
+    """Return True if the handshake succeeds. Assert that any failure is a secret mismatch."""
     try:
         exchange_frames(dialer, acceptor)
     except HandshakeError as error:
@@ -274,12 +273,12 @@ def test_handshake_succeeds_if_the_dialer_holds_the_acceptors_primary_secret(
         ((NEW, OLD), (OLD, NEW), OLD),
         ((NEW, OLD), (NEW,), NEW),
         ((NEW,), (NEW, OLD), NEW),
-        # Whoever missed one step is still reached from one side.
+        # A node that missed one step can still connect in one direction.
         ((NEW, OLD), (OLD,), OLD),
         ((OLD,), (NEW, OLD), None),
         ((OLD, NEW), (NEW,), NEW),
         ((NEW,), (OLD, NEW), None),
-        # And whoever missed all of them from none.
+        # A node that missed all steps cannot connect at all.
         ((OLD,), (NEW,), None),
         ((NEW,), (OLD,), None),
     ],
@@ -312,7 +311,7 @@ def test_nodes_that_see_different_certificates_open_no_link(seen: tuple[bytes, b
 
 @pytest.mark.parametrize("seen", [(b"1" * 32, b"2" * 32), (b"1" * 32, b""), (b"", b"2" * 32)])
 def test_proof_failure_over_tls_reports_both_possible_causes(seen: tuple[bytes, bytes]) -> None:
-    """Something between the two shows a certificate of its own, or encrypts on one side only."""
+    """A relay presents its own certificate, or uses TLS on only one side."""
     dialer, acceptor = (
         with_secrets(number, (OLD,), is_dialer=number == 1, cert_hash=hash_)
         for number, hash_ in enumerate(seen, 1)
@@ -354,7 +353,7 @@ def test_stripping_the_channel_binding_marker_fails_the_handshake(kinds: bytes) 
 
 
 def test_without_tls_the_proofs_are_those_of_0_3_0() -> None:
-    """Golden bytes: a change would keep nodes of the releases apart."""
+    """Golden bytes: a change would break compatibility with that release."""
     frames = exchange_frames(*pair(hello(1), hello(2)))
     assert [frames[1][1:17].hex(), frames[2][1:].hex()] == GOLDEN_PROOFS
 

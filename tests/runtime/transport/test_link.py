@@ -1,4 +1,4 @@
-"""An open link: a silent peer is given up in time, a slow one is not, and no frame holds up the others."""
+"""Tests an open link: keepalive, fault injection, frame limits and fair scheduling."""
 
 import asyncio
 import signal
@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[3]
 
 @pytest.fixture
 def quick_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A silent peer is pinged after 0.2 s and given up after 0.6 s."""
+    """Ping a silent peer after 0.2 s, and abort its link after 0.6 s."""
     monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", 0.6)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 0.2)
 
@@ -87,7 +87,7 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
 def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
     monkeypatch: pytest.MonkeyPatch, frames: int
 ) -> None:
-    """One frame fits its kernel and is acknowledged; of fifty most are not."""
+    """One frame fits into the peer's socket buffer and is acknowledged. Fifty do not."""
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.4)
 
     async def main() -> None:
@@ -119,7 +119,7 @@ def test_local_stall_does_not_abort_links() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
         await until(lambda: len(second.frames) == 1)
-        time.sleep(0.9)  # the whole process stands still, as after SIGSTOP
+        time.sleep(0.9)  # blocks the entire process, like SIGSTOP
         first.send(second, b"awake")
         await until(lambda: second.frames[-1] == b"awake")
         assert first.transport.counters()["links_silent"] == 0

@@ -1,4 +1,4 @@
-"""Two nodes that open links to each other at once end with exactly one, and wait for no try that hangs."""
+"""Tests that simultaneous connects result in exactly one link, even if a dial hangs."""
 
 import asyncio
 import time
@@ -34,7 +34,7 @@ def test_simultaneous_connects_keep_one_link_and_lose_no_frames(seed: int) -> No
                 assert second.connected == {first.address: 1}
                 assert not first.failed
                 assert not second.failed
-                # Open connections as the listeners see them: one of the two carries the link.
+                # Each side has exactly one link.
                 assert first.transport.connected_peers() == [second.address]
                 assert second.transport.connected_peers() == [first.address]
 
@@ -57,7 +57,7 @@ def test_dialing_two_names_of_one_peer_opens_one_link() -> None:
 def test_a_link_needs_the_same_certificate_on_both_sides(
     monkeypatch: pytest.MonkeyPatch, is_intercepted: bool
 ) -> None:
-    """Whoever decrypts between two nodes shows the dialler a certificate of its own."""
+    """A decrypting relay presents its own certificate to the dialer."""
     presented, seen = b"1" * 32, (b"2" if is_intercepted else b"1") * 32
     monkeypatch.setattr(AcceptedSocket, "certificate_hash", property(lambda sock: presented))
     monkeypatch.setattr(DialedSocket, "certificate_hash", property(lambda sock: seen))
@@ -95,7 +95,7 @@ def test_link_from_a_restarted_peer_replaces_the_old_one() -> None:
 def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The lesser address waits only for a try that has sent its proof. The other one is ended."""
+    """The lower address waits only for a dial that has sent its proof, and cancels any other."""
     assert link_opener.OUTBOUND_WAIT_S < peer_state.QUEUE_TIMEOUT_S
     monkeypatch.setattr(link_opener, "OUTBOUND_WAIT_S", 60.0)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", 60.0)

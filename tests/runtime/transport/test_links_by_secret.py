@@ -1,4 +1,4 @@
-"""A secret is enough for encrypted links: which nodes get one, and who breaks TLS between two gets none."""
+"""Tests that a secret alone gives encrypted links, and that TLS downgrades are rejected."""
 
 import asyncio
 import re
@@ -23,7 +23,7 @@ SECRET = b"a secret for these tests"
 
 
 def tls(kind: str, directory: Path) -> PortTls | None:
-    """``kind``: *own*, made by the node; *none*; or a given certificate: *require*, *ca-allow* and so on."""
+    """``kind`` is "own" (self-signed), "none", or a mode such as "require" or "ca-allow"."""
     if kind == "none":
         return None
     if kind == "own":

@@ -1,4 +1,4 @@
-"""Without a secret, a port that a node has opened by itself takes nobody from the internet."""
+"""Tests that an automatically opened peer port without a secret rejects public IP addresses."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ from tests.runtime.peers import LoopbackPeer, run_with_two, until
         ("172.16.0.1", False),
         ("192.168.1.1", False),
         ("169.254.1.1", False),
-        ("100.64.0.1", False),  # a provider's own network, and that of some VPNs
+        ("100.64.0.1", False),  # carrier-grade NAT, also used by some VPNs
         ("::ffff:192.168.1.1", False),
         ("fe80::1%eth0", False),
         ("fd78::1", False),
@@ -109,7 +109,7 @@ def test_remote_lookup_ignores_public_addresses(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_private_addresses_of_a_name_are_preferred() -> None:
-    """A machine may have an address of each kind, and a link by the other one would be refused."""
+    """A host may have both kinds, and a link over the public one would be rejected."""
 
     class FakeResolver(DnsResolver):
         async def resolve_or_cached(self, host: str) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Two nodes that call themselves the same, and why a peer was not reached."""
+"""Tests two nodes that advertise the same address, and the logging of dial errors."""
 
 import pytest
 
@@ -16,7 +16,7 @@ from tests.runtime.peers import LoopbackPeer, run_with_two, until
     [("web:7701", "a unique --advertise-peer"), ("127.0.0.1:7701", "start them with --seeds")],
 )
 def test_address_conflict_keeps_one_node_and_rejects_the_other(address: str, remedy: str) -> None:
-    """They would else end each other's links for ever, and take turns in being down."""
+    """Otherwise they would keep replacing each other's links, and alternately appear to be down."""
 
     async def main() -> None:
         async with LoopbackPeer() as hub, LoopbackPeer() as first, LoopbackPeer() as second:
@@ -64,13 +64,13 @@ def test_changed_dial_error_is_logged_once_it_repeats() -> None:
 
 
 def test_an_old_member_whose_address_this_node_has_taken_can_be_forgotten() -> None:
-    """As after a move of the cluster to other machines. One on loopback lives, and must not be forgotten."""
+    """This happens after a migration. A member on loopback is still alive, and must not be forgotten."""
     assert "`kvgossip forget` it if this node has replaced it" in self_address_reason("n2:7701")
     assert "forget" not in self_address_reason("127.0.0.1:7701")
 
 
 def test_replaced_node_reconnects_under_its_dialed_address() -> None:
-    """As behind address translation, where machines have equal addresses until each is told its own."""
+    """Hosts behind NAT may share an address until each learns its public one."""
 
     async def main() -> None:
         async with LoopbackPeer() as hub, LoopbackPeer() as first, LoopbackPeer() as second:

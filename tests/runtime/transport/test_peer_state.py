@@ -1,4 +1,4 @@
-"""Peers without a link: how long frames wait for one, and how often a node tries to open it."""
+"""Tests how long frames wait for a link, and the dial rate limit."""
 
 import asyncio
 import time
@@ -45,7 +45,7 @@ def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         hang_dials(first)
         first.send(second)
-        time.sleep(0.6)  # the loop is held
+        time.sleep(0.6)  # stalls the loop
         stall_end_s = time.monotonic()
         await until(lambda: first.failed[second.address] == 1)
         assert time.monotonic() - stall_end_s > 0.5
@@ -63,7 +63,7 @@ def test_old_hung_dial_does_not_shorten_the_queue_timeout(
         higher, lower = sorted((first, second), key=lambda peer: peer.address, reverse=True)
         hang_dials(higher)
         higher.send(lower, b"first")
-        lower.send(higher)  # it reaches the one whose try hangs
+        lower.send(higher)  # connects in the direction that does not hang
         await until(lambda: lower.frames == [b"first"])
         await until(lambda: time.monotonic() > started_s + 1)
         hang_dials(lower)
@@ -96,13 +96,13 @@ def test_frames_left_by_a_graceful_close_time_out_normally(
     run_with_two(main)
 
 
-# -- the budget of tries
+# -- the dial budget
 
 
 def granted_dials(
     budget: DialBudget, loop_lag: LoopLag, *, from_s: float, lag_s: float, seconds: int = 10
 ) -> int:
-    """How many tries are granted to a node that asks for far more, ten times a second."""
+    """Return how many dials are granted if the budget is exhausted ten times per second."""
     granted = 0
     for tick in range(seconds * 10):
         loop_lag.record(lag_s)
@@ -114,7 +114,7 @@ def granted_dials(
 
 @pytest.mark.parametrize("from_s", [0.0, 100.0])
 def test_dial_budget_allows_a_one_second_burst_and_then_a_fixed_rate(from_s: float) -> None:
-    """However long none was made: a second's worth is kept, no more."""
+    """A long idle period does not increase the burst."""
     loop_lag = LoopLag()
     limit = DIALS_PER_S_MAX * 11
     assert limit - 7 <= granted_dials(DialBudget(0.0, loop_lag), loop_lag, from_s=from_s, lag_s=0.0) <= limit

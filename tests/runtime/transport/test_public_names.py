@@ -1,4 +1,4 @@
-"""aiohttp is used by its public names alone, so any of its releases in the range of pyproject.toml fits."""
+"""Tests that only aiohttp's public API is used, so that every supported version works."""
 
 import inspect
 import re
@@ -12,7 +12,7 @@ PUBLIC = {"aiohttp", "aiohttp.abc", "aiohttp.web"}
 
 
 def private_names(kind: type) -> set[str]:
-    """Those that the source of a class defines or takes from ``self``."""
+    """Return the private methods and attributes that a class's source defines or uses."""
     return set(re.findall(r"(?:\bself\.|\bsuper\(\)\.|\bdef )(_[a-z]\w*)", inspect.getsource(kind)))
 
 

@@ -1,4 +1,4 @@
-"""A changed secret is no reason to compute anything anew, also where a node keeps nothing on a disk."""
+"""Tests that rotating the secret does not rebuild the Merkle tree, even on in-memory nodes."""
 
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -17,7 +17,7 @@ NONE = "no-secret"
 
 
 def write_secret_file(directory: Path, old: str, step: int) -> Path | None:
-    """A file with the secrets of this step: a single one stands alone, as ever. None if there was none."""
+    """Write the secret file for a rotation step. Return None if that step has no secret."""
     secrets = ([old], [old, NEW], [NEW, old], [NEW])[step]
     if secrets == [NONE]:
         return None
@@ -30,7 +30,7 @@ def write_secret_file(directory: Path, old: str, step: int) -> Path | None:
 def test_three_step_rotation_keeps_the_merkle_tree(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_on_disk: bool, old: str
 ) -> None:
-    """In memory, each restart begins empty: a node makes digests of its own secret until it meets others."""
+    """An in-memory node restarts empty, and derives its digest seed from its secret until it joins."""
     reseeded: list[int] = []
     for store in (MemoryStore, RocksStore):
         reseed = store.reseed

@@ -1,4 +1,4 @@
-"""Who is said to have the wrong secret: this node, or the one that it refuses."""
+"""Tests whether a secret mismatch is attributed to this node or to its peer."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -21,7 +21,7 @@ OLD, NEW = b"the old secret of all", b"the new secret of all"
 def reject(
     detector: SecretMismatchDetector, dialed: Address, *, peer: Address | None = None, now_s: float = 0.0
 ) -> Event:
-    """A try to reach a peer ends with another secret; the event that waits."""
+    """Simulate a dial that fails with a secret mismatch, and return the deferred event."""
     detector.record_rejection(dialed, HandshakeError(SECRETS_DIFFER, peer=peer))
     event = Event("peer-refused", {"peer": dialed, "reason": f"refused by the peer: {SECRETS_DIFFER}"})
     assert detector.defer(event, now_s)
@@ -89,7 +89,7 @@ def test_message_mentions_interception_over_tls(reason: str) -> None:
 
 
 def test_node_without_a_secret_logs_how_to_join(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its people may never have heard of a secret: an invitation brought it to the members."""
+    """Its operator may not know about the secret, if the members received it by invitation."""
     monkeypatch.setattr(secret_mismatch, "DECISION_DELAY_S", 0.1)
 
     async def main() -> None:

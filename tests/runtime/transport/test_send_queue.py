@@ -1,4 +1,4 @@
-"""The lanes of a peer's queue."""
+"""Tests the priority lanes and byte limits of the send queue."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Links with TLS: who gets one, which certificate the proof covers, and what the others are told."""
+"""Tests peer links over TLS: negotiation, CAs, channel binding and error messages."""
 
 import asyncio
 import socket
@@ -36,7 +36,7 @@ def tls(
     issuer: str = "one",
     ca: str | None = None,
 ) -> PortTls:
-    """The TLS of a port with a new certificate."""
+    """Return a port's TLS configuration with a new certificate."""
     path = write_certificate(directory / f"{name}.pem", issuer=issuer)
     files = CertificateFiles(path, ca=None if ca is None else write_authority(directory, ca))
     return ReloadableTls("nodes", files, is_required=is_required, report=lambda name, fields: None)
@@ -166,7 +166,7 @@ def test_a_relay_with_the_certificate_and_key_of_a_node_gets_no_link(
     version: ssl.TLSVersion,
     run: Callable[[Coroutine[None, None, None]], None],
 ) -> None:
-    """A load balancer has them. The two nodes do get a link without it, in either version of TLS."""
+    """A load balancer may have both. A direct connection succeeds in either TLS version."""
 
     async def main() -> None:
         first_tls, second_tls = tls(tmp_path, "a", ca=ca), tls(tmp_path, "b", ca=ca)
@@ -193,7 +193,7 @@ def test_a_relay_with_the_certificate_and_key_of_a_node_gets_no_link(
 
 
 def test_ca_can_be_rolled_out_one_node_at_a_time(tmp_path: Path) -> None:
-    """Links in both directions are encrypted meanwhile: a node shows its certificate to who asks for it."""
+    """Links stay encrypted, because a node presents its client certificate whenever it is requested."""
 
     async def main() -> None:
         async with (
@@ -225,7 +225,7 @@ def test_expired_certificate_is_rejected_with_advice_to_renew_it(tmp_path: Path)
 
 
 def test_both_sides_hash_the_certificate_of_their_own_connection(tmp_path: Path) -> None:
-    """Also if the accepting side has renewed it meanwhile."""
+    """This holds even if the acceptor reloads its certificate in the meantime."""
     port = tls(tmp_path)
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""Frames between real transports on loopback: in order, once, and under the right address."""
+"""Tests real transports on loopback: ordered, at-most-once delivery, aliases and redialing."""
 
 import asyncio
 import gc
@@ -32,7 +32,7 @@ def test_a_frame_arrives_with_the_advertised_address_of_its_sender() -> None:
 
 
 def test_first_frame_dials_immediately_at_any_clock_resolution() -> None:
-    """The time of uvloop stands still for a millisecond, that of asyncio's own loop never does."""
+    """uvloop's clock has millisecond resolution, while asyncio's advances between any two reads."""
 
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer() as second:
@@ -99,7 +99,7 @@ def test_cluster_and_secret_mismatches_are_logged_once_on_both_sides() -> None:
             assert "'green'" in str(blue.events[0].fields["reason"])
             assert "secret" in str(other.events[0].fields["reason"])
             assert {event.name for event in green.events} == {"peer-refused"}
-            for _ in range(3):  # tries that are not due yet are not logged either
+            for _ in range(3):  # further sends log nothing
                 blue.send(green)
             await until(lambda: blue.failed[green.address] >= 2)
             assert len(blue.events) == 1
@@ -129,7 +129,7 @@ def test_rejected_remote_node_is_not_logged_under_loopback(
 
 
 def test_rejected_dial_leaks_no_connection() -> None:
-    """aiohttp complains of each that the garbage collector finds, and the log would call that an error."""
+    """aiohttp warns about each leaked connection, which the node would log as an error."""
 
     async def main() -> None:
         errors: list[object] = []
@@ -164,7 +164,7 @@ def test_closed_port_fails_fast_and_is_reconnected_within_two_seconds() -> None:
 
 
 def test_port_that_was_never_open_gets_the_loopback_hint(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first node of a cluster may have been started without seeds, so only its own machine reaches it."""
+    """The first node of a cluster may have started without seeds, and so listens only on loopback."""
     monkeypatch.setattr(transport, "is_loopback_address", lambda address: False)
     hint = "If it is running, it may be listening on loopback only; start it with --seeds"
 
@@ -216,7 +216,7 @@ def test_recovery_of_an_unreachable_alias_is_logged_under_that_alias(
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
 
     async def main() -> None:
-        second = LoopbackPeer(name="localhost")  # it listens, and answers nothing yet
+        second = LoopbackPeer(name="localhost")  # listening, but not accepting yet
         async with LoopbackPeer() as first:
             first.send(second.bound_address)
             await until(lambda: first.event_names() == ["peer-unreachable"])
@@ -249,7 +249,7 @@ def test_a_name_that_does_not_resolve_is_an_unreachable_peer(monkeypatch: pytest
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return real_getaddrinfo(host, *args, **options)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)  # no name server is asked
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)  # avoids a real DNS query
 
     async def main() -> None:
         async with LoopbackPeer() as first:

@@ -1,4 +1,4 @@
-"""A slow path is told from a LAN, and a link follows its path with compression and BBR."""
+"""Tests the detection of slow paths, and that links enable compression and BBR on them."""
 
 import errno
 import socket

@@ -1,4 +1,4 @@
-"""The listener for peers: strangers are answered, bounded, and closed within seconds."""
+"""Tests that the peer listener limits unauthenticated connections and closes them quickly."""
 
 import asyncio
 import socket
@@ -78,7 +78,7 @@ def test_half_open_connections_are_closed_within_seconds(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("run", [run, asyncio.run])
 def test_pending_connections_are_bounded(run: Callable[[Coroutine[None, None, None]], None]) -> None:
-    """Also where the loop accepts all that wait in one turn, as that of asyncio does."""
+    """This must also hold on asyncio's loop, which accepts the entire backlog in one iteration."""
 
     def is_closed(outsider: socket.socket) -> bool:
         try:

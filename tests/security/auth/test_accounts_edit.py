@@ -1,4 +1,4 @@
-"""Changes of the text of the accounts touch only what they must."""
+"""Tests that editing the accounts file leaves the rest of its text unchanged."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The file of accounts: what may stand in it, and what its reader says of the rest."""
+"""Tests the syntax of the accounts file, and the parser's error messages."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Who a request comes from. The clock is the test's, so nothing sleeps."""
+"""Tests authentication, login throttling and reloading of accounts, on a fake clock."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -20,7 +20,7 @@ OTHER_IP = "192.0.2.2"
 
 
 class FakeEnvironment:
-    """A clock that goes on when somebody pauses, and a log."""
+    """A clock that advances on ``sleep``, and a record of log events."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -319,7 +319,7 @@ def test_full_verification_queue_rejects_with_a_retry_time(
     assert not authenticator._verifier._waiting
 
 
-# -- the file changes --------------------------------------------------------------------------------------
+# -- reloading
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -1,4 +1,4 @@
-"""The door goes on after a lack of open files, and lets in what was on its way when it closes."""
+"""Tests the TLS acceptor: descriptor exhaustion, graceful close and the pacing of handshakes."""
 
 import asyncio
 import errno
@@ -25,7 +25,7 @@ class Greeter(asyncio.Protocol):
 
 
 class ExhaustedSocket(socket.socket):
-    """Says once that the process has too many open files."""
+    """A socket whose first ``accept`` fails with ``EMFILE``."""
 
     is_exhausted = True
 
@@ -111,7 +111,7 @@ def test_garbage_after_the_tls_first_byte_is_dropped(certificate: Certificate, r
 
 
 def test_only_one_handshake_starts_per_loop_iteration(certificate: Certificate) -> None:
-    """Each takes milliseconds. Hundreds in one turn would make a node look dead."""
+    """Each takes milliseconds, so hundreds in one iteration would make the node look dead."""
     iteration, started_in = 0, []
 
     def context() -> ssl.SSLContext:

@@ -1,4 +1,4 @@
-"""Files with certificates: what can be used, and what is said of the rest."""
+"""Tests loading certificate files, and the errors for invalid ones."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""A port keeps the last good certificate, takes a new one, and warns before the end."""
+"""Tests certificate reloading and expiry warnings."""
 
 import asyncio
 import time
@@ -15,8 +15,6 @@ from tests.security.certificates import write_certificate, write_pair
 
 
 class EventRecorder:
-    """What a port reports."""
-
     def __init__(self) -> None:
         self.events: list[tuple[str, str]] = []
 
@@ -73,7 +71,7 @@ def test_expiry_is_logged_once_before_and_once_after(tmp_path: Path) -> None:
 def test_short_lived_certificate_warns_only_in_its_last_fifth(
     tmp_path: Path, days: float, remaining: str
 ) -> None:
-    """Whatever renews it has done so when a third was left."""
+    """Automatic renewal normally happens when a third of the lifetime remains."""
     recorder = EventRecorder()
     not_before = datetime.now(UTC).replace(microsecond=0)
     path = write_certificate(

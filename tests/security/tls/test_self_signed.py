@@ -1,4 +1,4 @@
-"""The certificate that a node makes itself works, is another one each time, and touches no file system."""
+"""Tests that the self-signed certificate works, is unique, and is never written to a file."""
 
 import asyncio
 import subprocess
@@ -43,7 +43,7 @@ def test_each_certificate_is_unique_and_clients_see_its_hash() -> None:
 
 @pytest.mark.long
 def test_neither_the_certificate_nor_its_key_is_ever_written_to_a_file() -> None:
-    """The process may not write a single byte to a file, also not to one in memory."""
+    """``RLIMIT_FSIZE`` forbids writing to any file, including in-memory ones."""
     program = (
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0));"
         "from kvgossip.security.tls.self_signed import make_certificate; make_certificate()"

@@ -1,4 +1,4 @@
-"""Whole clusters with faults and with history; ``kvgossip sim check --history`` runs more."""
+"""Cluster simulations with faults and version history. ``kvgossip sim check --history`` runs more."""
 
 import pytest
 

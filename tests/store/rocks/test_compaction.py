@@ -1,4 +1,4 @@
-"""On a disk that is nearly full no compaction begins that has no room."""
+"""On a nearly full disk, a compaction starts only if it fits."""
 
 import os
 import time
@@ -74,7 +74,7 @@ def test_automatic_compaction_is_enabled_only_if_any_compaction_fits() -> None:
 def test_compaction_is_skipped_without_space_and_retried_once_there_is_some(
     store: RocksStore, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The store's clock stands still, because on a full disk it rests as long as it last compacted."""
+    """The clock is frozen, because on a full disk the store pauses for as long as it last compacted."""
     monkeypatch.setattr(rocks_store, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=time.sleep))
     fill(store)
     store.compact()
@@ -95,7 +95,7 @@ def test_compaction_is_skipped_without_space_and_retried_once_there_is_some(
 
 @pytest.mark.long
 def test_writes_keep_level_0_small_when_space_is_low(store: RocksStore, disk: Disk) -> None:
-    """They can only be compacted together. Without that there would be some twenty."""
+    """Level 0 files can only be compacted together. Without this there would be about twenty."""
     fill(store)
     disk.free_bytes = RESERVE_BYTES + ROWS * VALUE_BYTES
     for _ in range(4):

@@ -1,4 +1,4 @@
-"""Which tables a step of a compaction takes, and in which order the steps come."""
+"""The files that each compaction step reads, and the order of the steps."""
 
 from kvgossip.store.rocks.compaction_planner import CompactionPlanner, CompactionStep, SstFile
 

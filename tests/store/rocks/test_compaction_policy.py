@@ -1,4 +1,4 @@
-"""When a compaction is worth what it writes, and that it frees what was deleted or overwritten."""
+"""When a compaction is worthwhile, and that it frees deleted and overwritten data."""
 
 import dataclasses
 import os
@@ -35,7 +35,7 @@ VALUE_BYTES = 50_000
 ROWS = 400  # 20 MB
 
 
-# -- when one is due
+# -- scheduling
 
 
 def new_policy() -> CompactionPolicy:
@@ -53,7 +53,6 @@ def is_due(
 
 
 def is_due_after_quiet(policy: CompactionPolicy, now_s: float, *, data: int = 1_000 * MB) -> bool:
-    """Whether a compaction is due after some quiet."""
     is_due(policy, now_s, data=data)
     return is_due(policy, now_s + QUIET_S, data=data)
 
@@ -130,7 +129,7 @@ def test_rejected_batch_adds_no_garbage() -> None:
     assert policy.next_record(5 * MB) is not None, "the record was not written"
 
 
-# -- what is replaced
+# -- estimating garbage
 
 
 DIGESTS = Random(1)
@@ -142,7 +141,7 @@ def replaced(number: int) -> RowChange:
 
 
 def sizes(keys: Sequence[Key]) -> list[bytes | None]:
-    """Each eighth value is large."""
+    """Every eighth value is large."""
     return [bytes(8_000 if int(key[1:]) % 8 == 0 else 10) for key in keys]
 
 
@@ -294,7 +293,7 @@ def test_compaction_of_a_corrupt_block_always_fails_and_suggests_repair(tmp_path
     for _ in range(2):
         with pytest.raises(StoreError, match="kvgossip repair"):
             store.compact()
-    for _ in range(20):  # RocksDB's own compactions may meet the block again; each write opens it anew
+    for _ in range(20):  # automatic compactions may hit the block again; each write reopens
         with suppress(CommitRefusedError):
             put(store, a=b"2")
             break

@@ -1,4 +1,4 @@
-"""What a ``RocksStore`` says of a directory that it cannot use, and what it lets go of."""
+"""Which directories a ``RocksStore`` accepts, and that it releases them on close."""
 
 import subprocess
 import sys

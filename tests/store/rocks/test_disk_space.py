@@ -1,4 +1,4 @@
-"""What is still written to a disk that is nearly full."""
+"""The writes that a nearly full disk still accepts."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -67,7 +67,7 @@ def test_nothing_is_written_below_the_reserve(store: RocksStore, disk: Disk) -> 
 def test_only_deletes_are_accepted_for_a_while_after_a_batch_did_not_fit(
     store: RocksStore, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else each further large batch would be refused, with the deletes in it."""
+    """Otherwise every further large batch would be rejected, along with its deletes."""
     clock = Clock()
     monkeypatch.setattr(disk_space.time, "monotonic", lambda: clock.now_s)
     disk.free_bytes = VALUES_BYTES_MIN + (1 << 20)

@@ -1,4 +1,4 @@
-"""What a ``RocksStore`` makes of a disk that is full, slow or broken."""
+"""How a ``RocksStore`` handles a full, slow or failing disk."""
 
 import errno
 import os

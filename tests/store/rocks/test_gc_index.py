@@ -1,4 +1,4 @@
-"""The note of where the dues begin never hides one."""
+"""The lower bounds of the GC index never cause a scan to miss a deadline."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Damage that RocksDB would overlook: heads of records are put right, and what stays damaged is told."""
+"""Corrupt record headers that RocksDB would overlook are either repaired or reported as data loss."""
 
 from pathlib import Path
 from random import Random
@@ -36,7 +36,7 @@ def test_zeros_in_the_middle_of_the_wal_are_reported_as_data_loss(
 
 
 def test_a_long_log_without_damage_is_no_loss(tmp_path: Path) -> None:
-    """Blocks end in fewer bytes than a header: these zeros are none."""
+    """The zero padding at the end of a block must not be mistaken for a header."""
     store = RocksStore(tmp_path / "live", SEED)
     rng = Random(1)
     for i in range(300):
@@ -74,7 +74,7 @@ def test_bit_flip_in_type_or_length_that_would_hide_a_record_is_repaired(
 def test_recycled_record_type_with_a_corrupt_payload_is_reported_as_data_loss(
     crash_image: tuple[Path, list[int]],
 ) -> None:
-    """RocksDB alone would drop the rest of the log without a word, or never return."""
+    """RocksDB alone would silently drop the rest of the WAL, or hang."""
     image, ends = crash_image
 
     def damage(log: bytearray) -> None:

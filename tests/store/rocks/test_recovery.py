@@ -1,4 +1,4 @@
-"""What a ``RocksStore`` finds after a power loss or bit rot: every earlier batch, or a loud word."""
+"""After a power loss or bit rot, a ``RocksStore`` has every earlier batch or reports the loss."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -29,7 +29,7 @@ MANY = 1 << 30
 
 @pytest.fixture
 def scratch(tmp_path: Path) -> Iterator[Path]:
-    """A directory in memory where there is one: hundreds of openings wait for the disk otherwise."""
+    """A directory on tmpfs if available, because these tests open the database hundreds of times."""
     memory = Path("/dev/shm")
     with TemporaryDirectory(dir=memory if memory.is_dir() else tmp_path) as directory:
         yield Path(directory)
@@ -38,7 +38,7 @@ def scratch(tmp_path: Path) -> Iterator[Path]:
 def test_wal_truncated_at_any_byte_keeps_every_earlier_batch(
     crash_image: tuple[Path, list[int]], scratch: Path
 ) -> None:
-    """Of the last three records."""
+    """The truncation point ranges over the last three records."""
     image, ends = crash_image
     assert all(100 < ends[n] - ends[n - 1] < 500 for n in (2, 3, 4))
     for length in range(ends[1], ends[4] + 1):

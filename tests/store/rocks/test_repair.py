@@ -1,4 +1,4 @@
-"""A flipped bit costs the rows of its block, which are named; all others are there after a repair."""
+"""A flipped bit loses only the rows of its block. A repair lists those and keeps all others."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -38,7 +38,7 @@ def fill(path: Path) -> None:
 
 
 def flip_bit(path: Path, family: Family, at: float) -> None:
-    """In the one table file of a family, ``at`` of its length from the start."""
+    """Flip a bit in the family's only SST file, at the fraction ``at`` of its length."""
     store = RocksStore(path, SEED)
     store._database._families[family].flush(True)
     files = store._database._families[family].live_files()
@@ -151,7 +151,7 @@ def test_corrupt_current_or_manifest_sets_all_files_aside(tmp_path: Path, name: 
 
 
 def test_corrupt_manifest_header_is_rejected_and_then_repaired(tmp_path: Path) -> None:
-    """With this type RocksDB would never return from its look at the file."""
+    """RocksDB would hang on this record type."""
     fill(tmp_path)
     (file,) = tmp_path.glob("MANIFEST-*")
     intact = file.read_bytes()
@@ -188,7 +188,7 @@ def check_is_empty(path: Path) -> None:
 
 @pytest.mark.parametrize("family", [Family.ENTRIES, Family.HASHES])
 def test_file_that_cannot_be_opened_is_skipped(tmp_path: Path, family: Family) -> None:
-    """A bit at the end of a file is one of its index or footer."""
+    """The end of an SST file holds its index and footer."""
     fill(tmp_path)
     flip_bit(tmp_path, family, 0.995)
     with pytest.raises(DamagedError, match="kvgossip repair --data-dir"):
@@ -239,7 +239,7 @@ def test_directory_without_a_database_is_rejected(tmp_path: Path) -> None:
 
 
 def test_corruption_in_the_gc_index_loses_nothing(tmp_path: Path) -> None:
-    """They lie beside the records of the node, and are computed from the rows."""
+    """The index shares a column family with the node's metadata, but is derived from the rows."""
     store = RocksStore(tmp_path, SEED)
     batch = Batch(meta={"clock": b"the clock"})
     for number in range(5_000):

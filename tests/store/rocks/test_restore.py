@@ -1,4 +1,4 @@
-"""A directory from a backup: whole, or as it was before."""
+"""A restore either completes or leaves the directory unchanged."""
 
 import io
 import shutil

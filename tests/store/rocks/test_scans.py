@@ -1,4 +1,4 @@
-"""A scan ends at its bounds, and does not step over all rows that were deleted behind them."""
+"""A scan stops at its bounds, without stepping over the deleted rows beyond them."""
 
 import pytest
 from rocksdict import ReadOptions

@@ -1,4 +1,4 @@
-"""A snapshot shows one moment, whatever is written while it is read."""
+"""A snapshot is a consistent point-in-time view, regardless of concurrent writes."""
 
 from pathlib import Path
 from random import Random

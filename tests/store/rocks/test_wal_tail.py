@@ -1,4 +1,4 @@
-"""A power loss that took no acknowledged batch is silent, and whatever took one is told."""
+"""A power loss is reported if and only if an acknowledged batch was lost."""
 
 import os
 from collections.abc import Callable
@@ -18,7 +18,7 @@ CrashImage = tuple[Path, list[int]]
 
 
 def check_silent(image: Path, batch_count: int) -> None:
-    """Nothing is told, and the next batch is kept."""
+    """Assert that no loss is reported, and that the next batch is durable."""
     store = RocksStore(image, SEED)
     assert store.data_loss_reason is None
     check_has_batches(store, batch_count)
@@ -90,7 +90,7 @@ def test_a_torn_record_is_no_loss_unless_it_was_synced(
 def test_torn_record_followed_by_another_is_data_loss(
     crash_image: CrashImage, tear: Callable[[bytearray], None]
 ) -> None:
-    """Whatever the note says."""
+    """This holds even without the sync marker."""
     image, ends = crash_image
 
     def tear_second(log: bytearray) -> None:
@@ -136,7 +136,7 @@ def test_a_record_of_many_blocks_may_lack_any_of_its_pages(tmp_path: Path) -> No
 
 @pytest.mark.long
 def test_sync_marker_follows_wal_rotation(tmp_path: Path) -> None:
-    """RocksDB begins a new one from time to time. A damaged last record is told in each."""
+    """A corrupt last record is reported in each new WAL file."""
     store = RocksStore(tmp_path / "live", SEED)
     names = set()
     for number in range(4):

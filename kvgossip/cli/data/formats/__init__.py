@@ -1,1 +1,1 @@
-"""Files of other stores and tools, which ``kvgossip import`` reads."""
+"""Parsers for the third-party file formats of ``kvgossip import``. Start with ``detect.py``."""

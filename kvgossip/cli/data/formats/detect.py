@@ -1,4 +1,4 @@
-"""What a file is that somebody wants to import: lines of our own, or what another program wrote."""
+"""Detects the format of an import file: native JSON lines, or the output of another tool."""
 
 import json
 import re
@@ -11,11 +11,11 @@ from kvgossip.cli.data.formats.parsed import ImportFormatError, ParsedFile
 from kvgossip.cli.files.text_lines import read_first_two_lines, read_text
 
 _NATIVE_FIELDS = {"op", "key", "session", "problem"}
-"""A line of our own has one of them."""
+"""Every native line has at least one of these fields."""
 _NATIVE_PREFIXES = tuple(f'{{"{name}"'.encode() for name in _NATIVE_FIELDS)
-"""How such a line begins that is not whole."""
+"""Prefixes that identify a native line even if it is truncated."""
 _SESSION = re.compile(r"new|[\w=.-]{16,}")
-"""The token that is all of an empty listing within a session."""
+"""Matches a session token, which is the only content of an empty listing made in a session."""
 _SECTION = re.compile(rb"\[+[A-Za-z][^\[\],]*\]+[ \t]*(?:[#;].*)?")
 _FIRST_LINE = re.compile(r"(?:^|(?<=\r))[^\S\r\n]*+([^\s#][^\r\n]*)", re.MULTILINE)
 _YAML = re.compile(r"---|%YAML|%TAG|\{|[\"']?[\w./-]+[\"']?[ \t]*:(?:[ \t]|\Z)")
@@ -33,10 +33,10 @@ _SUPPORTED_FORMATS = (
 
 
 def parse_foreign_format(file: IO[bytes], name: str, options: ConflictOptions | None) -> ParsedFile | None:
-    """What another program wrote; None if these are lines of our own, or nothing at all.
+    """Parse a third-party file. Return None if the file is native or empty.
 
-    Without ``options`` only the format is of interest, and YAML is not parsed.
-    Raises ``UnreadableError``, or ``CommandError`` if the file is no text.
+    If ``options`` is None, the caller needs only the name of the format, and YAML is not parsed. Raises
+    ``ImportFormatError``, or ``CommandError`` if the file is not text.
     """
     start, second = read_first_two_lines(file, name)
     if not start or _is_native(start, second):
@@ -66,7 +66,7 @@ def parse_foreign_format(file: IO[bytes], name: str, options: ConflictOptions | 
 
 
 def _is_native(line: bytes, second: bytes) -> bool:
-    """Judge by the first two lines. A single object may be flat JSON with a field such as ``key``."""
+    """Decide from the first two lines. A single object may be flat JSON with a field named ``key``."""
     if not line.startswith(b"{"):
         return False
     try:

@@ -55,7 +55,7 @@ _ESCAPED_CHARS = dict(zip('abfnrtv\\"$', '\a\b\f\n\r\t\v\\"$', strict=True))
 
 
 def is_env_file(text: str, first_line: str) -> bool:
-    """Judge by the first line that is no comment. A list of plain words is not taken for bare names."""
+    """Decide from the first non-comment line. A list of ordinary words is not an env file."""
     if _ASSIGNMENT.match(first_line):
         return True
     bare = _BARE_NAME.fullmatch(first_line)
@@ -65,7 +65,7 @@ def is_env_file(text: str, first_line: str) -> bool:
 
 
 def read_env_file(text: str) -> ParsedFile:
-    """Of several values of a name, the last one counts. Raises ``UnreadableError``."""
+    """Parse the file. The last value of a repeated name wins. Raises ``ImportFormatError``."""
     keys: dict[str, ParsedKey] = {}
     repeated: list[str] = []
     inherited: list[str] = []
@@ -109,7 +109,7 @@ def read_env_file(text: str) -> ParsedFile:
 
 
 def _statements(text: str) -> Iterator[tuple[str, re.Match[str]]]:
-    """Each statement with its place. Raises ``UnreadableError`` if one is nested below a ``NAME:``."""
+    """Yield each statement with its location. Raises ``ImportFormatError`` for nested YAML."""
     line_number = 1
     previous: re.Match[str] | None = None
     for statement in _STATEMENT.finditer(text.replace("\r\n", "\n")):
@@ -125,7 +125,7 @@ def _statements(text: str) -> Iterator[tuple[str, re.Match[str]]]:
 
 
 def _is_nested(statement: re.Match[str], previous: re.Match[str]) -> bool:
-    """Whether YAML would take a statement for a part of the value of the one before it."""
+    """Return whether YAML would read ``statement`` as part of the previous statement's value."""
     if previous["separator"] != ":" or previous["plain"] is None:
         return False
     opens_block = previous["plain"][:1] in ("", *"#|>&![{")

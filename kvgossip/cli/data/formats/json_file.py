@@ -1,10 +1,10 @@
-"""JSON of one document: exports of Consul and etcd, what our own commands and nodes print, and flat JSON.
+"""Parses JSON documents: Consul and etcd exports, kvgossip's own output, and flat JSON.
 
-The fields tell one from the other. That matters, because a value is base64 in some of them and text in
-others.
+The formats are distinguished by their fields. Detection matters because some encode values in base64 and
+others as text.
 
-Sources: the command ``consul kv export`` and the answer of Consul to ``GET /v1/kv/?recurse``; the answer of
-etcd to a range request (``api/etcdserverpb/rpc.proto``), as ``etcdctl get -w json`` prints it.
+Sources: the command ``consul kv export`` and Consul's response to ``GET /v1/kv/?recurse``; etcd's response to
+a range request (``api/etcdserverpb/rpc.proto``), as printed by ``etcdctl get -w json``.
 """
 
 import json
@@ -36,7 +36,7 @@ _BLANK = re.compile(r"[ \t\n\r]*")
 
 
 def read_json(text: str, options: ConflictOptions) -> ParsedFile:
-    """Raises ``UnreadableError``."""
+    """Detect the format of a JSON document and parse it. Raises ``ImportFormatError``."""
     try:
         document, *extra_documents = _documents(text)
     except json.JSONDecodeError as error:
@@ -66,12 +66,12 @@ def read_json(text: str, options: ConflictOptions) -> ParsedFile:
 
 
 def is_record(fields: dict[str, Any]) -> bool:
-    """Whether an object describes one key, as our own lines do, and is not flat JSON with a field ``key``."""
+    """Return whether an object describes one key, as opposed to flat JSON with a ``key`` field."""
     if "key" not in fields:
         return False
     if fields.get("op") in _OPERATIONS or fields.keys() & {"value_base64", "siblings"}:
         return True
-    if fields.keys() >= {"etag", "stamp"} or fields.keys() == {"key", "flags", "value"}:  # that is Consul's
+    if fields.keys() >= {"etag", "stamp"} or fields.keys() == {"key", "flags", "value"}:  # or Consul
         return True
     has_value = bool(fields.keys() & {"value", "values"}) or fields.keys() >= {"kind", "member"}
     is_response = isinstance(fields.get("status"), int) and ("line" in fields or fields["status"] == 404)
@@ -79,7 +79,7 @@ def is_record(fields: dict[str, Any]) -> bool:
 
 
 def _documents(text: str) -> Sequence[Any]:
-    """One document, or several resources of Kubernetes: kubectl create writes one after the other.
+    """Decode one document, or the concatenated resources that ``kubectl create`` prints.
 
     Raises ``JSONDecodeError``.
     """
@@ -95,7 +95,7 @@ def _documents(text: str) -> Sequence[Any]:
 
 
 def _are_objects(items: object, fields: Set[str]) -> bool:
-    """True if this is a list of nothing but objects that have these fields."""
+    """Return whether ``items`` is a list of objects that all have ``fields``."""
     return isinstance(items, list) and all(isinstance(item, dict) and fields <= item.keys() for item in items)
 
 
@@ -137,11 +137,11 @@ def _read_page(page: Fields) -> ParsedFile:
 
 
 def _read_native(item: dict[str, Any]) -> ParsedKey:
-    """A key as ``kvgossip get -o json`` or a listing shows it."""
+    """Parse a key in the format of ``kvgossip get -o json`` or of a listing."""
     location = key_location(str(item["key"]))
     if not isinstance(item["key"], str):
         return ParsedKey(location, {}, "its name is not a string")
-    if isinstance(item.get("siblings"), list) and "values" not in item:  # of get --mv, with texts
+    if isinstance(item.get("siblings"), list) and "values" not in item:  # get --mv: values are text
         item = {name: field for name, field in item.items() if name != "siblings"} | {
             "values": item["siblings"]
         }
@@ -176,7 +176,7 @@ def _read_flat(document: Fields) -> ParsedFile:
 
 
 def _read_scalar(key: str, value: object) -> ParsedKey:
-    """Numbers stay as they are written."""
+    """Parse one value of flat JSON. Numbers keep their original spelling."""
     match value:
         case str():
             return key_from_value(key, value)

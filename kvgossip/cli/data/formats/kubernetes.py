@@ -1,9 +1,9 @@
-"""ConfigMaps and Secrets of Kubernetes, from JSON or YAML.
+"""Extracts keys from Kubernetes ConfigMaps and Secrets, in JSON or YAML.
 
-A single one gives its keys as they are. Of several, and in a list, the keys of each begin with its name and a
-slash. Resources of other kinds are skipped with a notice.
+The keys of a single resource keep their names. With several resources or a list, each key is prefixed with
+its resource's name and a slash. Other kinds of resources are skipped with a notice.
 
-Source: the API reference of Kubernetes, ConfigMap v1, Secret v1.
+Source: the Kubernetes API reference, ConfigMap v1 and Secret v1.
 """
 
 from collections import Counter
@@ -30,7 +30,7 @@ _OTHER_FIELDS = ("apiVersion", "immutable", "kind", "metadata", "type")
 
 
 class ConflictOptions(NamedTuple):
-    """What to do about resources that would give one key different values. By default that is an error."""
+    """How to handle resources that give one key different values. The default is an error."""
 
     qualify: bool = False
     """Name every key ``NAMESPACE/KIND/NAME/KEY``."""
@@ -44,7 +44,7 @@ class _Resource(NamedTuple):
     """Its position among the resources of the file, from 1."""
 
     def metadata(self, name: str) -> str:
-        """Empty if it is missing, or too long to be part of a key."""
+        """Return a metadata field, or an empty string if it is missing or too long for a key."""
         metadata = self.fields.get("metadata")
         value = metadata.get(name) if isinstance(metadata, dict) else None
         text = str(value) if isinstance(value, str | int | float) else ""
@@ -64,7 +64,7 @@ def is_resource(document: object) -> bool:
 
 
 def read_resources(documents: Sequence[object], options: ConflictOptions) -> ParsedFile:
-    """The keys of all ConfigMaps and Secrets in the documents of one file. Raises ``UnreadableError``."""
+    """Collect the keys of all ConfigMaps and Secrets in one file. Raises ``ImportFormatError``."""
     flat = [item for document in documents for item in _flatten(document, "")]
     resources = [_Resource(kind, fields, number) for number, (kind, fields) in enumerate(flat, start=1)]
     importable = [resource for resource in resources if resource.kind in _DATA_FIELDS]
@@ -135,7 +135,7 @@ def _prefix(resource: _Resource, options: ConflictOptions, *, is_single: bool) -
 def _merge(
     resources: Sequence[_Resource], prefixes: Sequence[str], options: ConflictOptions
 ) -> tuple[list[ParsedKey], list[str]]:
-    """Each key once, and the names of those whose value a later resource has replaced."""
+    """Return the distinct keys, and the names of those that a later resource overrode."""
     merged: dict[str, tuple[ParsedKey, _Resource]] = {}
     overridden: list[str] = []
     for resource, prefix in zip(resources, prefixes, strict=True):
@@ -181,7 +181,7 @@ def _read_key(key: str, value: object, *, is_base64: bool) -> ParsedKey:
 
 
 def _data(resource: _Resource) -> list[Fields]:
-    """The entries in base64, and those with text."""
+    """Return the resource's base64 entries and its text entries."""
     sections = []
     for name in _DATA_FIELDS[resource.kind]:
         entries = resource.fields.get(name) or Fields([])

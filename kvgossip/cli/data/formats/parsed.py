@@ -1,4 +1,4 @@
-"""What a file of another program holds: keys with their values, in the fields of our own lines."""
+"""The common result types of the import parsers. Keys use the fields of a native export line."""
 
 from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,50 +14,50 @@ NOTICE_NAMES_MAX = 10
 
 
 class ParsedKey(NamedTuple):
-    """One key, or what is wrong with it."""
+    """One parsed key, or the problem that makes it invalid."""
 
     location: str
-    """Where a person finds it in the file."""
+    """Where the key is in the file, for error messages."""
     fields: Mapping[str, Any]
-    """Those of a line of an export. Empty if there is a problem."""
+    """The fields of an export line. Empty if ``problem`` is set."""
     problem: str = ""
 
 
 class ParsedFile(NamedTuple):
-    """What a file was taken for, and its keys."""
+    """The detected format of a file, and its keys."""
 
     format_name: str
-    """Such as "an export of Consul"."""
+    """A description such as "a Consul export"."""
     keys: Iterable[ParsedKey]
     notices: Sequence[str] = ()
-    """What the file has that is not stored, or not as its author may expect. One line each."""
+    """One-line warnings about content that is dropped or stored in an unexpected way."""
 
 
 class Fields(dict[str, Any]):
-    """A JSON object or a YAML mapping. Of several values for one name it keeps the last."""
+    """A JSON object or YAML mapping. The last value of a repeated name wins."""
 
     __slots__ = ("repeated",)
 
     def __init__(self, pairs: Sequence[tuple[str, Any]]) -> None:
         super().__init__(pairs)
         self.repeated: Sequence[str] = ()
-        """The names that lost a value to a later one."""
+        """The names for which a later value replaced a different one."""
         if len(self) < len(pairs):
             self.repeated = list(dict.fromkeys(name for name, value in pairs if value != self[name]))
 
 
 class Unsupported(NamedTuple):
-    """Stands for a value that cannot be stored. It is an error only in a part that is imported."""
+    """A placeholder for a value that cannot be stored. It is an error only if it is imported."""
 
     problem: str
 
 
 class ImportFormatError(Exception):
-    """The file cannot be imported as it is. The message goes on after the name of the file."""
+    """The file cannot be imported. The message completes a sentence that starts with the file name."""
 
 
 def key_from_value(key: str, value: bytes | str, location: str = "") -> ParsedKey:
-    """A key whose file tells no type. The end of its name does, or the value itself."""
+    """Build a key, inferring its content type from its extension or from the value."""
     location = location or key_location(key)
     try:
         key.encode()
@@ -70,7 +70,7 @@ def key_from_value(key: str, value: bytes | str, location: str = "") -> ParsedKe
 
 
 def key_from_base64(key: str, value: object) -> ParsedKey:
-    """The same for a value in base64. None is an empty one."""
+    """Like ``key_from_value``, for a base64-encoded value. None means an empty value."""
     try:
         return key_from_value(key, b64decode(value or "", validate=True))  # type: ignore[arg-type]
     except (TypeError, ValueError):
@@ -78,7 +78,7 @@ def key_from_base64(key: str, value: object) -> ParsedKey:
 
 
 def notice(message: str, names: Iterable[str]) -> list[str]:
-    """A line that says ``what`` of the first few of ``names``; no line if there are none."""
+    """Return one line with ``message`` and the first few ``names``, or none if there are no names."""
     distinct = list(dict.fromkeys(names))
     listed = ", ".join(escape_fully(name[:200]) for name in distinct[:NOTICE_NAMES_MAX])
     more = f" and {len(distinct) - NOTICE_NAMES_MAX:,} more" if len(distinct) > NOTICE_NAMES_MAX else ""

@@ -20,14 +20,14 @@ from kvgossip.cli.data.formats.parsed import Fields, ImportFormatError, Unsuppor
 DEPTH_MAX = 200
 ALIASED_NODES_MAX = 200_000
 ALIASED_CHARS_MAX = 32 << 20
-"""What all aliases of a file together may expand to."""
+"""The limit on the total expanded size of all aliases in a file."""
 
 _STANDARD_TAG = "tag:yaml.org,2002:"
 _LITERAL_TAGS = {None, "!", *(_STANDARD_TAG + name for name in ("str", "int", "float", "bool", "timestamp"))}
 
 
 def read_yaml(text: str) -> list[object]:
-    """The documents that are not empty. Raises ``UnreadableError``."""
+    """Return the non-empty documents. Raises ``ImportFormatError``."""
     try:
         try:
             return _read(text, getattr(yaml, "CBaseLoader", _LenientLoader))
@@ -46,7 +46,7 @@ def read_yaml(text: str) -> list[object]:
 
 
 class _LenientLoader(yaml.BaseLoader):
-    """The pure Python parser. It accepts control characters, such as the colour codes of a banner."""
+    """The pure Python parser. It accepts control characters, such as the color codes of a banner."""
 
     NON_PRINTABLE = re.compile("\0")  # type: ignore[misc]
 

@@ -1,7 +1,7 @@
-"""A connection to a Redis server through redis-py, with errors that end a command.
+"""A redis-py connection whose errors are translated to ``CommandError``.
 
 This is the only module that imports redis-py, which is an optional dependency. It uses RESP2 and raw replies,
-so every server version answers in the same form.
+so every server version responds in the same format.
 """
 
 import re
@@ -80,7 +80,7 @@ class RedisConnection:
 
         ``optional`` names a command that the caller can do without.
         """
-        if not self._is_open and self._url.database:  # after the survey, since a cluster rejects SELECT
+        if not self._is_open and self._url.database:  # deferred, because a Redis Cluster rejects SELECT
             select = ("SELECT", self._url.database)
             self._classify(select, self._exchange([select])[0], optional)
         self._is_open = True
@@ -158,7 +158,7 @@ class RedisConnection:
         return CommandError(f"{self._url} does not speak the Redis protocol; check the host and the port")
 
     def _reason(self, error: object) -> str:
-        """The text of an error. A server that does not know AUTH repeats its arguments, so they are cut."""
+        """Return the error text without the password, which a server that lacks AUTH echoes."""
         text = str(error).partition(", with args")[0]
         if self._url.password:
             text = text.replace(self._url.password.decode(errors="replace"), "***")
@@ -166,6 +166,6 @@ class RedisConnection:
 
 
 def count_keys(url: RedisUrl, timeout_s: float) -> DatabaseSizes:
-    """``RedisConnection.survey`` on a connection of its own, which can have a shorter timeout."""
+    """Count the keys on a separate connection, which can have a shorter timeout."""
     with closing(RedisConnection(url, timeout_s)) as connection:
         return connection.count_keys()

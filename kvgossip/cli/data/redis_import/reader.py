@@ -25,7 +25,7 @@ from kvgossip.service.keyspace.binary_names import escape_name
 SCAN_COUNT = 1_000
 """The most keys or elements that one SCAN, HSCAN or SSCAN asks for."""
 ELEMENT_OVERHEAD_BYTES = 256
-"""Roughly what an element takes in this process, apart from its name and value."""
+"""The approximate memory overhead of an element in this process, beyond its name and value."""
 UNKNOWN_ELEMENT_BYTES = 64 << 10
 """The assumed size of an element on a server that does not allow MEMORY USAGE."""
 ATTEMPTS_MAX = 3
@@ -106,7 +106,10 @@ class _Reply:
 
 
 class Reader:
-    """``now_ms`` is the clock of the node, from which TTLs count. ``prefix`` is put before each name."""
+    """Iterates over a Redis database, prepending ``prefix`` to each key.
+
+    ``now_ms`` is the node's clock, from which TTLs are counted.
+    """
 
     def __init__(self, connection: RedisConnection, prefix: bytes, now_ms: Callable[[], int]) -> None:
         self._connection = connection
@@ -115,7 +118,7 @@ class Reader:
         self._has_field_ttls = True
 
     def __iter__(self) -> Iterator[ReadResult]:
-        """Raises ``CommandError``."""
+        """Yield a result for each page, skipped item or vanished key. Raises ``CommandError``."""
         cursor = b"0"
         while True:
             ((cursor, names),) = self._connection.run([("SCAN", cursor, "COUNT", SCAN_COUNT)])
@@ -127,7 +130,7 @@ class Reader:
                 return
 
     def _read_keys(self, names: Sequence[bytes]) -> Generator[ReadResult, None, list[bytes]]:
-        """Returns the names that have to be examined again."""
+        """Read the named keys, and return the names of those that changed and must be retried."""
         sources, changed = [], []
         for name, type_name in zip(names, self._connection.run([("TYPE", n) for n in names]), strict=True):
             identified = self._identify(name, type_name)
@@ -278,7 +281,7 @@ def _expiry(now_ms: int, ttl_ms: int | Rejected) -> int:
 
 
 def _in_groups(sources: Iterable[_Source]) -> Iterator[list[_Source]]:
-    """As many keys at a time as have first pages of about ``BYTES_AT_ONCE`` together."""
+    """Group keys so that the first pages of each group total about ``BATCH_BYTES_MAX``."""
     group: list[_Source] = []
     size = 0
     for source in sources:

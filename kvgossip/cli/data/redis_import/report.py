@@ -1,4 +1,4 @@
-"""What an import from Redis has copied and skipped. Its size does not depend on the number of keys."""
+"""Counts what a Redis import copied and skipped, in memory independent of the number of keys."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ _NOUNS = {Kind.KV: ("string", "strings"), Kind.MAP: ("hash", "hashes"), Kind.SET
 
 
 class KeyOutcome(Enum):
-    """What became of a key. Later members outrank earlier ones if its pages differ."""
+    """The outcome for a key. If its pages have different outcomes, the one defined last applies."""
 
     UNCHANGED = auto()
     COPIED = auto()

@@ -24,7 +24,10 @@ EXPIRY_TOLERANCE_MS = 2_000
 
 
 class Writer:
-    """With ``preview``, it only lists the keys that would change. All methods raise ``CommandError``."""
+    """Buffers pages and writes them, or with ``preview`` only lists the keys that would change.
+
+    All methods raise ``CommandError``.
+    """
 
     def __init__(self, nodes: Nodes, report: ImportReport, preview: Listing | None) -> None:
         self._nodes = nodes
@@ -55,7 +58,7 @@ class Writer:
             self._count(page, changed if written.rows else KeyOutcome.UNCHANGED)
 
     def _write(self, pages: Sequence[KeyPage]) -> dict[Key, str]:
-        """Returns what became of the keys that the node rejected."""
+        """Write the pages, and return an explanation for each key that the node rejected."""
         client = Client(self._nodes)
         failed = write_changes(client, [KeyChange(page.key, list(_operations(page))) for page in pages])
         return write_changes(client, self._find_stale_ttls(pages)) | failed
@@ -101,7 +104,10 @@ def _differing_rows(page: KeyPage, current: Iterator[CurrentValues]) -> list[tup
 
 
 def _is_stored(value: Value, collection_expires_ms: int, current: CurrentValues) -> bool:
-    """A read of an element shows its own expiry time or that of its collection, whichever is earlier."""
+    """Return whether the node already stores ``value``.
+
+    A read of an element reports the earlier of its own expiry time and its collection's.
+    """
     expires_ms = min(filter(None, (value.expires_ms, collection_expires_ms)), default=0)
     return any(
         (stored.body, stored.content_type) == (value.body, value.content_type)
