@@ -76,7 +76,7 @@ _EXPORTS = {
 }
 """Maps each public name to its module. Modules are imported lazily, so that commands start quickly."""
 
-__all__ = ["__version__", *(name for name in _HOMES if name not in ("Node", "Counter", "Set"))]
+__all__ = ["__version__", *(name for name in _EXPORTS if name not in ("Node", "Counter", "Set"))]
 """``import *`` omits ``Node``, which may not be installed, and names that would shadow ``collections``."""
 
 

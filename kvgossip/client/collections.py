@@ -218,7 +218,7 @@ class Named(Mapping[str, CollectionT]):
         """Replace the contents of a collection."""
         target = self[name]
         # ``kv.sets[name] |= other`` ends by assigning the collection to its own name.
-        if isinstance(elements, type(target)) and (elements._do, elements.name) == (self._execute, name):
+        if isinstance(elements, type(target)) and (elements._execute, elements.name) == (self._execute, name):
             return
         target.replace(elements)
 
