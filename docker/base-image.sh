@@ -9,10 +9,10 @@ set -euo pipefail
 SUITE=trixie
 PACKAGES=python3,python3-venv
 
-say() { echo "base-image: $*" >&2; }
-fail() { say "$*"; exit 1; }
+log() { echo "base-image: $*" >&2; }
+fail() { log "$*"; exit 1; }
 
-find_mirror() { # the first archive of Debian itself among those of this machine's apt
+find_mirror() { # Print the first Debian archive in this host's apt sources.
     if [ -n "${DEBIAN_MIRROR:-}" ]; then
         echo "$DEBIAN_MIRROR"
         return
@@ -21,7 +21,7 @@ find_mirror() { # the first archive of Debian itself among those of this machine
         awk '$1 == "Debian" && $2 == "main" && $3 !~ /security/ { print $3; exit }'
 }
 
-slim() { # what a container never reads
+slim() { # Remove documentation, caches and logs, which a container does not need.
     local root=$1
     rm -rf "$root"/usr/share/{doc,man,info,locale,lintian,bug,i18n}
     rm -rf "$root"/var/lib/apt/lists/* "$root"/var/cache/{apt,debconf}/* "$root"/var/log/* "$root"/tmp/*
@@ -34,7 +34,7 @@ case $(uname -m) in
 esac
 image=kvgossip-base:$SUITE-$arch-$(sha256sum "$0" | cut -c1-12)
 if docker image inspect "$image" >/dev/null 2>&1; then
-    say "$image already exists"
+    log "$image already exists"
     echo "$image"
     exit
 fi
@@ -46,7 +46,7 @@ mirror=$(find_mirror)
 
 work=$(mktemp -d "${TMPDIR:-/var/tmp}/kvgossip-base-XXXXXX")
 trap 'rm -rf --one-file-system "$work"' EXIT
-say "building $image, which takes about a minute"
+log "building $image, which takes about a minute"
 debootstrap --variant=minbase --arch="$arch" --include="$PACKAGES" "$SUITE" "$work/root" "$mirror" \
     >"$work/log" 2>&1 || { tail -n 20 "$work/log" >&2; fail "debootstrap failed"; }
 slim "$work/root"

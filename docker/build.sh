@@ -13,16 +13,16 @@ arguments=(--build-arg "VERSION=$(sed -n 's/^__version__ = "\(.*\)"/\1/p' kvgoss
     --build-arg "REVISION=$(git rev-parse HEAD 2>/dev/null || echo unknown)"
     --build-arg "CREATED=$(date -u +%Y-%m-%dT%H:%M:%SZ)")
 
-fetch_wheels() { # for the Python of the base image, once for each pyproject.toml
-    local mark sum
-    mark=docker/wheels/.of
+fetch_wheels() { # Download wheels for the base image's Python, unless the requirements are unchanged.
+    local checksum_file sum
+    checksum_file=docker/wheels/.of
     sum=$(sha256sum pyproject.toml docker/build.sh | sha256sum)
-    [ "$(cat "$mark" 2>/dev/null)" = "$sum" ] && return
+    [ "$(cat "$checksum_file" 2>/dev/null)" = "$sum" ] && return
     rm -f docker/wheels/*.whl
     ${PIP:-python3 -m pip} download -qq --disable-pip-version-check --dest docker/wheels \
         --only-binary :all: --python-version 3.13 --implementation cp --abi cp313 --abi abi3 --abi none \
         $(platforms) --requirement <(requirements) >&2
-    echo "$sum" >"$mark"
+    echo "$sum" >"$checksum_file"
 }
 
 requirements() {

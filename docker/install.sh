@@ -1,5 +1,5 @@
 #!/bin/sh
-# Inside the build of the image: fill the virtual environment, and leave out what no node reads.
+# Runs during the image build: installs packages into the virtual environment, and removes files that a node does not need.
 set -eu
 
 bin=/opt/kvgossip/bin
@@ -9,7 +9,7 @@ if ls /wheels/*.whl >/dev/null 2>&1; then
 fi
 
 case $1 in
-    dependencies) # before the sources are copied: this layer stays while pyproject.toml does
+    dependencies) # Runs before the sources are copied, so Docker caches this layer until pyproject.toml changes.
         "$bin/python" - >/tmp/requirements <<'PYTHON'
 import tomllib
 
@@ -22,7 +22,7 @@ PYTHON
         "$bin/pip" install --quiet --no-deps .
         # rich needs the last three only to render source code and Markdown, which kvgossip never does.
         "$bin/pip" uninstall --quiet --yes setuptools pip pygments markdown-it-py mdurl
-        # Cython's sources, type stubs and tests
+        # Remove Cython sources, type stubs and tests.
         find /opt/kvgossip \( -name '*.pyx' -o -name '*.pxd' -o -name '*.pxi' -o -name '*.c' -o -name '*.h' -o -name '*.pyi' \) -delete
         find /opt/kvgossip -type d -name tests -prune -exec rm -rf {} +
         ;;

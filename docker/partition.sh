@@ -27,17 +27,17 @@ default_project() {
     if [ -n "$(docker ps --quiet --filter label=com.docker.compose.project=kvgossip)" ]; then echo kvgossip; else echo docker; fi
 }
 
-read_cluster() { # every running container that has the peers' network in its service, with its address there
-    local id service number place name
+read_cluster() { # Find the running node containers and their addresses on the peer network.
+    local id service number pid_and_networks name
     network=$(docker network ls --quiet --no-trunc --filter "label=com.docker.compose.project=$PROJECT" \
         --filter label=com.docker.compose.network=peers)
     [ -n "$network" ] || fail "project $PROJECT has no peer network; start it, or set COMPOSE_PROJECT_NAME to another project"
-    while IFS='|' read -r id name service number place; do
+    while IFS='|' read -r id name service number pid_and_networks; do
         case $service in n[0-9]* | node) ;; *) continue ;; esac
         label[$id]=$service
         [ "$service" != node ] || label[$id]=$service.$number
-        pid[$id]=${place%% *}
-        address[$id]=$(awk -v RS=' ' -F= -v network="$network" '$1 == network { print $2 }' <<<"${place#* } ")
+        pid[$id]=${pid_and_networks%% *}
+        address[$id]=$(awk -v RS=' ' -F= -v network="$network" '$1 == network { print $2 }' <<<"${pid_and_networks#* } ")
         ids+=("$id")
         names+=("${label[$id]}")
     done < <(docker ps --quiet --no-trunc --filter "label=com.docker.compose.project=$PROJECT" |
@@ -46,7 +46,7 @@ read_cluster() { # every running container that has the peers' network in its se
     [ ${#ids[@]} -gt 0 ] || fail "project $PROJECT has no running nodes"
 }
 
-find_nodes() { # the ids that a word names, one a line
+find_nodes() { # Print the IDs of the containers that match a name, one per line.
     local word=$1 id found=
     for id in "${ids[@]}"; do
         if [ "${label[$id]}" = "$word" ] || [ "${label[$id]%.*}" = "$word" ] || [[ $id == "$word"* && ${#word} -ge 6 ]] ||
@@ -63,20 +63,20 @@ find_group() {
     for word in ${1//,/ }; do find_nodes "$word"; done
 }
 
-inside() { # run in the network namespace of a container
+in_namespace() { # Run a command in a container's network namespace.
     local id=$1
     shift
     nsenter --target "${pid[$id]}" --net "$@"
 }
 
-deafen() { # the first hears nothing from the others any more
+drop_packets() { # Make the first container drop all packets from the others.
     local id=$1 other rules
     shift
     rules=$(for other in "$@"; do
         [ -z "${address[$other]}" ] || echo "-A $CHAIN -s ${address[$other]} -j DROP"
     done)
-    inside "$id" iptables -w -C INPUT -j "$CHAIN" 2>/dev/null || inside "$id" sh -c "iptables -w -N $CHAIN && iptables -w -I INPUT -j $CHAIN"
-    inside "$id" iptables-restore -w --noflush <<<"*filter
+    in_namespace "$id" iptables -w -C INPUT -j "$CHAIN" 2>/dev/null || in_namespace "$id" sh -c "iptables -w -N $CHAIN && iptables -w -I INPUT -j $CHAIN"
+    in_namespace "$id" iptables-restore -w --noflush <<<"*filter
 $rules
 COMMIT"
 }
@@ -84,16 +84,16 @@ COMMIT"
 clear_rules() {
     local id
     for id in "${ids[@]}"; do
-        if inside "$id" iptables -w -C INPUT -j "$CHAIN" 2>/dev/null; then
-            inside "$id" sh -c "iptables -w -D INPUT -j $CHAIN && iptables -w -F $CHAIN && iptables -w -X $CHAIN"
+        if in_namespace "$id" iptables -w -C INPUT -j "$CHAIN" 2>/dev/null; then
+            in_namespace "$id" sh -c "iptables -w -D INPUT -j $CHAIN && iptables -w -F $CHAIN && iptables -w -X $CHAIN"
         fi
     done
 }
 
 cut() {
-    local way=both
+    local direction=both
     case ${1:-} in
-        --one-way) way=one; shift ;;
+        --one-way) direction=one; shift ;;
         --disconnect)
             [ $# = 2 ] || usage
             disconnect "$2"
@@ -102,7 +102,7 @@ cut() {
         -*) usage ;;
     esac
     [ $# -ge 1 ] || usage
-    [ "$way" = both ] || [ $# = 2 ] || usage
+    [ "$direction" = both ] || [ $# = 2 ] || usage
     local -a groups=()
     local -A group_of=()
     local word id members number=0
@@ -120,13 +120,13 @@ cut() {
         [ -n "${groups[1]}" ] || fail "$1 is the whole cluster; leave at least one node for the other side"
     fi
     clear_rules
-    local here there
-    for here in "${!groups[@]}"; do
-        for there in "${!groups[@]}"; do
-            [ "$here" != "$there" ] || continue
-            [ "$way" = both ] || [ "$here" = 1 ] || continue
-            # shellcheck disable=SC2086  # ids, one a word
-            for id in ${groups[$here]}; do deafen "$id" ${groups[$there]}; done
+    local receivers senders
+    for receivers in "${!groups[@]}"; do
+        for senders in "${!groups[@]}"; do
+            [ "$receivers" != "$senders" ] || continue
+            [ "$direction" = both ] || [ "$receivers" = 1 ] || continue
+            # shellcheck disable=SC2086  # split the list of IDs into arguments
+            for id in ${groups[$receivers]}; do drop_packets "$id" ${groups[$senders]}; done
         done
     done
 }
@@ -138,7 +138,7 @@ disconnect() {
     docker network disconnect "$network" "$id"
 }
 
-reconnect() { # with the address that the node advertises, since it listens there
+reconnect() { # Reattach a container with its advertised address, to which the node is still bound.
     local id=$1 own
     own=$(docker exec "$id" kvgossip members -o plain | awk -F'\t' '$3 == "itself" { sub(/:[0-9]+$/, "", $9); print $9 }')
     docker network connect --ip "$own" --alias peers --alias "${label[$id]%.*}" "$network" "$id" ||
@@ -154,19 +154,19 @@ heal() {
 }
 
 status() {
-    local id other listed dropped deaf
+    local id other listed dropped blocked
     for id in "${ids[@]}"; do
         if [ -z "${address[$id]}" ]; then
             echo "${label[$id]}: disconnected"
             continue
         fi
-        listed=$(inside "$id" iptables -w -n -v -x -L "$CHAIN" 2>/dev/null || true)
-        deaf=$(for other in "${ids[@]}"; do
+        listed=$(in_namespace "$id" iptables -w -n -v -x -L "$CHAIN" 2>/dev/null || true)
+        blocked=$(for other in "${ids[@]}"; do
             ! grep -qwF -- "${address[$other]:-nowhere}" <<<"$listed" || printf ' %s' "${label[$other]}"
         done)
         dropped=$(awk '$3 == "DROP" { sum += $1 } END { print sum + 0 }' <<<"$listed")
-        if [ -n "$deaf" ]; then
-            echo "${label[$id]}: drops packets from$deaf ($dropped packets dropped)"
+        if [ -n "$blocked" ]; then
+            echo "${label[$id]}: drops packets from$blocked ($dropped packets dropped)"
         else
             echo "${label[$id]}: connected"
         fi

@@ -19,7 +19,7 @@ trap 'rm -rf --one-file-system "$tools"' EXIT
 ${PIP:-python3 -m pip} install --quiet --disable-pip-version-check --target "$tools" \
     --only-binary :all: --python-version 3.13 pytest pytest-timeout pytest-xdist hypothesis trustme django
 
-# As root, who can read a checkout of any owner; the network is the container's own loopback.
+# Run as root, so that the checkout is readable regardless of its owner. The container has only a loopback interface.
 docker run --rm --init --no-healthcheck --network none --user root --workdir /src --entrypoint python \
     --volume "$PWD:/src:ro" --volume "$tools:/tools:ro" \
     --env PYTHONPATH=/tools --env PYTHONDONTWRITEBYTECODE= --env PYTHONPYCACHEPREFIX=/tmp/bytecode \
