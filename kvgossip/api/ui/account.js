@@ -1,31 +1,31 @@
 "use strict";
-// Who looks at the page, and what their account may do.
+// Sign-in, and the permissions of the current user.
 
-/** The rights of the reader, each an act and a prefix. Null until the node has said them: then all may be tried. */
-let rights = null;
-let signingIn = null;
+/** The user's permissions as pairs of action and key prefix. While this is null (not loaded), every action may be attempted. */
+let permissions = null;
+let pendingSignIn = null;
 
 const toBase64 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 
-/** Ask the reader who they are. What they have typed elsewhere stays. `refused`: the account that was sent. */
-function signIn(refused, why) {
-  if (refused !== sessionStorage.getItem("account")) return Promise.resolve(); // somebody has just signed in
-  signingIn ||= new Promise((done) => {
+/** Open the sign-in dialog without discarding input on the page. `rejectedCredentials` are those that caused the 401. */
+function signIn(rejectedCredentials, reason) {
+  if (rejectedCredentials !== sessionStorage.getItem("account")) return Promise.resolve(); // the user has signed in since the request was sent
+  pendingSignIn ||= new Promise((done) => {
     const name = el("input", { id: "account-name", autocomplete: "username" });
-    const word = el("input", { id: "account-word", type: "password", autocomplete: "current-password" });
-    const note = el("p", { class: refused ? "bad" : "soft", role: "alert" }, refused ? why : "This node requires an account.");
+    const password = el("input", { id: "account-word", type: "password", autocomplete: "current-password" });
+    const note = el("p", { class: rejectedCredentials ? "bad" : "soft", role: "alert" }, rejectedCredentials ? reason : "This node requires an account.");
     const button = el("button", { class: "main" }, "Sign in");
     const submit = async (event) => {
       event.preventDefault();
-      const account = name.value ? `Basic ${toBase64(`${name.value}:${word.value}`)}` : `Bearer ${word.value}`;
+      const account = name.value ? `Basic ${toBase64(`${name.value}:${password.value}`)}` : `Bearer ${password.value}`;
       button.disabled = true;
       try {
-        const answer = await send(`${ROOT}/v1/account`, { headers: { Authorization: account } }, PATIENCE_MS);
-        if (!answer.ok) throw new Refusal(answer.status, await answer.json(), answer.headers);
+        const response = await send(`${ROOT}/v1/account`, { headers: { Authorization: account } }, REQUEST_TIMEOUT_MS);
+        if (!response.ok) throw new HttpError(response.status, await response.json(), response.headers);
         sessionStorage.setItem("account", account);
-        noteAccount(await answer.json());
+        setAccount(await response.json());
         dialog.remove();
-        signingIn = null;
+        pendingSignIn = null;
         done();
       } catch (error) {
         setText(note, error.message);
@@ -38,13 +38,13 @@ function signIn(refused, why) {
       el("form", { onsubmit: submit },
         el("h1", { id: "account-title" }, "Sign in to kvgossip"), note,
         el("p", {}, el("label", { for: "account-name" }, "Account name"), name),
-        el("p", {}, el("label", { for: "account-word" }, "Password or token"), word),
+        el("p", {}, el("label", { for: "account-word" }, "Password or token"), password),
         el("p", {}, button), el("p", { class: "soft" }, "To use a token, leave the account name empty. Your credentials stay in this tab until you close it.")),
     );
     document.body.append(dialog);
     dialog.showModal();
   });
-  return signingIn;
+  return pendingSignIn;
 }
 
 function signOut() {
@@ -52,28 +52,28 @@ function signOut() {
   location.reload();
 }
 
-/** Take over what `/v1/account` says. */
-function noteAccount({ name, rights: lines }) {
-  rights = lines.map((line) => {
-    const [act, ...rest] = line.split(" ");
+/** Store the response of `/v1/account`, and show the account name. */
+function setAccount({ name, rights: lines }) {
+  permissions = lines.map((line) => {
+    const [action, ...rest] = line.split(" ");
     const prefix = rest.join(" ");
-    return [act, prefix.startsWith('"') ? JSON.parse(prefix) : prefix];
+    return [action, prefix.startsWith('"') ? JSON.parse(prefix) : prefix];
   });
-  if (name !== null) fill($("who"), named(name), " ", el("button", { type: "button", onclick: signOut }, "Sign out"));
+  if (name !== null) fill($("who"), nameElement(name), " ", el("button", { type: "button", onclick: signOut }, "Sign out"));
 }
 
-/** True unless the account of the reader lacks a right to `key`. */
-function may(act, key = "") {
-  if (rights === null) return true;
-  const enough = { read: ["read", "write"], write: ["write"], observe: ["observe", "operate"], operate: ["operate"] }[act];
-  return rights.some(([has, prefix]) => enough.includes(has) && key.startsWith(prefix));
+/** Return false if the user's account is known to lack this permission for `key`. */
+function hasPermission(action, key = "") {
+  if (permissions === null) return true;
+  const sufficientActions = { read: ["read", "write"], write: ["write"], observe: ["observe", "operate"], operate: ["operate"] }[action];
+  return permissions.some(([grantedAction, prefix]) => sufficientActions.includes(grantedAction) && key.startsWith(prefix));
 }
 
-/** Why the reader may not do `act`; empty if they may. */
-const whyDenied = (act, key = "") => (may(act, key) ? "" : `requires the permission “${act}${key && ` ${plain(key)}`}”`);
+/** Describe the missing permission, or return an empty string if the action is allowed. */
+const denialReason = (action, key = "") => (hasPermission(action, key) ? "" : `requires the permission “${action}${key && ` ${escapeInvisible(key)}`}”`);
 
-/** The button; without the permission it is disabled, and its tooltip says why. */
-function guarded(act, key, button) {
-  if (!may(act, key)) Object.assign(button, { disabled: true, title: `This ${whyDenied(act, key)}.` });
+/** Return `button`, disabled and with an explanatory tooltip if the user lacks the permission. */
+function requirePermission(action, key, button) {
+  if (!hasPermission(action, key)) Object.assign(button, { disabled: true, title: `This ${denialReason(action, key)}.` });
   return button;
 }

@@ -1,11 +1,12 @@
 "use strict";
-// The changes as they reach this node. No request is held open: six of those would block the browser.
+// The live feed of changes on this node. It polls, because six open streams would exhaust the browser's connections to the
+// host.
 
 const ROWS_MAX = 500;
-const EACH_TIME_MAX = 200;
+const ROWS_PER_POLL_MAX = 200;
 
 function changesScreen(main) {
-  const kind = el("select", { "aria-label": "Type", onchange: () => follow() }, ["kv", "mv"].map((one) => el("option", {}, one)));
+  const kind = el("select", { "aria-label": "Type", onchange: () => follow() }, ["kv", "mv"].map((item) => el("option", {}, item)));
   const prefix = el("input", { "aria-label": "Key prefix", placeholder: "Key prefix" });
   const pause = el("button", { type: "button", onclick: () => {
     isPaused = !isPaused;
@@ -14,12 +15,12 @@ function changesScreen(main) {
   const note = el("p", { class: "foot soft", role: "status" });
   const body = el("tbody");
   let isPaused = false;
-  /** What is followed: another object after each change of it, so a late answer finds that it is not meant. */
-  let followed = null;
+  /** The current watch. Each change of the filter creates a new object, so that stale responses can be recognized. */
+  let activeWatch = null;
 
   const follow = () => {
-    followed = { kind: kind.value, prefix: prefix.value, token: "", leftOut: 0 };
-    setText(note, `Watching ${followed.kind} keys${followed.prefix && ` that start with ${plain(followed.prefix)}`}. Changes appear as they reach this node.`);
+    activeWatch = { kind: kind.value, prefix: prefix.value, token: "", omittedCount: 0 };
+    setText(note, `Watching ${activeWatch.kind} keys${activeWatch.prefix && ` that start with ${escapeInvisible(activeWatch.prefix)}`}. Changes appear as they reach this node.`);
     fill(body);
   };
   const titles = ["Time", "Event", "Key", "Value"].map((title) => el("th", { scope: "col" }, title));
@@ -30,26 +31,26 @@ function changesScreen(main) {
       el("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "Changes" }, el("table", { class: "feed" }, el("thead", {}, el("tr", {}, titles)), body)),
       note));
   follow();
-  every(1000, async () => {
+  pollEvery(1000, async () => {
     while (!isPaused) {
-      const now = followed;
-      const from = now.token ? `&token=${encodeURIComponent(now.token)}` : "&only-new";
-      const found = await askJson(`/v1/${now.kind}?watch&wait=0&prefix=${encodeURIComponent(now.prefix)}${from}`);
-      if (now !== followed) continue;
-      now.token = found.token;
-      const news = found.events.filter((event) => event.key !== undefined);
-      now.leftOut += Math.max(0, news.length - EACH_TIME_MAX);
-      if (now.leftOut) setText(note, `Skipped ${plural(now.leftOut, "change")} that arrived too fast to display.`);
-      body.prepend(...news.slice(-EACH_TIME_MAX).reverse().map((event) => changeRow(now.kind, event)));
+      const watch = activeWatch;
+      const from = watch.token ? `&token=${encodeURIComponent(watch.token)}` : "&only-new";
+      const page = await requestJson(`/v1/${watch.kind}?watch&wait=0&prefix=${encodeURIComponent(watch.prefix)}${from}`);
+      if (watch !== activeWatch) continue;
+      watch.token = page.token;
+      const changes = page.events.filter((event) => event.key !== undefined);
+      watch.omittedCount += Math.max(0, changes.length - ROWS_PER_POLL_MAX);
+      if (watch.omittedCount) setText(note, `Skipped ${plural(watch.omittedCount, "change")} that arrived too fast to display.`);
+      body.prepend(...changes.slice(-ROWS_PER_POLL_MAX).reverse().map((event) => changeRow(watch.kind, event)));
       while (body.childElementCount > ROWS_MAX) body.lastChild.remove();
-      if (found.present) return;
+      if (page.present) return;
     }
-  }, silent);
+  }, showPollError);
 }
 
 function changeRow(kind, event) {
-  const values = event.values ? event.values.map((one) => one.value ?? "(binary)").join(" | ") : event.value ?? (event.value_base64 ? "(binary)" : "");
+  const values = event.values ? event.values.map((item) => item.value ?? "(binary)").join(" | ") : event.value ?? (event.value_base64 ? "(binary)" : "");
   return el("tr", {}, el("td", { class: "soft" }, clockTime(Number(String(event.stamp || "").split(".")[0]) || Date.now())),
     el("td", {}, el("span", { class: event.event === "put" ? "tag ok" : "tag warn" }, event.event)),
-    el("td", {}, el("a", { href: keyLink(kind, event.key) }, named(event.key))), el("td", {}, values.slice(0, 80)));
+    el("td", {}, el("a", { href: keyLink(kind, event.key) }, nameElement(event.key))), el("td", {}, values.slice(0, 80)));
 }

@@ -9,24 +9,24 @@ const GAP_MS = 10_000;
 /** The samples of the last `CHART_MS`, the oldest first. They outlive a change of screen. */
 const samples = [];
 
-const rateText = (rate) => (rate > 0 && rate < 10 ? rate.toFixed(1) : number(Math.round(rate)));
-const secondsText = (ms) => (ms < 1e4 ? `${(ms / 1e3).toFixed(1)} s` : duration(ms));
+const rateText = (rate) => (rate > 0 && rate < 10 ? rate.toFixed(1) : formatNumber(Math.round(rate)));
+const secondsText = (ms) => (ms < 1e4 ? `${(ms / 1e3).toFixed(1)} s` : formatDuration(ms));
 
-/** `least` is the lowest top of the scale, so that noise does not look like a peak. */
+/** `scaleMin` is the minimum height of the y-axis, so that noise does not look like a peak. */
 const CHARTS = [
   {
-    title: "Requests", least: 5, read: ({ rates }) => rates && rates.reads + rates.writes, format: (rate) => `${rateText(rate)}/s`,
+    title: "Requests", scaleMin: 5, read: ({ rates }) => rates && rates.reads + rates.writes, format: (rate) => `${rateText(rate)}/s`,
     note: ({ rates }) => (rates ? `${rateText(rates.reads)} reads, ${rateText(rates.writes)} writes, ${rateText(rates.errors)} errors` : "Measuring…"),
   },
   {
-    title: "Updates from peers", least: 5, read: ({ rates }) => rates && rates.gossip + rates.repair, format: (rate) => `${rateText(rate)}/s`,
+    title: "Updates from peers", scaleMin: 5, read: ({ rates }) => rates && rates.gossip + rates.repair, format: (rate) => `${rateText(rate)}/s`,
     note: ({ rates }) => (rates ? `${rateText(rates.gossip)} by gossip, ${rateText(rates.repair)} by anti-entropy` : "Measuring…"),
   },
   {
-    title: "Staleness", least: 10_000, read: (sample) => sample.stalenessMs, format: secondsText,
+    title: "Staleness", scaleMin: 10_000, read: (sample) => sample.stalenessMs, format: secondsText,
     note: ({ stalenessMs, isAlone }) => (stalenessMs == null ? "No anti-entropy round yet" : isAlone ? "This node has no peers" : "Since the last anti-entropy round"),
   },
-  { title: "Entries", least: 10, read: (sample) => sample.entries, format: number, note: () => "Keys, elements, history and tombstones" },
+  { title: "Entries", scaleMin: 10, read: (sample) => sample.entries, format: formatNumber, note: () => "Keys, elements, history and tombstones" },
 ];
 
 /** Add a sample from `/v1/status`. Totals begin at 0 with each start of the node, so a restart gives no rate. */
@@ -43,13 +43,13 @@ function addSample(status, atMs = performance.now()) {
 }
 
 function shape(name, attributes) {
-  const made = document.createElementNS("http://www.w3.org/2000/svg", name);
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  return made;
+  const element = document.createElementNS("http://www.w3.org/2000/svg", name);
+  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
+  return element;
 }
 
 /** A tile with the current figure and its recent history. Call `draw` after each sample. */
-function chartOf({ title, least, read, format, note }) {
+function chartOf({ title, scaleMin, read, format, note }) {
   const [figure, caption, spanText, peakText] = [el("strong", {}, "–"), el("p"), el("span"), el("span")];
   const [area, curve] = [shape("path", { class: "area" }), shape("path", { class: "curve" })];
   const picture = shape("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" });
@@ -59,18 +59,18 @@ function chartOf({ title, least, read, format, note }) {
     const now = samples.at(-1);
     const peak = Math.max(0, ...samples.map((sample) => read(sample) ?? 0));
     const spanMs = Math.max(CHART_MS_MIN, now.atMs - (samples.find((sample) => read(sample) != null) ?? now).atMs);
-    const runs = [[]];
+    const segments = [[]];
     for (const sample of samples) {
       const value = read(sample);
-      if (value == null || !sample.follows) runs.push([]);
-      if (value != null) runs.at(-1).push([100 - (100 * (now.atMs - sample.atMs)) / spanMs, 100 - (100 * value) / Math.max(1.1 * peak, least)]);
+      if (value == null || !sample.follows) segments.push([]);
+      if (value != null) segments.at(-1).push([100 - (100 * (now.atMs - sample.atMs)) / spanMs, 100 - (100 * value) / Math.max(1.1 * peak, scaleMin)]);
     }
-    const drawn = runs.filter((run) => run.length);
-    curve.setAttribute("d", drawn.map((run) => `M${run.join("L")}h0`).join(""));
-    area.setAttribute("d", drawn.map((run) => `M${run[0][0]},100L${run.join("L")}V100Z`).join(""));
+    const drawn = segments.filter((segment) => segment.length);
+    curve.setAttribute("d", drawn.map((segment) => `M${segment.join("L")}h0`).join(""));
+    area.setAttribute("d", drawn.map((segment) => `M${segment[0][0]},100L${segment.join("L")}V100Z`).join(""));
     setText(figure, read(now) == null ? "–" : format(read(now)));
     setText(caption, note(now));
-    setText(spanText, `last ${duration(spanMs)}`);
+    setText(spanText, `last ${formatDuration(spanMs)}`);
     setText(peakText, drawn.length ? `peak ${format(peak)}` : "");
   }
 

@@ -12,19 +12,19 @@ function clusterScreen(main) {
     health.root, lag.root, el("div", { class: "charts" }, charts.map(({ root }) => root)), table.parts,
     el("div", { class: "pair" }, card("This node", facts), card("Common operations", operations()))));
 
-  every(POLL_MS, async () => {
-    const { members } = await askJson("/v1/cluster/members");
-    const status = await askJson("/v1/status");
+  pollEvery(POLL_MS, async () => {
+    const { members } = await requestJson("/v1/cluster/members");
+    const status = await requestJson("/v1/status");
     if (!facts.isConnected) return;
     members.sort((a, b) => healthOf(a).rank - healthOf(b).rank);
-    noteMembers(members);
+    rememberMembers(members);
     addSample(status);
     health.show(members, status);
     lag.show(status.lag);
     charts.forEach(({ draw }) => draw());
     table.show(members);
     showFacts(facts, status);
-  }, silent);
+  }, showPollError);
 }
 
 /** One headline for the whole cluster, and a line for each problem. */
@@ -42,25 +42,25 @@ function healthBanner() {
   function show(members, status) {
     const unhealthy = members.filter(isUnhealthy);
     const count = members.filter((member) => member.state !== "left").length;
-    const own = problemsOf(status);
-    let words = count === 1 ? "The node is healthy" : `All ${number(count)} nodes are healthy`;
-    if (own.length) words = "This node has a problem";
-    if (unhealthy.length) words = `${number(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} unhealthy`;
+    const localProblems = problemsOf(status);
+    let words = count === 1 ? "The node is healthy" : `All ${formatNumber(count)} nodes are healthy`;
+    if (localProblems.length) words = "This node has a problem";
+    if (unhealthy.length) words = `${formatNumber(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} unhealthy`;
     if (!status.has_joined) words = "This node has not joined its cluster";
     const isBad = !status.has_joined || unhealthy.some((member) => member.state === "down");
-    root.dataset.tone = isBad ? "bad" : unhealthy.length || own.length ? "warn" : "ok";
+    root.dataset.tone = isBad ? "bad" : unhealthy.length || localProblems.length ? "warn" : "ok";
     setText(sign, root.dataset.tone === "ok" ? "✓" : "!");
     setText(headline, words);
     setText(viewpoint, `Cluster ${status.cluster}, as seen by ${status.node}`);
     document.title = `${unhealthy.length ? `(${unhealthy.length}) ` : ""}Cluster – kvgossip`;
-    const lines = [...own, ...unhealthy.slice(0, PROBLEMS_SHOWN).map(describeMember)];
+    const lines = [...localProblems, ...unhealthy.slice(0, PROBLEMS_SHOWN).map(describeMember)];
     while (problems.childElementCount > lines.length) problems.lastChild.remove();
     lines.forEach((line, index) => setText(problems.children[index] || problems.appendChild(el("li")), line));
   }
   return { root, show };
 }
 
-/** What is wrong with this node itself, each in a sentence. */
+/** Describe this node's own problems, one sentence each. */
 function problemsOf(status) {
   return [
     !status.has_joined && "Writes to this node are not replicated to any other node.",
@@ -75,20 +75,20 @@ function problemsOf(status) {
 /** Ask all nodes whether they have the same data. This is done on request only, because healthy nodes differ
  *  briefly whenever clients write. */
 async function checkConvergence() {
-  const { converged, members } = await askJson("/v1/cluster/check");
-  const answered = members.filter((member) => member.root);
-  const states = new Set(answered.map((member) => member.root)).size;
-  const missing = members.length - answered.length;
-  if (converged) return `Converged at ${clockTime()}: every node has the same ${plural(answered[0]?.entries ?? 0, "entry", "entries")}.`;
-  const found = states > 1 ? `Not converged at ${clockTime()}: the nodes have ${states} different states, which is normal while clients are writing.`
+  const { converged, members } = await requestJson("/v1/cluster/check");
+  const responders = members.filter((member) => member.root);
+  const states = new Set(responders.map((member) => member.root)).size;
+  const missing = members.length - responders.length;
+  if (converged) return `Converged at ${clockTime()}: every node has the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}.`;
+  const summary = states > 1 ? `Not converged at ${clockTime()}: the nodes have ${states} different states, which is normal while clients are writing.`
     : `The nodes that answered had the same data at ${clockTime()}.`;
-  return missing ? `${found} ${plural(missing, "node")} did not answer.` : found;
+  return missing ? `${summary} ${plural(missing, "node")} did not answer.` : summary;
 }
 
 function showFacts(list, status) {
   const { retirement, seeds, clock_correction_ms: skewMs } = status;
   const blockers = retirement.held_up_by.map((member) => `${member.name} (${member.reason === "disk" ? "disk problem" : "unreachable"})`);
-  const tombstones = retirement.waiting ? `${number(retirement.waiting)} awaiting garbage collection, the oldest for ${duration(retirement.oldest_ms_ago)}` : "None";
+  const tombstones = retirement.waiting ? `${formatNumber(retirement.waiting)} awaiting garbage collection, the oldest for ${formatDuration(retirement.oldest_ms_ago)}` : "None";
   const isBlocked = retirement.waiting > 0 && blockers.length > 0;
   const unreached = seeds.filter((seed) => seed.state !== "reached" && seed.state !== "itself");
   const certificates = status.certificates.map(({ port, ends_ms: endsMs }) => `For ${port}: valid until ${fullTime(endsMs)}`);
@@ -100,18 +100,18 @@ function showFacts(list, status) {
     ["Last backup", status.last_backup ? fullTime(status.last_backup.taken_ms) : "None from this node"],
     ["Peer traffic", exposed.length ? `Unencrypted to ${exposed.join(", ")}` : traffic, exposed.length && "warn"],
     ["TLS certificates", certificates.join("; ") || "None"],
-    ["Clock skew", skewMs ? `${duration(Math.abs(skewMs))} ${skewMs > 0 ? "behind" : "ahead of"} the other nodes (compensated)` : "None detected", skewMs && "warn"],
+    ["Clock skew", skewMs ? `${formatDuration(Math.abs(skewMs))} ${skewMs > 0 ? "behind" : "ahead of"} the other nodes (compensated)` : "None detected", skewMs && "warn"],
     ["Seeds", unreached.map((seed) => `${seed.seed} (${seed.reason || seed.state})`).join("; ") || (seeds.length ? `${seeds.length} of ${seeds.length} reachable` : "None"),
       unreached.length && "warn"],
   ]);
 }
 
-/** What is done on the command line: each command is ready to copy. */
+/** List common administrative tasks with commands that are ready to copy. */
 function operations() {
   return el("div", { class: "body tasks" }, [
     ["Back up this node's data", "backup", `${new Date().toISOString().slice(0, 10)}.kvgossip`],
     ["Invite another host to the cluster", "invite"],
     ["Merge this cluster with another one", "join", "HOST"],
     ["Remove this node from the cluster and stop its process", "leave"],
-  ].map(([what, ...words]) => [el("p", {}, what), commandHere(...words)]));
+  ].map(([description, ...words]) => [el("p", {}, description), nodeCommandBox(...words)]));
 }

@@ -1,5 +1,5 @@
 "use strict";
-// What the detail views of all data types have in common: the frame, and the facts below the value.
+// The parts that the detail views of all data types share: the card, and the metadata below the value.
 
 const TYPES = {
   kv: "Last-write-wins register",
@@ -10,32 +10,32 @@ const TYPES = {
 };
 
 const typeTag = (type) => el("span", { class: `tag ${type}`, title: TYPES[type] }, type);
-const ttlText = (expiresMs) => (expiresMs ? `${duration(Math.max(0, expiresMs - Date.now()))} (expires ${fullTime(expiresMs)})` : "None");
+const ttlText = (expiresMs) => (expiresMs ? `${formatDuration(Math.max(0, expiresMs - Date.now()))} (expires ${fullTime(expiresMs)})` : "None");
 
-/** A card with the type, the name and the `actions` on top, then `body`, then `facts` as pairs of name and text.
- *  The field of a map is shown below its map, so it gets a lesser heading, and its `key` is that of the map. */
+/** Create a card with a header (type, name and `actions`), a `body`, and `facts` as pairs of label and text. A map field is
+ *  shown below its map, so it gets a lower-level heading, and its `key` is the map's name. */
 function detailCard({ type, name, key = name, actions, body, facts = [] }) {
   return el("section", { class: "panel card" },
-    el("div", { class: "head" }, typeTag(type), el(type === "field" ? "h2" : "h1", { class: "grow" }, named(name)), actions && el("div", { class: "row" }, actions)),
-    el("div", { class: "body" }, body, !may("write", key) && el("p", { class: "soft" }, `Read-only: changing it ${whyDenied("write", key)}.`)),
+    el("div", { class: "head" }, typeTag(type), el(type === "field" ? "h2" : "h1", { class: "grow" }, nameElement(name)), actions && el("div", { class: "row" }, actions)),
+    el("div", { class: "body" }, body, !hasPermission("write", key) && el("p", { class: "soft" }, `Read-only: changing it ${denialReason("write", key)}.`)),
     facts.length > 0 && el("dl", { class: "facts" }, facts.map(([label, text]) => el("div", {}, el("dt", {}, label), el("dd", {}, text)))));
 }
 
-/** What the listing says about one key; undefined if it has no value. A key sorts before all that extend its name. */
+/** Fetch the listing entry of one key, or undefined if it has no value. A key sorts before all keys that it is a prefix of. */
 async function summaryOf(kind, name) {
-  const { items } = await askJson(`/v1/keys?limit=1&kind=${kind}&prefix=${encodeURIComponent(name)}`, { patienceMs: 20_000 });
+  const { items } = await requestJson(`/v1/keys?limit=1&kind=${kind}&prefix=${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
   return items.find((item) => item.key === name);
 }
 
 /** The number of members or fields in a summary. */
-const countText = (item) => (item.is_count_exact ? plural(item.count, ELEMENTS[item.kind][1]) : `${number(item.count)}+ ${ELEMENTS[item.kind][0]}`);
+const countText = (item) => (item.is_count_exact ? plural(item.count, ELEMENTS[item.kind][1]) : `${formatNumber(item.count)}+ ${ELEMENTS[item.kind][0]}`);
 
-/** Which nodes have a write. A node that does not answer may have it or not. */
+/** Describe which nodes have stored a write. The state of a node that does not respond is unknown. */
 async function replicasOf(dot) {
-  if (!dot || !may("observe")) return "–";
+  if (!dot || !hasPermission("observe")) return "–";
   try {
-    const { copies, members } = await askJson(`/v1/writes/${dot}`, { patienceMs: 20_000 });
-    const namesOf = (hasIt) => members.filter((member) => member.has_it === hasIt).map((member) => plain(member.name));
+    const { copies, members } = await requestJson(`/v1/writes/${dot}`, { timeoutMs: 20_000 });
+    const namesOf = (hasIt) => members.filter((member) => member.has_it === hasIt).map((member) => escapeInvisible(member.name));
     const [behind, unknown] = [namesOf(false), namesOf(null)];
     return [
       `${copies} of ${plural(members.length, "node")}`,

@@ -10,7 +10,7 @@ const DIFF_STEPS_MAX = 3_000_000;
 const DIFF_JSON_CHARS_MAX = 128 << 10;
 const DIFF_CONTEXT_LINES = 3;
 const DIFF_ROWS_MAX = 500;
-/** Of a longer run of added or of removed lines, only the beginning is shown. */
+/** A longer run of added or removed lines is truncated. */
 const DIFF_RUN_LINES_MAX = 200;
 const DIFF_LINE_CHARS_MAX = 400;
 
@@ -20,9 +20,9 @@ function commonStart(a, b) {
   return count;
 }
 
-/** The shortest way from the lines `a` to the lines `b`, as runs `{sign, lines}`; null if it is beyond the bounds. */
+/** Compute the shortest edit script from `a` to `b` as runs of `{sign, lines}`. Returns null if that exceeds the limits. */
 function shortestEdit(a, b) {
-  /** `reach[edits][inserts]` is how far into `a` a path gets with that many edits, of which so many insert a line. */
+  /** `reach[edits][inserts]` is the furthest index in `a` that a path reaches with `edits` edits, `inserts` of them insertions. */
   const reach = [];
   const isInsert = (edits, inserts) => inserts === edits || (inserts > 0 && reach[edits - 1][inserts - 1] > reach[edits - 1][inserts]);
   const startOf = (edits, inserts) => edits && (isInsert(edits, inserts) ? reach[edits - 1][inserts - 1] : reach[edits - 1][inserts] + 1);
@@ -73,18 +73,18 @@ function diffLines(a, b) {
 function diffRow(sign, line, counterpart = "") {
   const from = line.length > DIFF_LINE_CHARS_MAX ? Math.max(0, commonStart(line, counterpart) - DIFF_LINE_CHARS_MAX / 10) : 0;
   const text = `${from ? "…" : ""}${line.slice(from, from + DIFF_LINE_CHARS_MAX)}${line.length > from + DIFF_LINE_CHARS_MAX ? "…" : ""}`;
-  return el({ "+": "ins", "-": "del" }[sign] ?? "span", { class: "line" }, `${sign} ${text.split("\t").map(plain).join("\t")}`);
+  return el({ "+": "ins", "-": "del" }[sign] ?? "span", { class: "line" }, `${sign} ${text.split("\t").map(escapeInvisible).join("\t")}`);
 }
 
 /** The rows for one of the runs: its changed lines, or the unchanged ones that are next to a change. */
 function diffRunRows({ sign, lines }, index, runs) {
   const [head, tail] = sign === " " ? [index > 0, index < runs.length - 1].map((isNear) => (isNear ? DIFF_CONTEXT_LINES : 0)) : [DIFF_RUN_LINES_MAX, 0];
   const other = runs[index + (sign === "-" ? 1 : -1)];
-  const rowsOf = (some) => some.map((line, at) => diffRow(sign, line, sign !== " " && other?.sign !== " " ? other?.lines[at] : ""));
-  const leftOut = lines.length - head - tail;
-  if (leftOut <= 1) return rowsOf(lines);
-  const gap = el("span", { class: "line soft" }, `  ⋯ ${number(leftOut)} ${{ "+": "more added", "-": "more removed" }[sign] ?? "unchanged"} lines`);
-  return [...rowsOf(lines.slice(0, head)), gap, ...rowsOf(lines.slice(head + leftOut))];
+  const rowsOf = (subset) => subset.map((line, at) => diffRow(sign, line, sign !== " " && other?.sign !== " " ? other?.lines[at] : ""));
+  const omittedCount = lines.length - head - tail;
+  if (omittedCount <= 1) return rowsOf(lines);
+  const gap = el("span", { class: "line soft" }, `  ⋯ ${formatNumber(omittedCount)} ${{ "+": "more added", "-": "more removed" }[sign] ?? "unchanged"} lines`);
+  return [...rowsOf(lines.slice(0, head)), gap, ...rowsOf(lines.slice(head + omittedCount))];
 }
 
 /** The changes from one text to another, either of which may be null for no value. JSON is compared in formatted form. */
@@ -98,10 +98,10 @@ function showDiff(before, after) {
   const rows = [];
   let shown = 0;
   for (; shown < runs.length && rows.length < DIFF_ROWS_MAX; shown += 1) rows.push(...diffRunRows(runs[shown], shown, runs));
-  const isCut = runs.slice(shown).some((run) => run.sign !== " ");
+  const isTruncated = runs.slice(shown).some((run) => run.sign !== " ");
   return [
     !isExact && el("p", { class: "notice" }, "These values differ too much for a line-by-line comparison, so everything from the first to the last change is shown as replaced."),
     el("pre", { class: "diff", tabindex: 0, "aria-label": "Differences" }, rows),
-    isCut && el("p", { class: "soft" }, "Further changes are not shown. Download both versions to compare them in full."),
+    isTruncated && el("p", { class: "soft" }, "Further changes are not shown. Download both versions to compare them in full."),
   ];
 }

@@ -1,5 +1,5 @@
 "use strict";
-// The history of a `kv` or `mv` key: its versions, what one of them differs in, and a button that restores it.
+// The history of a `kv` or `mv` key: its versions, diffs between them, and a button that restores one.
 
 const PAGE_VERSIONS = 100;
 /** A revert first synchronizes with the other nodes, which takes up to 8 seconds if one of them is slow. */
@@ -19,12 +19,12 @@ const hasExpired = (version) => version.expires_ms <= Date.now();
 const isLive = (version) => version.state === "current" && !version.deleted && !hasExpired(version);
 const shortVersion = (version) => version.replace(/^(.{4}).+-/, "$1…-");
 
-/** Show the history of a key in `pane`, with the version `wanted` selected. `onChange` is called after a restore. */
-async function showHistory(pane, kind, name, wanted, onChange, outcome = null) {
-  const isWanted = claim(pane);
+/** Show the history of a key in `pane`, with the version `requested` selected. `onChange` is called after a restore. */
+async function showHistory(pane, kind, name, requested, onChange, outcome = null) {
+  const isCurrent = beginRender(pane);
   const key = { kind, name };
-  const { versions, policy } = await askJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { patienceMs: 20_000 });
-  if (!isWanted()) return;
+  const { versions, policy } = await requestJson(`/v1/history/${kind}/${encodeURIComponent(name)}`, { timeoutMs: 20_000 });
+  if (!isCurrent()) return;
   const [body, detail] = [el("tbody"), el("section", { class: "version" })];
   const more = el("button", { type: "button", class: "small", onclick: () => addRows(PAGE_VERSIONS) }, "Show older versions");
 
@@ -41,22 +41,22 @@ async function showHistory(pane, kind, name, wanted, onChange, outcome = null) {
     body.children[versions.indexOf(version)].setAttribute("aria-current", "true");
     showVersion(detail, key, version, versions, async (text) => {
       onChange();
-      if (!isWanted()) return;
+      if (!isCurrent()) return;
       await showHistory(pane, kind, name, version.version, onChange, el("p", { class: "notice ok", role: "status" }, text));
     });
   }
 
-  const linked = versions.find((version) => version.version === wanted);
+  const linked = versions.find((version) => version.version === requested);
   const first = linked ?? versions.find((version) => !isLive(version) && !version.deleted) ?? versions[0];
   const titles = ["Version", "Time", "Account", "Node", "Value", "State"].map((title) => el("th", { scope: "col", class: title === "Value" && "wide" }, title));
-  const switchOn = `kvgossip history --keep 30d ${kind === "mv" ? "--mv " : ""}--prefix${name.startsWith("-") ? "=" : " "}${quoted(folderOf(name) || name)}`;
+  const switchOn = `kvgossip history --keep 30d ${kind === "mv" ? "--mv " : ""}--prefix${name.startsWith("-") ? "=" : " "}${shellQuote(folderOf(name) || name)}`;
   fill(pane, detailCard({
     type: kind,
     name,
     actions: el("button", { type: "button", onclick: () => { location.hash = keyLink(kind, name); } }, "Back to the key"),
     body: [
       outcome,
-      wanted && !linked && el("p", { class: "notice", role: "status" }, "The version in this link is not in the history on this node."),
+      requested && !linked && el("p", { class: "notice", role: "status" }, "The version in this link is not in the history on this node."),
       !policy && el("p", { class: "notice" }, "History is off for this key. To switch it on, run ", el("code", {}, switchOn)),
       first ? [
         el("div", { class: "caption" }, el("h2", {}, `History: ${plural(versions.length, "version")}`), more),
@@ -65,8 +65,8 @@ async function showHistory(pane, kind, name, wanted, onChange, outcome = null) {
       ] : el("p", { class: "empty" }, "This key has no recorded versions."),
     ],
     facts: policy ? [
-      ["History is on for", policy.prefix ? named(policy.prefix) : "All keys"],
-      ["Old versions are kept for", duration(policy.keep_ms)],
+      ["History is on for", policy.prefix ? nameElement(policy.prefix) : "All keys"],
+      ["Old versions are kept for", formatDuration(policy.keep_ms)],
       ["Limit per key", plural(policy.versions, "version")],
     ] : [],
   }));
@@ -80,12 +80,12 @@ async function showHistory(pane, kind, name, wanted, onChange, outcome = null) {
 function versionRow(version, onChoose) {
   const [tone, label, meaning] = VERSION_STATES[version.state];
   const described = version.deleted ? "deleted" : version.purged ? "purged" : version.value === "" ? "empty"
-    : version.value == null && `${version.value_base64 ? "binary, " : ""}${bytes(version.size)}`;
+    : version.value == null && `${version.value_base64 ? "binary, " : ""}${formatBytes(version.size)}`;
   return el("tr", { onclick: onChoose },
     el("td", {}, el("button", { type: "button", class: "link", title: version.version }, shortVersion(version.version))),
     el("td", {}, rfc3339Time(version.time_ms)),
-    [version.account, version.node].map((text) => el("td", {}, text ? named(text) : "–")),
-    el("td", { class: "value wide" }, described ? el("i", { class: "soft" }, described) : named(version.value.slice(0, 80).replace(/\s+/g, " "))),
+    [version.account, version.node].map((text) => el("td", {}, text ? nameElement(text) : "–")),
+    el("td", { class: "value wide" }, described ? el("i", { class: "soft" }, described) : nameElement(version.value.slice(0, 80).replace(/\s+/g, " "))),
     el("td", {}, el("span", { class: `tag ${tone}`, title: meaning }, label)));
 }
 
@@ -93,23 +93,23 @@ function versionRow(version, onChoose) {
 async function readVersion({ kind, name }, version) {
   if (version.value != null) return valueOf(new TextEncoder().encode(version.value));
   if (version.value_base64 != null) return valueOf(bytesOf(version.value_base64));
-  const answer = await ask(`/v1/history/${kind}/${encodeURIComponent(name)}?version=${version.version}`, { headers: { Accept: "*/*" }, patienceMs: 20_000 });
-  return valueOf(new Uint8Array(await answer.arrayBuffer()));
+  const response = await request(`/v1/history/${kind}/${encodeURIComponent(name)}?version=${version.version}`, { headers: { Accept: "*/*" }, timeoutMs: 20_000 });
+  return valueOf(new Uint8Array(await response.arrayBuffer()));
 }
 
-/** What a version can be compared with, as pairs of a label and the other version. Null stands for no value. */
+/** List the versions that `version` can be compared with, as pairs of label and version. Null stands for no value. */
 function comparisonsOf(version, versions) {
   const live = versions.filter(isLive);
-  const parents = versions.filter((one) => version.parents.includes(one.version));
-  const listed = (label, some) => some.map((one) => [some.length > 1 ? `${label} (${shortVersion(one.version)})` : label, one]);
+  const parents = versions.filter((candidate) => version.parents.includes(candidate.version));
+  const listed = (label, subset) => subset.map((candidate) => [subset.length > 1 ? `${label} (${shortVersion(candidate.version)})` : label, candidate]);
   return [
-    ...(live.length ? listed("Changes if restored", live.filter((one) => one !== version)) : [["Changes if restored", null]]),
+    ...(live.length ? listed("Changes if restored", live.filter((candidate) => candidate !== version)) : [["Changes if restored", null]]),
     ...listed("Changes by this write", parents),
   ];
 }
 
-/** Show one version in `place`: what it is, a diff or its whole value, and the button that restores it. */
-function showVersion(place, key, version, versions, onRestored) {
+/** Show one version in `container`: its description, a diff or its full value, and the Restore button. */
+function showVersion(container, key, version, versions, onRestored) {
   const hasValue = !version.deleted && !version.purged;
   const views = [
     ...(version.purged ? [] : comparisonsOf(version, versions)).map(([label, other]) => [label, () => compareVersions(key, other, version)]),
@@ -117,7 +117,7 @@ function showVersion(place, key, version, versions, onRestored) {
   ];
   const content = el("div");
   const draw = async () => {
-    const isNewest = claim(content);
+    const isNewest = beginRender(content);
     fill(content, el("p", { class: "soft" }, "Loading…"));
     const shown = await views[menu.selectedIndex][1]().catch((error) => el("p", { class: "notice bad", role: "alert" }, error.message));
     if (isNewest()) fill(content, shown);
@@ -125,77 +125,77 @@ function showVersion(place, key, version, versions, onRestored) {
   const menu = el("select", { "aria-label": "View of the version", onchange: draw }, views.map(([label]) => el("option", {}, label)));
   const note = el("span", { class: "bad", role: "alert" });
   const download = () => readVersion(key, version).then((value) => saveFile(value, key.name), (error) => setText(note, error.message));
-  const isHeld = version.state === "current" && !hasExpired(version) && versions.every((one) => one === version || !isLive(one));
-  fill(place,
+  const isOnlyLiveVersion = version.state === "current" && !hasExpired(version) && versions.every((candidate) => candidate === version || !isLive(candidate));
+  fill(container,
     el("div", { class: "caption" }, el("h2", { title: version.version }, `Version ${shortVersion(version.version)}`), note, views.length > 0 && menu,
       hasValue && el("button", { type: "button", class: "small", onclick: download }, "Download")),
     el("p", { class: "soft" }, describeVersion(version, versions)),
     content,
-    !version.purged && !isHeld && restoreForm(key, version, versions, onRestored));
+    !version.purged && !isOnlyLiveVersion && restoreForm(key, version, versions, onRestored));
   if (views.length) draw();
 }
 
 function describeVersion(version, versions) {
-  const winner = versions.find((one) => one.version === version.lost_to);
+  const winner = versions.find((candidate) => candidate.version === version.lost_to);
   return [
-    version.deleted ? "This write deleted the key." : version.purged ? "Its value was purged, so it cannot be shown or restored." : `${bytes(version.size)}, ${version.type}.`,
+    version.deleted ? "This write deleted the key." : version.purged ? "Its value was purged, so it cannot be shown or restored." : `${formatBytes(version.size)}, ${version.type}.`,
     version.expires_ms && `It ${hasExpired(version) ? "expired" : "expires"} on ${fullTime(version.expires_ms)}.`,
     version.source === "late" && "Its write was not recorded, so its author is unknown.",
     version.source === "snapshot" && "This is the value after increments or TTL changes, which are not recorded one by one.",
-    winner && `It lost to version ${shortVersion(winner.version)}${winner.node ? `, written on ${plain(winner.node)}` : ""}.`,
+    winner && `It lost to version ${shortVersion(winner.version)}${winner.node ? `, written on ${escapeInvisible(winner.node)}` : ""}.`,
     version.state === "unknown" && VERSION_STATES.unknown[2],
   ].filter(Boolean).join(" ");
 }
 
 /** The changes from the version `before`, which may be null, to the version `after`. */
 async function compareVersions(key, before, after) {
-  const say = (text) => el("p", {}, text);
-  if (before?.purged) return say("The other version was purged, so there is nothing to compare with.");
+  const paragraph = (text) => el("p", {}, text);
+  if (before?.purged) return paragraph("The other version was purged, so there is nothing to compare with.");
   const [from, to] = await Promise.all([before, after].map((version) => (version && !version.deleted ? readVersion(key, version) : null)));
-  if (!from && !to) return say("The key has no value in either case.");
-  const retyped = from && to && before.type !== after.type && say(`The content type changes from ${before.type} to ${after.type}.`);
-  if (from?.body.length === to?.body.length && from.body.every((byte, at) => byte === to.body[at])) return [retyped, say("The two values are identical.")];
+  if (!from && !to) return paragraph("The key has no value in either case.");
+  const retyped = from && to && before.type !== after.type && paragraph(`The content type changes from ${before.type} to ${after.type}.`);
+  if (from?.body.length === to?.body.length && from.body.every((byte, at) => byte === to.body[at])) return [retyped, paragraph("The two values are identical.")];
   if (from?.text !== null && to?.text !== null) return [retyped, showDiff(from?.text ?? null, to?.text ?? null)];
-  const describe = (value) => (value ? `${bytes(value.body.length)} of ${value.text === null ? "binary data" : "text"}` : "no value");
-  return [retyped, say(`Binary values are not compared line by line. The change is from ${describe(from)} to ${describe(to)}.`)];
+  const describe = (value) => (value ? `${formatBytes(value.body.length)} of ${value.text === null ? "binary data" : "text"}` : "no value");
+  return [retyped, paragraph(`Binary values are not compared line by line. The change is from ${describe(from)} to ${describe(to)}.`)];
 }
 
-/** The button that restores a version after a confirmation. `onRestored` gets what happened, in words. */
+/** Create the button that restores a version after confirmation. `onRestored` receives a description of the result. */
 function restoreForm({ kind, name }, version, versions, onRestored) {
   const ttl = version.expires_ms && el("input", { id: "ttl", placeholder: hasExpired(version) ? "required" : "unchanged" });
   const restore = async () => {
     const newTtl = ttl ? ttl.value.trim() : "";
-    const result = await askJson(`/v1/revert/${kind}/${encodeURIComponent(name)}?to=${version.version}${newTtl && `&ttl=${encodeURIComponent(newTtl)}`}`, { method: "POST", patienceMs: REVERT_MS });
+    const result = await requestJson(`/v1/revert/${kind}/${encodeURIComponent(name)}?to=${version.version}${newTtl && `&ttl=${encodeURIComponent(newTtl)}`}`, { method: "POST", timeoutMs: REVERT_MS });
     const [{ action, unrecorded }] = result.keys;
     const done = { restore: `Restored version ${shortVersion(version.version)}.`, delete: "Deleted the key.", unchanged: "The key already matches this version, so nothing was written." }[action];
     if (!done) throw new Error("The key changed in the meantime, so nothing was written.");
     await onRestored([
       done,
       unrecorded && "This write could not be recorded in the history.",
-      result.unsynchronized.length > 0 && `This node may lack the latest writes of ${result.unsynchronized.map(plain).join(", ")}.`,
+      result.unsynchronized.length > 0 && `This node may lack the latest writes of ${result.unsynchronized.map(escapeInvisible).join(", ")}.`,
     ].filter(Boolean).join(" "));
   };
   const liveCount = versions.filter(isLive).length;
-  const question = version.deleted ? `Delete ${plain(name)}, as this version did?`
+  const question = version.deleted ? `Delete ${escapeInvisible(name)}, as this version did?`
     : liveCount ? `Replace ${liveCount > 1 ? `all ${liveCount} siblings` : "the current value"} with this version?` : "Bring the key back with this version?";
   return [
     ttl && el("div", { class: "row" }, el("label", { for: "ttl" }, "New TTL"), ttl,
       el("span", { class: "soft" }, `${hasExpired(version) ? "An expired version needs one, " : ""}for example 90s, 15m or 7d`)),
-    el("div", { class: "row" }, asking("Restore…", question, "Restore", restore, "write", name)),
+    el("div", { class: "row" }, confirmButton("Restore…", question, "Restore", restore, "write", name)),
   ];
 }
 
 /** Like `readKeys`, for the keys that have a history but no value. The cursor is the kind, a colon and the node's cursor. */
-async function readDeletedKeys(view, from, wanted, isWanted) {
-  const found = { items: [], cursor: from?.cursor ?? "kv:", scanned: from?.scanned ?? 0, nextKey: from?.nextKey ?? view.prefix };
-  for (let requests = 0; requests < REQUESTS_MAX && found.cursor !== null && found.items.length < wanted && isWanted(); requests += 1) {
-    const [kind, cursor] = found.cursor.split(":");
-    const page = await askJson(`/v1/history/${kind}?prefix=${encodeURIComponent(view.prefix)}&limit=${LIST_KEYS_MAX}${cursor && `&cursor=${cursor}`}`, { patienceMs: 20_000 });
+async function readDeletedKeys(view, from, requested, isCurrent) {
+  const listing = { items: [], cursor: from?.cursor ?? "kv:", scanned: from?.scanned ?? 0, nextKey: from?.nextKey ?? view.prefix };
+  for (let requests = 0; requests < REQUESTS_MAX && listing.cursor !== null && listing.items.length < requested && isCurrent(); requests += 1) {
+    const [kind, cursor] = listing.cursor.split(":");
+    const page = await requestJson(`/v1/history/${kind}?prefix=${encodeURIComponent(view.prefix)}&limit=${LIST_KEYS_MAX}${cursor && `&cursor=${cursor}`}`, { timeoutMs: 20_000 });
     const keys = [...new Set(page.versions.map((version) => version.key))];
     const live = new Set(page.versions.filter(isLive).map((version) => version.key));
     const matches = (key) => key.slice(view.prefix.length).toLowerCase().includes(view.search.toLowerCase());
-    found.items.push(...keys.filter((key) => !live.has(key) && matches(key)).map((key) => ({ kind, key, isDeleted: true })));
-    Object.assign(found, { cursor: page.cursor ? `${kind}:${page.cursor}` : kind === "kv" ? "mv:" : null, scanned: found.scanned + keys.length, nextKey: keys.at(-1) ?? found.nextKey });
+    listing.items.push(...keys.filter((key) => !live.has(key) && matches(key)).map((key) => ({ kind, key, isDeleted: true })));
+    Object.assign(listing, { cursor: page.cursor ? `${kind}:${page.cursor}` : kind === "kv" ? "mv:" : null, scanned: listing.scanned + keys.length, nextKey: keys.at(-1) ?? listing.nextKey });
   }
-  return found;
+  return listing;
 }

@@ -6,7 +6,7 @@
 const SEPARATORS = "/:";
 const PAGE_KEYS = 200;
 const LIST_KEYS_MAX = 1000;
-/** Each request scans a bounded part of the keys. After this many, the reader decides whether to go on. */
+/** Each request scans a bounded number of keys. After this many requests, the user decides whether to continue. */
 const REQUESTS_MAX = 5;
 /** The label and the query of each filter. `stores` are the endpoints that hold exactly its keys. */
 const FILTERS = {
@@ -27,37 +27,38 @@ const foldersOf = (name) => name.match(new RegExp(`[^${SEPARATORS}]*[${SEPARATOR
 const folderOf = (name) => foldersOf(name).join("");
 const isFlat = (view) => view.search !== "" || view.filter === "conflicts" || view.filter === "deleted";
 
-/** The panel with the keys of `view`. `reload` reads them anew, and `choose` marks the row with a link. */
+/** Create the panel that lists the keys of `view`. `reload` fetches them again, and `choose` highlights the row with a given
+ *  link. */
 function keyList(view) {
   const body = el("tbody", { onkeydown: moveInList, onfocusin: ({ target }) => makeTabStop(body, target) });
   const titles = ["Key", "Type", "Size", "TTL"].map((title, index) => el("th", { scope: "col", class: index > 1 && "num" }, title));
-  const nothing = el("p", { class: "empty", hidden: true });
-  const list = el("div", { class: "list" }, el("table", {}, el("thead", {}, el("tr", {}, titles)), body), nothing);
+  const emptyNotice = el("p", { class: "empty", hidden: true });
+  const list = el("div", { class: "list" }, el("table", {}, el("thead", {}, el("tr", {}, titles)), body), emptyNotice);
   const state = el("span", { class: "soft grow", role: "status" }, view.search ? "Searching…" : "Loading…");
   const more = el("button", { type: "button", hidden: true, onclick: () => load(progress) }, view.search ? "Continue search" : "Load more");
   const outcome = el("output", { class: "foot soft", hidden: true });
   const report = (text) => { setText(outcome, text); outcome.hidden = false; };
   let progress = null;
-  let chosen = null;
+  let selectedLink = null;
 
   function choose(link) {
-    chosen = link;
-    for (const one of body.querySelectorAll("a")) {
-      if (one.getAttribute("href") === link) one.setAttribute("aria-current", "true");
-      else one.removeAttribute("aria-current");
+    selectedLink = link;
+    for (const item of body.querySelectorAll("a")) {
+      if (item.getAttribute("href") === link) item.setAttribute("aria-current", "true");
+      else item.removeAttribute("aria-current");
     }
     makeTabStop(body, body.querySelector("a:focus") || body.querySelector("[aria-current]") || body.querySelector("a"));
   }
 
-  /** Append the keys after `from`. Without it, replace the rows by as many as there are now. */
+  /** Append the keys after `from`. If `from` is null, reload as many rows as are currently shown. */
   function load(from) {
-    const isNewest = claim(body);
-    const wanted = from ? PAGE_KEYS : Math.min(Math.max(PAGE_KEYS, body.childElementCount), LIST_KEYS_MAX);
-    const isWanted = () => isNewest() && root.isConnected;
+    const isNewest = beginRender(body);
+    const limit = from ? PAGE_KEYS : Math.min(Math.max(PAGE_KEYS, body.childElementCount), LIST_KEYS_MAX);
+    const isCurrent = () => isNewest() && root.isConnected;
     more.disabled = true;
-    untilAnswered(async () => {
-      const found = await (view.filter === "deleted" ? readDeletedKeys : readKeys)(view, from, wanted, isWanted);
-      if (!isWanted()) return;
+    retryUntilResponse(async () => {
+      const found = await (view.filter === "deleted" ? readDeletedKeys : readKeys)(view, from, limit, isCurrent);
+      if (!isCurrent()) return;
       const top = list.scrollTop;
       if (!from) fill(body);
       body.append(...found.items.map((item) => keyRow(item, view)));
@@ -65,25 +66,25 @@ function keyList(view) {
       progress = found;
       const mayBeDeleted = !body.childElementCount && view.filter !== "deleted";
       fill(state, progressText(view, found, body), mayBeDeleted && [" · ", el("a", { href: viewLink({ ...view, filter: "deleted" }) }, "Look for deleted keys")]);
-      nothing.hidden = body.childElementCount > 0;
-      setText(nothing, found.cursor ? "Nothing found so far." : view.search || view.prefix || view.filter !== "all" ? "No matching keys." : "There are no keys yet.");
+      emptyNotice.hidden = body.childElementCount > 0;
+      setText(emptyNotice, found.cursor ? "Nothing found so far." : view.search || view.prefix || view.filter !== "all" ? "No matching keys." : "There are no keys yet.");
       more.hidden = !found.cursor;
       more.disabled = false;
-      choose(chosen);
+      choose(selectedLink);
     }, (error) => fill(state, el("span", { class: "bad" }, error.message)));
   }
 
   const root = el("section", { class: "panel card keys", "aria-label": "Keys" },
-    crumbs(view), list, el("div", { class: "foot" }, state, more, !view.search && folderActions(view, report, () => load(null))), outcome);
-  return { root, choose, reload: () => load(null), has: (link) => [...body.querySelectorAll("a")].some((one) => one.getAttribute("href") === link) };
+    breadcrumbs(view), list, el("div", { class: "foot" }, state, more, !view.search && folderActions(view, report, () => load(null))), outcome);
+  return { root, choose, reload: () => load(null), has: (link) => [...body.querySelectorAll("a")].some((item) => item.getAttribute("href") === link) };
 }
 
-/** Up to `wanted` keys after `from`, which is what an earlier call returned, or null. */
-async function readKeys(view, from, wanted, isWanted) {
+/** Fetch up to `limit` keys. `from` is the result of the previous call, or null to start at the beginning. */
+async function readKeys(view, from, limit, isCurrent) {
   const query = `prefix=${encodeURIComponent(view.prefix)}&search=${encodeURIComponent(view.search)}${FILTERS[view.filter].query}${isFlat(view) ? "" : `&separators=${SEPARATORS}`}`;
   const found = { items: [], cursor: from?.cursor ?? "", scanned: from?.scanned ?? 0, nextKey: null };
-  for (let requests = 0; requests < REQUESTS_MAX && found.cursor !== null && found.items.length < wanted && isWanted(); requests += 1) {
-    const page = await askJson(`/v1/keys?${query}&limit=${wanted - found.items.length}&cursor=${found.cursor}`, { patienceMs: 20_000 });
+  for (let requests = 0; requests < REQUESTS_MAX && found.cursor !== null && found.items.length < limit && isCurrent(); requests += 1) {
+    const page = await requestJson(`/v1/keys?${query}&limit=${limit - found.items.length}&cursor=${found.cursor}`, { timeoutMs: 20_000 });
     found.items.push(...page.items);
     Object.assign(found, { cursor: page.cursor, scanned: found.scanned + page.scanned, nextKey: page.next_key });
   }
@@ -99,31 +100,31 @@ function progressText(view, { cursor, scanned, nextKey }, body) {
   const elsewhere = view.prefix && view.search && [" ", el("a", { href: viewLink({ ...view, prefix: "" }) }, "Search all folders")];
   if (!cursor) return [`${matches}. Search complete.`, elsewhere];
   const jump = view.search && [" ", el("a", { href: viewLink({ ...view, prefix: view.prefix + view.search, search: "" }) }, "Use as a prefix")];
-  return [`${matches} so far. Scanned ${plural(scanned, "key")}, up to `, named(nextKey.slice(0, 60)), ".", jump, elsewhere];
+  return [`${matches} so far. Scanned ${plural(scanned, "key")}, up to `, nameElement(nextKey.slice(0, 60)), ".", jump, elsewhere];
 }
 
 function keyRow(item, view) {
   const isFolder = item.kind === "folder";
   const href = isFolder ? viewLink({ ...view, prefix: item.key }) : (item.isDeleted ? historyLink : keyLink)(item.kind, item.key);
   const name = item.key.slice(folderOf(view.prefix).length) || item.key;
-  const link = el("a", { href, title: plain(item.key), tabindex: -1, class: isFolder && "folder", onclick: () => { if (href === location.hash) route(); } },
+  const link = el("a", { href, title: escapeInvisible(item.key), tabindex: -1, class: isFolder && "folder", onclick: () => { if (href === location.hash) route(); } },
     el("bdi", {}, withMatch(name, view.search)));
-  const size = isFolder ? "" : item.kind in ELEMENTS ? countText(item) : item.siblings > 1 ? `${item.siblings} siblings` : bytes(item.size);
+  const size = isFolder ? "" : item.kind in ELEMENTS ? countText(item) : item.siblings > 1 ? `${item.siblings} siblings` : formatBytes(item.size);
   return el("tr", { onclick: ({ target }) => { if (!link.contains(target)) link.click(); } },
     el("td", {}, link), el("td", {}, isFolder ? el("span", { class: "tag" }, "folder") : typeTag(item.kind)),
     el("td", { class: item.siblings > 1 ? "num warn" : "num" }, size),
-    el("td", { class: "num" }, item.expires_ms ? duration(Math.max(0, item.expires_ms - Date.now())) : !isFolder && "–"));
+    el("td", { class: "num" }, item.expires_ms ? formatDuration(Math.max(0, item.expires_ms - Date.now())) : !isFolder && "–"));
 }
 
 /** A name with the first occurrence of `search` marked. */
 function withMatch(name, search) {
   const found = search && new RegExp(search.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "iu").exec(name);
-  if (!found) return plain(name);
-  return [plain(name.slice(0, found.index)), el("mark", {}, plain(found[0])), plain(name.slice(found.index + found[0].length))];
+  if (!found) return escapeInvisible(name);
+  return [escapeInvisible(name.slice(0, found.index)), el("mark", {}, escapeInvisible(found[0])), escapeInvisible(name.slice(found.index + found[0].length))];
 }
 
 /** The path to the folder that is shown. */
-function crumbs(view) {
+function breadcrumbs(view) {
   const parts = foldersOf(view.prefix);
   const rest = view.prefix.slice(parts.join("").length);
   const separator = (depth) => el("span", {}, parts[depth - 1]?.at(-1) ?? "/");
@@ -132,8 +133,8 @@ function crumbs(view) {
     return el("a", { href: viewLink({ ...view, prefix, search: "" }), "aria-current": prefix === view.prefix && "location" }, text);
   };
   return el("nav", { class: "head crumbs", "aria-label": "Folder" },
-    crumb("All keys", 0), parts.map((part, index) => [separator(index), crumb(named(part.slice(0, -1) || "(empty)"), index + 1)]),
-    rest && [separator(parts.length), el("span", { "aria-current": "location" }, named(rest), "…")]);
+    crumb("All keys", 0), parts.map((part, index) => [separator(index), crumb(nameElement(part.slice(0, -1) || "(empty)"), index + 1)]),
+    rest && [separator(parts.length), el("span", { "aria-current": "location" }, nameElement(rest), "…")]);
 }
 
 /** The list is one stop of the Tab key, and the arrow keys move within it. */
@@ -158,27 +159,27 @@ function folderActions({ filter, prefix }, report, onChange) {
   const count = async () => {
     report("Counting…");
     const counts = await Promise.all(stores.map((kind) => countKeys(kind, prefix)));
-    report(`${plural(counts.reduce((sum, one) => sum + one), "key")} in total, including subfolders.`);
+    report(`${plural(counts.reduce((sum, item) => sum + item), "key")} in total, including subfolders.`);
   };
-  const spared = deletable.length < stores.length ? " Sets and maps are not deleted." : "";
+  const exclusionNote = deletable.length < stores.length ? " Sets and maps are not deleted." : "";
   const removeAll = async () => {
     let [deleted, kept] = [0, 0];
     for (const kind of deletable) {
-      const done = await askJson(`/v1/${kind}?prefix=${encodeURIComponent(prefix)}`, { method: "DELETE", patienceMs: 60_000 });
+      const done = await requestJson(`/v1/${kind}?prefix=${encodeURIComponent(prefix)}`, { method: "DELETE", timeoutMs: 60_000 });
       [deleted, kept] = [deleted + done.deleted, kept + done.kept];
     }
     onChange();
     report(`Deleted ${plural(deleted, "key")}.${kept ? ` Kept ${plural(kept, "key")} that changed in the meantime.` : ""}`);
   };
-  const question = `Type ${plain(prefix)} to delete every ${deletable.join(" and ")} key with this prefix${deletable.includes("kv") ? ", including counters" : ""}.${spared}`;
+  const question = `Type ${escapeInvisible(prefix)} to delete every ${deletable.join(" and ")} key with this prefix${deletable.includes("kv") ? ", including counters" : ""}.${exclusionNote}`;
   return [
     stores.length > 0 && el("button", { type: "button", onclick: () => count().catch((error) => report(error.message)) }, "Count"),
-    deletable.length > 0 && prefix && asking("Delete all…", question, "Delete all", removeAll, "write", prefix, prefix),
+    deletable.length > 0 && prefix && confirmButton("Delete all…", question, "Delete all", removeAll, "write", prefix, prefix),
   ];
 }
 
 async function countKeys(kind, prefix) {
-  const read = (query) => askJson(`/v1/${kind}?prefix=${encodeURIComponent(prefix)}&${query}`, { patienceMs: 60_000 });
+  const read = (query) => requestJson(`/v1/${kind}?prefix=${encodeURIComponent(prefix)}&${query}`, { timeoutMs: 60_000 });
   if (!(kind in ELEMENTS)) return (await read("count")).count;
   let count = 0;
   for (let cursor = ""; cursor !== null;) {

@@ -1,11 +1,11 @@
 "use strict";
-// The key browser: a toolbar, the list of keys, and the selected key beside it. The address names what is shown.
+// The key browser: a toolbar, the list of keys, and the selected key beside it. The URL fragment identifies the view.
 
-const TYPING_MS = 250;
+const DEBOUNCE_MS = 250;
 const STORES = FILTERS.all.stores;
-const READ_BY = { mv: ["get", "--mv"], set: ["set-list"], map: ["map-get"] };
+const READ_COMMANDS = { mv: ["get", "--mv"], set: ["set-list"], map: ["map-get"] };
 
-/** The browser that is on the screen. Choosing one of its keys changes the pane alone. */
+/** The key browser that is on screen. Selecting one of its keys updates only the detail pane. */
 let browser = null;
 
 function keysScreen(main, [filter, prefix = "", search = ""]) {
@@ -30,16 +30,16 @@ function keyScreen(main, [kind, name], version = null) {
   if (!browser.list?.has(link)) browser.show({ filter: "all", prefix: folderOf(name), search: "" });
   const pane = browser.open(link);
   const onChange = () => browser.list.reload();
-  document.title = `${plain(name)} – kvgossip`;
+  document.title = `${escapeInvisible(name)} – kvgossip`;
   if ((kind !== "kv" || isHistory) && /^\.\.?$/.test(name)) {
-    claim(pane);
-    fill(pane, detailCard({ type: kind, name, body: [el("p", {}, "A browser cannot put this name in a URL. Use the command line instead:"), commandHere(isHistory ? `history${kind === "mv" ? " --mv" : ""}` : READ_BY[kind].join(" "), name)] }));
+    beginRender(pane);
+    fill(pane, detailCard({ type: kind, name, body: [el("p", {}, "A browser cannot put this name in a URL. Use the command line instead:"), nodeCommandBox(isHistory ? `history${kind === "mv" ? " --mv" : ""}` : READ_COMMANDS[kind].join(" "), name)] }));
     return;
   }
   const show = isHistory ? () => showHistory(pane, kind, name, version, onChange)
     : { kv: () => showValue(pane, keyTarget(name), onChange), mv: () => showSiblings(pane, name, onChange) }[kind] || (() => showElements(pane, kind, name, onChange));
-  const isWanted = claim(browser.root);
-  untilAnswered(() => isWanted() && show(), (error) => fill(pane, el("p", { class: "notice bad", role: "alert" }, error.message)));
+  const isCurrent = beginRender(browser.root);
+  retryUntilResponse(() => isCurrent() && show(), (error) => fill(pane, el("p", { class: "notice bad", role: "alert" }, error.message)));
 }
 
 /** The browser on the screen, or a new one. */
@@ -47,16 +47,16 @@ function openBrowser(main) {
   if (browser?.root.isConnected) return browser;
   let timer = 0;
   /** Change the list and leave the pane as it is: it may hold unsaved text. */
-  const narrow = () => {
+  const applyFilter = () => {
     clearTimeout(timer);
     if (!root.isConnected) return;
     show({ prefix: browser.view.prefix, filter: filter.value, search: search.value });
     history.replaceState(null, "", viewLink(browser.view));
   };
   const search = el("input", { id: "search", type: "search", "aria-label": "Search keys", autocomplete: "off", spellcheck: "false",
-    oninput: () => { clearTimeout(timer); timer = setTimeout(narrow, TYPING_MS); },
-    onkeydown: ({ key }) => { if (key === "Enter") { narrow(); openExact(browser.view); } } });
-  const filter = el("select", { "aria-label": "Filter by type", onchange: narrow }, Object.entries(FILTERS).map(([value, { label }]) => el("option", { value }, label)));
+    oninput: () => { clearTimeout(timer); timer = setTimeout(applyFilter, DEBOUNCE_MS); },
+    onkeydown: ({ key }) => { if (key === "Enter") { applyFilter(); openExact(browser.view); } } });
+  const filter = el("select", { "aria-label": "Filter by type", onchange: applyFilter }, Object.entries(FILTERS).map(([value, { label }]) => el("option", { value }, label)));
   const [back, pane, split] = [el("a", { class: "back" }, "‹ Back to the list"), el("div", { class: "pane" }), el("div", { class: "split" })];
   const root = el("div", { class: "browser" },
     el("div", { class: "toolbar", role: "search" }, search, filter,
@@ -64,7 +64,7 @@ function openBrowser(main) {
       el("button", { type: "button", class: "main", onclick: () => newKey(open(null), browser.view) }, "New key")),
     back, fill(split, pane));
   back.addEventListener("click", () => { if (back.hash === location.hash) close(); });
-  let chosen = null;
+  let selectedLink = null;
 
   function show(view) {
     if (browser.view && viewLink(browser.view) === viewLink(view)) return;
@@ -72,17 +72,17 @@ function openBrowser(main) {
     browser.list?.root.remove();
     Object.assign(browser, { view, list: keyList(view) });
     split.prepend(browser.list.root);
-    browser.list.choose(chosen);
+    browser.list.choose(selectedLink);
     browser.list.reload();
     [search.value, filter.value, back.href] = [view.search, view.filter, viewLink(view)];
-    search.placeholder = view.prefix ? `Search in ${plain(view.prefix)}` : "Search all keys by any part of the name";
+    search.placeholder = view.prefix ? `Search in ${escapeInvisible(view.prefix)}` : "Search all keys by any part of the name";
     if (hadFocus) browser.list.root.querySelector(".crumbs a:last-of-type").focus({ preventScroll: true });
   }
 
   /** Mark the row with this link, and bring the pane to the front on a narrow screen. */
   function open(link) {
-    claim(root); // a key that is still being retried is no longer wanted
-    chosen = link;
+    beginRender(root); // cancel the retries for the previously selected key
+    selectedLink = link;
     browser.list.choose(link);
     const hadFocus = browser.list.root.contains(document.activeElement);
     root.classList.add("open");
@@ -91,7 +91,7 @@ function openBrowser(main) {
   }
 
   function close() {
-    claim(open(null));
+    beginRender(open(null));
     root.classList.remove("open");
     fill(pane, el("section", { class: "panel empty" }, el("h1", {}, "No key selected"), el("p", {}, "Select a key to see its value, or press / to search.")));
   }
@@ -104,27 +104,27 @@ function openBrowser(main) {
 /** Open the key whose whole name was typed, if there is one. That needs no scan, however many keys there are. */
 async function openExact(view) {
   const name = view.prefix + view.search;
-  const page = view.search && await askJson(`/v1/keys?limit=1&prefix=${encodeURIComponent(name)}${FILTERS[view.filter].query}`).catch(() => null);
+  const page = view.search && await requestJson(`/v1/keys?limit=1&prefix=${encodeURIComponent(name)}${FILTERS[view.filter].query}`).catch(() => null);
   if (page?.items?.[0]?.key === name && location.hash === viewLink(view)) location.hash = keyLink(page.items[0].kind, name);
 }
 
 /** Ask for the type and the name of a key, and go on to the editor of that type. */
 function newKey(pane, view) {
-  claim(pane);
+  beginRender(pane);
   const type = el("select", { id: "new-type" }, Object.entries(TYPES).map(([value, label]) => el("option", { value, selected: value === view.filter }, value === label.toLowerCase() ? label : `${label} (${value})`)));
   const name = el("input", { id: "new-name", value: view.prefix, required: true, spellcheck: "false" });
   const note = el("p", { class: "notice bad", role: "alert" });
-  const go = (event) => {
+  const submit = (event) => {
     event.preventDefault();
     const [link, target] = [keyLink(type.value, name.value), keyTarget(name.value)];
     const visit = () => { if (location.hash === link) route(); else location.hash = link; };
     const created = () => { browser.list.reload(); visit(); };
-    if (!may("write", name.value)) setText(note, `Your account lacks the permission “write ${plain(name.value)}”.`);
+    if (!hasPermission("write", name.value)) setText(note, `Your account lacks the permission “write ${escapeInvisible(name.value)}”.`);
     else if (type.value === "kv") editValue(pane, target, null, created);
     else if (type.value !== "counter") visit();
     else fill(pane, detailCard({ type: "counter", name: name.value, body: [el("p", {}, "A counter starts at 0. The first increment creates it."), incrementForm(target, created)] }));
   };
-  fill(pane, el("form", { class: "panel card", onsubmit: go },
+  fill(pane, el("form", { class: "panel card", onsubmit: submit },
     el("div", { class: "head" }, el("h1", {}, "New key")),
     el("div", { class: "body" }, note, el("div", { class: "form" },
       el("label", { for: "new-name" }, "Name"), name, el("label", { for: "new-type" }, "Type"), type,

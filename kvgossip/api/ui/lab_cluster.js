@@ -13,24 +13,24 @@ let nodes = [];
 let isPartitioned = false;
 /** When the first node applied the latest partition that this page has seen. */
 let partitionedAtMs = 0;
-/** What has let updates cross a partition since the page was opened, oldest first. `kind` is "heal" or "move" (of a
+/** The events that have let updates cross a partition since the page was opened, oldest first. `kind` is "heal" or "move" (of a
  *  node to the other side). `atMs` is when the first node applied it, and `lastMs` when the last one did. */
 let openings = [];
 let rulesSeenMs = 0;
 
-const responding = (some = nodes) => some.filter((node) => !node.isSilent);
-const haveConverged = (some = nodes) => new Set(responding(some).map((node) => node.root)).size < 2;
+const responding = (subset = nodes) => subset.filter((node) => !node.isUnreachable);
+const haveConverged = (subset = nodes) => new Set(responding(subset).map((node) => node.root)).size < 2;
 const reachableFrom = (node) => nodes.filter((other) => !isPartitioned || other.side === node.side);
 
 /** Find the nodes: those that the URL names (`#nodes=127.0.0.1:7711,…`), or the members of this node's cluster. A link
  *  can name any host, so `confirm` is awaited before the user's credentials go to one that is not a member. */
 async function findNodes(confirm) {
   const listed = new URLSearchParams(location.hash.slice(1)).get("nodes");
-  const { members } = await askJson("/v1/cluster/members");
+  const { members } = await requestJson("/v1/cluster/members");
   const known = members.filter((member) => member.state !== "left").map((member) => member.api);
   const apis = listed ? listed.split(",") : known;
-  const strangers = apis.filter((api) => !known.includes(api) && api !== location.host);
-  if (strangers.length) await confirm(strangers);
+  const unknownHosts = apis.filter((api) => !known.includes(api) && api !== location.host);
+  if (unknownHosts.length) await confirm(unknownHosts);
   nodes = apis.map((api) => ({ url: `${location.protocol}//${api}`, name: api, after: 0, arrivals: [], polling: Promise.resolve() }));
   await pollAll();
   const order = new Intl.Collator("en", { numeric: true });
@@ -42,23 +42,23 @@ async function findNodes(confirm) {
 /** Read the state of one node, and the updates that have arrived there since the last poll. */
 async function pollNode(node) {
   try {
-    const state = await askJson(`/v1/faults?after=${node.after}`, { node: node.url });
+    const state = await requestJson(`/v1/faults?after=${node.after}`, { node: node.url });
     const values = state.root === node.root ? {} : await readConflictKey(node);
     Object.assign(node, values, {
       name: state.node, peer: state.peer, root: state.root, sent: state.rumors_sent, ownFanout: state.own_fanout,
-      dropsTo: state.drop_to, rulesChangedMs: state.changed_at_ms ?? 0, isSilent: false,
+      dropsTo: state.drop_to, rulesChangedMs: state.changed_at_ms ?? 0, isUnreachable: false,
       arrivals: [...node.arrivals, ...state.arrivals].slice(-ARRIVALS_KEPT),
       after: state.arrivals.at(-1)?.number ?? node.after,
     });
   } catch (error) {
-    Object.assign(node, { isSilent: true, failure: error.message });
+    Object.assign(node, { isUnreachable: true, failure: error.message });
   }
 }
 
-/** Poll every node, one request per node at a time. Nobody waits for a node that failed the last time. */
+/** Poll every node, with one request per node at a time. A node whose last poll failed is retried in the background. */
 function pollAll() {
   return Promise.all(nodes.map((node) => {
-    if (!node.isSilent) return (node.polling = node.polling.then(() => node.isSilent || pollNode(node)));
+    if (!node.isUnreachable) return (node.polling = node.polling.then(() => node.isUnreachable || pollNode(node)));
     node.retry ||= pollNode(node).then(() => { node.retry = null; });
     return null;
   }));
@@ -67,10 +67,10 @@ function pollAll() {
 /** Send operations to a node in one batch, and return their results. A missing key is not an error. */
 async function runBatch(node, operations) {
   const body = operations.map((operation) => `${JSON.stringify(operation)}\n`).join("");
-  const response = await ask("/v1/batch", { node: node.url, method: "POST", body });
+  const response = await request("/v1/batch", { node: node.url, method: "POST", body });
   const results = (await response.text()).trim().split("\n").map((line) => JSON.parse(line));
   const failed = results.find((result) => result.status >= 400 && result.status !== 404);
-  if (failed) throw new Refusal(failed.status, failed.problem || {});
+  if (failed) throw new HttpError(failed.status, failed.problem || {});
   return results;
 }
 
@@ -96,20 +96,20 @@ function checkSides() {
 }
 
 /** Partition the network between the two sides, or heal it. Changes are applied in order. Nodes that are down are skipped. */
-function setPartition(isWanted) {
+function setPartition(shouldPartition) {
   const apply = (node) => {
-    if (!isWanted) return ask("/v1/faults", { node: node.url, method: "DELETE" });
+    if (!shouldPartition) return request("/v1/faults", { node: node.url, method: "DELETE" });
     const others = nodes.filter((other) => other.side !== node.side && other.peer).map((other) => other.peer);
-    return ask("/v1/faults", { node: node.url, method: "POST", body: JSON.stringify({ drop_to: others, drop_from: others, for_s: PARTITION_S }) });
+    return request("/v1/faults", { node: node.url, method: "POST", body: JSON.stringify({ drop_to: others, drop_from: others, for_s: PARTITION_S }) });
   };
   changingRules = changingRules.catch(() => {}).then(async () => {
-    if (isWanted) checkSides();
+    if (shouldPartition) checkSides();
     rulesVersion += 1;
     const results = await Promise.allSettled(responding().map(apply));
     await pollAll();
     rulesVersion += 1;
-    noteRules();
-    const rejected = results.find((result) => result.reason instanceof Refusal);
+    updatePartitionState();
+    const rejected = results.find((result) => result.reason instanceof HttpError);
     if (rejected) throw rejected.reason;
   });
   return changingRules;
@@ -121,12 +121,12 @@ async function pollCluster() {
   const version = rulesVersion;
   await pollAll();
   const isCurrent = version === rulesVersion && version % 2 === 0 && responding().length > 0;
-  if (isCurrent) noteRules();
+  if (isCurrent) updatePartitionState();
   return isCurrent;
 }
 
 /** Derive the state of the network from the fault rules that the nodes last reported. */
-function noteRules() {
+function updatePartitionState() {
   const wasPartitioned = isPartitioned;
   const dropping = responding().find((node) => node.dropsTo.length);
   isPartitioned = Boolean(dropping);

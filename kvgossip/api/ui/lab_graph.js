@@ -15,10 +15,10 @@ const layout = { key: "", startedMs: 0, from: new Map(), to: new Map(), now: new
 const nodeShapes = new Map();
 
 function shape(name, attributes = {}, ...children) {
-  const made = document.createElementNS("http://www.w3.org/2000/svg", name);
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  made.append(...children.flat().filter(Boolean));
-  return made;
+  const element = document.createElementNS("http://www.w3.org/2000/svg", name);
+  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
+  element.append(...children.flat().filter(Boolean));
+  return element;
 }
 
 /** Replace an element's children with what `build` returns, unless `key` is what it was the last time. */
@@ -30,9 +30,9 @@ function redraw(element, key, build) {
 }
 
 /** Shortened in the middle, because the names of nodes tend to differ at one of their ends. */
-const shortLabel = (text) => plain(text.length > 2 * LABEL_END_CHARS + 1 ? `${text.slice(0, LABEL_END_CHARS)}…${text.slice(-LABEL_END_CHARS)}` : text);
-const mix = (from, to, share) => from + (to - from) * share;
-const ease = (share) => share * share * (3 - 2 * share);
+const shortLabel = (text) => escapeInvisible(text.length > 2 * LABEL_END_CHARS + 1 ? `${text.slice(0, LABEL_END_CHARS)}…${text.slice(-LABEL_END_CHARS)}` : text);
+const interpolate = (from, to, fraction) => from + (to - from) * fraction;
+const ease = (fraction) => fraction * fraction * (3 - 2 * fraction);
 
 function assignLetters() {
   const shown = [...traces.flatMap((trace) => [...trace.before.values()]), ...responding()].map((data) => data.root).filter(Boolean);
@@ -43,27 +43,27 @@ function assignLetters() {
   }
 }
 
-// -- where the nodes are
+// -- layout
 
-/** Place nodes at equal distances on an ellipse inside a box. Each spot also knows the center of its ring. */
-function ringSpots(members, { x, y, width, height }) {
+/** Place nodes at equal distances on an ellipse inside a box. Each position includes the center of its ring. */
+function ringPositions(members, { x, y, width, height }) {
   const [cx, cy] = [x + width / 2, y + height / 2];
   const nameLinePx = nodes.some((node) => node.name.length > INNER_NAME_MAX) ? 13 : 0;
-  const room = { x: width / 2 - (layout.isNarrow ? 46 : isPartitioned ? 78 : 120), y: height / 2 - (layout.isNarrow ? 56 : 64) - nameLinePx };
+  const available = { x: width / 2 - (layout.isNarrow ? 46 : isPartitioned ? 78 : 120), y: height / 2 - (layout.isNarrow ? 56 : 64) - nameLinePx };
   const scale = members.length === 1 ? 0 : Math.min(1, 0.45 + members.length * 0.08);
-  const rx = Math.min(room.x, room.y * (layout.isNarrow ? 2 : 1.55)) * scale;
-  const ry = layout.isNarrow && scale ? room.y : Math.min(room.y, room.x * 1.1) * scale;
+  const rx = Math.min(available.x, available.y * (layout.isNarrow ? 2 : 1.55)) * scale;
+  const ry = layout.isNarrow && scale ? available.y : Math.min(available.y, available.x * 1.1) * scale;
   const first = members.length === 2 ? Math.PI : -Math.PI / 2;
   const outline = Array.from({ length: 361 }, (_, degree) => first + (degree * Math.PI) / 180)
     .map((angle) => ({ x: cx + rx * Math.cos(angle), y: cy + ry * Math.sin(angle), cx, cy }));
   let length = 0;
-  const lengths = outline.map((spot, index) => (length += index ? Math.hypot(spot.x - outline[index - 1].x, spot.y - outline[index - 1].y) : 0));
+  const lengths = outline.map((position, index) => (length += index ? Math.hypot(position.x - outline[index - 1].x, position.y - outline[index - 1].y) : 0));
   return members.map((node, index) => [node, outline[lengths.findIndex((reached) => reached >= (length * index) / members.length)]]);
 }
 
 const graphGroups = () => (isPartitioned ? [0, 1].map((side) => nodes.filter((node) => node.side === side)) : [nodes]);
 
-/** Decide where the nodes belong, and draw what lies behind them. */
+/** Compute the target positions of the nodes, and draw the partition divider. */
 function planLayout(nowMs) {
   const graph = $("graph");
   graph.style.setProperty("--node-count", nodes.length);
@@ -75,8 +75,8 @@ function planLayout(nowMs) {
   Object.assign(layout, { key, width, isNarrow, radius: isNarrow || nodes.length > 14 ? 17 : 21 });
   const half = isNarrow ? { width, height: height / 2 - 10 } : { width: width / 2 - 8, height };
   const boxes = isPartitioned ? [{ x: 0, y: 0, ...half }, { x: width - half.width, y: height - half.height, ...half }] : [{ x: 0, y: 0, width, height }];
-  layout.to = new Map(graphGroups().flatMap((group, index) => ringSpots(group, boxes[index])));
-  layout.from = isResize || prefersStillness.matches ? layout.to : layout.now;
+  layout.to = new Map(graphGroups().flatMap((group, index) => ringPositions(group, boxes[index])));
+  layout.from = isResize || prefersReducedMotion.matches ? layout.to : layout.now;
   layout.startedMs = nowMs;
   $("divider").replaceChildren(...(isPartitioned ? dividerShapes(width, height) : []));
 }
@@ -95,9 +95,9 @@ function dividerShapes(width, height) {
 /** The edge between two nodes, bent toward the center of their ring: a function from 0…1 to a point. */
 function edgeBetween(from, to) {
   const [a, b] = [layout.now.get(from), layout.now.get(to)];
-  const bend = { x: mix(a.x + b.x, a.cx + b.cx, 0.3) / 2, y: mix(a.y + b.y, a.cy + b.cy, 0.3) / 2 };
-  const along = (axis, share) => mix(mix(a[axis], bend[axis], share), mix(bend[axis], b[axis], share), share);
-  return (share) => ({ x: along("x", share), y: along("y", share) });
+  const bend = { x: interpolate(a.x + b.x, a.cx + b.cx, 0.3) / 2, y: interpolate(a.y + b.y, a.cy + b.cy, 0.3) / 2 };
+  const along = (axis, fraction) => interpolate(interpolate(a[axis], bend[axis], fraction), interpolate(bend[axis], b[axis], fraction), fraction);
+  return (fraction) => ({ x: along("x", fraction), y: along("y", fraction) });
 }
 
 /** The path data of an edge, from its start up to `end`. */
@@ -114,7 +114,7 @@ function meshPath() {
 /** A hop at the current point of the replay: nothing yet, an update in flight, or an arrow. */
 function hopShapes(hop, isEarlier) {
   const sinceLandingMs = replay.atMs - hop.playMs;
-  const isMoving = !prefersStillness.matches;
+  const isMoving = !prefersReducedMotion.matches;
   if (sinceLandingMs < (isMoving ? -FLIGHT_MS : 0)) return [];
   const target = layout.now.get(hop.node);
   const rippleShare = sinceLandingMs / RIPPLE_MS;
@@ -126,17 +126,17 @@ function hopShapes(hop, isEarlier) {
   while (end > 0 && Math.hypot(edge(end).x - target.x, edge(end).y - target.y) < layout.radius + 9) end -= 0.01;
   const classes = `hop ${hop.by}${isEarlier ? " earlier" : ""}`;
   if (sinceLandingMs >= 0) return [ripple, shape("g", { class: classes }, shape("path", { d: edgePath(edge, end), "marker-end": `url(#arrow-${hop.by})` }))];
-  const share = end * ease(1 + sinceLandingMs / FLIGHT_MS);
-  const { x, y } = edge(share);
-  return [shape("g", { class: classes }, shape("path", { d: edgePath(edge, share) }),
+  const fraction = end * ease(1 + sinceLandingMs / FLIGHT_MS);
+  const { x, y } = edge(fraction);
+  return [shape("g", { class: classes }, shape("path", { d: edgePath(edge, fraction) }),
     shape("circle", { class: "glow", cx: x, cy: y, r: 11 }), shape("circle", { class: "packet", cx: x, cy: y, r: 5.5 }))];
 }
 
 // -- nodes
 
 /** The lines of text next to a node, on the side that faces away from its ring. */
-function labelShape(lines, spot) {
-  const [dx, dy] = [spot.x - spot.cx, spot.y - spot.cy];
+function labelShape(lines, position) {
+  const [dx, dy] = [position.x - position.cx, position.y - position.cy];
   const isBeside = !layout.isNarrow && !isPartitioned && Math.abs(dx) > 1.3 * Math.abs(dy);
   const gap = layout.radius + (isBeside ? 12 : 14);
   const x = isBeside ? Math.sign(dx) * gap : 0;
@@ -155,18 +155,18 @@ function drawNode(node) {
   }
   const group = nodeShapes.get(node);
   const { root, kv, mv = [] } = replayedData(node);
-  const letter = node.isSilent ? "" : dataLetters.get(root) ?? "";
+  const letter = node.isUnreachable ? "" : dataLetters.get(root) ?? "";
   const hasInnerName = node.name.length <= INNER_NAME_MAX;
-  const values = node.isSilent ? [["", "no response"]] : [kv && ["kv", kv], mv.length && ["mv", mv.join(", ")]];
+  const values = node.isUnreachable ? [["", "no response"]] : [kv && ["kv", kv], mv.length && ["mv", mv.join(", ")]];
   const lines = [!hasInnerName && ["", node.name], ...values].filter(Boolean);
   const { radius } = layout;
-  group.setAttribute("class", node.isSilent ? "vertex silent" : "vertex");
+  group.setAttribute("class", node.isUnreachable ? "vertex silent" : "vertex");
   group.dataset.letter = letter;
   group.setAttribute("transform", `translate(${layout.now.get(node).x} ${layout.now.get(node).y})`);
   redraw(group, [layout.key, letter, root, lines], () => [
-    shape("title", {}, plain(node.isSilent ? `${node.name}: ${node.failure}` : `${node.name}, Merkle root ${root}`)),
+    shape("title", {}, escapeInvisible(node.isUnreachable ? `${node.name}: ${node.failure}` : `${node.name}, Merkle root ${root}`)),
     shape("circle", { class: "body", r: radius }),
-    shape("text", { class: "name" }, hasInnerName ? plain(node.name) : letter),
+    shape("text", { class: "name" }, hasInnerName ? escapeInvisible(node.name) : letter),
     hasInnerName && letter && shape("g", { class: "letter", transform: `translate(${radius * 0.85} ${-radius * 0.62})` },
       shape("circle", { r: 7.5 }), shape("text", {}, letter)),
     labelShape(lines, layout.to.get(node)),
@@ -176,14 +176,14 @@ function drawNode(node) {
 /** Draw one frame. Returns true while the nodes are still moving to their places. */
 function drawGraph(nowMs) {
   planLayout(nowMs);
-  const share = layout.from === layout.to ? 1 : Math.min(1, (nowMs - layout.startedMs) / GLIDE_MS);
+  const fraction = layout.from === layout.to ? 1 : Math.min(1, (nowMs - layout.startedMs) / GLIDE_MS);
   layout.now = new Map([...layout.to].map(([node, to]) => [
-    node, Object.fromEntries(Object.keys(to).map((axis) => [axis, mix(layout.from.get(node)[axis], to[axis], ease(share))])),
+    node, Object.fromEntries(Object.keys(to).map((axis) => [axis, interpolate(layout.from.get(node)[axis], to[axis], ease(fraction))])),
   ]));
   $("mesh").setAttribute("d", meshPath());
   const hops = replayedHops();
   const current = hops.findLast((hop) => hop.since && hop.playMs - FLIGHT_MS <= replay.atMs)?.since ?? null;
   $("hops").replaceChildren(...hops.flatMap((hop) => hopShapes(hop, hop.since !== current && hop.playMs <= replay.atMs)).filter(Boolean));
   nodes.forEach(drawNode);
-  return share < 1;
+  return fraction < 1;
 }

@@ -1,5 +1,6 @@
 "use strict";
-// The writes that a partition cost, read from the history of the conflict key. The rest of the lab works without history.
+// Shows the writes that were lost in a partition, from the history of the conflict key. The rest of the lab works without
+// history.
 
 const LAB_PREFIX = "lab/";
 const LAB_KEEP = "1h";
@@ -7,18 +8,18 @@ const LOST_SHOWN_MAX = 3;
 
 /** Why the history could not be switched on or read; empty if it could. */
 let historyFailure = "";
-/** What the history said after `heal`, when the nodes had the Merkle root `root`: pairs of a lost version and its winner. */
+/** Pairs of a lost version and its winner, read after `heal` while the nodes had the Merkle root `root`. */
 let losses = null;
 
-const conflictKeyHistory = (node, kind, query = "") => askJson(`/v1/history/${kind}/${CONFLICT_KEY}${query}`, { node: node.url });
+const conflictKeyHistory = (node, kind, query = "") => requestJson(`/v1/history/${kind}/${CONFLICT_KEY}${query}`, { node: node.url });
 
 /** Have these nodes record the lab's keys, unless a policy already covers them. The policy replicates to the others. */
-async function switchHistoryOn(some) {
+async function switchHistoryOn(subset) {
   historyFailure = "";
-  await Promise.all(some.map(async (node) => {
+  await Promise.all(subset.map(async (node) => {
     try {
       for (const kind of ["kv", "mv"]) {
-        if (!(await conflictKeyHistory(node, kind)).policy) await ask(`/v1/history/${kind}?prefix=${LAB_PREFIX}&keep=${LAB_KEEP}`, { node: node.url, method: "PUT" });
+        if (!(await conflictKeyHistory(node, kind)).policy) await request(`/v1/history/${kind}?prefix=${LAB_PREFIX}&keep=${LAB_KEEP}`, { node: node.url, method: "PUT" });
       }
     } catch (error) {
       historyFailure = error.message;
@@ -40,24 +41,24 @@ async function updateLosses() {
     losses = { heal, root, pairs: lost.map((version) => [version, all.find((other) => other.version === version.lost_to)]) };
   } catch (error) {
     historyFailure ||= error.message;
-    if (error instanceof Refusal) losses = { heal, root, pairs: [] };
+    if (error instanceof HttpError) losses = { heal, root, pairs: [] };
   }
 }
 
 function describeWrite(version) {
   const value = version.deleted ? "a delete" : version.value == null ? "a value" : `“${shortLabel(version.value)}”`;
-  return [el("b", {}, value), version.node && [" on ", named(version.node)]];
+  return [el("b", {}, value), version.node && [" on ", nameElement(version.node)]];
 }
 
 function drawLosses() {
   const isDue = !isPartitioned && losses !== null && losses.heal === healing.heal;
   const pairs = isDue ? losses.pairs : [];
-  const why = isDue && !pairs.length && conflict && historyFailure;
-  $("lost").hidden = !pairs.length && !why;
-  redraw($("lost"), [pairs, why], () => (pairs.length ? [
+  const reason = isDue && !pairs.length && conflict && historyFailure;
+  $("lost").hidden = !pairs.length && !reason;
+  redraw($("lost"), [pairs, reason], () => (pairs.length ? [
     el("h2", {}, `The partition cost ${plural(pairs.length, "write")}`),
     pairs.slice(0, LOST_SHOWN_MAX).map(([lost, winner]) => el("p", {}, describeWrite(lost), " lost to ",
       winner ? [describeWrite(winner), `, written ${formatMs(winner.time_ms - lost.time_ms).replace(" ", "\u00a0")} later.`] : "a later write.")),
     el("a", { href: `${ROOT}/ui#/history/kv/${encodeURIComponent(CONFLICT_KEY)}/${pairs[0][0].version}` }, `Restore it from the history of ${CONFLICT_KEY}`),
-  ] : why && el("p", { class: "soft" }, `The lost write cannot be shown, because history is not available: ${why}`)));
+  ] : reason && el("p", { class: "soft" }, `The lost write cannot be shown, because history is not available: ${reason}`)));
 }

@@ -3,7 +3,7 @@
 // cluster: whenever the nodes report more arrivals, it continues.
 
 const SLIDER_MAX = 1000;
-const prefersStillness = matchMedia("(prefers-reduced-motion: reduce)");
+const prefersReducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 /** One write, or two that conflict across a partition. The timeline and the measures describe the last one. */
 let traces = [];
@@ -24,19 +24,19 @@ function follow(key, writers, updateCount) {
   Object.assign(replay, { atMs: 0, endMs: 0, mode: "live" });
 }
 
-/** Take in what the nodes have reported since the last poll. */
+/** Update the traces with the arrivals that the nodes have reported since the last poll. */
 function updateTraces() {
   let endMs = 0;
   for (const trace of traces) {
-    for (const node of nodes) noteArrival(trace, node);
+    for (const node of nodes) recordArrival(trace, node);
     trace.hops = scheduleHops(hopsOf(trace, openings), endMs);
     endMs = Math.max(endMs, trace.hops.at(-1)?.playMs ?? 0);
   }
   replay.endMs = endMs;
-  if (replay.mode === "live" && prefersStillness.matches) replay.atMs = endMs;
+  if (replay.mode === "live" && prefersReducedMotion.matches) replay.atMs = endMs;
 }
 
-function noteArrival(trace, node) {
+function recordArrival(trace, node) {
   const sentBefore = trace.sent.get(node) ?? node.sent ?? 0;
   trace.sentCount += node.sent < sentBefore ? node.sent : (node.sent ?? 0) - sentBefore; // a restarted node counts from 0
   trace.sent.set(node, node.sent);
@@ -47,14 +47,14 @@ function noteArrival(trace, node) {
   const found = node.arrivals.find((arrival) => arrival.kind === "kv" && arrival.key === trace.key && arrival.number > trace.after.get(node)
     && (isLast ? arrival !== traces[0].arrivals.get(node) : staysOnItsSide(arrival)));
   if (found) trace.arrivals.set(node, found);
-  else if (node.isSilent) trace.missed.add(node);
+  else if (node.isUnreachable) trace.missed.add(node);
   else if (isPartitioned && !trace.reachable.includes(node)) trace.before.set(node, dataOf(node));
 }
 
 /** The data that a node has at the current point of the replay. */
 function replayedData(node) {
   const pending = replay.atMs < replay.endMs && traces.find((trace) => {
-    const hop = trace.hops.find((one) => one.node === node);
+    const hop = trace.hops.find((candidate) => candidate.node === node);
     return hop ? hop.playMs > replay.atMs : trace.reachable.includes(node);
   });
   return pending ? pending.before.get(node) : dataOf(node);

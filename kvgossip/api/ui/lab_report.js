@@ -13,7 +13,7 @@ function updateHealing() {
   const heal = openings.findLast((opening) => opening.kind === "heal");
   if (heal && heal !== healing?.heal) healing = { heal, missed: new Set(), wasConverged: false, result: null };
   if (!healing || healing.result) return;
-  for (const node of nodes) if (node.isSilent) healing.missed.add(node);
+  for (const node of nodes) if (node.isUnreachable) healing.missed.add(node);
   const isConverged = !isPartitioned && haveConverged();
   if (isConverged && healing.wasConverged) {
     const measured = nodes.filter((node) => !healing.missed.has(node));
@@ -36,8 +36,8 @@ function convergenceTexts() {
   if (isPartitioned || !healing?.result) return ["measuring…", ""];
   const { heal, result: { ms, nodeCount } } = healing;
   if (ms === null) return ["nothing to merge", ""];
-  const who = nodeCount === nodes.length ? "" : ` The time covers the ${nodeCount} of ${nodes.length} nodes that responded.`;
-  return [formatMs(ms), `Lifting the partition on every node took ${formatMs(heal.lastMs - heal.atMs)}.${who}`];
+  const coverageNote = nodeCount === nodes.length ? "" : ` The time covers the ${nodeCount} of ${nodes.length} nodes that responded.`;
+  return [formatMs(ms), `Lifting the partition on every node took ${formatMs(heal.lastMs - heal.atMs)}.${coverageNote}`];
 }
 
 function drawConvergence() {
@@ -98,7 +98,7 @@ function drawLastWrite() {
   const hasHops = Boolean(trace?.hops.length);
   $("last-write").hidden = !hasHops;
   if (!hasHops) return;
-  setText($("last-key"), `${trace.key}, written on ${plain(trace.writer.name)}`);
+  setText($("last-key"), `${trace.key}, written on ${escapeInvisible(trace.writer.name)}`);
   $("default-tuning").hidden = !(trace.writer.ownFanout > 1);
   drawTimeline(trace.hops);
   drawMeasures(trace);
@@ -108,18 +108,18 @@ function drawLastWrite() {
 
 function drawNodeTable(onMove) {
   const cellsOf = (node) => {
-    const hop = traces.at(-1)?.hops.find((one) => one.node === node);
+    const hop = traces.at(-1)?.hops.find((candidate) => candidate.node === node);
     return [
-      ...(node.isSilent ? ["", ""] : [node.kv, node.mv.join(", ")]),
+      ...(node.isUnreachable ? ["", ""] : [node.kv, node.mv.join(", ")]),
       ...(hop ? [MECHANISMS[hop.by], hop.from?.name, hop.by !== "client" && hopTime(hop)] : ["", "", ""]),
-    ].map((text) => plain(text || "–"));
+    ].map((text) => escapeInvisible(text || "–"));
   };
-  const rootOf = (node) => (node.isSilent ? "no response"
+  const rootOf = (node) => (node.isUnreachable ? "no response"
     : [el("span", { class: "data-letter", "data-letter": dataLetters.get(node.root) }, dataLetters.get(node.root)), el("code", {}, node.root.slice(0, 8))]);
   const body = $("node-rows");
   const focusedIndex = [...body.querySelectorAll("button")].indexOf(document.activeElement);
-  redraw(body, nodes.map((node) => [node.name, node.side, node.isSilent, node.root, cellsOf(node)]), () => nodes.map((node) => el("tr", {},
-    el("th", { scope: "row" }, named(node.name)), el("td", {}, rootOf(node)), cellsOf(node).map((text) => el("td", {}, text)),
+  redraw(body, nodes.map((node) => [node.name, node.side, node.isUnreachable, node.root, cellsOf(node)]), () => nodes.map((node) => el("tr", {},
+    el("th", { scope: "row" }, nameElement(node.name)), el("td", {}, rootOf(node)), cellsOf(node).map((text) => el("td", {}, text)),
     el("td", {}, el("button", {
       type: "button", title: "Move to the other side", "aria-label": `${node.name} is on side ${node.side + 1}. Move it to the other side`, onclick: () => onMove(node),
     }, `Side ${node.side + 1} ⇄`)))));

@@ -15,7 +15,7 @@ let failure = "";
 let isActing = false;
 
 const selectedNode = () => nodes[$("selected").selectedIndex];
-const mainButton = (label, act) => el("button", { type: "button", class: "main", onclick: () => perform(act) }, label);
+const mainButton = (label, action) => el("button", { type: "button", class: "main", onclick: () => perform(action) }, label);
 
 function announce(headline, hint) {
   setText($("say"), headline);
@@ -27,7 +27,7 @@ const TOUR = [
   () => [
     "Write a key",
     "Every node holds a full replica and accepts writes on its own. Write to one of them, and watch gossip carry the update to the others.",
-    () => mainButton(`Write to ${plain(selectedNode().name)}`, () => writeNewKey().then(() => goToStep(1))),
+    () => mainButton(`Write to ${escapeInvisible(selectedNode().name)}`, () => writeNewKey().then(() => goToStep(1))),
   ],
   () => [
     "Partition the network",
@@ -103,13 +103,13 @@ function outcomeText() {
 // -- actions
 
 /** Run one action at a time, and show its result or its error. */
-async function perform(act) {
+async function perform(action) {
   if (isActing) return;
   [failure, isActing] = ["", true];
   if (replay.mode === "paused") replay.mode = "live";
   drawTour();
   try {
-    await act();
+    await action();
     await refreshLab();
   } catch (error) {
     failure = error.message;
@@ -199,7 +199,7 @@ function confirmHosts(hosts) {
 }
 
 function connectControls() {
-  const listen = (id, event, act) => $(id).addEventListener(event, act);
+  const listen = (id, event, action) => $(id).addEventListener(event, action);
   listen("previous", "click", () => goToStep(tourStep - 1));
   listen("next", "click", () => goToStep(tourStep + 1));
   listen("selected", "change", drawTour);
@@ -217,13 +217,13 @@ async function startLab() {
   fill($("act"));
   if (nodes.length > LAB_NODES_MAX) return announce("This cluster is too large for the lab", `It has ${nodes.length} nodes, and the lab shows up to ${LAB_NODES_MAX}. Run “kvgossip sim watch” to simulate hundreds.`);
   if (nodes.length < 2) return announce("The lab needs at least two nodes", "Run “kvgossip demo --lab” to start twelve.");
-  fill($("selected"), nodes.map((node) => el("option", {}, plain(node.name))));
-  noteRules();
+  fill($("selected"), nodes.map((node) => el("option", {}, escapeInvisible(node.name))));
+  updatePartitionState();
   if (isPartitioned) tourStep = 2;
   await switchHistoryOn(responding().slice(0, 1));
   connectControls();
   $("lab").classList.add("ready");
-  return every(LAB_POLL_MS, refreshLab, (error) => announce("The lab has run into an error", error.message));
+  return pollEvery(LAB_POLL_MS, refreshLab, (error) => announce("The lab has run into an error", error.message));
 }
 
 startLab().catch((error) => announce("The lab could not start", error.message));

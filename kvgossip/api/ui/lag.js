@@ -4,7 +4,7 @@
 const LAG_TITLES = { bootstrap: "Bootstrapping", restore: "Syncing after a restore", replication: "Catching up with the other nodes" };
 const SOON_MS = 2000;
 
-/** An estimate deserves no more than three digits. */
+/** Round an estimate to three significant digits. */
 const rounded = (count) => Number(count.toPrecision(3));
 
 /** A panel that is hidden unless `show` is given the `lag` of a node that is behind. */
@@ -22,19 +22,19 @@ function lagPanel() {
     setText(summary, lagOutlook(lag));
     bar.hidden = missingBytes == null;
     if (!bar.hidden) bar.value = receivedBytes / Math.max(receivedBytes + missingBytes, 1);
-    const size = missingBytes ? ` (${bytes(missingBytes)})` : "";
+    const size = missingBytes ? ` (${formatBytes(missingBytes)})` : "";
     showPairs(figures, [
       ["Missing", missing == null ? "Unknown" : `About ${plural(rounded(missing), "entry", "entries")}${size}`],
-      ["Received", `${plural(lag.received_entries, "entry", "entries")} (${bytes(receivedBytes)})`],
-      ["Rate", `${rateText(lag.entries_per_s)} entries/s (${bytes(lag.bytes_per_s)}/s)`],
+      ["Received", `${plural(lag.received_entries, "entry", "entries")} (${formatBytes(receivedBytes)})`],
+      ["Rate", `${rateText(lag.entries_per_s)} entries/s (${formatBytes(lag.bytes_per_s)}/s)`],
     ]);
   }
   return { root, show };
 }
 
 function lagOutlook(lag) {
-  if (lag.stalled_ms) return `No progress for ${duration(lag.stalled_ms)}`;
+  if (lag.stalled_ms) return `No progress for ${formatDuration(lag.stalled_ms)}`;
   if (!lag.bytes_per_s) return "Waiting for data";
   if (lag.remaining_ms == null) return "Time remaining unknown";
-  return lag.remaining_ms < SOON_MS ? "Almost done" : `About ${duration(lag.remaining_ms)} left`;
+  return lag.remaining_ms < SOON_MS ? "Almost done" : `About ${formatDuration(lag.remaining_ms)} left`;
 }

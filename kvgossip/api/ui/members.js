@@ -1,7 +1,7 @@
 "use strict";
 // The table of the cluster's nodes as this node sees them, and the details of one of them.
 
-const TROUBLES = {
+const HEALTH_PROBLEMS = {
   "disk-full": "its disk is full",
   "disk-failed": "writes to its disk fail, and it keeps retrying",
   "read-only": "its disk failed, so it is read-only until it restarts",
@@ -11,7 +11,7 @@ const TROUBLES = {
   "data-incomplete": "it is missing data that other nodes have",
   "stopping": "it is shutting down",
 };
-/** The worst first. */
+/** The health states, ranked from worst to best. */
 const HEALTH = {
   down: { rank: 0, label: "Down", tone: "bad" },
   degraded: { rank: 1, label: "Degraded", tone: "warn" },
@@ -35,12 +35,12 @@ const COLUMNS = [
   { title: "Address", style: "wide", read: (member) => (isLoopbackOnly(member) ? "loopback only" : member.api) },
   { title: "Zone", style: "wide", read: (member) => member.zone || "–" },
   { title: "Version", style: "wide", read: (member) => member.software },
-  { title: "Last seen", style: "num", read: (member) => (member.is_self || member.heard_ms_ago == null ? "–" : `${duration(member.heard_ms_ago)} ago`) },
+  { title: "Last seen", style: "num", read: (member) => (member.is_self || member.heard_ms_ago == null ? "–" : `${formatDuration(member.heard_ms_ago)} ago`) },
   { title: "Round trip", style: "num wide", measured: true, read: roundTripOf },
-  { title: "Writes/s", style: "num wide", measured: true, read: ({ load }) => number(load.writes_per_s) },
+  { title: "Writes/s", style: "num wide", measured: true, read: ({ load }) => formatNumber(load.writes_per_s) },
   { title: "CPU", style: "num wide", measured: true, read: ({ load }) => `${Math.round(load.cpu_permille / 10)}%` },
-  { title: "Memory", style: "num wide", measured: true, read: ({ load }) => bytes(load.memory_bytes) },
-  { title: "Disk free", style: "num wide", measured: true, read: ({ load }) => bytes(load.disk_free_bytes || null) },
+  { title: "Memory", style: "num wide", measured: true, read: ({ load }) => formatBytes(load.memory_bytes) },
+  { title: "Disk free", style: "num wide", measured: true, read: ({ load }) => formatBytes(load.disk_free_bytes || null) },
 ];
 
 const healthOf = (member) => HEALTH[member.state === "alive" && !member.is_fit ? "degraded" : member.state];
@@ -48,47 +48,47 @@ const isUnhealthy = (member) => healthOf(member).rank < HEALTH.alive.rank;
 
 /** The state of a node, as a sentence. */
 function describeMember(member) {
-  const name = plain(member.name);
-  const troubles = member.troubles.map((trouble) => TROUBLES[trouble] || trouble).join(", and ");
-  const seen = member.heard_ms_ago == null ? "" : ` It was last seen ${duration(member.heard_ms_ago)} ago.`;
+  const name = escapeInvisible(member.name);
+  const problems = member.troubles.map((problem) => HEALTH_PROBLEMS[problem] || problem).join(", and ");
+  const seen = member.heard_ms_ago == null ? "" : ` It was last seen ${formatDuration(member.heard_ms_ago)} ago.`;
   const link = member.link_trouble ? ` The connection to it failed (${member.link_trouble}).` : "";
   if (member.state === "left") return `${name} has left the cluster.`;
-  if (member.state === "alive") return `${name} is ${member.is_fit ? "healthy" : `degraded: ${troubles}`}.${link}`;
+  if (member.state === "alive") return `${name} is ${member.is_fit ? "healthy" : `degraded: ${problems}`}.${link}`;
   return `${name} does not answer and ${member.state === "down" ? "is considered" : "may be"} down.${seen}${link}`;
 }
 
-/** The table and the details below it. `show` takes the members, and changes only what differs. */
+/** Create the node table and its detail panel. `show` takes the members and updates only the cells that changed. */
 function membersTable() {
   const search = el("input", { type: "search", placeholder: "Find a node", "aria-label": "Find a node", oninput: () => show(members) });
-  const searching = el("span", { class: "row", hidden: true }, el("span", { class: "soft" }, "Only unhealthy nodes are listed."), search);
+  const searchRow = el("span", { class: "row", hidden: true }, el("span", { class: "soft" }, "Only unhealthy nodes are listed."), search);
   const body = el("tbody");
   const staleNote = el("p", { class: "foot soft wide", hidden: true }, "Figures in gray italics are the last ones received before the node stopped answering.");
   const details = el("section", { class: "panel card", hidden: true, "aria-label": "Node details" });
   const rows = new Map();
   let members = [];
-  let chosen = null;
+  let selectedId = null;
 
   function show(latest) {
     members = latest;
-    searching.hidden = members.length <= MEMBERS_SHOWN;
-    const sought = search.value.trim().toLowerCase();
-    const shown = searching.hidden ? members
-      : members.filter((member) => (sought ? member.name.toLowerCase().includes(sought) : isUnhealthy(member))).slice(0, MEMBERS_SHOWN);
-    const kept = new Set(shown.map((member) => member.replica));
-    for (const [replica, row] of rows) if (!kept.has(replica)) { row.remove(); rows.delete(replica); }
+    searchRow.hidden = members.length <= MEMBERS_SHOWN;
+    const query = search.value.trim().toLowerCase();
+    const shown = searchRow.hidden ? members
+      : members.filter((member) => (query ? member.name.toLowerCase().includes(query) : isUnhealthy(member))).slice(0, MEMBERS_SHOWN);
+    const visibleIds = new Set(shown.map((member) => member.replica));
+    for (const [replica, row] of rows) if (!visibleIds.has(replica)) { row.remove(); rows.delete(replica); }
     shown.forEach((member, index) => {
       const row = rows.get(member.replica) || rowOf(member);
       if (body.children[index] !== row) body.insertBefore(row, body.children[index] || null);
-      updateRow(row, member, member.replica === chosen);
+      updateRow(row, member, member.replica === selectedId);
     });
     staleNote.hidden = shown.every((member) => member.state === "alive");
-    const member = members.find((one) => one.replica === chosen);
+    const member = members.find((candidate) => candidate.replica === selectedId);
     details.hidden = !member;
     if (member) showMember(details, member);
   }
 
   function rowOf(member) {
-    const choose = () => { chosen = chosen === member.replica ? null : member.replica; fill(details); show(members); };
+    const choose = () => { selectedId = selectedId === member.replica ? null : member.replica; fill(details); show(members); };
     const row = el("tr", {},
       el("th", { scope: "row" }, el("button", { type: "button", class: "link", onclick: choose }), member.is_self && el("span", {}, "this node")),
       el("td", {}, el("span")), COLUMNS.map(({ style }) => el("td", { class: style })));
@@ -98,17 +98,17 @@ function membersTable() {
 
   const titles = [{ title: "Node" }, { title: "Status" }, ...COLUMNS].map(({ title, style }) => el("th", { scope: "col", class: style }, title));
   const table = el("section", { class: "panel card" },
-    el("div", { class: "head" }, el("h2", { class: "grow" }, "Nodes"), searching),
+    el("div", { class: "head" }, el("h2", { class: "grow" }, "Nodes"), searchRow),
     el("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "Nodes" }, el("table", { class: "nodes" }, el("thead", {}, el("tr", {}, titles)), body)),
     staleNote);
   return { parts: [table, details], show };
 }
 
-function updateRow(row, member, isChosen) {
+function updateRow(row, member, isSelected) {
   const [name, status, ...cells] = row.children;
   const { label, tone } = healthOf(member);
-  setText(name.firstChild, plain(member.name));
-  name.firstChild.setAttribute("aria-expanded", isChosen);
+  setText(name.firstChild, escapeInvisible(member.name));
+  name.firstChild.setAttribute("aria-expanded", isSelected);
   setText(status.firstChild, label);
   status.firstChild.className = `tag ${tone}`;
   COLUMNS.forEach(({ read, measured }, index) => {
@@ -117,28 +117,28 @@ function updateRow(row, member, isChosen) {
   });
 }
 
-/** The details of a member. Its buttons are made once, so that a question stays open while numbers change. */
+/** Show a member's details. The buttons are created only once, so that a confirmation stays open while the figures update. */
 function showMember(panel, member) {
   const isGone = member.state === "down" || member.state === "left";
   if (panel.dataset.of !== `${member.replica} ${isGone}` || !panel.childElementCount) {
     panel.dataset.of = `${member.replica} ${isGone}`;
-    const forget = async () => { await ask(`/v1/cluster/forget/${member.replica}`, { method: "POST" }); };
+    const forget = async () => { await request(`/v1/cluster/forget/${member.replica}`, { method: "POST" }); };
     fill(panel,
-      el("div", { class: "head" }, el("h2", { class: "grow" }, "Node ", named(member.name)),
-        isGone && !may("operate") && el("span", { class: "soft" }, `Forgetting a node ${whyDenied("operate")}.`),
-        isGone && asking("Forget…", `Remove ${plain(member.name)} from the cluster? It rejoins if it comes back.`, "Forget", forget, "operate")),
+      el("div", { class: "head" }, el("h2", { class: "grow" }, "Node ", nameElement(member.name)),
+        isGone && !hasPermission("operate") && el("span", { class: "soft" }, `Forgetting a node ${denialReason("operate")}.`),
+        isGone && confirmButton("Forget…", `Remove ${escapeInvisible(member.name)} from the cluster? It rejoins if it comes back.`, "Forget", forget, "operate")),
       el("div", { class: "body tasks" }, el("dl"), !isGone && !member.is_self && [
         el("p", {}, "To remove it from the cluster and stop its process, run this",
-          isLoopback(member.api) ? [" ", el("strong", {}, "on ", named(member.name), "'s own host"), ". On any other host, it would stop the node there."] : ":"),
-        command(`kvgossip leave --url ${quoted(`${location.protocol}//${member.api}`)}`),
+          isLoopback(member.api) ? [" ", el("strong", {}, "on ", nameElement(member.name), "'s own host"), ". On any other host, it would stop the node there."] : ":"),
+        commandBox(`kvgossip leave --url ${shellQuote(`${location.protocol}//${member.api}`)}`),
       ]));
   }
-  const isCountUnknown = !member.entries && !/^0+$/.test(member.root); // it has data, and does not say how much
+  const isCountUnknown = !member.entries && !/^0+$/.test(member.root); // it has data but does not report an entry count
   const measures = COLUMNS.filter(({ measured }) => measured).map(({ title, read }) => `${title} ${read(member)}`);
   showPairs(panel.querySelector("dl"), [
     ["Status", describeMember(member)],
-    ["Entries", isCountUnknown ? "Not reported by its version" : `${number(member.entries)}, including tombstones`
-      + (member.staleness_ms ? `; its data may be ${duration(member.staleness_ms)} old` : "")],
+    ["Entries", isCountUnknown ? "Not reported by its version" : `${formatNumber(member.entries)}, including tombstones`
+      + (member.staleness_ms ? `; its data may be ${formatDuration(member.staleness_ms)} old` : "")],
     [member.state === "alive" ? "Load" : "Last known load", measures.join(" · "), member.state !== "alive" && "soft"],
     ["Client address", isLoopbackOnly(member) ? `${member.api} (loopback only)` : member.api],
     ["Peer address", member.peer],

@@ -1,128 +1,128 @@
 "use strict";
-// What both pages need: elements, requests to nodes, and how numbers and times are written.
+// Helpers shared by the web UI and the lab: DOM construction, HTTP requests, polling and formatting.
 
 const $ = (id) => document.getElementById(id);
-/** What stands before the paths of the API, for a node behind a proxy that adds a prefix. */
+/** The URL prefix of the API. It is empty unless a proxy serves the node under a path. */
 const ROOT = location.pathname.replace(/\/ui(\/lab)?\/?$/, "");
 const HAS_ACCOUNTS = document.documentElement.dataset.accounts === "1";
-const PATIENCE_MS = 4000;
-const BODY_MS = 120_000;
-/** On a slower link than this, a large value is given up. */
+const REQUEST_TIMEOUT_MS = 4000;
+const BODY_TIMEOUT_MS = 120_000;
+/** The slowest supported upload rate. The timeout of a request grows with its body at this rate. */
 const SLOW_BYTES_PER_MS = 20;
 
-/** An element with attributes and listeners (`onclick`). Text is only ever text: no value, however it was
- *  stored, is read as HTML. */
+/** Create an element with attributes and event listeners (`onclick`). Strings become text nodes, so a stored value is never
+ *  parsed as HTML. */
 function el(name, attributes = {}, ...children) {
-  const made = document.createElement(name);
+  const element = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
-    if (key.startsWith("on")) made.addEventListener(key.slice(2), value);
-    else if (value === true) made.setAttribute(key, "");
-    else if (value !== false && value != null) made.setAttribute(key, value);
+    if (key.startsWith("on")) element.addEventListener(key.slice(2), value);
+    else if (value === true) element.setAttribute(key, "");
+    else if (value !== false && value != null) element.setAttribute(key, value);
   }
-  return fill(made, ...children);
+  return fill(element, ...children);
 }
 
-/** Put children in the place of what an element has. Lists may be nested; null, false and "" are left out. */
+/** Replace an element's children. Arrays may be nested, and null, false and "" are skipped. */
 function fill(element, ...children) {
   element.replaceChildren(...children.flat(Infinity).filter((child) => child != null && child !== false && child !== ""));
   return element;
 }
 
-/** Change text only where it differs, so that a selection and the place of a reader stay. */
+/** Set the text only if it differs, which preserves the user's selection and reading position. */
 function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
 // -- requests
 
-/** The node has answered, and said no. */
-class Refusal extends Error {
+/** An error response from the node, as opposed to a network failure. */
+class HttpError extends Error {
   constructor(status, problem, headers = new Headers()) {
-    let words = problem.detail || problem.title || `The node responded with status ${status}.`;
-    if (/missing-right/.test(problem.type)) words = `Your account lacks the permission “${words}”.`;
+    let parts = problem.detail || problem.title || `The node responded with status ${status}.`;
+    if (/missing-right/.test(problem.type)) parts = `Your account lacks the permission “${parts}”.`;
     const waitS = Number(headers.get("Retry-After"));
-    if (waitS) words += ` Try again in ${waitS} seconds.`;
-    super(words);
+    if (waitS) parts += ` Try again in ${waitS} seconds.`;
+    super(parts);
     this.status = status;
     this.headers = headers;
   }
 }
 
-/** Ask a node. Throws a `Refusal`, or another error if no answer came in time. A 401 opens the sign-in form,
- *  and the request is sent again. `node` is where its API begins. */
-async function ask(path, { node = ROOT, method = "GET", body, headers = {}, patienceMs = PATIENCE_MS } = {}) {
+/** Send a request to the API at the base URL `node`. Throws `HttpError` for an error response, and `Error` if no response
+ *  arrives in time. A 401 opens the sign-in form, after which the request is retried. */
+async function request(path, { node = ROOT, method = "GET", body, headers = {}, timeoutMs = REQUEST_TIMEOUT_MS } = {}) {
   for (;;) {
     const account = sessionStorage.getItem("account");
-    const answer = await send(node + path, {
+    const response = await send(node + path, {
       method, body, headers: account ? { ...headers, Authorization: account } : headers,
-    }, patienceMs + (body ? body.length / SLOW_BYTES_PER_MS : 0));
+    }, timeoutMs + (body ? body.length / SLOW_BYTES_PER_MS : 0));
     if (node === ROOT) dispatchEvent(new Event("answered"));
-    if (answer.ok || answer.status === 300) return answer;
-    const text = await answer.text();
+    if (response.ok || response.status === 300) return response;
+    const text = await response.text();
     let problem = {};
-    try { problem = JSON.parse(text); } catch { /* a proxy has answered */ }
-    if (answer.status !== 401) throw new Refusal(answer.status, problem, answer.headers);
+    try { problem = JSON.parse(text); } catch { /* a proxy's error page is not JSON */ }
+    if (response.status !== 401) throw new HttpError(response.status, problem, response.headers);
     await signIn(account, problem.detail || "");
   }
 }
 
-const askJson = async (path, options) => (await ask(path, options)).json();
+const requestJson = async (path, options) => (await request(path, options)).json();
 
-/** Send a request, and wait for the head of its answer. The body may take longer. */
-async function send(url, options, patienceMs) {
+/** Send a request. The timeout applies to the response headers, and the body may take longer. */
+async function send(url, options, timeoutMs) {
   const controller = new AbortController();
-  const timer = setTimeout(() => controller.abort(), patienceMs);
-  setTimeout(() => controller.abort(), BODY_MS);
+  const timer = setTimeout(() => controller.abort(), timeoutMs);
+  setTimeout(() => controller.abort(), BODY_TIMEOUT_MS);
   try {
     return await fetch(url, { ...options, credentials: HAS_ACCOUNTS ? "omit" : "same-origin", signal: controller.signal });
   } catch {
-    throw new Error(controller.signal.aborted ? `The node did not answer within ${Math.round(patienceMs / 1e3)} s.` : "The node does not answer.");
+    throw new Error(controller.signal.aborted ? `The node did not answer within ${Math.round(timeoutMs / 1e3)} s.` : "The node does not answer.");
   } finally {
     clearTimeout(timer);
   }
 }
 
-/** Say that an element shows something new from now on. What comes back tells whether that still holds: a slow
- *  answer must not take the place of what its reader has begun since. */
-function claim(element) {
-  const turn = (element.turn || 0) + 1;
-  element.turn = turn;
-  return () => element.turn === turn;
+/** Start a new render of an element, and return a function that tells whether it is still the latest one. This keeps a slow
+ *  response from overwriting what the user has opened since. */
+function beginRender(element) {
+  const renderId = (element.renderId || 0) + 1;
+  element.renderId = renderId;
+  return () => element.renderId === renderId;
 }
 
-// -- what is read again and again
+// -- polling
 
-let stops = [];
+let stopCallbacks = [];
 
-/** Call `act` every so often until the screen is left, but not while nobody looks. `onError` gets what it
- *  throws. There is never more than one call at a time. */
-function every(periodMs, act, onError) {
+/** Call `action` periodically until the user leaves the screen, and pause while the tab is hidden. Calls never overlap, and
+ *  their exceptions go to `onError`. */
+function pollEvery(periodMs, action, onError) {
   let timer = 0;
-  let isOver = false;
+  let isStopped = false;
   let isRunning = false;
   const run = async () => {
     clearTimeout(timer);
-    if (isOver || isRunning || document.hidden) return;
+    if (isStopped || isRunning || document.hidden) return;
     isRunning = true;
-    try { await act(); } catch (error) { if (!isOver) onError(error); }
+    try { await action(); } catch (error) { if (!isStopped) onError(error); }
     isRunning = false;
-    if (!isOver) timer = setTimeout(run, periodMs);
+    if (!isStopped) timer = setTimeout(run, periodMs);
   };
   document.addEventListener("visibilitychange", run);
-  stops.push(() => {
-    isOver = true;
+  stopCallbacks.push(() => {
+    isStopped = true;
     clearTimeout(timer);
     document.removeEventListener("visibilitychange", run);
   });
   run();
 }
 
-// -- words
+// -- formatting
 
-const number = (count) => count.toLocaleString("en");
+const formatNumber = (count) => count.toLocaleString("en");
 const clockTime = (ms = Date.now()) => new Date(ms).toLocaleTimeString("en-GB", { timeStyle: "long" });
 const fullTime = (ms) => new Date(ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });
-const plural = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
+const plural = (count, singular, pluralForm = `${singular}s`) => `${formatNumber(count)} ${count === 1 ? singular : pluralForm}`;
 
 /** The local time with its UTC offset, in the form that `kvgossip revert --to` accepts. */
 function rfc3339Time(ms) {
@@ -131,7 +131,7 @@ function rfc3339Time(ms) {
   return new Date(ms + offsetMs).toISOString().slice(0, -5) + offset;
 }
 
-function bytes(count) {
+function formatBytes(count) {
   if (count == null) return "–";
   for (const [unit, size] of [["GB", 1e9], ["MB", 1e6], ["kB", 1e3]]) {
     if (count >= size) return `${(count / size).toFixed(count < 10 * size ? 1 : 0)} ${unit}`;
@@ -139,7 +139,7 @@ function bytes(count) {
   return `${count} B`;
 }
 
-function duration(ms) {
+function formatDuration(ms) {
   if (ms == null) return "–";
   if (ms < 1e3) return `${Math.round(ms)} ms`;
   if (ms < 12e4) return `${Math.round(ms / 1e3)} s`;
@@ -149,16 +149,16 @@ function duration(ms) {
 }
 
 const INVISIBLE = /[\u0000-\u001f\u007f-\u009f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
-const codeOf = (letter) => `\\u${letter.charCodeAt(0).toString(16).padStart(4, "0")}`;
+const unicodeEscape = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
 
-/** A text in which every letter can be seen, and none changes the direction of the others. */
-const plain = (text) => text.replace(INVISIBLE, (letter) => (letter < " " ? String.fromCharCode(0x2400 + letter.charCodeAt(0)) : codeOf(letter)));
+/** Replace control, zero-width and bidirectional formatting characters with visible escapes. */
+const escapeInvisible = (text) => text.replace(INVISIBLE, (character) => (character < " " ? String.fromCharCode(0x2400 + character.charCodeAt(0)) : unicodeEscape(character)));
 
-/** The name of a key, a member or a node, set apart from the text around it, whatever letters it has. */
-const named = (text) => el("bdi", {}, plain(text));
+/** Render the name of a key, member or node so that its writing direction cannot affect the surrounding text. */
+const nameElement = (text) => el("bdi", {}, escapeInvisible(text));
 
-/** A command to copy. Browsers let a page write to the clipboard only over TLS and on this machine. */
-function command(text) {
+/** Render a command with a Copy button. Browsers allow clipboard access only over TLS or on localhost. */
+function commandBox(text) {
   const code = el("code", {}, text);
   const copy = async () => {
     try {
@@ -173,14 +173,14 @@ function command(text) {
   return el("div", { class: "command" }, code, button);
 }
 
-/** A command for this very node: its name, and the words behind it as a shell takes them. */
-function commandHere(name, ...words) {
-  const dashes = words.some((word) => word.startsWith("-")) ? "-- " : "";
-  return command(`kvgossip ${name} --url ${quoted(location.origin + ROOT)} ${dashes}${words.map(quoted).join(" ")}`.trim());
+/** Render a `kvgossip` command that addresses this node, with shell-quoted arguments. */
+function nodeCommandBox(name, ...parts) {
+  const dashes = parts.some((word) => word.startsWith("-")) ? "-- " : "";
+  return commandBox(`kvgossip ${name} --url ${shellQuote(location.origin + ROOT)} ${dashes}${parts.map(shellQuote).join(" ")}`.trim());
 }
 
-function quoted(word) {
+function shellQuote(word) {
   if (/^[\w./:@%+=,-]+$/.test(word)) return word;
   if (word.search(INVISIBLE) < 0) return `'${word.replaceAll("'", "'\\''")}'`;
-  return `$'${word.replace(/[\\']/g, "\\$&").replace(INVISIBLE, codeOf)}'`;
+  return `$'${word.replace(/[\\']/g, "\\$&").replace(INVISIBLE, unicodeEscape)}'`;
 }

@@ -2,76 +2,76 @@
 // The siblings of an `mv` key side by side, and an editor for the value that resolves them.
 
 async function showSiblings(pane, name, onChange) {
-  const isWanted = claim(pane);
+  const isCurrent = beginRender(pane);
   const path = `/v1/mv/${encodeURIComponent(name)}`;
-  const again = () => showSiblings(pane, name, onChange);
+  const reload = () => showSiblings(pane, name, onChange);
   let values = [];
   let context = null;
   try {
-    const answer = await ask(path, { headers: { Accept: "application/json" } });
-    context = answer.headers.get("Kv-Context");
-    values = (await answer.json()).map((sibling) => valueOf(bytesOf(sibling.value), { ...sibling, expiresMs: sibling.expires_ms }));
+    const response = await request(path, { headers: { Accept: "application/json" } });
+    context = response.headers.get("Kv-Context");
+    values = (await response.json()).map((sibling) => valueOf(bytesOf(sibling.value), { ...sibling, expiresMs: sibling.expires_ms }));
   } catch (error) {
     if (error.status !== 404) throw error;
     context = error.headers.get("Kv-Context");
   }
-  if (!isWanted()) return;
+  if (!isCurrent()) return;
   values.sort((a, b) => b.writtenMs - a.writtenMs);
 
   const write = async (method, body, { type = "text/plain", ttl = "" } = {}) => {
     const headers = { ...(context ? { "Kv-Context": context } : {}), ...(body == null ? {} : { "Content-Type": type }) };
-    await ask(ttl ? `${path}?ttl=${encodeURIComponent(ttl)}` : path, { method, body, headers });
+    await request(ttl ? `${path}?ttl=${encodeURIComponent(ttl)}` : path, { method, body, headers });
     onChange();
-    await again();
+    await reload();
   };
-  const canEdit = (value) => !whyNotEdited(value) && !value.text.includes("\r");
+  const canEdit = (value) => !uneditableReason(value) && !value.text.includes("\r");
   const first = values.find(canEdit);
   const merged = el("textarea", { "aria-label": "Value to write", spellcheck: "false" });
   const note = el("p", { class: "notice bad", role: "alert" });
-  const attempt = async (act) => { try { await act(); } catch (error) { setText(note, error.message); } };
-  const place = el("div");
-  let taken = first;
+  const attempt = async (action) => { try { await action(); } catch (error) { setText(note, error.message); } };
+  const ttlContainer = el("div");
+  let selected = first;
   let expiry = null;
-  const take = (value) => {
-    taken = value;
+  const select = (value) => {
+    selected = value;
     merged.value = value?.text ?? "";
     expiry = expiryField(value?.expiresMs);
-    fill(place, expiry.row);
+    fill(ttlContainer, expiry.row);
   };
-  take(first);
-  const save = () => write("PUT", merged.value, { type: taken?.type, ttl: expiry.read() });
+  select(first);
+  const save = () => write("PUT", merged.value, { type: selected?.type, ttl: expiry.read() });
 
   const editor = [
-    editorCaption(values.length > 1 ? "Resolved value" : "New value", merged), merged, place, note,
-    el("div", { class: "row" }, guarded("write", name, el("button", { type: "button", class: "main", onclick: () => attempt(save) }, values.length > 1 ? "Resolve" : "Save"))),
+    editorCaption(values.length > 1 ? "Resolved value" : "New value", merged), merged, ttlContainer, note,
+    el("div", { class: "row" }, requirePermission("write", name, el("button", { type: "button", class: "main", onclick: () => attempt(save) }, values.length > 1 ? "Resolve" : "Save"))),
   ];
 
-  /** One sibling: to be copied into the editor, or to be written as it is if the editor would spoil it. */
+  /** Render one sibling. Its button copies it into the editor, or writes it unchanged if the editor would corrupt it. */
   const card = (value, index) => {
     const title = values.length > 1 ? `Sibling ${index + 1}` : "Value";
     const writer = nodes.get(value.dot.split("-")[0]);
-    const ttl = value.expiresMs ? `, TTL ${duration(value.expiresMs - Date.now())}` : "";
-    const asItIs = () => write("PUT", value.body, { type: value.type, ttl: expiryField(value.expiresMs).read() });
-    const choose = canEdit(value) ? el("button", { type: "button", class: "small", onclick: () => { take(value); merged.focus(); } }, "Use this value")
-      : el("button", { type: "button", class: "small", onclick: () => attempt(asItIs) }, "Keep only this value");
+    const ttl = value.expiresMs ? `, TTL ${formatDuration(value.expiresMs - Date.now())}` : "";
+    const writeUnchanged = () => write("PUT", value.body, { type: value.type, ttl: expiryField(value.expiresMs).read() });
+    const choose = canEdit(value) ? el("button", { type: "button", class: "small", onclick: () => { select(value); merged.focus(); } }, "Use this value")
+      : el("button", { type: "button", class: "small", onclick: () => attempt(writeUnchanged) }, "Keep only this value");
     return el("section", {},
       values.length > 1 && value.text != null ? markedLines(value, values, title) : showBody(value, title),
-      el("p", { class: "soft" }, `Written ${fullTime(value.writtenMs)}${writer ? ` on ${plain(writer)}` : ""}${ttl}`),
-      values.length > 1 && guarded("write", name, choose));
+      el("p", { class: "soft" }, `Written ${fullTime(value.writtenMs)}${writer ? ` on ${escapeInvisible(writer)}` : ""}${ttl}`),
+      values.length > 1 && requirePermission("write", name, choose));
   };
 
   const replicas = el("span", {}, "…");
   fill(pane, detailCard({
     type: "mv",
     name,
-    actions: [historyButton("mv", name), values.length > 0 && asking("Delete…", `Delete ${plain(name)}?`, "Delete", () => write("DELETE"), "write", name)],
+    actions: [historyButton("mv", name), values.length > 0 && confirmButton("Delete…", `Delete ${escapeInvisible(name)}?`, "Delete", () => write("DELETE"), "write", name)],
     body: [
       values.length > 1 && el("p", { class: "notice" }, `This key has ${values.length} siblings from concurrent writes. All of them are kept until a write resolves them.`),
       values.length ? el("div", { class: "siblings" }, values.map(card)) : el("p", { class: "notice" }, "This key does not exist yet. Saving a value creates it."),
       editor,
     ],
     facts: values.length ? [
-      ["Size", bytes(values.reduce((sum, value) => sum + value.body.length, 0))],
+      ["Size", formatBytes(values.reduce((sum, value) => sum + value.body.length, 0))],
       ["Content type", [...new Set(values.map((value) => value.type))].join(", ")],
       ["TTL", ttlText(values.every((value) => value.expiresMs) && Math.max(...values.map((value) => value.expiresMs)))],
       [values.length > 1 ? "Replicas of the latest sibling" : "Replicas", replicas],
@@ -80,21 +80,21 @@ async function showSiblings(pane, name, onChange) {
   replicasOf(values[0]?.dot).then((text) => setText(replicas, text));
 }
 
-/** The text of a sibling, with the lines marked that some other one lacks. A long one begins where it differs. */
+/** Render a sibling's text, and highlight the lines that another sibling lacks. A long text starts at its first difference. */
 function markedLines(value, all, title) {
-  const textOf = (one) => formatJson(one.text) ?? one.text ?? "";
+  const textOf = (sibling) => formatJson(sibling.text) ?? sibling.text ?? "";
   const others = all.filter((other) => other !== value).map((other) => (other.lines ??= new Set(textOf(other).split("\n"))));
-  const whole = textOf(value);
-  const lines = whole.split("\n").map((text) => ({ text, isMarked: !others.every((theirs) => theirs.has(text)) }));
-  const isLong = whole.length > SHOWN_BYTES;
+  const fullText = textOf(value);
+  const lines = fullText.split("\n").map((text) => ({ text, isMarked: !others.every((otherLines) => otherLines.has(text)) }));
+  const isLong = fullText.length > SHOWN_BYTES;
   const from = isLong ? Math.max(0, lines.findIndex((line) => line.isMarked) - 3) : 0;
   const box = el("pre", { tabindex: 0, "aria-label": `${title}, with the differing lines marked` });
-  const show = (some) => {
+  const show = (subset) => {
     fill(box);
-    for (const { text, isMarked } of some) box.append(el(isMarked ? "mark" : "span", { class: "line" }, text.slice(0, SHOWN_BYTES)));
+    for (const { text, isMarked } of subset) box.append(el(isMarked ? "mark" : "span", { class: "line" }, text.slice(0, SHOWN_BYTES)));
   };
   show(isLong ? lines.slice(from, from + 200) : lines);
-  const start = from > 0 && el("span", { class: "soft" }, `from line ${number(from + 1)}`);
+  const start = from > 0 && el("span", { class: "soft" }, `from line ${formatNumber(from + 1)}`);
   const showAll = () => { show(lines); more.remove(); if (start) start.remove(); };
   const more = isLong && el("button", { type: "button", onclick: showAll }, `Show all ${plural(lines.length, "line")}`);
   return [el("div", { class: "caption" }, el("h2", {}, title), start), box, more];

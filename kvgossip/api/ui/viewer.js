@@ -1,5 +1,5 @@
 "use strict";
-// How the body of a value is displayed: as text, as formatted JSON, or as a hex dump.
+// Displays the body of a value as text, formatted JSON or a hex dump.
 
 const SHOWN_BYTES = 64 << 10;
 const HEX_BYTES = 1024;
@@ -9,7 +9,7 @@ const SHORT_CHARS = 32;
 const JSON_DEPTH_MAX = 32;
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"]+/g;
 
-const hexOf = (body) => Array.from(body, (one) => one.toString(16).padStart(2, "0")).join(" ");
+const hexOf = (body) => Array.from(body, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
 /** An object or array with one member per line; null for any other text. Only white space changes. The tokens
  *  are copied, since parsing would round large integers, reorder members and drop repeated names. */
@@ -34,50 +34,50 @@ function highlighted(formatted) {
   let at = 0;
   for (const { 0: token, index } of formatted.matchAll(JSON_TOKEN)) {
     if (/^[{}[\],:]/.test(token)) continue;
-    const sort = token[0] !== '"' ? "literal" : formatted[index + token.length] === ":" ? "name" : "string";
-    parts.append(formatted.slice(at, index), el("span", { class: `json-${sort}` }, token));
+    const tokenType = token[0] !== '"' ? "literal" : formatted[index + token.length] === ":" ? "name" : "string";
+    parts.append(formatted.slice(at, index), el("span", { class: `json-${tokenType}` }, token));
     at = index + token.length;
   }
   parts.append(formatted.slice(at));
   return parts;
 }
 
-/** The body of a value under a `title`. Of a long one, only the beginning is shown at first. */
+/** Render the body of a value under a `title`. A long body is truncated until the user expands it. */
 function showBody(value, title = "Value") {
   const formatted = formatJson(value.text);
   const isShort = value.text != null && value.text.length <= SHORT_CHARS && !formatted && !value.text.includes("\n");
   const box = el("pre", { tabindex: 0, "aria-label": title, class: isShort && "short" });
-  const more = el("button", { type: "button", onclick: () => { isWhole = true; draw(); } }, `Show all ${bytes(value.body.length)}`);
+  const more = el("button", { type: "button", onclick: () => { isExpanded = true; draw(); } }, `Show all ${formatBytes(value.body.length)}`);
   const views = formatted ? ["Formatted", "Raw"].map((label, index) => el("button", { type: "button", class: "small", onclick: () => { isRaw = index > 0; draw(); } }, label)) : [];
   let isRaw = !formatted;
-  let isWhole = false;
+  let isExpanded = false;
 
   function draw() {
     const text = isRaw ? value.text : formatted;
-    const isCut = !isWhole && (text == null ? value.body.length > HEX_BYTES : text.length > SHOWN_BYTES);
-    if (isCut) fill(box, text?.slice(0, SHOWN_BYTES) ?? hexOf(value.body.subarray(0, HEX_BYTES)), "…");
+    const isTruncated = !isExpanded && (text == null ? value.body.length > HEX_BYTES : text.length > SHOWN_BYTES);
+    if (isTruncated) fill(box, text?.slice(0, SHOWN_BYTES) ?? hexOf(value.body.subarray(0, HEX_BYTES)), "…");
     else fill(box, !isRaw && text.length <= SHOWN_BYTES ? highlighted(text) : text ?? hexOf(value.body));
-    more.hidden = !isCut;
+    more.hidden = !isTruncated;
     views.forEach((view, index) => view.setAttribute("aria-pressed", isRaw === index > 0));
   }
 
   const copy = async () => {
     try {
       await navigator.clipboard.writeText(value.text);
-      setText(copier, "Copied");
+      setText(copyButton, "Copied");
     } catch { // browsers allow it only over TLS and on this host
-      [isRaw, isWhole] = [true, true];
+      [isRaw, isExpanded] = [true, true];
       draw();
       getSelection().selectAllChildren(box);
-      setText(copier, "Press Ctrl+C");
+      setText(copyButton, "Press Ctrl+C");
     }
   };
-  const copier = value.text != null && el("button", { type: "button", class: "small", onclick: copy }, "Copy");
+  const copyButton = value.text != null && el("button", { type: "button", class: "small", onclick: copy }, "Copy");
   draw();
-  return [el("div", { class: "caption" }, el("h2", {}, value.text == null ? `${title} (binary, in hex)` : title), views, copier), box, more];
+  return [el("div", { class: "caption" }, el("h2", {}, value.text == null ? `${title} (binary, in hex)` : title), views, copyButton), box, more];
 }
 
-/** Save a value as a file: a link could not carry the reader's credentials. */
+/** Download a value through a blob URL, because a plain link could not carry the user's credentials. */
 function saveFile(value, name) {
   const url = URL.createObjectURL(new Blob([value.body], { type: "application/octet-stream" }));
   el("a", { href: url, download: name.replace(/[^\w.-]+/g, "_") || "value" }).click();

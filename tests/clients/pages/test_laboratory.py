@@ -124,7 +124,7 @@ def test_a_write_travels_along_an_edge_unless_motion_is_reduced(tab: Tab) -> Non
         tab.call(
             "Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}]
         )
-        tab.until("prefersStillness.matches")
+        tab.until("prefersReducedMotion.matches")
         assert tab.run(in_flight % 200 + packet) == []
         assert (
             tab.run("Object.assign(replay, {mode: 'live', atMs: 0}); updateTraces(); isReplaying()") is False

@@ -546,7 +546,7 @@ def test_a_down_node_is_reported_as_unreachable_rather_than_missing_a_write(tab:
         first, second = cluster.nodes
         tab.open(f"{first.url}/ui")
         tab.shows("All 2 nodes are healthy")
-        tab.run("ask('/v1/kv/shared', { method: 'PUT', body: 'x', patienceMs: 60_000 }).then(() => null)")
+        tab.run("request('/v1/kv/shared', { method: 'PUT', body: 'x', timeoutMs: 60_000 }).then(() => null)")
         second.kill()
         tab.open(f"{first.url}/ui{key_screen('shared')}")
         tab.shows("1 of 2 nodes; n2 does not answer")
