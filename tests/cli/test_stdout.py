@@ -11,7 +11,6 @@ from kvgossip.cli.main import main
 from tests.api.server import RunningServer
 from tests.cli.processes import TIMEOUT_S
 
-needs_dev_full = pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
 DISK_FULL = (1, "kvgossip: stdout: No space left on device\n")
 
 
@@ -36,14 +35,14 @@ def shell(line: str, url: str, *, unbuffered: str = "", stdout: int | None = Non
     return result.returncode, result.stderr
 
 
-@needs_dev_full
+@pytest.mark.linux
 @pytest.mark.parametrize("argv", ["get small", "get --help"])
 def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, argv: str) -> None:
     assert shell(f"kvgossip {argv} >/dev/full", url) == DISK_FULL
 
 
 @pytest.mark.long
-@needs_dev_full
+@pytest.mark.linux
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize(
     "argv",

@@ -81,7 +81,7 @@ def _count_keys(arguments: argparse.Namespace, status: dict[str, Any]) -> int | 
     is_large = status["entries"] > SCAN_ENTRIES_MAX
     if not status["is_ready"] or (is_large and (reported_count is not None or arguments.local)):
         return reported_count
-    client = Client(arguments.url.waiting(COUNT_TIMEOUT_S) if is_large else arguments.url)
+    client = Client(arguments.url.with_timeout(COUNT_TIMEOUT_S) if is_large else arguments.url)
     try:
         return sum(client.call(listings.count(kind)) for kind in ("kv", "mv"))
     except CommandError:  # there are too many, or the account may not read them all

@@ -130,7 +130,7 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     question = f"delete {pluralize(count, 'key')} under the prefix {escape_fully(prefix)}?"
     if count and sys.stdin.isatty() and not arguments.yes and not confirm(question):
         raise CommandError("nothing was deleted")
-    nodes = arguments.url.waiting(arguments.url.timeout_s + count / KEYS_PER_S_MIN)
+    nodes = arguments.url.with_timeout(arguments.url.timeout_s + count / KEYS_PER_S_MIN)
     response = Client(nodes).request_json("DELETE", prefix_target(kind, raw(prefix)))
     deleted, kept = (int(str(response[field])) for field in ("deleted", "kept"))
     kept_note = f"; {pluralize(kept, 'key')} written meanwhile stayed" if kept else ""

@@ -93,10 +93,10 @@ def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
 def test_hung_process_is_forced_to_exit(hang: str, code: int) -> None:
     program = f"""
 import ctypes, time
-from kvgossip.cli.host.shutdown import Stopping
-stopping = Stopping(limit_s=0.5, last_resort_s=1.5)
-stopping.report_hang = lambda: print("it hangs", flush=True)
-stopping.limit()
+from kvgossip.cli.host.shutdown import ShutdownController
+shutdown = ShutdownController(limit_s=0.5, last_resort_s=1.5)
+shutdown.report_hang = lambda: print("it hangs", flush=True)
+shutdown.start_deadline()
 {hang}
 """
     result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, timeout=TIMEOUT_S)
@@ -107,9 +107,9 @@ stopping.limit()
 def test_signal_is_handled_while_the_main_thread_is_blocked() -> None:
     program = """
 import time
-from kvgossip.cli.host.shutdown import Stopping
-stopping = Stopping(limit_s=0.5)
-stopping.start(lambda: print("asked", flush=True))
+from kvgossip.cli.host.shutdown import ShutdownController
+shutdown = ShutdownController(limit_s=0.5)
+shutdown.start(lambda: print("stop requested", flush=True))
 print("ready", flush=True)
 time.sleep(60)
 """
@@ -119,7 +119,7 @@ time.sleep(60)
         try:
             read_until(process, "ready")
             process.send_signal(signal.SIGTERM)
-            read_until(process, "asked")
+            read_until(process, "stop requested")
             assert process.wait(TIMEOUT_S) == 0
         finally:
             process.kill()
