@@ -5,7 +5,7 @@ import pytest
 from kvgossip.model.ids import Address
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.peer_state import ERROR_REPEATS_TO_LOG
-from kvgossip.runtime.transport.peer_state import PeerState as Remembered
+from kvgossip.runtime.transport.peer_state import PeerState
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from tests.runtime.peers import LoopbackPeer, run_with_two, until
@@ -52,7 +52,7 @@ def test_released_address_can_be_used_by_another_node() -> None:
 
 
 def test_changed_dial_error_is_logged_once_it_repeats() -> None:
-    peer = Remembered(Address("n2:7701"), SendQueue(ByteBudget()), next_dial_s=0)
+    peer = PeerState(Address("n2:7701"), SendQueue(ByteBudget()), next_dial_s=0)
 
     def lines(*reasons: str, is_definitive: bool = False) -> list[str]:
         return [reason for reason in reasons if peer.record_failure(reason, is_definitive=is_definitive)]

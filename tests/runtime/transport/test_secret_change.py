@@ -73,5 +73,5 @@ def test_three_step_rotation_keeps_the_merkle_tree(
                     assert "refused" not in "".join(node.lines.getvalue() for node in nodes)
 
     run(main())
-    assert not any(reseeded), "only a tree without rows was made anew"
+    assert not any(reseeded), "only a tree without rows was rebuilt"
     assert len(reseeded) <= (0 if is_on_disk else 9)

@@ -241,7 +241,7 @@ def test_both_sides_hash_the_certificate_of_their_own_connection(tmp_path: Path)
             dialer = PeerDialer(DnsResolver(), tls(tmp_path, "other"))
             before = await dialer.connect(first.bound_address)
             write_certificate(tmp_path / "node.pem")
-            port.renew()
+            port.reload()
             after = await dialer.connect(first.bound_address)
             await until(lambda: len(accepted) == 2)
             hashes = [sock.certificate_hash for sock in (before, after)]

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from kvgossip.cli.cluster.member_format import link_state as link_cell
+from kvgossip.cli.cluster.member_format import link_state
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import tcp, wan_detection, wan_tuning
 from kvgossip.runtime.transport.tcp import PathSample
@@ -116,6 +116,6 @@ def test_a_forbidden_algorithm_names_the_sysctl() -> None:
 
 
 def test_the_member_table_shows_how_a_link_has_adapted() -> None:
-    assert link_cell({"is_linked": True}) == "open"  # as release 0.3.0 reports it
+    assert link_state({"is_linked": True}) == "open"  # as release 0.3.0 reports it
     adapted = {"link_compression": "deflate", "link_congestion_control": "cubic", "link_bbr_refused": "no"}
-    assert link_cell({"is_linked": True, **adapted}) == "open, compressed, cubic, BBR refused"
+    assert link_state({"is_linked": True, **adapted}) == "open, compressed, cubic, BBR refused"

@@ -51,7 +51,7 @@ def start_acceptor(
 
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> Certificate:
-    path: Path = tmp_path_factory.mktemp("door") / "node.pem"
+    path: Path = tmp_path_factory.mktemp("acceptor") / "node.pem"
     return Certificate.load(CertificateFiles(write_certificate(path)))
 
 
