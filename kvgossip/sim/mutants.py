@@ -29,8 +29,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "clock-taken-over-from-an-exchange-that-broke-half-way",
         "protocol/anti_entropy/initiator.py",
-        "        if not self._in_flight.is_empty or self.is_finished or self.phase is ExchangePhase.SHARING_CLOCKS:\n",
-        "        if self.is_finished or self.phase is ExchangePhase.SHARING_CLOCKS:\n",
+        "if not self._in_flight.is_empty or self.is_finished or self.phase is ExchangePhase.SHARING_CLOCKS:",
+        "if self.is_finished or self.phase is ExchangePhase.SHARING_CLOCKS:",
         "NodeClockIsHonest",
     ),
     Mutant(
@@ -52,8 +52,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "read-shows-what-is-staged",
         "node/replica.py",
         "        return self._rows.get(key)\n",
-        "        committed = self._group_commit._staged_row(key)\n"
-        "        return committed.entry if committed else self._rows.get(key)\n",
+        "        staged = self._group_commit._staged_row(key)\n"
+        "        return staged.entry if staged else self._rows.get(key)\n",
         "DurableBeforeSeen",
     ),
     Mutant(
@@ -104,7 +104,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "dots-of-an-offer-counted-before-it-is-fetched",
         "node/replication/merger.py",
         "            job.fetching[(offer.key, offer.digest)] = index\n",
-        "            job.fetching[(offer.key, offer.digest)] = index; self._group_commit.stage_dots(offer.dots)\n",
+        "            job.fetching[(offer.key, offer.digest)] = index\n"
+        "            self._group_commit.stage_dots(offer.dots)\n",
         "NodeClockIsHonest",
     ),
     Mutant(
@@ -162,7 +163,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "node/commit_handler.py",
         "        for ticket, result in pending.results:\n"
         "            self._effects.add(Done(ticket, result))\n",
-        "        for ticket, result in pending.results if self._exchanges.schedule._targets else ():\n"
+        "        for ticket, result in pending.results if self._exchanges.scheduler._targets else ():\n"
         "            self._effects.add(Done(ticket, result))\n",
         "AvailableAlone",
     ),
@@ -218,7 +219,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "refusal-hands-out-what-its-client-was-not-shown",
         "node/write_path/register_writes.py",
         "return Rejected(RejectReason.PRECONDITION_FAILED, detail, context)",
-        "return Rejected(RejectReason.PRECONDITION_FAILED, detail, getattr(current, 'cover', None))",
+        "return Rejected(RejectReason.PRECONDITION_FAILED, detail, getattr(current, 'version_vector', None))",
         "NoUnseenLoss",
     ),
     Mutant(
@@ -232,14 +233,16 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "copy-stays-the-member-that-it-was",
         "node/peer_events.py",
-        "        if self._admission.is_closed:\n            return False\n        self._local_member.replace_replica_id",
+        "        if self._admission.is_closed:\n            return False\n"
+        "        self._local_member.replace_replica_id",
         "        if True:\n            return False\n        self._local_member.replace_replica_id",
         "OneIdentityEach",
     ),
     Mutant(
         "precondition-decided-on-committed-rows",
         "node/write_path/register_writes.py",
-        "            etag = current.version(format_digest(version_digest), now.wall_ms)\n        if not condition",
+        "            etag = current.version(format_digest(version_digest), now.wall_ms)\n"
+        "        if not condition",
         "            base = group_commit._store.get(key)\n"
         "            etag = None if base is None else format_digest(entry_digest(digest_seed, key, base))\n"
         "        if not condition",
@@ -272,7 +275,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "whoever-has-a-remembered-address-belongs-to-the-cluster",
         "node/membership/cluster_check.py",
-        "            if not (self._recognizes(sender, hello) or (is_claimed and self._accepts_claim(hello))):\n",
+        "            if not (self._recognizes(sender, hello)"
+        " or (is_claimed and self._accepts_claim(hello))):\n",
         "            if False:\n",
         "ClustersStayApart",
     ),
@@ -325,7 +329,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "all-of-other-members-have-it",
         "protocol/gossip/deferred_rumors.py",
-        "return confirmation.members == self.members != NOT_ALL_REACHABLE",
+        "return confirmation.members == self.members_fingerprint != NOT_ALL_REACHABLE",
         "return confirmation.members != NOT_ALL_REACHABLE",
         "AllHaveIt",
     ),
@@ -333,8 +337,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "watch-goes-on-at-a-node-that-has-seen-less",
         "node/watches/cursor.py",
-        "        if is_dropping_stale_rows or not source.group_commit.committed_clock.includes(token.required or token.clock):\n",
-        "        if is_dropping_stale_rows:\n",
+        "if is_dropping_stale_rows or not source",
+        "if is_dropping_stale_rows or False and not source",
         "WatchersSeeAll",
     ),
     Mutant(
@@ -465,7 +469,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a-site-that-took-a-write-does-not-bootstrap",
         "node/lifecycle/bootstrap.py",
         "        if self.phase is not BootstrapPhase.RESTORED:\n",
-        "        if self.phase is not BootstrapPhase.RESTORED and not self._cluster_check.seed_discovery.has_ever_had_data:\n",
+        "        if self.phase is not BootstrapPhase.RESTORED"
+        " and not self._cluster_check.seed_discovery.has_ever_had_data:\n",
         "WholeBeforeServing",
         "new_site",
     ),

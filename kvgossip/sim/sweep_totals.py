@@ -139,6 +139,7 @@ def page(summary: Summary) -> str:
     failed_seeds = summary["broken"]
     assert isinstance(failed_seeds, list)
     seeds = _as_number(summary["seeds"])
+    sizes = ", ".join(f"{seed_count} with {size}" for size, seed_count in nodes.items())
     lines = [
         _PAGE,
         f"`{summary['command']}`, {', '.join(f'{name} {value}' for name, value in environment.items())}:",
@@ -147,8 +148,7 @@ def page(summary: Summary) -> str:
         + (f" Failing seeds: {', '.join(map(str, failed_seeds))}." if failed_seeds else ""),
         f"* The sweep simulated {simulated_s / 3_600:.1f} hours in {real_s / 3_600:.2f} hours,"
         f" which is {simulated_s / max(real_s, 1):.0f} times real time.",
-        f"* Seeds by cluster size: {', '.join(f'{seed_count} with {count}' for count, seed_count in nodes.items())}"
-        " nodes.",
+        f"* Seeds by cluster size: {sizes} nodes.",
         f"* Simulated seconds until the core converged after it was healed: {core}.",
         f"* Simulated seconds until all nodes converged after the final heal: {settled}.",
         *_optional_lines(summary),
@@ -174,7 +174,8 @@ def _optional_lines(summary: Summary) -> list[str]:
         lines += [
             "* Converged means that Merkle roots and node clocks agree. Reads agree sooner if the nodes"
             " differ only in tombstones,\n  expired values or clocks.",
-            f"* Simulated seconds until reads agreed in the core: {_format_quantiles(summary['core_reads_s'])}.",
+            "* Simulated seconds until reads agreed in the core:"
+            f" {_format_quantiles(summary['core_reads_s'])}.",
             f"* Simulated seconds until reads agreed on all nodes: {_format_quantiles(summary['reads_s'])}.",
         ]
     if summary.get("seeds_with_zones"):

@@ -86,6 +86,6 @@ class WritesCrossOnce(Checker):
         limit = RACED_COPIES_MAX if write.is_raced else int(source == write.zone)
         if write.copies[source, target] > limit:
             raise self.fail(
-                f"{description} in steady state: that is copy {write.copies[source, target]} from zone {source} to"
-                f" zone {target} of a write in zone {write.zone}, and {limit} are allowed"
+                f"{description} in steady state: that is copy {write.copies[source, target]} from zone"
+                f" {source} to zone {target} of a write in zone {write.zone}, and {limit} are allowed"
             )

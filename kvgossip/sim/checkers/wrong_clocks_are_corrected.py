@@ -80,8 +80,8 @@ class WrongClocksAreCorrected(Checker):
         for sample in self._last_samples:
             if not low - limit_ms <= sample.corrected_offset_ms <= high + limit_ms:
                 raise self.fail(
-                    f"at the end {sample.node} goes by a time that is {sample.corrected_offset_ms} ms ahead, corrected by"
-                    f" {sample.correction_ms}; the clocks of all are {offsets} ms ahead"
+                    f"at the end {sample.node} goes by a time that is {sample.corrected_offset_ms} ms"
+                    f" ahead, corrected by {sample.correction_ms}; the clocks of all are {offsets} ms ahead"
                 )
 
     def _no_quorum_violation(self, node: str, event: Event) -> Violation:
@@ -97,6 +97,7 @@ class WrongClocksAreCorrected(Checker):
             return
         if abs(sample.corrected_offset_ms - before.corrected_offset_ms) > JUMP_MS_MAX:
             raise self.fail(
-                f"{sample.node} was corrected and went by a time {before.corrected_offset_ms} ms ahead; now it hears"
-                f" {sample.live_count} other nodes and goes by one {sample.corrected_offset_ms} ms ahead"
+                f"{sample.node} was corrected and went by a time {before.corrected_offset_ms} ms ahead;"
+                f" now it hears {sample.live_count} other nodes and goes by one"
+                f" {sample.corrected_offset_ms} ms ahead"
             )

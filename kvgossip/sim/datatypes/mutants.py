@@ -188,8 +188,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-collected-counter-leaves-no-reset",
         "node/gc/tombstone_collector.py",
-        "            self._resets.record(key, swept)\n",
-        "",
+        "self._on_collected(key, swept, now)\n            self._resets.record(key, swept)\n",
+        "self._on_collected(key, swept, now)\n",
         "ChangesAddUp",
         first_seed=87,
     ),
@@ -236,7 +236,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "ended-elements-are-exchanged-before-their-removal",
         "node/gc/tombstone_collector.py",
-        "bool(self._horizon_state.effective.cleared_ms)",
+        "is_about_to_collect and not self._was_discarded",
         "False",
         "LateNews",
         experiment="late_news",
@@ -252,7 +252,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-part-dies-with-its-time",
         "model/crdt/counter.py",
-        "        return self if register is self.register else CounterEntry(register, self.shards, self.expiry)\n",
+        "        return self if register is self.register"
+        " else CounterEntry(register, self.shards, self.expiry)\n",
         "        cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(expired_ms)\n"
         "        return CounterEntry(register, reset_shards(self.shards, before=cutoff), self.expiry)\n",
         "TwoSides",

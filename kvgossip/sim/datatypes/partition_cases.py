@@ -19,8 +19,8 @@ X, Y = make_element_key(MAP, b"x"), make_element_key(MAP, b"y")
 STEP_MS = 10
 
 
-class Command(NamedTuple):
-    """``op`` is put, add, delete, touch, drop or wait. A ``ttl_ms`` of 0 means no expiry."""
+class Do(NamedTuple):
+    """One step. ``op`` is put, add, delete, touch, drop or wait. A ``ttl_ms`` of 0 means no expiry."""
 
     key: Key
     op: str
@@ -28,62 +28,62 @@ class Command(NamedTuple):
     ttl_ms: int = 0
 
 
-class PartitionCase(NamedTuple):
+class Case(NamedTuple):
     """``expected`` is the value of ``key`` on all nodes, ``later_ms`` after the partition heals."""
 
     name: str
     key: Key
-    setup: Sequence[Command]
-    side_a: Sequence[Command]
-    side_b: Sequence[Command]
+    setup: Sequence[Do]
+    side_a: Sequence[Do]
+    side_b: Sequence[Do]
     later_ms: int
     expected: str | None
 
 
-TEXT = [Command(KEY, "put", "old", 10_000)]
-FIVE = [Command(KEY, "put", "5", 10_000)]
-RENEW, EXTEND = Command(KEY, "touch", "", 10_000), Command(KEY, "touch", "", 60_000)
-SESSION = [Command(X, "put", "ada"), Command(MAP, "touch", "", 10_000)]
-LOGOUT = [Command(X, "delete"), Command(MAP, "drop")]
-TOUCH, PERSIST = Command(MAP, "touch", "", 60_000), Command(KEY, "touch")
+TEXT = [Do(KEY, "put", "old", 10_000)]
+FIVE = [Do(KEY, "put", "5", 10_000)]
+RENEW, EXTEND = Do(KEY, "touch", "", 10_000), Do(KEY, "touch", "", 60_000)
+SESSION = [Do(X, "put", "ada"), Do(MAP, "touch", "", 10_000)]
+LOGOUT = [Do(X, "delete"), Do(MAP, "drop")]
+TOUCH, PERSIST = Do(MAP, "touch", "", 60_000), Do(KEY, "touch")
 CASES = (
-    PartitionCase("both adds count", KEY, [], [Command(KEY, "add", "1")], [Command(KEY, "add", "1")], 0, "2"),
-    PartitionCase("both adds count", X, [], [Command(X, "add", "7")], [Command(X, "add", "3")], 0, "10"),
-    PartitionCase("a DELETE takes what it saw", KEY, [Command(KEY, "add", "7")],
-         [Command(KEY, "delete")], [Command(KEY, "add", "2")], 0, "2"),
-    PartitionCase("a DELETE takes what it saw", X, [Command(X, "add", "7")],
-         [Command(X, "delete")], [Command(X, "add", "2")], 0, "2"),
-    PartitionCase("an add counts on a PUT", KEY, [], [Command(KEY, "put", "5")], [Command(KEY, "add", "1")], 0, "6"),
-    PartitionCase("a text hides adds", KEY, [], [Command(KEY, "put", "text")], [Command(KEY, "add", "1")], 0, "text"),
-    PartitionCase("add wins over remove", X, [Command(X, "put", "1")], [Command(X, "delete")], [Command(X, "put", "1")], 0, "1"),
-    PartitionCase("the later value of a field", X, [], [Command(X, "put", "1")], [Command(X, "put", "2")], 0, "2"),
-    PartitionCase("a PUT wins over a touch", KEY, TEXT, [Command(KEY, "put", "new", 5_000)], [EXTEND], 0, "new"),
-    PartitionCase("a PUT has its own end", KEY, TEXT, [Command(KEY, "put", "new", 5_000)], [EXTEND], 9_000, None),
-    PartitionCase("a DELETE wins over a touch", KEY, TEXT, [Command(KEY, "delete")], [RENEW], 0, None),
-    PartitionCase("a touch ends nothing unseen", KEY, TEXT, [Command(KEY, "put", "new")], [RENEW], 30_000, "new"),
-    PartitionCase("one end for all adds", KEY, [], [Command(KEY, "add", "1"), RENEW], [Command(KEY, "add", "1")], 30_000, None),
-    PartitionCase("what begins anew has no old end", KEY, [Command(KEY, "add", "1", 10_000)],
-         [Command(KEY, "delete"), Command(KEY, "add", "5")], [], 30_000, "5"),
-    PartitionCase("a touch moves the end of a number", KEY, FIVE, [], [EXTEND], 30_000, "5"),
-    PartitionCase("with what others add", KEY, FIVE, [Command(KEY, "add", "2")], [EXTEND], 30_000, "7"),
-    PartitionCase("with what is added later", KEY, FIVE, [], [EXTEND, Command(KEY, "add", "2")], 30_000, "7"),
-    PartitionCase("a touch moves the end of a map", Y, SESSION, [Command(Y, "put", "cart")], [TOUCH], 30_000, "cart"),
-    PartitionCase("a field ends with its map", Y, SESSION, [Command(Y, "put", "cart")], [], 30_000, None),
-    PartitionCase("a touch undoes no logout", X, SESSION, LOGOUT, [TOUCH], 0, None),
-    PartitionCase("a logout takes what it has not seen", Y, SESSION,
-         [Command(Y, "put", "cart"), TOUCH], [Command(MAP, "drop")], 0, None),
-    PartitionCase("nor a delete of all", X, SESSION, [Command(MAP, "drop")], [Command(MAP, "wait", "", 20), TOUCH], 0, None),
-    PartitionCase("an add behind a touch", KEY, FIVE, [EXTEND], [Command(KEY, "add", "2")], 30_000, "7"),
-    PartitionCase("so does a renewed number", KEY, [*FIVE, Command(KEY, "add", "2")],
-         [], [EXTEND, Command(KEY, "wait", "", 40_000)], 0, "7"),
-    PartitionCase("what is added later is there", Y, SESSION, [Command(MAP, "drop")],
-         [Command(Y, "put", "late"), TOUCH], 0, "late"),
-    PartitionCase("a renewed value comes back", KEY, TEXT, [], [EXTEND, Command(KEY, "wait", "", 40_000)], 0, "old"),
-    PartitionCase("so does a renewed map", X, SESSION, [], [TOUCH, Command(MAP, "wait", "", 40_000)], 0, "ada"),
+    Case("both increments count", KEY, [], [Do(KEY, "add", "1")], [Do(KEY, "add", "1")], 0, "2"),
+    Case("both increments count", X, [], [Do(X, "add", "7")], [Do(X, "add", "3")], 0, "10"),
+    Case("a DELETE removes what it observed", KEY, [Do(KEY, "add", "7")],
+         [Do(KEY, "delete")], [Do(KEY, "add", "2")], 0, "2"),
+    Case("a DELETE removes what it observed", X, [Do(X, "add", "7")],
+         [Do(X, "delete")], [Do(X, "add", "2")], 0, "2"),
+    Case("a PUT plus an increment", KEY, [], [Do(KEY, "put", "5")], [Do(KEY, "add", "1")], 0, "6"),
+    Case("text hides increments", KEY, [], [Do(KEY, "put", "text")], [Do(KEY, "add", "1")], 0, "text"),
+    Case("add wins over remove", X, [Do(X, "put", "1")], [Do(X, "delete")], [Do(X, "put", "1")], 0, "1"),
+    Case("the later value of a field", X, [], [Do(X, "put", "1")], [Do(X, "put", "2")], 0, "2"),
+    Case("a PUT wins over a touch", KEY, TEXT, [Do(KEY, "put", "new", 5_000)], [EXTEND], 0, "new"),
+    Case("a PUT has its own TTL", KEY, TEXT, [Do(KEY, "put", "new", 5_000)], [EXTEND], 9_000, None),
+    Case("a DELETE wins over a touch", KEY, TEXT, [Do(KEY, "delete")], [RENEW], 0, None),
+    Case("a touch spares unseen PUTs", KEY, TEXT, [Do(KEY, "put", "new")], [RENEW], 30_000, "new"),
+    Case("one TTL per counter", KEY, [], [Do(KEY, "add", "1"), RENEW], [Do(KEY, "add", "1")], 30_000, None),
+    Case("a recreated counter has no old TTL", KEY, [Do(KEY, "add", "1", 10_000)],
+         [Do(KEY, "delete"), Do(KEY, "add", "5")], [], 30_000, "5"),
+    Case("a touch extends a counter", KEY, FIVE, [], [EXTEND], 30_000, "5"),
+    Case("it extends concurrent increments", KEY, FIVE, [Do(KEY, "add", "2")], [EXTEND], 30_000, "7"),
+    Case("it extends later increments", KEY, FIVE, [], [EXTEND, Do(KEY, "add", "2")], 30_000, "7"),
+    Case("a touch extends a map", Y, SESSION, [Do(Y, "put", "cart")], [TOUCH], 30_000, "cart"),
+    Case("a field expires with its map", Y, SESSION, [Do(Y, "put", "cart")], [], 30_000, None),
+    Case("a touch undoes no logout", X, SESSION, LOGOUT, [TOUCH], 0, None),
+    Case("a drop removes unseen fields", Y, SESSION,
+         [Do(Y, "put", "cart"), TOUCH], [Do(MAP, "drop")], 0, None),
+    Case("a touch undoes no drop", X, SESSION, [Do(MAP, "drop")], [Do(MAP, "wait", "", 20), TOUCH], 0, None),
+    Case("an increment after a touch", KEY, FIVE, [EXTEND], [Do(KEY, "add", "2")], 30_000, "7"),
+    Case("a renewed counter returns", KEY, [*FIVE, Do(KEY, "add", "2")],
+         [], [EXTEND, Do(KEY, "wait", "", 40_000)], 0, "7"),
+    Case("a write after a drop survives", Y, SESSION, [Do(MAP, "drop")],
+         [Do(Y, "put", "late"), TOUCH], 0, "late"),
+    Case("a renewed value comes back", KEY, TEXT, [], [EXTEND, Do(KEY, "wait", "", 40_000)], 0, "old"),
+    Case("a renewed map returns", X, SESSION, [], [TOUCH, Do(MAP, "wait", "", 40_000)], 0, "ada"),
 )  # fmt: skip
 
 
-def run_case(case: PartitionCase, seed: int) -> None:
+def run_case(case: Case, seed: int) -> None:
     """Run a case. Raises ``Violation`` if a node returns an unexpected value."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, _ = cluster.nodes
@@ -107,14 +107,14 @@ def run(seed: int) -> int:
     return 1
 
 
-def _execute(cluster: ThreeNodeCluster, node: InstantNode, commands: Sequence[Command]) -> None:
+def _execute(cluster: ThreeNodeCluster, node: InstantNode, commands: Sequence[Do]) -> None:
     for command in commands:
         cluster.advance(command.ttl_ms if command.op == "wait" else STEP_MS)
         if command.op != "wait":
             cluster.change(node, _to_change(command, cluster.wall_ms(node)))
 
 
-def _to_change(command: Command, wall_ms: int) -> Change:
+def _to_change(command: Do, wall_ms: int) -> Change:
     key, op, value, ttl_ms = command
     expires_ms = wall_ms + ttl_ms if ttl_ms else 0
     match op:

@@ -45,7 +45,8 @@ below 5% of its value, or ten minutes had passed. If no run missed a node, the c
 the residue with 95% confidence. For pull, the paper has only k = 1 to 3.
 """
 
-DEMERS_DISCUSSION = """**t_avg for push** is the only column that disagrees: in Tables 1 and 2, the paper reports one
+DEMERS_DISCUSSION = """\
+**t_avg for push** is the only column that disagrees: in Tables 1 and 2, the paper reports one
 to three cycles more than we measure. However, t_last agrees, and so do both times in Table 3. t_avg also
 agrees in Table 2 for k = 1, where the rumor moves along a chain of sites and t_avg is half of t_last.
 

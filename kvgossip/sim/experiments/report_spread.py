@@ -105,11 +105,11 @@ The table shows the rounds until all nodes have the update, if no node stops for
 
 
 def fanout_4_section(fanout_4: Result) -> str:
-    t_last = _row(fanout_4, nodes=26_000, is_endless=True).figures["t_last"]
+    t_last = format_sample(_row(fanout_4, nodes=26_000, is_endless=True).figures["t_last"])
     return f"""## Fan-out 4
 
 A common claim is that 26,000 nodes need about {CLAIMED_26000} rounds at fan-out 4. That holds only as an
-upper bound: the measured t_last is {format_sample(t_last)}, and the formula gives {expected_rounds(26_000, 4):.1f}.
+upper bound: the measured t_last is {t_last}, and the formula gives {expected_rounds(26_000, 4):.1f}.
 The claimed figure is log2 of 26,000, which assumes one contact per informed node per round and no extra time
 for the last nodes. With four contacts, each round multiplies the number of informed nodes by five.
 

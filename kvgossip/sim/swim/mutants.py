@@ -47,8 +47,10 @@ MEMBER_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "digest-that-forgets-the-generation",
         "protocol/swim/state_sync.py",
-        "            remote_version = (remote_claim.generation, digest.version)\n            if remote_version > local_version:\n",
-        "            remote_version = (peer.member.generation, digest.version)\n            if remote_version > local_version:\n",
+        "            remote_version = (remote_claim.generation, digest.version)\n"
+        "            if remote_version > local_version:\n",
+        "            remote_version = (peer.member.generation, digest.version)\n"
+        "            if remote_version > local_version:\n",
         "TablesAgree",
         experiment="hearsay",
     ),

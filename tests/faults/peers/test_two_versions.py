@@ -16,8 +16,9 @@ pytestmark = pytest.mark.faults
 LATER_MINOR = Mutant(
     name="later-minor",
     path="wire/codec.py",
-    old="packed: bytes = _pack(_shortened(fields, 1 + _LEAST_COUNTS[fields[0]]))\n    return packed",
-    new="""if isinstance(message, m.RootAsk):
+    old="packed: bytes = _pack(_trim_empty_fields(fields, 1 + _REQUIRED_COUNTS[fields[0]]))\n"
+    "    return packed",
+    new="""if isinstance(message, messages.RootAsk):
         return msgpack.packb((125, "a message that is not invented yet"))
     packed: bytes = _pack((*all_fields(message), "a field of a later version", 7))
     return packed""",
