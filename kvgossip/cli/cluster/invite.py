@@ -214,7 +214,8 @@ def _list(store: "InvitationStore", output: str) -> ExitCode:
         expiry = format_utc(issued.expires_s)
         detail = {InvitationState.OPEN: f"until {expiry}", InvitationState.EXPIRED: expiry}.get(state, "")
         if issued.redemption is not None and issued.redemption.at_s:
-            detail = f"{format_utc(issued.redemption.at_s)} by {issued.redemption.node} from {issued.redemption.host}"
+            redemption = issued.redemption
+            detail = f"{format_utc(redemption.at_s)} by {redemption.node} from {redemption.host}"
         rows.append((issued.id, state.value, detail))
     if rows:
         print_rows(output, ("ID", "STATE", "WHEN"), rows)

@@ -49,13 +49,14 @@ def describe_gc_status(gc_status: GcStatusJson) -> Iterator[str]:
     """Yield lines that report the remaining tombstones, with advice for the operator."""
     if gc_status["waiting"]:
         age = format_duration(gc_status["oldest_ms_ago"])
-        yield f"{pluralize(gc_status['waiting'], 'tombstone')} awaiting garbage collection (the oldest for {age})"
+        tombstones = pluralize(gc_status["waiting"], "tombstone")
+        yield f"{tombstones} awaiting garbage collection (the oldest for {age})"
     else:
         yield "no tombstones awaiting garbage collection"
     if ahead_ms := gc_status.get("oldest_ms_ahead"):
         yield (
-            f"the first can be removed in {format_duration(ahead_ms)}, because it was deleted while a clock was"
-            " ahead"
+            f"the first can be removed in {format_duration(ahead_ms)}, because it was deleted while a clock"
+            " was ahead"
         )
     if gc_status["is_behind"]:
         yield "this node is catching up on deletes whose tombstones other nodes have already removed"

@@ -80,8 +80,8 @@ def _verify(name: str) -> None:
     header = summary.header
     warn_if_partial(header)
     print(
-        f"valid backup of {header.node} of cluster {header.cluster} at {format_backup_time(header)}, by kvgossip"
-        f" {header.software}"
+        f"valid backup of {header.node} of cluster {header.cluster} at {format_backup_time(header)},"
+        f" by kvgossip {header.software}"
     )
     elements = (
         f" {pluralize(summary.element_count, 'element')} of sets and maps," if summary.element_count else ""
@@ -93,8 +93,8 @@ def _verify(name: str) -> None:
     )
     print(
         f"{pluralize(summary.kv_count, 'kv key')}, {pluralize(summary.mv_count, 'mv key')},{elements}"
-        f" {summary.deleted_count:,} deleted or expired;{records} {pluralize(summary.member_count, 'member')};"
-        f" {summary.size:,} bytes"
+        f" {summary.deleted_count:,} deleted or expired;{records}"
+        f" {pluralize(summary.member_count, 'member')}; {summary.size:,} bytes"
     )
 
 

@@ -45,8 +45,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         raise load.failure
     elapsed_s = time.monotonic() - started_s
     print(
-        f"loaded {pluralize(load.loaded_count, 'file')}, {pluralize(load.loaded_bytes, 'byte')}, in {elapsed_s:.1f}"
-        f" s; skipped {load.skipped_count:,}"
+        f"loaded {pluralize(load.loaded_count, 'file')}, {pluralize(load.loaded_bytes, 'byte')},"
+        f" in {elapsed_s:.1f} s; skipped {load.skipped_count:,}"
     )
     return ExitCode.FAILURE if load.skipped_count else ExitCode.OK
 

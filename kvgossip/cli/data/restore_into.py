@@ -63,8 +63,8 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
         except StoreError as error:
             raise CommandError(str(error)) from None
     print(
-        f"restored {pluralize(reader.row_count, 'entry', 'entries')} into {path}, from cluster {header.cluster}"
-        f" at {format_backup_time(header)}"
+        f"restored {pluralize(reader.row_count, 'entry', 'entries')} into {path},"
+        f" from cluster {header.cluster} at {format_backup_time(header)}"
     )
     serve = f"kvgossip serve --data-dir {quote(str(path))}"
     if new_cluster is not None:

@@ -119,8 +119,8 @@ def _revert_prefix(client: "Client", kind: str, prefix: str, to: "Moment", *, is
             raise
         done = calls.join(pages)
         raise CommandError(
-            f"{error}. Before that, this command had reverted {pluralize(len(done.written), 'key')}. To revert"
-            f" the rest, run it again with --to {exact_time(done)}",
+            f"{error}. Before that, this command had reverted {pluralize(len(done.written), 'key')}."
+            f" To revert the rest, run it again with --to {exact_time(done)}",
             error.code,
         ) from None
     return calls.join(pages)

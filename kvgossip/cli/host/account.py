@@ -144,7 +144,8 @@ def _add_file(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         type=Path,
         default=Path(DEFAULT_FILE),
-        help=f"the accounts file, as given to kvgossip serve (default: {DEFAULT_FILE} in the current directory)",
+        help="the accounts file, as given to kvgossip serve"
+        f" (default: {DEFAULT_FILE} in the current directory)",
     )
 
 
@@ -338,9 +339,9 @@ def _check_only_adds_permissions(arguments: argparse.Namespace, permissions: "li
     ):
         if is_requested:
             raise CommandError(
-                f"{name} already exists: `kvgossip account {credential_type} {quote(name)}` gives it a new {credential_type}, and"
-                " `kvgossip account add` with --read, --write, --observe or --operate grants it more"
-                " permissions"
+                f"{name} already exists: `kvgossip account {credential_type} {quote(name)}` gives it a new"
+                f" {credential_type}, and `kvgossip account add` with --read, --write, --observe or"
+                " --operate grants it more permissions"
             )
 
 

@@ -44,6 +44,7 @@ def _print(node: Node, redis: Endpoint | None, state: str) -> None:
     )
     with suppress(StdoutError):  # the node keeps serving, and the failure is reported when it exits
         print(
-            f"{settings.node} {state}: API {scheme}://{local_member.api}{redis_address}, peers {local_member.peer}, data {data_location}",
+            f"{settings.node} {state}: API {scheme}://{local_member.api}{redis_address},"
+            f" peers {local_member.peer}, data {data_location}",
             flush=True,
         )

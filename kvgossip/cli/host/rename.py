@@ -78,8 +78,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     print(f"{path} belonged to cluster {old_name} and now belongs to {name}")
     if member_count and name != old_name:
         print(
-            f"it still knows {pluralize(member_count, 'other member')}: rename their directories too, or, if this is"
-            " a test copy, run `kvgossip forget NAME` for each once this node is running",
+            f"it still knows {pluralize(member_count, 'other member')}: rename their directories too, or,"
+            " if this is a test copy, run `kvgossip forget NAME` for each once this node is running",
             file=sys.stderr,
         )
     return ExitCode.OK

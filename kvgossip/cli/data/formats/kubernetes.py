@@ -156,8 +156,8 @@ def _conflict(key: ParsedKey, first: _Resource, second: _Resource) -> ImportForm
     if first.qualified_name != second.qualified_name:
         remedy = f"--qualify imports both, as NAMESPACE/KIND/NAME/KEY, and {remedy}"
     return ImportFormatError(
-        f"gives the {key.location} different values in {first} (resource {first.number}) and {second} (resource"
-        f" {second.number}), so nothing was written: {remedy}"
+        f"gives the {key.location} different values in {first} (resource {first.number}) and {second}"
+        f" (resource {second.number}), so nothing was written: {remedy}"
     )
 
 

@@ -80,7 +80,8 @@ class ImportReport:
             for kind, nouns in _NOUNS.items()
             if (count := self.outcomes[KeyOutcome.COPIED, kind])
         ]
-        copied = f"{'would copy' if self.is_dry_run else 'copied'} {pluralize(self.count(KeyOutcome.COPIED), 'key')}"
+        verb = "would copy" if self.is_dry_run else "copied"
+        copied = f"{verb} {pluralize(self.count(KeyOutcome.COPIED), 'key')}"
         parts = [f"{copied} ({', '.join(kinds)})" if kinds else copied]
         others = {
             "unchanged": self.count(KeyOutcome.UNCHANGED),
