@@ -561,6 +561,11 @@ class Replica:
         return self._bootstrap.is_incomplete
 
     @property
+    def has_bootstrap_source(self) -> bool:
+        """True if this node is incomplete and can currently reach a peer with a complete copy."""
+        return self._bootstrap.has_source
+
+    @property
     def cluster_id(self) -> bytes:
         return self._peers.cluster_check.identity.id
 

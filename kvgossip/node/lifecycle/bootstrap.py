@@ -186,6 +186,11 @@ class Bootstrap:
         return self.phase in _INCOMPLETE
 
     @property
+    def has_source(self) -> bool:
+        """True if this node is incomplete and a live peer has a complete copy."""
+        return self.is_incomplete and self._has_source
+
+    @property
     def incomplete_reason(self) -> str | None:
         """Why this node may be missing data, phrased to follow "the node". None if it is complete."""
         if self.phase is BootstrapPhase.COMPLETE:

@@ -78,6 +78,15 @@ def test_a_restart_without_seeds_or_members_does_not_complete_a_copy() -> None:
     assert restarted.replica.is_incomplete
 
 
+def test_node_has_a_bootstrap_source_only_while_it_can_copy_from_a_complete_peer() -> None:
+    old, new = without_source()
+    assert not new.replica.has_bootstrap_source
+    run_until(lambda: new.replica.has_bootstrap_source, [old, new], 10_000)
+    run_until(lambda: not new.replica.is_incomplete, [old, new], 20_000)
+    assert not new.replica.has_bootstrap_source
+    assert not old.replica.has_bootstrap_source
+
+
 def test_declaring_a_copy_complete_is_durable_and_completes_its_peers() -> None:
     _, new = without_source()
     other = ManualReplica("n3", seeds=("n2",), start=4)
