@@ -29,16 +29,14 @@ from typing import NamedTuple
 
 from kvgossip.cli.flags.arguments import comma_separated, milliseconds
 from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
 from kvgossip.client.nodes.node_url import redact_secrets
-from kvgossip.client.nodes.text_encoding import utf8_start_offset
 
 PREFIX = "KVGOSSIP_"
 CONFIG_VARIABLE = "KVGOSSIP_CONFIG"
 CHANGED_VARIABLE = "KVGOSSIP_CHANGED"
 """Set by ``kvgossip watch`` for its child process, which may itself run ``kvgossip``."""
-FILE_BYTES_MAX = 1 << 20
 
 NamePath = tuple[str, ...]
 """The words of a subcommand, or the table names and key of a setting in a TOML file."""
@@ -55,8 +53,6 @@ _TUNING_FLAGS: dict[str, tuple[str, Callable[[str], object]]] = {
     "repair_bytes_per_s": ("--repair-bandwidth", bytes_per_s_or_off),
 }
 """The flag and parser of each commonly changed tunable. The flag's ``dest`` is the tunable's name."""
-_TYPOGRAPHIC_CHARS = "\u00a0\u2018\u2019\u201c\u201d\u201e"
-"""No-break spaces and curly quotes, which look correct but are not TOML syntax."""
 _ACCOUNT_FLAGS = (
     "read",
     "write",
@@ -187,7 +183,7 @@ def configure(
     for setting in settings:
         result = _resolve(setting, arguments, environment, file_values, file)
         if setting.is_required and result.source == "default" and not arguments.print_config:
-            raise _usage_error(
+            raise usage_error(
                 f"{setting.flag} is required (or set {setting.variable}, or {setting.key} in a settings file)"
             )
         resolved[setting] = result
@@ -251,6 +247,8 @@ def print_config(resolved: Mapping[Setting, ResolvedSetting], defaults: Mapping[
 
     ``defaults`` has the defaults that the command computes itself.
     """
+    from kvgossip.cli.flags.config_file import format_toml_value
+
     table: NamePath = ()
     for setting, result in resolved.items():
         if setting.path[:-1] != table:
@@ -260,7 +258,7 @@ def print_config(resolved: Mapping[Setting, ResolvedSetting], defaults: Mapping[
         if value is None or value == ():
             print(f"# {setting.key} is not set")
         else:
-            print(f"{setting.key} = {_toml(value)}  # {result.source}")
+            print(f"{setting.key} = {format_toml_value(value)}  # {result.source}")
 
 
 class _PrintConfig(argparse._StoreTrueAction):
@@ -358,19 +356,19 @@ def _expand_home(path: Path) -> Path:
 def _parse(setting: Setting, text: str, location: str) -> object:
     if setting.is_switch:
         if text not in ("true", "false"):
-            raise _usage_error(f"{location}: {text!r} must be true or false")
+            raise usage_error(f"{location}: {text!r} must be true or false")
         return text == "true"
     if setting.parse is Path and len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
-        raise _usage_error(f"{location}: the path {text} includes quotation marks; remove them")
+        raise usage_error(f"{location}: the path {text} includes quotation marks; remove them")
     if setting.choices and text not in setting.choices:
-        raise _usage_error(f"{location}: {text!r} is not one of {', '.join(setting.choices)}")
+        raise usage_error(f"{location}: {text!r} is not one of {', '.join(setting.choices)}")
     try:
         return _expand_if_path(setting.parse(text))
     except argparse.ArgumentTypeError as error:
-        raise _usage_error(f"{location}: {error}") from None
+        raise usage_error(f"{location}: {error}") from None
     except ValueError:
         expected = {int: "an integer", float: "a number"}.get(setting.parse, "a valid value")  # type: ignore[call-overload]
-        raise _usage_error(f"{location}: {text!r} is not {expected}") from None
+        raise usage_error(f"{location}: {text!r} is not {expected}") from None
 
 
 def _convert(setting: Setting, value: object, location: str) -> object:
@@ -387,78 +385,39 @@ def _convert(setting: Setting, value: object, location: str) -> object:
         case list() if setting.is_repeatable and all(isinstance(part, str) for part in value):
             return [_parse(setting, part, location) for part in value]
     redacted = redact_secrets(json.dumps(value, default=str))
-    raise _usage_error(f"{location}: {redacted} has the wrong type for this setting")
+    raise usage_error(f"{location}: {redacted} has the wrong type for this setting")
 
 
 def _read_file(arguments: argparse.Namespace, file: Path) -> dict[NamePath, object]:
-    """The keys of a file. Raises ``CommandError`` if it cannot be read or has an unknown key."""
-    import tomllib
+    """Read a settings file. Raises ``CommandError`` if it cannot be read or has an unknown key."""
+    from kvgossip.cli.flags.config_file import read_config_file
 
-    from kvgossip.security.files import replace_lone_cr
-
-    try:
-        with file.open("rb") as opened:
-            content = opened.read(FILE_BYTES_MAX + 1)
-        if len(content) > FILE_BYTES_MAX:
-            raise _usage_error(f"{file} exceeds the limit of {FILE_BYTES_MAX:,} bytes for a settings file")
-        text = replace_lone_cr(content[utf8_start_offset(file, content) :]).decode()
-    except OSError as error:
-        raise _usage_error(f"{file} cannot be read: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise _usage_error(
-            f"{file} is not valid TOML because it is not encoded in UTF-8; save it as UTF-8"
-        ) from None
-    try:
-        document = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise _usage_error(f"{file} is not valid TOML: {error}{_typographic_hint(text)}") from None
+    file_values = read_config_file(file)
     known = {spelling.path for setting in _all_settings(arguments) for spelling in setting.spellings()}
-    file_values = dict(_flatten(document))
     for path in file_values:
         if path not in known:
             names = {".".join(other) for other in known}
-            raise _usage_error(
+            raise usage_error(
                 f"in {file}, {'.'.join(path)} is not a setting{_suggest('.'.join(path), names)}"
             )
     return file_values
 
 
-def _typographic_hint(text: str) -> str:
-    """Name the first typographic character, as pasted from a word processor or a web page."""
-    from unicodedata import name
-
-    for number, line in enumerate(text.splitlines(), start=1):
-        for character in line:
-            if character in _TYPOGRAPHIC_CHARS:
-                return f"; line {number} contains a {name(character)}, which should be its ASCII equivalent"
-    return ""
-
-
-def _flatten(document: Mapping[str, object], path: NamePath = ()) -> Iterator[tuple[NamePath, object]]:
-    for name, value in document.items():
-        if isinstance(value, dict):
-            yield from _flatten(value, (*path, name))
-        else:
-            yield (*path, name), value
-
-
 def _check_variables(arguments: argparse.Namespace, environment: Mapping[str, str]) -> None:
     """Raise ``CommandError`` for a ``KVGOSSIP_`` variable that no command knows."""
     reserved = (CONFIG_VARIABLE, TOKEN_VARIABLE, CHANGED_VARIABLE)
-    command_variables = {
-        candidate.variable for setting in arguments.table for candidate in setting.spellings()
-    }
-    candidate = sorted(
+    command_variables = {spelling.variable for setting in arguments.table for spelling in setting.spellings()}
+    other_variables = sorted(
         name
         for name in environment
         if name.startswith(PREFIX) and name not in reserved and name not in command_variables
     )
-    if not candidate:
+    if not other_variables:
         return
-    known = {candidate.variable for setting in _all_settings(arguments) for candidate in setting.spellings()}
-    for name in candidate:
+    known = {spelling.variable for setting in _all_settings(arguments) for spelling in setting.spellings()}
+    for name in other_variables:
         if name not in known and not _is_service_link(name):
-            raise _usage_error(f"{name} is not a setting{_suggest(name, {*known, *reserved})}")
+            raise usage_error(f"{name} is not a setting{_suggest(name, {*known, *reserved})}")
 
 
 def _is_service_link(name: str) -> bool:
@@ -477,34 +436,12 @@ def _all_settings(arguments: argparse.Namespace) -> Iterator[Setting]:
 def _suggest(name: str, known: set[str]) -> str:
     from difflib import get_close_matches
 
+    # Compare without the prefix that all variables share, because it would inflate the similarity.
+    by_name = {other.removeprefix(PREFIX): other for other in sorted(known)}
+    # Failing that, ignore the tables, in case a valid key was put in the wrong one.
     outermost_last = sorted(known, key=lambda other: (other.count("."), other), reverse=True)
-    by_last_part = {other.rpartition(".")[2]: other for other in outermost_last}
-    # the shared prefix would inflate the similarity
-    by_unprefixed_name = {other.removeprefix(PREFIX): other for other in sorted(known)}
-    matches = [
-        by_unprefixed_name[match]
-        for match in get_close_matches(name.removeprefix(PREFIX), by_unprefixed_name, n=1)
-    ]
-    last_part_matches = get_close_matches(
-        name.rpartition(".")[2], by_last_part, n=1
-    )  # the right word in the wrong table
-    suggestions = [by_last_part[last_part_matches[0]]] if last_part_matches and not matches else matches
-    return f": did you mean {suggestions[0]}?" if suggestions else ": see docs/SETTINGS.md for all settings"
-
-
-def _toml(value: object) -> str:
-    match value:
-        case Enum():
-            return json.dumps(value.value)
-        case tuple():
-            return json.dumps(list(value))
-        case [item]:  # other commands share the setting, and take no array
-            return _toml(item)
-        case Path():
-            return json.dumps(str(value))
-        case _:
-            return json.dumps(value)
-
-
-def _usage_error(message: str) -> CommandError:
-    return CommandError(message, ExitCode.USAGE)
+    by_key = {other.rpartition(".")[2]: other for other in outermost_last}
+    for word, candidates in ((name.removeprefix(PREFIX), by_name), (name.rpartition(".")[2], by_key)):
+        if matches := get_close_matches(word, candidates, n=1):
+            return f": did you mean {candidates[matches[0]]}?"
+    return ": see docs/SETTINGS.md for all settings"

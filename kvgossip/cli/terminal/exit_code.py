@@ -31,3 +31,7 @@ class CommandError(Exception):
         super().__init__(message)
         self.code = code
         self.status = status
+
+
+def usage_error(message: str) -> CommandError:
+    return CommandError(message, ExitCode.USAGE)

@@ -1,0 +1,79 @@
+"""Reads TOML settings files, and formats values for them.
+
+``configuration.py`` decides which keys are valid. It imports this module only when a file is read or printed,
+so that other commands do not pay for the TOML parser.
+"""
+
+import json
+import tomllib
+from collections.abc import Iterator, Mapping
+from enum import Enum
+from pathlib import Path
+
+from kvgossip.cli.terminal.exit_code import usage_error
+from kvgossip.client.nodes.text_encoding import utf8_start_offset
+
+FILE_BYTES_MAX = 1 << 20
+_TYPOGRAPHIC_CHARS = "\u00a0\u2018\u2019\u201c\u201d\u201e"
+"""No-break spaces and curly quotes, which look correct but are not TOML syntax."""
+
+
+def read_config_file(file: Path) -> dict[tuple[str, ...], object]:
+    """Return each value in the file, keyed by its table names and key.
+
+    Raises ``CommandError`` if the file is unreadable, too large, or not valid TOML.
+    """
+    from kvgossip.security.files import replace_lone_cr
+
+    try:
+        with file.open("rb") as opened:
+            content = opened.read(FILE_BYTES_MAX + 1)
+        if len(content) > FILE_BYTES_MAX:
+            raise usage_error(f"{file} exceeds the limit of {FILE_BYTES_MAX:,} bytes for a settings file")
+        text = replace_lone_cr(content[utf8_start_offset(file, content) :]).decode()
+    except OSError as error:
+        raise usage_error(f"{file} cannot be read: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise usage_error(
+            f"{file} is not valid TOML because it is not encoded in UTF-8; save it as UTF-8"
+        ) from None
+    try:
+        document = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise usage_error(f"{file} is not valid TOML: {error}{_typographic_hint(text)}") from None
+    return dict(_flatten(document))
+
+
+def format_toml_value(value: object) -> str:
+    match value:
+        case Enum():
+            return json.dumps(value.value)
+        case tuple():
+            return json.dumps(list(value))
+        case [item]:  # other commands share the setting, and take no array
+            return format_toml_value(item)
+        case Path():
+            return json.dumps(str(value))
+        case _:
+            return json.dumps(value)
+
+
+def _typographic_hint(text: str) -> str:
+    """Name the first typographic character, as pasted from a word processor or a web page."""
+    from unicodedata import name
+
+    for number, line in enumerate(text.splitlines(), start=1):
+        for character in line:
+            if character in _TYPOGRAPHIC_CHARS:
+                return f"; line {number} contains a {name(character)}, which should be its ASCII equivalent"
+    return ""
+
+
+def _flatten(
+    document: Mapping[str, object], path: tuple[str, ...] = ()
+) -> Iterator[tuple[tuple[str, ...], object]]:
+    for name, value in document.items():
+        if isinstance(value, dict):
+            yield from _flatten(value, (*path, name))
+        else:
+            yield (*path, name), value
