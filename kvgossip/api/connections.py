@@ -9,11 +9,15 @@ from operator import attrgetter
 
 from kvgossip.api.fast_path import FastPath
 from kvgossip.api.http.keep_alive import enforced_idle_timeout_s
-from kvgossip.api.http_server import connection
 from kvgossip.api.http_server.connection import Connection
 from kvgossip.api.http_server.header_validation import HeadCache
 from kvgossip.api.router import Router
-from kvgossip.runtime.listeners.listener import RECLAIM_AFTER_S, SHUTDOWN_LINGER_S, watches_max
+from kvgossip.runtime.listeners.listener import (
+    CONNECTIONS_MAX,
+    RECLAIM_AFTER_S,
+    SHUTDOWN_LINGER_S,
+    watches_max,
+)
 from kvgossip.runtime.node import Node
 from kvgossip.service.service import Service
 
@@ -65,7 +69,7 @@ class Connections:
         """Register a connection. Return False if it exceeds the limit and none can be evicted."""
         self.opened.add(conn)
         self._active.add(conn)
-        return self.count <= connection.CONNECTIONS_MAX or self._evict_idle()
+        return self.count <= CONNECTIONS_MAX or self._evict_idle()
 
     def on_closing(self, conn: Connection) -> bool:
         """Record that the node is closing a connection. Return True if it may wait for the client's close."""

@@ -178,7 +178,8 @@ class StreamingResponse(Response):
             lines += keep_alive_lines(request.connection.idle_timeout_s)
         else:
             lines += CONNECTION_CLOSE
-        return f"{lines}{format_headers(cors_headers(request.headers, self._node.allowed_origins))}Date: {http_date()}\r\n"
+        lines += format_headers(cors_headers(request.headers, self._node.allowed_origins))
+        return f"{lines}Date: {http_date()}\r\n"
 
 
 def _rechunk(buffers: Sequence[bytes], chunk_bytes: int) -> Iterator[list[memoryview]]:

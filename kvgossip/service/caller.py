@@ -139,9 +139,9 @@ class Caller:
         if not client_token.is_satisfied_by(node.replica):
             raise OperationError(
                 Reason.BEHIND,
-                f"this node is missing {observed.count_beyond(node.replica.clock) or 'some'} of the writes that"
-                " your session has seen; try another node, wait longer with max-wait, or start a new session"
-                " with Kv-Session: new",
+                f"this node is missing {observed.count_beyond(node.replica.clock) or 'some'} of the writes"
+                " that your session has seen; try another node, wait longer with max-wait, or start a new"
+                " session with Kv-Session: new",
             )
 
     async def _wait_until_fresh(self, staleness_s: float, wait_s: float) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import pytest
 
 from kvgossip.api.collections.bulk import CHANGES_MAX
-from kvgossip.api.http_server import connection, head_parser
+from kvgossip.api.http_server import head_parser
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.ids import Key
@@ -122,7 +122,7 @@ def unreadable(error: type[CorruptRowError]) -> Trigger:
 
 
 def trigger_too_many_connections(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
-    patch.setattr(connection, "CONNECTIONS_MAX", 0)
+    patch.setattr("kvgossip.api.connections.CONNECTIONS_MAX", 0)
     return send(b"")(server, patch)
 
 
@@ -462,7 +462,7 @@ CAUSES = [
         "too-many-watches",
         "The node has reached its limit of open watches.",
         with_patch(
-            "kvgossip.api.connections.Connections.note_watching",
+            "kvgossip.api.connections.Connections.on_watch_started",
             lambda *_: False,
             request("GET", "/v1/kv?watch"),
         ),
@@ -472,7 +472,7 @@ CAUSES = [
         "behind",
         "The node has not yet received all writes that the [session](#sessions) has seen.",
         with_patch(
-            "kvgossip.service.sessions.SessionToken.is_held",
+            "kvgossip.service.sessions.SessionToken.is_satisfied_by",
             lambda *_: False,
             request("GET", "/v1/kv/a?max-wait=0", Kv_Session="new"),
         ),
@@ -565,7 +565,7 @@ OPERATORS_CAUSES = [
         503,
         "too-many-listeners",
         "The node has reached its limit of membership event streams.",
-        with_patch("kvgossip.runtime.member_feed.LISTENERS_MAX", 0, request("GET", "/v1/cluster/events")),
+        with_patch("kvgossip.runtime.member_feed.SUBSCRIPTIONS_MAX", 0, request("GET", "/v1/cluster/events")),
     ),
     Cause(
         503,

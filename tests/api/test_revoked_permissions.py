@@ -35,8 +35,8 @@ def start_request(server: RunningServer, permissions: str, head: str, body: byte
     sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
     method_and_target, _, fields = head.partition("\r\n")
     sock.sendall(
-        f"{method_and_target} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {authorization_for(permissions)}\r\n"
-        f"{fields}\r\n".encode()
+        f"{method_and_target} HTTP/1.1\r\nHost: 127.0.0.1\r\n"
+        f"Authorization: {authorization_for(permissions)}\r\n{fields}\r\n".encode()
         + body
     )
     return sock

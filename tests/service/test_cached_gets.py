@@ -127,7 +127,7 @@ def test_cached_responses_equal_uncached_ones(seed):
     ("name", "mutant"),
     [
         ("kvgossip.runtime.read_cache.ReadCache.invalidate", lambda *_: None),
-        ("kvgossip.api.cached_gets.take_hit", lambda *_: True),
+        ("kvgossip.api.cached_gets.accept_hit", lambda *_: True),
         ("kvgossip.api.cached_gets.is_cacheable", lambda *_: True),
     ],
 )

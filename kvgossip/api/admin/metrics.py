@@ -34,8 +34,7 @@ from kvgossip.runtime.addresses.seed_status import SeedState
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.metrics import Histogram, RuntimeMetrics
 from kvgossip.runtime.telemetry.resource_usage import DISK_FULL, LOOP_STALLED, resident_bytes
-from kvgossip.security.auth.authenticator import Authenticator
-from kvgossip.security.auth.authenticator import AuthFailure as Refused
+from kvgossip.security.auth.authenticator import Authenticator, AuthFailure
 from kvgossip.store.rocks.limits import free_bytes
 
 PREFIX = "kvgossip_"
@@ -373,7 +372,8 @@ def _requests(counts: Counter[tuple[str, str, int]]) -> Metric:
 
 def _authentication_failures(authenticator: Authenticator | None) -> Metric:
     counts = [
-        (reason, 0 if authenticator is None else authenticator.failure_counts[reason]) for reason in Refused
+        (reason, 0 if authenticator is None else authenticator.failure_counts[reason])
+        for reason in AuthFailure
     ]
     return _counters("accounts_refused", "Requests that failed authentication, by reason.", "kind", counts)
 

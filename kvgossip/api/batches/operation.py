@@ -59,8 +59,8 @@ class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=Fals
         if element is not UNSET:
             if isinstance(self, Touch):
                 detail = (
-                    f"a single {ELEMENT_NOUNS[kind]} cannot be touched; put it again with a new ttl, or touch the"
-                    f" whole {self.kind}"
+                    f"a single {ELEMENT_NOUNS[kind]} cannot be touched; put it again with a new ttl, or"
+                    f" touch the whole {self.kind}"
                 )
                 raise ProblemError(Problem.BAD_LINE, detail)
             return element_key(collection, element)

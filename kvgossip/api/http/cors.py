@@ -85,8 +85,8 @@ def check_allowed_host(raw_target: str, headers: MultiMapping[str], allowed_host
         host = Host.parse(requested)
         raise ProblemError(
             Problem.UNKNOWN_HOST,
-            f"the request is addressed to {requested[:_QUOTED_CHARS_MAX]!r}; use the node's IP address, or start"
-            f" the node with --allow-host {quote(host.name) if host else 'NAME'}",
+            f"the request is addressed to {requested[:_QUOTED_CHARS_MAX]!r}; use the node's IP address,"
+            f" or start the node with --allow-host {quote(host.name) if host else 'NAME'}",
         )
 
 

@@ -76,12 +76,12 @@ def _explain_unknown(name: str, known: Collection[str], hint: str | None) -> str
 
 
 MAX_WAIT_PARAMETER = "max-wait"
-WAIT_S_MAX = 60.0
+MAX_WAIT_S_MAX = 60.0
 
 
 def read_max_wait(query: Query) -> float:
     """Return how many seconds a request may wait for the node. Raises ``OperationError``."""
-    wait_s = read_seconds(query, MAX_WAIT_PARAMETER, default=DEFAULT_WAIT_S, at_most=WAIT_S_MAX)
+    wait_s = read_seconds(query, MAX_WAIT_PARAMETER, default=DEFAULT_WAIT_S, at_most=MAX_WAIT_S_MAX)
     assert wait_s is not None
     return wait_s
 

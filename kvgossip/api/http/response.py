@@ -89,9 +89,10 @@ class BufferedResponse(Response):
         lines = self._headers if type(self._headers) is str else self._lines()
         if "\nCache-Control:" not in lines:
             lines += _NO_CACHE_LINE
+        prefix = RESPONSE_PREFIXES[status]
         if status in _BODYLESS_STATUSES:
-            return f"{RESPONSE_PREFIXES[status]}{lines}{connection}Date: {http_date()}\r\n\r\n".encode()
-        head = f"{RESPONSE_PREFIXES[status]}{lines}Content-Length: {len(body)}\r\n{connection}Date: {http_date()}\r\n\r\n"
+            return f"{prefix}{lines}{connection}Date: {http_date()}\r\n\r\n".encode()
+        head = f"{prefix}{lines}Content-Length: {len(body)}\r\n{connection}Date: {http_date()}\r\n\r\n"
         return head.encode() if is_head else head.encode() + body
 
     def _lines(self) -> str:

@@ -56,7 +56,8 @@ async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Re
     encoded_items, cursor = await ranges.read_page(
         caller, scan, read_limit(query), lambda view: json.dumps(describe(view)), has_values=has_values
     )
-    body = f'{{"{"keys" if keys_only else "items"}": [{", ".join(encoded_items)}], "cursor": {json.dumps(cursor)}}}\n'
+    field = "keys" if keys_only else "items"
+    body = f'{{"{field}": [{", ".join(encoded_items)}], "cursor": {json.dumps(cursor)}}}\n'
     return BufferedResponse(200, PAGE_HEADERS, body.encode())
 
 

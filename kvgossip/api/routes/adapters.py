@@ -6,11 +6,10 @@ from enum import Enum, auto
 from functools import partial
 
 from kvgossip.api.access import permit_of
-from kvgossip.api.http import query as max_wait
 from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import Query, parse_query, read_seconds
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER, Query, parse_query, read_max_wait, read_seconds
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Response
 from kvgossip.api.http.target import decode_name, decode_percent
@@ -29,7 +28,7 @@ from kvgossip.service.errors import OperationError
 from kvgossip.service.service import Service
 
 MAX_STALENESS_PARAMETER = "max-staleness"
-FRESHNESS_PARAMETERS = (MAX_STALENESS_PARAMETER, max_wait.MAX_WAIT_PARAMETER)
+FRESHNESS_PARAMETERS = (MAX_STALENESS_PARAMETER, MAX_WAIT_PARAMETER)
 """Parameters of ordinary reads that do not apply to watches."""
 Handler = Callable[[Node, Request], Awaitable[Response]]
 
@@ -116,7 +115,7 @@ class DataAdapter:
             goal = write_acks.read_ack_goal(query)
             staleness_s = read_seconds(query, MAX_STALENESS_PARAMETER, default=None, at_most=STALENESS_S_MAX)
             if caller.has_session or goal is not None or staleness_s is not None:
-                wait_s = max_wait.read_max_wait(query)
+                wait_s = read_max_wait(query)
         if staleness_s is not None or not caller.can_serve_now():
             await caller.wait_until_servable(wait_s, staleness_s)
         response = await self.handler(caller, request, key, query)

@@ -1,9 +1,8 @@
 """The routes of sets and maps."""
 
 from kvgossip.api.collections import bulk, element, listing
-from kvgossip.api.http import query
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import Query
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER, Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
 from kvgossip.api.keys import counters_and_ttl, watch, write_acks
@@ -18,7 +17,7 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.service.caller import Caller
 
 _UPDATE_HEADERS = (*VERSION_HEADERS, "Kv-Copies", "Kv-Expires")
-_ACK_PARAMETERS = (write_acks.PARAMETER, query.MAX_WAIT_PARAMETER)
+_ACK_PARAMETERS = (write_acks.PARAMETER, MAX_WAIT_PARAMETER)
 _PAGE_PARAMETERS = ("prefix", "limit", "cursor", "count")
 _WATCH_PARAMETERS = tuple(name for name in watch.PARAMETERS if name != "keys")
 
@@ -196,7 +195,7 @@ COLLECTION_ROUTES: tuple[Route, ...] = (
         "Set and remove several fields of a map with a JSON merge patch",
         (ResponseSpec(204, "The patch was applied"),),
         (*UPDATE_PROBLEMS, *BODY_PROBLEMS, Problem.BAD_PARAMETER, Problem.BAD_BODY, Problem.TOO_MANY_CHANGES),
-        query=(query.MAX_WAIT_PARAMETER,),
+        query=(MAX_WAIT_PARAMETER,),
         headers=(SESSION_HEADER,),
         body=("application/merge-patch+json", "Object"),
     ),

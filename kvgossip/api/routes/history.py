@@ -3,8 +3,8 @@
 from functools import partial
 
 from kvgossip.api.history import policies, revert, versions
-from kvgossip.api.http import query
 from kvgossip.api.http.problem import Problem
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER
 from kvgossip.api.keys import write_acks
 from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, DataAdapter, TargetScope
 from kvgossip.api.routes.keys import ACKS_PENDING
@@ -44,7 +44,7 @@ def _routes(kind: Kind, type_name: str) -> tuple[Route, ...]:
                 ResponseSpec(202, ACKS_PENDING, ("Kv-Copies",), schema="Purged"),
             ),
             (*WRITE_PROBLEMS, Problem.OLD_MEMBER),
-            query=(write_acks.PARAMETER, query.MAX_WAIT_PARAMETER),
+            query=(write_acks.PARAMETER, MAX_WAIT_PARAMETER),
         ),
         *get_and_head(
             history,
@@ -74,7 +74,7 @@ def _routes(kind: Kind, type_name: str) -> tuple[Route, ...]:
             f"Revert a {type_name} key to a version or a time",
             (ResponseSpec(200, "What was done or, with `dry-run`, would be done", schema="Reverted"),),
             (*_REVERT_PROBLEMS, *_VERSION_PROBLEMS, Problem.VERSION_EXPIRED, Problem.BAD_TTL),
-            query=(*revert.KEY_PARAMETERS, query.MAX_WAIT_PARAMETER),
+            query=(*revert.KEY_PARAMETERS, MAX_WAIT_PARAMETER),
             headers=(SESSION_HEADER,),
         ),
         Route(
@@ -85,7 +85,7 @@ def _routes(kind: Kind, type_name: str) -> tuple[Route, ...]:
             f"Revert the {type_name} keys with a prefix to a time, one page per request",
             (ResponseSpec(200, "What was done or, with `dry-run`, would be done", schema="Reverted"),),
             (*_REVERT_PROBLEMS, Problem.BAD_CURSOR),
-            query=(*revert.PREFIX_PARAMETERS, query.MAX_WAIT_PARAMETER),
+            query=(*revert.PREFIX_PARAMETERS, MAX_WAIT_PARAMETER),
             headers=(SESSION_HEADER,),
         ),
     )

@@ -1,8 +1,8 @@
 """Routes for single keys, key ranges and batches."""
 
 from kvgossip.api.batches import handler
-from kvgossip.api.http import query
 from kvgossip.api.http.problem import Problem
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER
 from kvgossip.api.keys import (
     counters_and_ttl,
     key_browser,
@@ -47,8 +47,8 @@ REQUEST_HEADERS, _MV_REQUEST_HEADERS = (
     (*_CONDITION_HEADERS, "Kv-Context", SESSION_HEADER),
 )
 _READ_PARAMETERS = (*watch.PARAMETERS, *FRESHNESS_PARAMETERS)
-_PUT_PARAMETERS = ("ttl", write_acks.PARAMETER, query.MAX_WAIT_PARAMETER)
-_DELETE_PARAMETERS = (write_acks.PARAMETER, query.MAX_WAIT_PARAMETER)
+_PUT_PARAMETERS = ("ttl", write_acks.PARAMETER, MAX_WAIT_PARAMETER)
+_DELETE_PARAMETERS = (write_acks.PARAMETER, MAX_WAIT_PARAMETER)
 
 ACKS_PENDING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
 _WATCH_RESPONSE = ResponseSpec(
@@ -102,7 +102,7 @@ def _range_routes(
                 ),
             ),
             (*WRITE_PROBLEMS, Problem.BAD_PARAMETER),
-            query=(*prefix_delete.PARAMETERS, query.MAX_WAIT_PARAMETER),
+            query=(*prefix_delete.PARAMETERS, MAX_WAIT_PARAMETER),
             headers=(SESSION_HEADER,),
         ),
     )
@@ -269,7 +269,7 @@ KEY_ROUTES: tuple[Route, ...] = (
             ),
         ),
         (*BODY_PROBLEMS, Problem.NOT_READY, Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.BEHIND),
-        query=(query.MAX_WAIT_PARAMETER,),
+        query=(MAX_WAIT_PARAMETER,),
         headers=(SESSION_HEADER, counters_and_ttl.IDEMPOTENCY_HEADER),
         body=(JSON_LINES_TYPE, "Lines"),
     ),

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from kvgossip.api.admin.faults import FOR_S_MAX
-from kvgossip.api.http.query import WAIT_S_MAX as MAX_WAIT_S_MAX
+from kvgossip.api.http.query import MAX_WAIT_S_MAX
 from kvgossip.api.http.response import Json
 from kvgossip.api.keys.key_browser import KINDS
 from kvgossip.api.keys.listing import LIST_LIMIT_DEFAULT, LIST_LIMIT_MAX

@@ -52,7 +52,7 @@ def in_loop(server: RunningServer, step: Callable[[], object]) -> None:
 
 def only_connection(server: RunningServer) -> Connection:
     """Wait until exactly one connection is left, and return it."""
-    open_now = server.api._connections._served
+    open_now = server.api._connections._active
     deadline_s = time.monotonic() + TIMEOUT_S
     while len(open_now) != 1:
         assert time.monotonic() < deadline_s
@@ -148,7 +148,7 @@ def test_request_racing_with_close_causes_no_reset(server: RunningServer) -> Non
 
 
 def test_longest_idle_connection_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "CONNECTIONS_MAX", 3)
+    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 3)
     monkeypatch.setattr(connections, "RECLAIM_AFTER_S", 0.0)
     with serving(memory_node()) as server, dial(server) as busy, dial(server) as old, dial(server) as young:
         busy.sendall(PUT % b"a" + b"o")

@@ -110,7 +110,7 @@ def test_tunnels_and_upgrades_are_not_opened(server: RunningServer) -> None:
 
 
 def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "CONNECTIONS_MAX", 3)
+    monkeypatch.setattr("kvgossip.api.connections.CONNECTIONS_MAX", 3)
     with serving(memory_node()) as server:
         sockets = [socket.create_connection(("127.0.0.1", server.port), timeout=10) for _ in range(3)]
         for sock in sockets:  # a response proves that the connection is counted

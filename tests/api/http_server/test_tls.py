@@ -203,7 +203,7 @@ def test_a_client_that_does_not_read_loses_the_connection(
 def test_connections_over_the_limit_are_503(
     directory: Path, context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("kvgossip.api.connections.CONNECTIONS_MAX", 2)
     with serving(memory_node(tls_cert=directory / "node.pem")) as server:
         sockets = [dial(server, context) for _ in range(2)]
         assert all(round_trip(sock, LIVEZ).startswith(b"HTTP/1.1 200 ") for sock in sockets)

@@ -31,12 +31,12 @@ def test_value_reports_expiry_and_then_disappears(
 
 
 def test_put_after_expiry_creates_key_without_ttl(server: RunningServer) -> None:
-    server.put("/v1/kv/anew?ttl=0.001", b"x")
+    server.put("/v1/kv/recreated?ttl=0.001", b"x")
     deadline_s = time.monotonic() + 5
-    while server.get("/v1/kv/anew").status != 404:
+    while server.get("/v1/kv/recreated").status != 404:
         assert time.monotonic() < deadline_s
-    assert server.put("/v1/kv/anew", b"y").status == 201
-    assert "kv-expires" not in server.get("/v1/kv/anew").headers
+    assert server.put("/v1/kv/recreated", b"y").status == 201
+    assert "kv-expires" not in server.get("/v1/kv/recreated").headers
 
 
 def test_ttl_uses_corrected_clock(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:

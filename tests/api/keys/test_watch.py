@@ -165,7 +165,7 @@ def test_repeated_short_polls_reset_when_a_write_is_lost(server, monkeypatch):
     first = server.get(target).json()
     assert (first["events"], first["present"]) == ([], False)
     received = []
-    until(lambda: received.extend(server.get(target).json()["events"]) or received, "it begins anew")
+    until(lambda: received.extend(server.get(target).json()["events"]) or received, "the watch is reset")
     assert names(received) == [("reset", None), ("put", "lost/a")]
 
 
