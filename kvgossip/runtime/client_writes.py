@@ -12,8 +12,9 @@ from kvgossip.node.interface.results import Rejected, RejectReason, Result, Writ
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition
-from kvgossip.runtime.engine import Engine, Reply, TransactionBody
+from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
+from kvgossip.runtime.write_batcher import Reply, TransactionBody
 
 _STOPPING = Rejected(RejectReason.OVERLOADED, "the node is stopping: use another node")
 

@@ -11,12 +11,12 @@ An exception in one input or effect is logged and counted, and does not affect t
 import asyncio
 import time
 import traceback
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import ParamSpec
 
-from kvgossip.errors import KvGossipError, StoreError
+from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
@@ -40,7 +40,6 @@ from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.cursor import Watch, WatchTarget
 from kvgossip.node.write_path.operations import Change, Condition, Write
-from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.runtime.arrival_recorder import Laboratory
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.disk.commit_delay import CommitDelay
@@ -51,20 +50,9 @@ from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
 from kvgossip.runtime.telemetry.trace import VisibilityTrace
 from kvgossip.runtime.transport.transport import Transport
+from kvgossip.runtime.write_batcher import Reply, TransactionBody, WriteBatcher
 from kvgossip.store.interface import Batch, Store
 
-STAGED_WRITES_MAX = 256
-"""The limit on client writes that are staged but not yet durable, typically half in flight and half in the
-next commit.
-
-Further writes stay queued, because completing a commit blocks the loop in proportion to its size.
-"""
-STAGING_GROUP_SIZE = 16
-"""Writes staged per call. Each reads the row that it replaces, which may be megabytes in size."""
-STAGING_BUDGET_S = 0.02
-"""The time spent on staging before the remaining writes are deferred to the next loop iteration."""
-WRITE_OVERHEAD_BYTES = 512
-"""The approximate memory use of a queued write, excluding its value."""
 COMMIT_RETRY_S = 0.2
 """The delay after a failed commit. Without it, a full disk would cause a busy loop."""
 STALL_THRESHOLD_S = 0.05
@@ -82,10 +70,6 @@ _new_tuple = tuple.__new__
 """Builds a named tuple twice as fast as its constructor."""
 
 P = ParamSpec("P")
-Reply = Callable[[Result | KvGossipError], None]
-"""Called once, on the loop, with the result of a request. An error means that it had no effect."""
-TransactionBody = Callable[[Transaction], None]
-_WriteRequest = Write | Sequence[Change] | TransactionBody
 
 
 class Engine:
@@ -135,16 +119,15 @@ class Engine:
         self._write_counts = metrics.writes
         self._transport: Transport | None = None
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
-        self._queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
-        """Unstaged requests as ``(request, batch size or None, reply, size in bytes)``."""
-        self._last_queue_length = 0
-        """The length of the queue after the previous pump."""
-        self._queued_bytes = 0
-        self._queued_bytes_max = queued_bytes_max
         self._pending_replies: dict[Ticket, Reply] = {}
-        self._staged_count = 0
-        self._uncommitted_count = 0
-        """Writes that were staged since the last commit began."""
+        self._batcher = WriteBatcher(
+            replica,
+            queued_bytes_max=queued_bytes_max,
+            on_staged=self._pending_replies.__setitem__,
+            on_error=self._record_internal_error,
+        )
+        self._last_queue_length = 0
+        """The length of the batcher's queue after the previous pump."""
         self._commits_in_flight = 0
         self._commit_delay = CommitDelay()
         self._between_commits: list[Callable[[], None]] = []
@@ -163,7 +146,7 @@ class Engine:
     @property
     def is_idle(self) -> bool:
         """True if no request or commit is pending."""
-        return not self._queue and not self._pending_replies and not self._commits_in_flight
+        return not self._batcher and not self._pending_replies and not self._commits_in_flight
 
     def attach(self, transport: Transport) -> None:
         """Set the transport that sends the frames."""
@@ -181,14 +164,13 @@ class Engine:
             self._timer.cancel()
         is_store_closed = await self._writer.stop(timeout_s)
         self._is_stopped = True
-        pending, queued = list(self._pending_replies.values()), list(self._queue)
+        pending, queued = list(self._pending_replies.values()), self._batcher.take_queued_replies()
         self._pending_replies.clear()
-        self._queue.clear()
         for reply in pending:
             reply(
                 Rejected(RejectReason.OUTCOME_UNKNOWN, "the node stopped before the disk confirmed the write")
             )
-        for _, _, reply, _ in queued:
+        for reply in queued:
             reply(
                 Rejected(
                     RejectReason.OVERLOADED, "the node stopped before it accepted the write: use another node"
@@ -207,19 +189,21 @@ class Engine:
         reply: Reply,
         account: str = "",
     ) -> None:
-        self._enqueue(
-            _new_tuple(Write, (key, value, context, condition, account)), None, reply, len(value.body)
-        )
+        write = _new_tuple(Write, (key, value, context, condition, account))
+        if self._batcher.enqueue(write, None, reply, len(value.body)) and not self._is_pump_scheduled:
+            self._schedule_pump()
 
     def delete(self, key: Key, context: VersionVector | None, condition: Condition, reply: Reply) -> None:
-        self._enqueue(Write(key, None, context, condition), None, reply, 0)
+        if self._batcher.enqueue(Write(key, None, context, condition), None, reply, 0):
+            self._schedule_pump()
 
     def write(self, writes: Sequence[Change], reply: Reply) -> None:
         """Queue a batch of writes to be staged together. ``reply`` receives all their outcomes."""
         size = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
-        self._enqueue(writes, len(writes), reply, size)
+        if self._batcher.enqueue(writes, len(writes), reply, size):
+            self._schedule_pump()
 
     def transact(self, body: TransactionBody, reply: Reply) -> None:
         """Queue a transaction, in order with other writes.
@@ -227,7 +211,8 @@ class Engine:
         ``reply`` is called once everything that ``body`` read and wrote is durable. It may receive
         ``Refused`` instead, possibly without ``body`` having run.
         """
-        self._enqueue(body, None, reply, 0)
+        if self._batcher.enqueue(body, None, reply, 0):
+            self._schedule_pump()
 
     def check(self, reply: Reply) -> None:
         self._register_reply(self._replica.check(read_now()), reply)
@@ -398,120 +383,6 @@ class Engine:
             self._record_internal_error()
         self._schedule_pump()
 
-    def _enqueue(self, request: _WriteRequest, count: int | None, reply: Reply, size: int) -> None:
-        """Queue a request. ``count`` is None unless it is a batch, and ``size`` is its value bytes."""
-        size += WRITE_OVERHEAD_BYTES if count is None else count * WRITE_OVERHEAD_BYTES
-        if self._queue and self._queued_bytes + size > self._queued_bytes_max:
-            detail = f"the write queue is full ({self._queued_bytes_max} bytes): try again"
-            reply(Rejected(RejectReason.OVERLOADED, detail))
-            return
-        self._queue.append((request, count, reply, size))
-        self._queued_bytes += size
-        if not self._is_pump_scheduled:
-            self._schedule_pump()
-
-    def _stage_queued(self) -> None:
-        """Stage queued requests in groups, until the staging limit or the time budget is reached."""
-        deadline_s = time.monotonic() + STAGING_BUDGET_S
-        while self._may_stage():
-            if callable(self._queue[0][0]):
-                self._stage_transactions(deadline_s)
-            else:
-                self._stage_group()
-            if time.monotonic() >= deadline_s:
-                return
-
-    def _may_stage(self) -> bool:
-        """Return True if the request at the head of the queue can be staged now.
-
-        Touching large values is a small request that stages many bytes. While the replica is overloaded, a
-        batch without values therefore waits for earlier writes to commit instead of being rejected.
-        """
-        if not self._queue or self._staged_count >= STAGED_WRITES_MAX:
-            return False
-        _, count, _, size = self._queue[0]
-        has_no_values = count is not None and size == count * WRITE_OVERHEAD_BYTES
-        return not (has_no_values and self._staged_count and self._replica.is_overloaded)
-
-    def _stage_group(self) -> None:
-        writes: list[Change] = []
-        replies: list[tuple[int | None, Reply]] = []
-        count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self._staged_count)
-        while self._queue and len(writes) < count_max and not callable(self._queue[0][0]):
-            request, count, reply, size = self._queue.popleft()
-            self._queued_bytes -= size
-            if isinstance(request, Write):
-                writes.append(request)
-            elif not callable(request):
-                writes += request
-            replies.append((count, reply))
-
-        def reply_to_each(result: Result | KvGossipError) -> None:
-            self._staged_count -= len(writes)
-            outcomes = result.per_change if isinstance(result, WriteOutcomes) else None
-            start = 0
-            for count, reply in replies:
-                outcome: Result | KvGossipError
-                if outcomes is None:
-                    outcome = result
-                elif count is None:
-                    outcome = outcomes[start]
-                else:
-                    outcome = WriteOutcomes(outcomes[start : start + count])
-                start += 1 if count is None else count
-                try:
-                    reply(outcome)
-                except Exception:
-                    self._record_internal_error()
-
-        self._staged_count += len(writes)
-        self._uncommitted_count += len(writes)
-        try:
-            ticket = self._replica.write(writes, read_now())
-        except Exception as error:
-            self._record_internal_error()
-            detail = (
-                "a write failed unexpectedly, and other writes submitted with it may have been stored:"
-                f" {error!r}"
-            )
-            reply_to_each(Rejected(RejectReason.OUTCOME_UNKNOWN, detail))
-        else:
-            self._pending_replies[ticket] = reply_to_each
-
-    def _stage_transactions(self, deadline_s: float) -> None:
-        """Run the consecutive transactions at the head of the queue as one replica transaction."""
-        replies: list[Reply] = []
-        count = 0
-
-        def run_each(transaction: Transaction) -> None:
-            nonlocal count
-            while self._queue and callable(body := self._queue[0][0]):
-                _, _, reply, size = self._queue.popleft()
-                self._queued_bytes -= size
-                replies.append(reply)
-                body(transaction)
-                count = len(transaction.outcomes)
-                is_full = self._staged_count + count >= STAGED_WRITES_MAX or self._replica.is_overloaded
-                if is_full or time.monotonic() >= deadline_s:
-                    return
-
-        def reply_to_each(result: Result | KvGossipError) -> None:
-            self._staged_count -= count
-            for reply in replies:
-                try:
-                    reply(result.per_change[0] if isinstance(result, WriteOutcomes) else result)
-                except Exception:
-                    self._record_internal_error()
-
-        try:
-            self._pending_replies[self._replica.transact(run_each, read_now())] = reply_to_each
-        except Exception as error:
-            self._record_internal_error()
-            count, detail = 0, f"a transaction failed unexpectedly, and may have been stored: {error!r}"
-            reply_to_each(Rejected(RejectReason.OUTCOME_UNKNOWN, detail))
-        self._staged_count += count
-        self._uncommitted_count += count
-
     # -- effects
 
     def _schedule_pump(self) -> None:
@@ -523,18 +394,16 @@ class Engine:
         self._is_pump_scheduled = False
         if self._is_stopped:
             return
-        if len(self._queue) > self._last_queue_length:
+        if len(self._batcher) > self._last_queue_length:
             self._commit_delay.record_input()
-        may_commit = self._commit_delay.may_commit(
-            self._uncommitted_count + len(self._queue), time.monotonic()
-        )
+        may_commit = self._commit_delay.may_commit(self._batcher.next_commit_size, time.monotonic())
         if self._is_closing:  # staging reads the store, and the writer takes no more batches
             may_commit = False
         elif not may_commit:
             self._schedule_pump()
-        elif self._queue:
-            self._stage_queued()
-        self._last_queue_length = len(self._queue)
+        elif self._batcher:
+            self._batcher.stage_queued()
+        self._last_queue_length = len(self._batcher)
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
             self._set_timer()
@@ -547,7 +416,7 @@ class Engine:
                 self._perform(effect)
             except Exception:
                 self._record_internal_error()
-        if self._may_stage() and not self._is_closing:
+        if self._batcher.may_stage() and not self._is_closing:
             self._schedule_pump()
 
     def _perform(self, effect: Effect) -> None:
@@ -562,7 +431,7 @@ class Engine:
                     reply(result)
             case Commit(batch):
                 self._commits_in_flight += 1
-                self._uncommitted_count = 0
+                self._batcher.handle_commit_started()
                 if self._has_commit_failed:
                     self._loop.call_later(COMMIT_RETRY_S, self._writer.submit, batch)
                 else:

@@ -21,11 +21,12 @@ from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime import engine
 from kvgossip.runtime.disk import commit_delay
-from kvgossip.runtime.engine import STAGED_WRITES_MAX, STALL_THRESHOLD_S, Engine
+from kvgossip.runtime.engine import STALL_THRESHOLD_S, Engine
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
+from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, kv, start_cluster, start_nodes

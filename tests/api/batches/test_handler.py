@@ -20,7 +20,7 @@ from kvgossip.api.http import body_lines
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.operations import Write
-from kvgossip.runtime.engine import Reply
+from kvgossip.runtime.write_batcher import Reply
 from kvgossip.service import pipeline
 from tests.api.server import HttpResult, RunningServer, memory_node, read_to_end, serving
 

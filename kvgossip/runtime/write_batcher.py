@@ -1,0 +1,198 @@
+"""Queues client writes, and stages them on the replica in groups.
+
+Staging the writes of one loop iteration together costs a third less than staging each on arrival. All
+writes of a commit complete in a single step, so the number of staged writes is limited, and the rest of a
+burst stays queued. The queue is bounded in bytes, and rejects further writes when it is full.
+
+Writes, batches and transactions are staged in arrival order. ``engine.py`` decides when.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from kvgossip.errors import KvGossipError
+from kvgossip.node.interface.results import Rejected, RejectReason, Result, Ticket, WriteOutcomes
+from kvgossip.node.replica import Replica
+from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.runtime.clock import read_now
+
+STAGED_WRITES_MAX = 256
+"""The limit on client writes that are staged but not yet durable, typically half in flight and half in the
+next commit.
+
+Further writes stay queued, because completing a commit blocks the loop in proportion to its size.
+"""
+STAGING_GROUP_SIZE = 16
+"""Writes staged per call. Each reads the row that it replaces, which may be megabytes in size."""
+STAGING_BUDGET_S = 0.02
+"""The time spent on staging before the remaining writes are deferred to the next loop iteration."""
+WRITE_OVERHEAD_BYTES = 512
+"""The approximate memory use of a queued write, excluding its value."""
+
+Reply = Callable[[Result | KvGossipError], None]
+"""Called once, on the loop, with the result of a request. An error means that it had no effect."""
+TransactionBody = Callable[[Transaction], None]
+_WriteRequest = Write | Sequence[Change] | TransactionBody
+
+
+class WriteBatcher:
+    """The queue of client writes that the replica has not seen yet."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        *,
+        queued_bytes_max: int,
+        on_staged: Callable[[Ticket, Reply], None],
+        on_error: Callable[[], None],
+    ) -> None:
+        """``on_staged`` receives the ticket of each staged group, and the callback for its result.
+
+        ``on_error`` is called while an unexpected exception is being handled.
+        """
+        self._replica = replica
+        self._on_staged = on_staged
+        self._on_error = on_error
+        self._queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
+        """Unstaged requests as ``(request, batch size or None, reply, size in bytes)``."""
+        self._queued_bytes = 0
+        self._queued_bytes_max = queued_bytes_max
+        self._staged_count = 0
+        self._uncommitted_count = 0
+        """Writes that were staged since the last commit began."""
+
+    def __len__(self) -> int:
+        return len(self._queue)
+
+    @property
+    def next_commit_size(self) -> int:
+        """The writes staged since the last commit started, plus the queued requests."""
+        return self._uncommitted_count + len(self._queue)
+
+    def enqueue(self, request: _WriteRequest, count: int | None, reply: Reply, size: int) -> bool:
+        """Queue a request. If the queue is full, reject it through ``reply`` and return False.
+
+        ``count`` is the length of a batch, or None for other requests. ``size`` is the bytes of all values.
+        """
+        size += WRITE_OVERHEAD_BYTES if count is None else count * WRITE_OVERHEAD_BYTES
+        if self._queue and self._queued_bytes + size > self._queued_bytes_max:
+            detail = f"the write queue is full ({self._queued_bytes_max} bytes): try again"
+            reply(Rejected(RejectReason.OVERLOADED, detail))
+            return False
+        self._queue.append((request, count, reply, size))
+        self._queued_bytes += size
+        return True
+
+    def stage_queued(self) -> None:
+        """Stage queued requests in groups, until the staging limit or the time budget is reached."""
+        deadline_s = time.monotonic() + STAGING_BUDGET_S
+        while self.may_stage():
+            if callable(self._queue[0][0]):
+                self._stage_transactions(deadline_s)
+            else:
+                self._stage_group()
+            if time.monotonic() >= deadline_s:
+                return
+
+    def may_stage(self) -> bool:
+        """Return True if the request at the head of the queue can be staged now.
+
+        Touching large values is a small request that stages many bytes. While the replica is overloaded, a
+        batch without values therefore waits for earlier writes to commit instead of being rejected.
+        """
+        if not self._queue or self._staged_count >= STAGED_WRITES_MAX:
+            return False
+        _, count, _, size = self._queue[0]
+        has_no_values = count is not None and size == count * WRITE_OVERHEAD_BYTES
+        return not (has_no_values and self._staged_count and self._replica.is_overloaded)
+
+    def handle_commit_started(self) -> None:
+        self._uncommitted_count = 0
+
+    def take_queued_replies(self) -> list[Reply]:
+        """Empty the queue at shutdown, and return the callbacks of the discarded requests."""
+        replies = [reply for _, _, reply, _ in self._queue]
+        self._queue.clear()
+        self._queued_bytes = 0
+        return replies
+
+    def _stage_group(self) -> None:
+        writes: list[Change] = []
+        replies: list[tuple[int | None, Reply]] = []
+        count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self._staged_count)
+        while self._queue and len(writes) < count_max and not callable(self._queue[0][0]):
+            request, count, reply, size = self._queue.popleft()
+            self._queued_bytes -= size
+            if isinstance(request, Write):
+                writes.append(request)
+            elif not callable(request):
+                writes += request
+            replies.append((count, reply))
+
+        def reply_to_each(result: Result | KvGossipError) -> None:
+            self._staged_count -= len(writes)
+            outcomes = result.per_change if isinstance(result, WriteOutcomes) else None
+            start = 0
+            for count, reply in replies:
+                outcome: Result | KvGossipError
+                if outcomes is None:
+                    outcome = result
+                elif count is None:
+                    outcome = outcomes[start]
+                else:
+                    outcome = WriteOutcomes(outcomes[start : start + count])
+                start += 1 if count is None else count
+                try:
+                    reply(outcome)
+                except Exception:
+                    self._on_error()
+
+        self._staged_count += len(writes)
+        self._uncommitted_count += len(writes)
+        try:
+            ticket = self._replica.write(writes, read_now())
+        except Exception as error:
+            self._on_error()
+            detail = (
+                "a write failed unexpectedly, and other writes submitted with it may have been stored:"
+                f" {error!r}"
+            )
+            reply_to_each(Rejected(RejectReason.OUTCOME_UNKNOWN, detail))
+        else:
+            self._on_staged(ticket, reply_to_each)
+
+    def _stage_transactions(self, deadline_s: float) -> None:
+        """Run the consecutive transactions at the head of the queue as one replica transaction."""
+        replies: list[Reply] = []
+        count = 0
+
+        def run_each(transaction: Transaction) -> None:
+            nonlocal count
+            while self._queue and callable(body := self._queue[0][0]):
+                _, _, reply, size = self._queue.popleft()
+                self._queued_bytes -= size
+                replies.append(reply)
+                body(transaction)
+                count = len(transaction.outcomes)
+                is_full = self._staged_count + count >= STAGED_WRITES_MAX or self._replica.is_overloaded
+                if is_full or time.monotonic() >= deadline_s:
+                    return
+
+        def reply_to_each(result: Result | KvGossipError) -> None:
+            self._staged_count -= count
+            for reply in replies:
+                try:
+                    reply(result.per_change[0] if isinstance(result, WriteOutcomes) else result)
+                except Exception:
+                    self._on_error()
+
+        try:
+            self._on_staged(self._replica.transact(run_each, read_now()), reply_to_each)
+        except Exception as error:
+            self._on_error()
+            count, detail = 0, f"a transaction failed unexpectedly, and may have been stored: {error!r}"
+            reply_to_each(Rejected(RejectReason.OUTCOME_UNKNOWN, detail))
+        self._staged_count += count
+        self._uncommitted_count += count
