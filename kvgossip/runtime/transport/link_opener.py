@@ -39,7 +39,8 @@ from kvgossip.runtime.transport.handshake_io import run_handshake
 from kvgossip.runtime.transport.link import Link
 from kvgossip.runtime.transport.rejection_messages import PUBLIC_PEER_WITHOUT_SECRET, address_conflict_reason
 from kvgossip.runtime.transport.tls_negotiation import TlsMode, plaintext_rejection_reason
-from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S, PeerDialer, PeerSocket
+from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S, PeerSocket
+from kvgossip.runtime.transport.websocket_client import PeerDialer
 from kvgossip.security.tls.certificate import channel_binding
 from kvgossip.security.tls.contexts import PortTls
 

@@ -65,7 +65,8 @@ from kvgossip.runtime.transport.secret_mismatch import SecretMismatchDetector
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from kvgossip.runtime.transport.tls_negotiation import TlsMode, encryption_remedy
 from kvgossip.runtime.transport.wan_tuning import LinkPolicy, LinkTuner
-from kvgossip.runtime.transport.websocket import AcceptedSocket, PeerListener, PeerSocket
+from kvgossip.runtime.transport.websocket import AcceptedSocket, PeerSocket
+from kvgossip.runtime.transport.websocket_server import PeerListener
 from kvgossip.security.tls.contexts import PortTls
 
 PEERS_MAX = 4_096

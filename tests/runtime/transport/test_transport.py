@@ -13,7 +13,8 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import peer_state, transport
 from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
-from kvgossip.runtime.transport.websocket import PeerDialer, PeerSocket
+from kvgossip.runtime.transport.websocket import PeerSocket
+from kvgossip.runtime.transport.websocket_client import PeerDialer
 from tests.runtime.peers import LoopbackPeer, run_with_two, until
 
 
