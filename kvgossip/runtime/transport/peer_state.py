@@ -1,31 +1,13 @@
-"""Per-peer connection state, the timing of redials, and the node-wide dial rate limit."""
+"""The connection state of one peer: its send queue, its link and its recent dial failures."""
 
 from dataclasses import dataclass
 from math import inf
 from random import Random
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.telemetry.loop_lag import LoopLag
 from kvgossip.runtime.transport.link import Link
 from kvgossip.runtime.transport.send_queue import SendQueue
 
-RETRY_S = 1.0
-"""The interval between dials to an unreachable peer, with 25% jitter."""
-REJECTED_RETRY_S = 5.0
-"""The interval after a rejected handshake. It is longer because only an operator can fix that."""
-OVERLAP_INTERVAL_S = 2 / 3
-"""The interval between overlapping dials to a peer whose packets are dropped.
-
-The kernel also retransmits each SYN after a second, so a healed partition is detected in about a third of a
-second.
-"""
-OVERLAP_SPACING_S = 0.2
-"""The minimum gap between overlapping dials across all peers. One success redials all of them."""
-CONCURRENT_DIALS_MAX = 6
-"""The limit applies per peer."""
-CONNECT_ROUND_TRIPS = 4
-CONNECT_S = 0.02
-"""A dial counts as hung if it has not connected after this time plus ``CONNECT_ROUND_TRIPS``."""
 QUEUE_TIMEOUT_S = 2.0
 """How long queued frames wait for a link. The dial itself may take longer."""
 QUEUE_TIMEOUT_LAG_FACTOR = 10
@@ -36,16 +18,6 @@ ERROR_REPEATS_TO_LOG = 3
 """A changed error is logged once this many consecutive dials have failed with it."""
 REDIAL_WINDOW_S = 60.0
 """A peer is redialed for this long after the last frame addressed to it."""
-DIALS_PER_S_MAX = 64.0
-"""The dial rate for all peers together, so that losing hundreds of peers causes no flood."""
-HALF_RATE_LAG_S = 0.01
-"""The loop lag at which the dial rate is halved. At ten times this lag, it is about a tenth."""
-STARVED_S = 0.1
-"""A node that waits longer than this for a CPU makes no early dials, because its peers are probably slow
-rather than partitioned.
-
-Lag from its own work, such as merging, does not count.
-"""
 
 
 @dataclass(slots=True)
@@ -104,27 +76,3 @@ class PeerState:
 
     def is_due(self, now_s: float) -> bool:
         return self.link is None and not self.is_dialing and now_s >= self.next_dial_s
-
-
-class DialBudget:
-    """A token bucket that holds one second of dials, and refills more slowly as loop lag grows.
-
-    A dial costs each side 1.5 ms of CPU time. On an overloaded host, responses are late, and unlimited
-    retries would consume all remaining CPU.
-    """
-
-    def __init__(self, now_s: float, loop_lag: LoopLag) -> None:
-        self._tokens = DIALS_PER_S_MAX
-        self._refilled_s = now_s
-        self._loop_lag = loop_lag
-
-    def take(self, now_s: float) -> bool:
-        """Consume a token for one dial. Return False if none is available."""
-        rate = DIALS_PER_S_MAX * HALF_RATE_LAG_S / (HALF_RATE_LAG_S + self._loop_lag.seconds)
-        refill = (now_s - self._refilled_s) * rate
-        self._tokens = min(self._tokens + refill, DIALS_PER_S_MAX)
-        self._refilled_s = now_s
-        if self._tokens < 1:
-            return False
-        self._tokens -= 1
-        return True

@@ -28,7 +28,11 @@ from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seed_status import DialResult, DialResults, SeedState
 from kvgossip.runtime.clock import aligned_delay_s
 from kvgossip.runtime.invitations.server import InvitationServer
-from kvgossip.runtime.telemetry.loop_lag import CpuStarvation, LoopLag
+from kvgossip.runtime.transport.dial_scheduler import (
+    REJECTED_RETRY_S,
+    RETRY_S,
+    DialScheduler,
+)
 from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.frame_scheduler import FrameScheduler
 from kvgossip.runtime.transport.handshake import (
@@ -40,19 +44,7 @@ from kvgossip.runtime.transport.handshake import (
 )
 from kvgossip.runtime.transport.link import Link, LinkCounters
 from kvgossip.runtime.transport.link_opener import LinkOpener
-from kvgossip.runtime.transport.peer_state import (
-    CONCURRENT_DIALS_MAX,
-    CONNECT_ROUND_TRIPS,
-    CONNECT_S,
-    OVERLAP_INTERVAL_S,
-    OVERLAP_SPACING_S,
-    REDIAL_WINDOW_S,
-    REJECTED_RETRY_S,
-    RETRY_S,
-    STARVED_S,
-    DialBudget,
-    PeerState,
-)
+from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S, PeerState
 from kvgossip.runtime.transport.rejection_messages import (
     MAY_BE_ON_LOOPBACK,
     RELEASE_IS_OUTDATED,
@@ -168,15 +160,15 @@ class Transport:
         self._failed_sends: dict[Address, None] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._byte_budget = ByteBudget()
-        self._loop_lag = LoopLag()
-        self._starvation = CpuStarvation()
-        self._budget = DialBudget(self._loop.time(), self._loop_lag)
         self._opener = LinkOpener(
             *(hello, secret, faults, resolver, tls),
             rejects_public_peers=rejects_public_peers,
             compression=self._policy.compression,
             link_to=self._link_to,
             register_link=self._register_link,
+        )
+        self._dial_scheduler = DialScheduler(
+            self._opener, self._dial_results, start_dial=lambda peer: self._spawn(self._dial(peer))
         )
         self.remote_lookup = RemoteNameLookup(
             secret.handshake_keys, resolver, tls, rejects_public_peers=rejects_public_peers
@@ -186,15 +178,10 @@ class Transport:
         )
         self._tick_due_s = self._loop.time()
         self._tick_count = 0
-        self._last_redial_all_s = -RETRY_S
-        """When all unreachable peers were last tried at once."""
-        self._last_overlap_s = -OVERLAP_SPACING_S
-        """When the last overlapping try began."""
         self._tick_handle: asyncio.TimerHandle | None = None
         self._link_counters = LinkCounters()
         self._frame_scheduler = FrameScheduler()
         self._frames_dropped = 0
-        self._dials = 0
         self._is_stopping = False
 
     async def start(self, sock: socket.socket) -> None:
@@ -205,6 +192,7 @@ class Transport:
     async def stop(self) -> None:
         """Send what is queued, within ``FLUSH_TIMEOUT_S``, and close all links."""
         self._is_stopping = True
+        self._dial_scheduler.stop()
         if self._tick_handle is not None:
             self._tick_handle.cancel()
         with suppress(TimeoutError):
@@ -237,7 +225,7 @@ class Transport:
         else:
             if peer.waiting_since_s is None:
                 peer.waiting_since_s = now_s
-            self._dial_if_due(peer, now_s)
+            self._dial_scheduler.dial_if_due(peer, now_s)
 
     def change_address(self, address: Address) -> None:
         """Advertise a new address. Links are reopened once peers have had time to learn it."""
@@ -305,7 +293,7 @@ class Transport:
         return {
             **asdict(self._link_counters),
             "frames_dropped": self._frames_dropped,
-            "dials": self._dials,
+            "dials": self._dial_scheduler.dial_count,
             "openings_failed": self._listener.failed_count,
         }
 
@@ -344,8 +332,7 @@ class Transport:
         """Check the links, dial peers that are due, and remove peers that are no longer needed."""
         now_s = self._loop.time()
         stall_s = now_s - self._tick_due_s
-        self._loop_lag.record(stall_s)
-        self._starvation.record(stall_s)
+        self._dial_scheduler.record_lag(stall_s)
         self._tick_count += 1
         peers = list(self._peers.values())
         if self._tick_count % FULL_CHECK_TICKS:
@@ -355,13 +342,13 @@ class Transport:
                 peer.link.discount_stall(max(stall_s, 0))
                 if peer.link.check_alive(now_s) and peer.link.is_idle(now_s):
                     self._spawn(peer.link.close())
-            elif peer.has_queue_timed_out(now_s, self._loop_lag.seconds):
+            elif peer.has_queue_timed_out(now_s, self._dial_scheduler.lag_s):
                 self._mark_failed(
                     peer, "peer-unreachable", "it could not be reached in time; this node keeps trying"
                 )
             elif peer.is_needed(now_s):
-                self._dial_if_due(peer, now_s)
-                self._overlap_if_due(peer, now_s)
+                self._dial_scheduler.dial_if_due(peer, now_s)
+                self._dial_scheduler.overlap_if_due(peer, now_s)
             elif not peer.is_dialing:
                 del self._peers[peer.address]
                 self._secret_mismatch.forget(peer.address)
@@ -389,53 +376,6 @@ class Transport:
         task.add_done_callback(self._tasks.discard)
 
     # -- outbound connections
-
-    def _dial_if_due(self, peer: PeerState, now_s: float) -> None:
-        if peer.is_due(now_s):
-            self._start_dial(peer, now_s)
-
-    def _overlap_if_due(self, peer: PeerState, now_s: float) -> None:
-        """Start another try beside those that hang, unless this node is starved."""
-        is_due = now_s >= max(peer.last_dial_s + OVERLAP_INTERVAL_S, self._last_overlap_s + OVERLAP_SPACING_S)
-        if is_due and self._are_dials_hung(peer) and self._starvation.seconds <= STARVED_S:
-            self._last_overlap_s = now_s
-            self._start_dial(peer, now_s)
-
-    def _redial_unreachable(self, round_trip_s: float) -> None:
-        """A peer is back, so a cut may have healed: try the others now, unless this node is starved."""
-        now_s = self._loop.time()
-        if now_s < self._last_redial_all_s + RETRY_S or self._starvation.seconds > STARVED_S:
-            return
-        self._last_redial_all_s = now_s
-        hung_cutoff_s = now_s - CONNECT_S - CONNECT_ROUND_TRIPS * round_trip_s
-        for peer in self._peers.values():
-            if not self._is_unreachable(peer) or not peer.is_needed(now_s):
-                continue
-            if not peer.is_dialing:
-                peer.next_dial_s = now_s
-                self._start_dial(peer, now_s)
-            elif peer.last_dial_s < hung_cutoff_s and self._are_dials_hung(peer):
-                self._start_dial(peer, now_s)
-
-    def _is_unreachable(self, peer: PeerState) -> bool:
-        """True if its link fell silent or a try has failed, and not because either node refuses."""
-        is_failed = peer.link is None and peer.has_failed
-        return is_failed and self._dial_results.get(peer.address).state is not SeedState.REFUSED
-
-    def _are_dials_hung(self, peer: PeerState) -> bool:
-        """True if ``peer`` is unreachable, and none of the tries under way has a WebSocket yet."""
-        return 0 < peer.dials_in_flight == self._opener.count_connecting(
-            peer.address
-        ) and self._is_unreachable(peer)
-
-    def _start_dial(self, peer: PeerState, now_s: float) -> None:
-        if self._is_stopping or self._opener.is_opening(peer.address):
-            return
-        if peer.dials_in_flight < CONCURRENT_DIALS_MAX and self._budget.take(now_s):
-            self._dials += 1
-            peer.dials_in_flight += 1
-            peer.last_dial_s = now_s
-            self._spawn(self._dial(peer))
 
     async def _dial(self, peer: PeerState) -> None:
         """Make one attempt to open a link, and run the link until it closes."""
@@ -585,7 +525,9 @@ class Transport:
                 del self._aliases[name]  # the alias leads to the replaced process
         self._warn_if_unencrypted(peer.link)
         if peer.has_failed:
-            self._loop.call_soon(self._redial_unreachable, peer.link.round_trip_s or 0.0)
+            self._loop.call_soon(
+                self._dial_scheduler.redial_unreachable, self._peers.values(), peer.link.round_trip_s or 0.0
+            )
         peer.has_failed = False
         peer.last_error = ""
         peer.waiting_since_s = None

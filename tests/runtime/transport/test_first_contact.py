@@ -11,9 +11,9 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry import loop_lag
 from kvgossip.runtime.telemetry.loop_lag import CpuStarvation
-from kvgossip.runtime.transport import link_opener, peer_state, transport, websocket
+from kvgossip.runtime.transport import dial_scheduler, link_opener, peer_state, transport, websocket
+from kvgossip.runtime.transport.dial_scheduler import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
 from kvgossip.runtime.transport.handshake import Handshake, PeerHello
-from kvgossip.runtime.transport.peer_state import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
 from kvgossip.runtime.transport.tls_negotiation import TlsMode
 from kvgossip.runtime.transport.websocket import HELLO_HEADER, PEER_PATH, DialedSocket, PeerSocket
 from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two, until
@@ -27,9 +27,9 @@ def quick_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.0)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_LAG_FACTOR", 0)
     monkeypatch.setattr(transport, "_TICK_S", 0.01)
-    monkeypatch.setattr(transport, "OVERLAP_INTERVAL_S", 0.0)
-    monkeypatch.setattr(transport, "OVERLAP_SPACING_S", 0.0)
-    monkeypatch.setattr(transport, "STARVED_S", 60.0)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_INTERVAL_S", 0.0)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_SPACING_S", 0.0)
+    monkeypatch.setattr(dial_scheduler, "STARVED_S", 60.0)
     monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", 60.0)
 
 
@@ -138,7 +138,7 @@ def test_overlapping_dials_result_in_one_link(
 def test_concurrent_dials_to_one_peer_are_bounded(
     monkeypatch: pytest.MonkeyPatch, starved_s: float, count: int
 ) -> None:
-    monkeypatch.setattr(transport, "STARVED_S", starved_s)
+    monkeypatch.setattr(dial_scheduler, "STARVED_S", starved_s)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         hang_dials(first)
@@ -152,7 +152,7 @@ def test_concurrent_dials_to_one_peer_are_bounded(
 
 @pytest.mark.usefixtures("quick_overlap")
 def test_overlapping_dials_are_rate_limited_across_peers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "OVERLAP_SPACING_S", OVERLAP_SPACING_S)
+    monkeypatch.setattr(dial_scheduler, "OVERLAP_SPACING_S", OVERLAP_SPACING_S)
 
     async def main() -> None:
         async with LoopbackPeer() as first:

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.telemetry.loop_lag import LoopLag
 from kvgossip.runtime.transport import peer_state
-from kvgossip.runtime.transport.peer_state import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
+from kvgossip.runtime.transport.dial_scheduler import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
 from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two, until
 
 
@@ -18,8 +18,8 @@ def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
-        take = first.transport._budget.take
-        first.transport._budget.take = lambda now_s: False  # type: ignore[method-assign]
+        take = first.transport._dial_scheduler._budget.take
+        first.transport._dial_scheduler._budget.take = lambda now_s: False  # type: ignore[method-assign]
         first.send(second)
         first.send(second)
         await until(lambda: first.failed[second.address] == 1)
@@ -28,7 +28,7 @@ def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
         assert first.transport.counters()["frames_dropped"] == 3
         await until(lambda: first.failed[second.address] == 2)
         assert first.transport.counters()["dials"] == 0
-        first.transport._budget.take = take  # type: ignore[method-assign]
+        first.transport._dial_scheduler._budget.take = take  # type: ignore[method-assign]
         await until(lambda: first.connected[second.address] == 1)
         first.send(second, b"there")
         await until(lambda: second.frames == [b"there"])
