@@ -146,7 +146,7 @@ class Engine:
     @property
     def is_idle(self) -> bool:
         """True if no request or commit is pending."""
-        return not self._batcher and not self._pending_replies and not self._commits_in_flight
+        return not self._batcher.queue and not self._pending_replies and not self._commits_in_flight
 
     def attach(self, transport: Transport) -> None:
         """Set the transport that sends the frames."""
@@ -194,7 +194,8 @@ class Engine:
             self._schedule_pump()
 
     def delete(self, key: Key, context: VersionVector | None, condition: Condition, reply: Reply) -> None:
-        if self._batcher.enqueue(Write(key, None, context, condition), None, reply, 0):
+        write = Write(key, None, context, condition)
+        if self._batcher.enqueue(write, None, reply, 0) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def write(self, writes: Sequence[Change], reply: Reply) -> None:
@@ -202,7 +203,7 @@ class Engine:
         size = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
-        if self._batcher.enqueue(writes, len(writes), reply, size):
+        if self._batcher.enqueue(writes, len(writes), reply, size) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def transact(self, body: TransactionBody, reply: Reply) -> None:
@@ -211,7 +212,7 @@ class Engine:
         ``reply`` is called once everything that ``body`` read and wrote is durable. It may receive
         ``Refused`` instead, possibly without ``body`` having run.
         """
-        if self._batcher.enqueue(body, None, reply, 0):
+        if self._batcher.enqueue(body, None, reply, 0) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def check(self, reply: Reply) -> None:
@@ -394,16 +395,17 @@ class Engine:
         self._is_pump_scheduled = False
         if self._is_stopped:
             return
-        if len(self._batcher) > self._last_queue_length:
+        if len(self._batcher.queue) > self._last_queue_length:
             self._commit_delay.record_input()
-        may_commit = self._commit_delay.may_commit(self._batcher.next_commit_size, time.monotonic())
+        write_count = self._batcher.uncommitted_count + len(self._batcher.queue)
+        may_commit = self._commit_delay.may_commit(write_count, time.monotonic())
         if self._is_closing:  # staging reads the store, and the writer takes no more batches
             may_commit = False
         elif not may_commit:
             self._schedule_pump()
-        elif self._batcher:
+        elif self._batcher.queue:
             self._batcher.stage_queued()
-        self._last_queue_length = len(self._batcher)
+        self._last_queue_length = len(self._batcher.queue)
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
             self._set_timer()

@@ -55,21 +55,13 @@ class WriteBatcher:
         self._replica = replica
         self._on_staged = on_staged
         self._on_error = on_error
-        self._queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
-        """Unstaged requests as ``(request, batch size or None, reply, size in bytes)``."""
+        self.queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
+        """Unstaged requests as ``(request, batch size or None, reply, size in bytes)``. Read-only for callers."""
         self._queued_bytes = 0
         self._queued_bytes_max = queued_bytes_max
         self._staged_count = 0
-        self._uncommitted_count = 0
+        self.uncommitted_count = 0
         """Writes that were staged since the last commit began."""
-
-    def __len__(self) -> int:
-        return len(self._queue)
-
-    @property
-    def next_commit_size(self) -> int:
-        """The writes staged since the last commit started, plus the queued requests."""
-        return self._uncommitted_count + len(self._queue)
 
     def enqueue(self, request: _WriteRequest, count: int | None, reply: Reply, size: int) -> bool:
         """Queue a request. If the queue is full, reject it through ``reply`` and return False.
@@ -77,11 +69,11 @@ class WriteBatcher:
         ``count`` is the length of a batch, or None for other requests. ``size`` is the bytes of all values.
         """
         size += WRITE_OVERHEAD_BYTES if count is None else count * WRITE_OVERHEAD_BYTES
-        if self._queue and self._queued_bytes + size > self._queued_bytes_max:
+        if self.queue and self._queued_bytes + size > self._queued_bytes_max:
             detail = f"the write queue is full ({self._queued_bytes_max} bytes): try again"
             reply(Rejected(RejectReason.OVERLOADED, detail))
             return False
-        self._queue.append((request, count, reply, size))
+        self.queue.append((request, count, reply, size))
         self._queued_bytes += size
         return True
 
@@ -89,7 +81,7 @@ class WriteBatcher:
         """Stage queued requests in groups, until the staging limit or the time budget is reached."""
         deadline_s = time.monotonic() + STAGING_BUDGET_S
         while self.may_stage():
-            if callable(self._queue[0][0]):
+            if callable(self.queue[0][0]):
                 self._stage_transactions(deadline_s)
             else:
                 self._stage_group()
@@ -102,19 +94,19 @@ class WriteBatcher:
         Touching large values is a small request that stages many bytes. While the replica is overloaded, a
         batch without values therefore waits for earlier writes to commit instead of being rejected.
         """
-        if not self._queue or self._staged_count >= STAGED_WRITES_MAX:
+        if not self.queue or self._staged_count >= STAGED_WRITES_MAX:
             return False
-        _, count, _, size = self._queue[0]
+        _, count, _, size = self.queue[0]
         has_no_values = count is not None and size == count * WRITE_OVERHEAD_BYTES
         return not (has_no_values and self._staged_count and self._replica.is_overloaded)
 
     def handle_commit_started(self) -> None:
-        self._uncommitted_count = 0
+        self.uncommitted_count = 0
 
     def take_queued_replies(self) -> list[Reply]:
         """Empty the queue at shutdown, and return the callbacks of the discarded requests."""
-        replies = [reply for _, _, reply, _ in self._queue]
-        self._queue.clear()
+        replies = [reply for _, _, reply, _ in self.queue]
+        self.queue.clear()
         self._queued_bytes = 0
         return replies
 
@@ -122,8 +114,8 @@ class WriteBatcher:
         writes: list[Change] = []
         replies: list[tuple[int | None, Reply]] = []
         count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self._staged_count)
-        while self._queue and len(writes) < count_max and not callable(self._queue[0][0]):
-            request, count, reply, size = self._queue.popleft()
+        while self.queue and len(writes) < count_max and not callable(self.queue[0][0]):
+            request, count, reply, size = self.queue.popleft()
             self._queued_bytes -= size
             if isinstance(request, Write):
                 writes.append(request)
@@ -150,7 +142,7 @@ class WriteBatcher:
                     self._on_error()
 
         self._staged_count += len(writes)
-        self._uncommitted_count += len(writes)
+        self.uncommitted_count += len(writes)
         try:
             ticket = self._replica.write(writes, read_now())
         except Exception as error:
@@ -170,8 +162,8 @@ class WriteBatcher:
 
         def run_each(transaction: Transaction) -> None:
             nonlocal count
-            while self._queue and callable(body := self._queue[0][0]):
-                _, _, reply, size = self._queue.popleft()
+            while self.queue and callable(body := self.queue[0][0]):
+                _, _, reply, size = self.queue.popleft()
                 self._queued_bytes -= size
                 replies.append(reply)
                 body(transaction)
@@ -195,4 +187,4 @@ class WriteBatcher:
             count, detail = 0, f"a transaction failed unexpectedly, and may have been stored: {error!r}"
             reply_to_each(Rejected(RejectReason.OUTCOME_UNKNOWN, detail))
         self._staged_count += count
-        self._uncommitted_count += count
+        self.uncommitted_count += count

@@ -124,7 +124,7 @@ async def count_request(request: bytes, accounts: Path | None = None, authorizat
         for _ in range(3):
             calls = sum(count_calls(partial(c.data_received, request)) for c in opened)
             calls += count_calls(connections.fast_path._serve_pending_reads)
-            if node._engine is not None and node._engine._batcher:
+            if node._engine is not None and node._engine._batcher.queue:
                 calls += count_calls(node._engine._batcher.stage_queued)
             for transport in transports:
                 while not transport.output:
