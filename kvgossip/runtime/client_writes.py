@@ -33,7 +33,7 @@ class ClientWrites:
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
     ) -> Result:
-        """Store ``value``: ``Written`` once it is durable, or ``Refused``. Raises ``CorruptRowError``."""
+        """Store ``value``: ``Written`` once it is durable, or ``Rejected``. Raises ``CorruptRowError``."""
         return await await_reply(lambda reply: self.begin_put(key, value, reply, context, condition))
 
     def begin_put(
@@ -55,7 +55,7 @@ class ClientWrites:
     async def delete(
         self, key: Key, context: VersionVector | None = None, condition: Condition = NO_CONDITION
     ) -> Result:
-        """Delete ``key``: ``Written`` once that is durable, or ``Refused``. Raises ``CorruptRowError``."""
+        """Delete ``key``: ``Written`` once that is durable, or ``Rejected``. Raises ``CorruptRowError``."""
         return await await_reply(lambda reply: self.begin_delete(key, reply, context, condition))
 
     def begin_delete(
@@ -80,7 +80,7 @@ class ClientWrites:
         return result.per_change
 
     def begin_writes(self, writes: Sequence[Change], reply: Reply) -> None:
-        """Submit a batch. ``reply`` is called once, with all outcomes or a ``Refused`` for the batch."""
+        """Submit a batch. ``reply`` is called once, with all outcomes or a ``Rejected`` for the batch."""
         if self._is_stopping:
             reply(_STOPPING)
         else:

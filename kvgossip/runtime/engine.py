@@ -210,7 +210,7 @@ class Engine:
         """Queue a transaction, in order with other writes.
 
         ``reply`` is called once everything that ``body`` read and wrote is durable. It may receive
-        ``Refused`` instead, possibly without ``body`` having run.
+        ``Rejected`` instead, possibly without ``body`` having run.
         """
         if self._batcher.enqueue(body, None, reply, 0) and not self._is_pump_scheduled:
             self._schedule_pump()

@@ -2,8 +2,8 @@
 
 One write wakes every watcher of its key. The event loop would run all of them before it polls its sockets
 again, so a thousand watchers would stall it for a thousand times the cost of one. Each of them therefore
-calls ``TimeSlices.take`` before a step. Once the steps of a loop iteration have used ``SLICE_S``, the others wait
-for later iterations in the order of their arrival.
+calls ``TimeSlices.take`` before a step. Once the steps of a loop iteration have used ``SLICE_S``, the others
+wait for later iterations in the order of their arrival.
 """
 
 import asyncio

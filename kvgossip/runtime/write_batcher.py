@@ -56,7 +56,7 @@ class WriteBatcher:
         self._on_staged = on_staged
         self._on_error = on_error
         self.queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
-        """Unstaged requests as ``(request, batch size or None, reply, size in bytes)``. Read-only for callers."""
+        """Entries are ``(request, batch size or None, reply, size in bytes)``. Read-only for callers."""
         self._queued_bytes = 0
         self._queued_bytes_max = queued_bytes_max
         self._staged_count = 0

@@ -25,7 +25,8 @@ def can_partition() -> bool:
 def test_links_survive_a_partition_and_low_bandwidth() -> None:
     if not can_partition():
         cannot_run("cannot create a network namespace with a packet filter")
-    script = f"ip link set lo mtu 1500 && ip link set lo up && {sys.executable} -m tests.runtime.partitioned_network"
+    setup = "ip link set lo mtu 1500 && ip link set lo up"
+    script = f"{setup} && {sys.executable} -m tests.runtime.partitioned_network"
     done = subprocess.run(
         [*NAMESPACE, "sh", "-c", script], cwd=ROOT, capture_output=True, text=True, timeout=60
     )

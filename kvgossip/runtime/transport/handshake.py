@@ -295,7 +295,7 @@ class Handshake:
         """Return the bytes that the proof of the dialer, or of the acceptor, covers."""
         local, peer = self._local_raw, self._peer_raw
         dialer, acceptor = (local, peer) if self._is_dialer else (peer, local)
-        role = b"dialler" if is_dialer else b"acceptor"
+        role = b"dialler" if is_dialer else b"acceptor"  # these exact bytes are part of the protocol
         assert self.peer is not None
         binding = (
             self._channel_binding

@@ -268,8 +268,8 @@ def _check_not_truncated(
     ):
         line_number = text.count("\n") + 1
         raise AccountsError(
-            f"accounts {path}, line {line_number}: the file may be truncated, because this line has no line break"
-            " and would grant more permissions than before; if it is complete, add a line break"
+            f"accounts {path}, line {line_number}: the file may be truncated, because this line has no"
+            " line break and would grant more permissions than before; if it is complete, add a line break"
         )
 
 

@@ -1,0 +1,1 @@
+"""TLS for client and peer ports: loading, reloading and issuing certificates, and accepting connections."""

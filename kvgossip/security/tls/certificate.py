@@ -103,8 +103,8 @@ class Certificate:
         not_before, not_after, names = _validity_and_names(der)
         if not_after <= datetime.now(UTC):
             raise CertificateError(
-                f"{files.cert_setting} {files.cert} expired on {not_after:%Y-%m-%d}: replace it with a renewed"
-                " certificate"
+                f"{files.cert_setting} {files.cert} expired on {not_after:%Y-%m-%d}: replace it with a"
+                " renewed certificate"
             )
         if files.ca is not None:
             for context in (server, client):

@@ -45,8 +45,8 @@ def make_self_signed() -> Certificate:
             server.load_cert_chain(certificate_path, key_path)
         except OSError as error:
             raise CertificateError(
-                f"this node cannot create a certificate for its peer connections, because {FD_DIRECTORY} cannot be"
-                f" read ({error.strerror}): mount it, or give the node a --peer-tls-cert"
+                f"this node cannot create a certificate for its peer connections, because {FD_DIRECTORY}"
+                f" cannot be read ({error.strerror}): mount it, or give the node a --peer-tls-cert"
             ) from None
     server.certificate_hash = sha256(certificate.public_bytes(Encoding.DER)).digest()
     return Certificate(server, new_client_context(), _NOT_BEFORE.timestamp(), _NOT_AFTER.timestamp())

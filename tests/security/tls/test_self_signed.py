@@ -46,7 +46,7 @@ def test_neither_the_certificate_nor_its_key_is_ever_written_to_a_file() -> None
     """``RLIMIT_FSIZE`` forbids writing to any file, including in-memory ones."""
     program = (
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0));"
-        "from kvgossip.security.tls.self_signed import make_certificate; make_certificate()"
+        "from kvgossip.security.tls.self_signed import make_self_signed; make_self_signed()"
     )
     subprocess.run([sys.executable, "-B", "-c", program], check=True)
 
