@@ -20,10 +20,10 @@ PACKAGE = Path(kvgossip.__file__).parent
 SUGGESTED_COMMAND = re.compile(rf"\b(?:kvgossip (?:{'|'.join(COMMANDS)})|openssl|rm -r) [^`;:,\n]*")
 PART = re.compile(r"\{(\d+)\}")
 SAFE = {
-    "cli/host/account.py": {"word"},
+    "cli/host/account.py": {"credential_type"},
     "cli/host/certificate_folder.py": {"cert", "key", "ca", "url"},
-    "runtime/startup.py": {"place"},
-    "security/auth/accounts_file.py": {"word"},
+    "runtime/startup.py": {"quoted_dir"},
+    "security/auth/accounts_file.py": {"keyword"},
     "security/tls/certificate.py": {"tool"},
 }
 """Variables that hold a constant, or were quoted before."""
@@ -60,8 +60,8 @@ def test_messages_quote_what_they_put_into_a_command() -> None:
 
 def test_pages_quote_what_they_put_into_a_command() -> None:
     scripts = "".join(path.read_text() for path in (PACKAGE / "api/ui").glob("*.js"))
-    urls = re.findall(r"command\(`kvgossip .*?--url (\S+)", scripts)
-    assert len(urls) == scripts.count("command(`") > 0
+    urls = re.findall(r"commandBox\(`kvgossip .*?--url (\S+)", scripts)
+    assert len(urls) == scripts.count("commandBox(`") > 0
     assert all(url.startswith("${quoted(") for url in urls)
 
 

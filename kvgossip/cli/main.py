@@ -204,12 +204,18 @@ def _connection_settings(
     if token and not sources["token_file"].startswith("flag"):
         token_file = None
 
-    def read_access() -> ClientCredentials:
+    def read_credentials() -> ClientCredentials:
         found_token = find_token(token_file, token)
         return ClientCredentials(FLAGS, ca_file=ca_file, pinned_certificate=certificate, token=found_token)
 
     first_only = arguments.path[0] in SINGLE_NODE_COMMANDS
-    return Nodes(url, arguments.timeout, first_only=first_only, access=read_access(), read_access=read_access)
+    return Nodes(
+        url,
+        arguments.timeout,
+        first_only=first_only,
+        credentials=read_credentials(),
+        read_credentials=read_credentials,
+    )
 
 
 def _without_secrets(settings: Mapping[Setting, ResolvedSetting]) -> dict[Setting, ResolvedSetting]:

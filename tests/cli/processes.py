@@ -43,7 +43,7 @@ def read_until(process: subprocess.Popen[str], text: str) -> str:
         if text in line:
             return line
     raise AssertionError(
-        f"the process ended before it said {text!r}: {process.stderr and process.stderr.read()}"
+        f"the process exited before it printed {text!r}: {process.stderr and process.stderr.read()}"
     )
 
 

@@ -68,7 +68,7 @@ def test_a_node_with_a_wrong_secret_is_not_healthy_until_it_has_the_right_one(
         WriteLoad(first, "first", 1, pause_s=0.01) as first_load,
         WriteLoad(second, "second", 1, pause_s=0.01) as second_load,
     ):
-        until(lambda: status(second)["refused_because"], "the seed has answered")
+        until(lambda: status(second)["refused_because"], "the seed has responded")
         for subcommand in ("status", "check"):
             code, text = run_command(capfd, subcommand, "--url", second.url)
             assert code == ExitCode.UNHEALTHY
@@ -142,7 +142,7 @@ def test_cluster_name_mismatch_is_logged_by_both_nodes(cluster: LocalCluster) ->
     first, second = cluster.nodes
     second.command += ["--cluster", "other"]
     start(first, second)
-    until(lambda: events(first, "peer-refused") and events(second, "peer-refused"), "both have said so")
+    until(lambda: events(first, "peer-refused") and events(second, "peer-refused"), "both logged it")
     names = {"n1": cluster.directory.name, "n2": "other"}
     for node, peer in ((first, second), (second, first)):
         (event, *_) = events(node, "peer-refused")

@@ -40,9 +40,9 @@ class NodeStatus:
 class NodeClient(SingleNodeClient):
     """One node. Every request raises ``CommandError`` if it fails."""
 
-    def __init__(self, url: NodeUrl, access: ClientCredentials, timeout_s: float) -> None:
-        super().__init__(url, access, timeout_s)
-        self._delete_client = SingleNodeClient(url, access, DELETE_TIMEOUT_S)
+    def __init__(self, url: NodeUrl, credentials: ClientCredentials, timeout_s: float) -> None:
+        super().__init__(url, credentials, timeout_s)
+        self._delete_client = SingleNodeClient(url, credentials, DELETE_TIMEOUT_S)
 
     async def status(self) -> NodeStatus:
         status = await self.json("GET", "/v1/status")
@@ -117,7 +117,7 @@ class NodeClient(SingleNodeClient):
 
 def clients_of(nodes: Nodes) -> list[NodeClient]:
     """A client for each URL, in the order given. Raises ``SettingError`` for an invalid URL."""
-    return [NodeClient(url, nodes.access, nodes.timeout_s) for url in nodes.node_order.order()]
+    return [NodeClient(url, nodes.credentials, nodes.timeout_s) for url in nodes.node_order.order()]
 
 
 def close_all(clients: Iterable[NodeClient]) -> None:

@@ -29,7 +29,7 @@ class Client:
         """Raises ``CommandError`` if a URL cannot be used."""
         self._nodes = url if isinstance(url, Nodes) else Nodes(url)
         self.pool = ConnectionPool(
-            self._nodes.node_order, timeout_s=self._nodes.timeout_s, credentials=self._nodes.access
+            self._nodes.node_order, timeout_s=self._nodes.timeout_s, credentials=self._nodes.credentials
         )
 
     @property
@@ -78,9 +78,9 @@ class Client:
 
     def reload_credentials(self) -> None:
         """Read the token file and the CA file again. If the token is unreadable, the old one stays in use."""
-        if self._nodes.read_access is not None:
+        if self._nodes.read_credentials is not None:
             with suppress(RequestError):
-                self.pool.credentials = self._nodes.read_access()
+                self.pool.credentials = self._nodes.read_credentials()
                 self.pool.close()
 
     def download(self, target: str) -> Callable[[int], bytes]:

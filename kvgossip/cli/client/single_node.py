@@ -16,9 +16,9 @@ from kvgossip.client.nodes.node_url import NodeUrl
 class SingleNodeClient:
     """Sends requests to one node, without failover or a session. A failure raises ``CommandError``."""
 
-    def __init__(self, url: NodeUrl, access: ClientCredentials, timeout_s: float) -> None:
+    def __init__(self, url: NodeUrl, credentials: ClientCredentials, timeout_s: float) -> None:
         self.url = url.redacted
-        self._pool = AsyncConnectionPool(NodeOrder([url]), timeout_s=timeout_s, credentials=access)
+        self._pool = AsyncConnectionPool(NodeOrder([url]), timeout_s=timeout_s, credentials=credentials)
 
     async def send(self, request: Request, *statuses: int) -> Reply:
         """Return the response, which must have one of ``statuses`` if any are given."""

@@ -29,8 +29,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.ttl is None:
         count = sum(map(client.call, change_members(raw(arguments.name), members, "add", "added")))
     else:
-        targets = (key_target("set", arguments.name, member=item, ttl=arguments.ttl) for item in members)
-        count = sum(client.request("PUT", item, body=b"").check(201, 204).status == 201 for item in targets)
+        targets = (key_target("set", arguments.name, member=member, ttl=arguments.ttl) for member in members)
+        count = sum(
+            client.request("PUT", target, body=b"").check(201, 204).status == 201 for target in targets
+        )
     print(f"added {count:,}")
     print_write_hints(arguments, arguments.name, "set")
     return ExitCode.OK

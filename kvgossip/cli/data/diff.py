@@ -40,7 +40,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         if text is None:
             return arguments.url  # type: ignore[no-any-return]
         if "://" in text or (is_host_and_port(text) and not Path(text).exists()):
-            return Nodes(text, arguments.timeout, first_only=True, access=arguments.url.access)
+            return Nodes(text, arguments.timeout, first_only=True, credentials=arguments.url.credentials)
         if text != "-" and not Path(text).exists():
             arguments.parser.error(f"{text} is neither a file nor a node: write a node as http://host:port")
         return text

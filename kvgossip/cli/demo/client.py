@@ -33,7 +33,7 @@ class DemoClient(SingleNodeClient):
 
     def __init__(self, node: NodeProcess) -> None:
         nodes = Nodes(node.url)
-        super().__init__(nodes.node_order.order()[0], nodes.access, TIMEOUT_S)
+        super().__init__(nodes.node_order.order()[0], nodes.credentials, TIMEOUT_S)
         self._node = node
         self.name = node.name
 

@@ -15,9 +15,9 @@ SINGLE_NODE_COMMANDS = frozenset(
 """Commands whose meaning depends on the node. They use the first URL and never fail over."""
 FLAGS = SettingNames(url="--url", ca_file="--ca-file FILE", token=f"--token-file FILE or {TOKEN_VARIABLE}")
 """The flag names that the client's error messages refer to."""
-DEFAULT_ACCESS = ClientCredentials(FLAGS)
+DEFAULT_CREDENTIALS = ClientCredentials(FLAGS)
 """No token, and the system's trusted CAs."""
-ANONYMOUS_ACCESS = ClientCredentials(FLAGS, skip_verification=True)
+ANONYMOUS_CREDENTIALS = ClientCredentials(FLAGS, skip_verification=True)
 
 
 class Nodes:
@@ -29,16 +29,16 @@ class Nodes:
         timeout_s: float = TIMEOUT_S,
         *,
         first_only: bool = False,
-        access: ClientCredentials = DEFAULT_ACCESS,
-        read_access: Callable[[], ClientCredentials] | None = None,
+        credentials: ClientCredentials = DEFAULT_CREDENTIALS,
+        read_credentials: Callable[[], ClientCredentials] | None = None,
     ) -> None:
         """``text`` is the value of ``--url``. With ``first_only``, only its first URL is used.
 
-        ``read_access`` rebuilds ``access`` from its files, which may have been replaced.
+        ``read_credentials`` rebuilds ``credentials`` from its files, which may have been replaced.
         """
-        self.read_access = read_access
+        self.read_credentials = read_credentials
         self.timeout_s = timeout_s
-        self.access = access
+        self.credentials = credentials
         self._text = text
         self._first_only = first_only
 
@@ -55,7 +55,7 @@ class Nodes:
 
     def anonymous(self) -> "Nodes":
         """Return a copy for public endpoints, which sends no credentials and accepts any certificate."""
-        return self._with(access=ANONYMOUS_ACCESS)
+        return self._with(credentials=ANONYMOUS_CREDENTIALS)
 
     def untried_nodes_hint(self) -> str:
         """Return a suffix for a connection error if further URLs were given but not tried."""
@@ -72,7 +72,7 @@ class Nodes:
         return nodes
 
     def _urls(self) -> list[NodeUrl]:
-        return parse_urls(self._text, self.access.default_scheme, setting=FLAGS.url)
+        return parse_urls(self._text, self.credentials.default_scheme, setting=FLAGS.url)
 
     def __str__(self) -> str:
         return redact_secrets(self._text)

@@ -80,7 +80,7 @@ def test_writes_resume_automatically_after_a_transient_error(
                 assert b"kvgossip_read_only 1.0" in metrics
                 assert b'kvgossip_trouble{kind="disk-failed"} 1.0' in metrics
                 assert client.get("before").body == b"v", "reads go on"
-                until(lambda: members(peer)["n1"]["troubles"] == ["disk-failed"], "the peer is told")
+                until(lambda: members(peer)["n1"]["troubles"] == ["disk-failed"], "the peer sees it")
                 if fault is no_permission:
                     assert main(["status", "--url", node.url]) == ExitCode.UNHEALTHY
             count = len(load.acknowledged)

@@ -15,7 +15,7 @@ def tracker(monkeypatch: pytest.MonkeyPatch) -> ChangeTracker:
     tracker = ChangeTracker(keeps_events=True)
     put(tracker, "a", "1")
     put(tracker, "b", "1")
-    assert tracker.take_changed() is None, "not everything has come"
+    assert tracker.take_changed() is None, "the watch has not caught up"
     tracker.handle_event("present", {})
     assert tracker.take_changed() == ["a", "b"]
     return tracker
@@ -41,7 +41,7 @@ def test_ttl_renewal_is_not_reported(tracker: ChangeTracker) -> None:
     put(tracker, "a", "1", etag="2", stamp="2", expires_ms=2)
     assert tracker.take_changed() is None
     assert tracker.events is not None
-    assert tracker.events["a"]["expires_ms"] == 2, "whoever asks later gets the latest"
+    assert tracker.events["a"]["expires_ms"] == 2, "the latest event is still kept"
 
 
 def test_reverted_change_is_not_reported(tracker: ChangeTracker) -> None:
@@ -68,7 +68,7 @@ def test_invalidated_key_is_always_reported(tracker: ChangeTracker) -> None:
 def test_reset_reports_only_the_differences(tracker: ChangeTracker) -> None:
     tracker.handle_event("reset", {"reason": "x"})
     put(tracker, "b", "1")
-    assert tracker.take_changed() is None, "not everything has come"
+    assert tracker.take_changed() is None, "the watch has not caught up"
     tracker.handle_event("present", {})
     assert tracker.take_changed() == ["a"]
 

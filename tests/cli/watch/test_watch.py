@@ -87,7 +87,9 @@ def test_without_files_the_command_gets_the_keys_as_json(server, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("flags", "message"), [(["--signal", "USR1"], "told"), (["--restart"], "begins")])
+@pytest.mark.parametrize(
+    ("flags", "message"), [(["--signal", "USR1"], "signaled"), (["--restart"], "begins")]
+)
 def test_long_running_command_is_signaled_or_restarted_and_stops_with_the_watch(
     server, tmp_path, flags, message
 ):
@@ -96,7 +98,7 @@ def test_long_running_command_is_signaled_or_restarted_and_stops_with_the_watch(
 import signal
 def say(text):
     with open({str(log)!r}, "a") as log: log.write(text + "\\n")
-signal.signal(signal.SIGUSR1, lambda *_: say("told"))
+signal.signal(signal.SIGUSR1, lambda *_: say("signaled"))
 signal.signal(signal.SIGTERM, lambda *_: (say("ends"), exit()))
 say("begins")
 while True: signal.pause()
@@ -105,7 +107,7 @@ while True: signal.pause()
         until(lambda: log.exists(), "it runs")
         before = log.read_text().count(message)
         server.put("/v1/kv/goes-on/a", message.encode())
-        until(lambda: log.read_text().count(message) > before, "it was told")
+        until(lambda: log.read_text().count(message) > before, "the command has reacted")
         assert signal_and_wait(process, signal.SIGTERM) == 128 + signal.SIGTERM
     assert log.read_text().endswith("ends\n")
 
@@ -116,10 +118,10 @@ server = socket.socket()
 try:
     server.bind(("127.0.0.1", int(sys.argv[1])))
     server.listen()
-    said = "serves"
+    state = "serves"
 except OSError:
-    said = "the port is taken"
-print(said, file=open(sys.argv[2], "a"), flush=True)
+    state = "the port is taken"
+print(state, file=open(sys.argv[2], "a"), flush=True)
 time.sleep(600)
 """
 
