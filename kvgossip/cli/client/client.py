@@ -26,7 +26,7 @@ class Client:
     """Sends a command's requests to the configured nodes, with failover."""
 
     def __init__(self, url: str | Nodes) -> None:
-        """Raises ``CommandError`` if a URL cannot be used."""
+        """Raises ``SettingError`` if a URL is invalid, which ``main`` reports as a usage error."""
         self._nodes = url if isinstance(url, Nodes) else Nodes(url)
         self.pool = ConnectionPool(
             self._nodes.node_order, timeout_s=self._nodes.timeout_s, credentials=self._nodes.credentials
