@@ -18,8 +18,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.history.record import Source, VersionId, record_key
 from kvgossip.model.ids import Generation, Key, Kind, ReplicaId, StartNumber, check_key, is_history, make_key
-from kvgossip.wire import codec
-from kvgossip.wire import messages as m
+from kvgossip.wire import codec, messages
 from tests.faults.raw_peer import UNUSED_ADDRESS, RawPeer, cluster_secret
 from tests.model.strategies import ENTRIES, mutated
 from tests.wire import strategies
@@ -48,7 +47,7 @@ BROKEN: dict[str, Callable[[RawPeer], None]] = {
 }
 """Data that is not a WebSocket frame, or has a wrong length. The node must hang up."""
 
-CARRIES_ENTRIES = (m.RumorPush, m.Compared, m.Fetched, m.Give, m.Chunk)
+CARRIES_ENTRIES = (messages.RumorPush, messages.Compared, messages.Fetched, messages.Give, messages.Chunk)
 
 _members = strategies.members_of(
     replicas=st.integers(1, 9),
@@ -58,9 +57,9 @@ _members = strategies.members_of(
 _of_members = strategies.member_messages_of(strategies.records_of(_members))
 _harmless = st.one_of(
     [
-        _of_members.get(kind, messages)
-        for kind, messages in strategies.MESSAGES.items()
-        if kind not in (m.Hello, *CARRIES_ENTRIES)
+        _of_members.get(kind, strategy)
+        for kind, strategy in strategies.MESSAGES.items()
+        if kind not in (messages.Hello, *CARRIES_ENTRIES)
     ]
 )
 _golden = st.sampled_from(
@@ -85,10 +84,10 @@ _entries = _own_keys.flatmap(_keyed)
 _poison = st.tuples(_own_keys, mutated(_entries.map(lambda entry: entry[1])) | st.binary(max_size=40))
 
 
-def _carriers(entries: st.SearchStrategy[tuple[Key, bytes]]) -> st.SearchStrategy[m.Message]:
-    carried = strategies.tuples_of(entries.map(lambda entry: m.InlineEntry(*entry)))
-    return st.builds(m.RumorPush, strategies.u64, carried, st.just(())) | st.builds(
-        m.Give, strategies.u64, strategies.u64, carried, st.just(())
+def _carriers(entries: st.SearchStrategy[tuple[Key, bytes]]) -> st.SearchStrategy[messages.Message]:
+    carried = strategies.tuples_of(entries.map(lambda entry: messages.InlineEntry(*entry)))
+    return st.builds(messages.RumorPush, strategies.u64, carried, st.just(())) | st.builds(
+        messages.Give, strategies.u64, strategies.u64, carried, st.just(())
     )
 
 
@@ -143,7 +142,7 @@ FRAMES: dict[str, st.SearchStrategy[bytes]] = {
 """Frames by kind. Some of the mutated ones are valid messages by chance: ask ``may_write``."""
 
 
-def decoded(frame: bytes) -> m.Message | None:
+def decoded(frame: bytes) -> messages.Message | None:
     """Return the message in a frame, or None if the node will reject the frame."""
     try:
         return codec.decode(frame)
@@ -154,7 +153,7 @@ def decoded(frame: bytes) -> m.Message | None:
 def may_write(frame: bytes) -> bool:
     """True if the frame has a well-formed entry, or may bring one: a peer with the secret may write."""
     message = decoded(frame)
-    if isinstance(message, m.Chunk):
+    if isinstance(message, messages.Chunk):
         return True
     if isinstance(message, CARRIES_ENTRIES):
         return any(_is_well_formed(carried) for carried in message.entries) or bool(message.offers)
@@ -163,10 +162,10 @@ def may_write(frame: bytes) -> bool:
 
 def is_hello(frame: bytes) -> bool:
     """True for a Hello, which may make the node believe that it is a copy and go on as a new replica."""
-    return isinstance(decoded(frame), m.Hello)
+    return isinstance(decoded(frame), messages.Hello)
 
 
-def _is_well_formed(carried: m.InlineEntry) -> bool:
+def _is_well_formed(carried: messages.InlineEntry) -> bool:
     try:
         decode_entry(check_key(carried.key), carried.data)
     except EncodingError:
@@ -178,12 +177,12 @@ def authenticated_peer(node: NodeProcess) -> RawPeer:
     """A peer with the secret, known to the node as a replica that holds nothing."""
     peer = RawPeer(node)
     peer.shake_hands(cluster_secret(node))
-    local = m.ReplicaInfo(ReplicaId(7), Generation(1), StartNumber(7), 0)
+    local = messages.ReplicaInfo(ReplicaId(7), Generation(1), StartNumber(7), 0)
     received = codec.decode(peer.receive())
-    while not isinstance(received, m.Hello):  # the node sends other messages before it
+    while not isinstance(received, messages.Hello):  # the node sends other messages before it
         received = codec.decode(peer.receive())
     remote, start = replace(received.sender, counter=0), received.sender.start_number
-    hello = m.Hello(
+    hello = messages.Hello(
         local,
         remote,
         True,
@@ -199,8 +198,8 @@ def authenticated_peer(node: NodeProcess) -> RawPeer:
 
 def request_root(peer: RawPeer) -> int:
     """Request the Merkle root. The node responds only after reading everything sent before."""
-    peer.send(codec.encode(m.RootAsk(99)))
+    peer.send(codec.encode(messages.RootAsk(99)))
     while True:
         received = codec.decode(peer.receive())
-        if isinstance(received, m.RootAnswer) and received.sequence == 99:
+        if isinstance(received, messages.RootAnswer) and received.sequence == 99:
             return received.root

@@ -36,8 +36,8 @@ def test_surviving_mutant_is_reported() -> None:
     harmless = Mutant(
         "harmless",
         "model/crdt/lww_register.py",
-        '"""One write of a key',
-        '"""A write of a key',
+        "class LwwRegister",
+        "class  LwwRegister",
         "Convergence",
     )
     result = try_mutant(harmless, seeds=1)

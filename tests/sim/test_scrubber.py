@@ -18,7 +18,7 @@ def test_scrubber_detects_a_diverged_merkle_tree(monkeypatch: pytest.MonkeyPatch
         return stage(group_commit, key, *args, **{**kwargs, "replaced": None})
 
     monkeypatch.setattr(GroupCommit, "stage_entry", stage_as_new)
-    for check in ("check_invariants", "check_machines"):  # they would find the fault first
+    for check in ("check_invariants", "check_components"):  # they would find the fault first
         monkeypatch.setattr(Cluster, check, lambda cluster: None)
     report = run_seed(3)
     assert "tree-mended" in str(report.violation)
