@@ -19,10 +19,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvgossip.sim import bootstrap
+from kvgossip.sim.case import Case
 from kvgossip.sim.datatypes import runner
 from kvgossip.sim.history.mutants import EXPERIMENT as HISTORY
 from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.run import Case, run_case
+from kvgossip.sim.run import run_case
 from kvgossip.sim.swim.runner import run as run_members
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError

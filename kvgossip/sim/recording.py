@@ -14,7 +14,8 @@ from operator import itemgetter
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.interface.effects import Event
-from kvgossip.sim.run import Case, Report, Simulation
+from kvgossip.sim.case import Case, Report
+from kvgossip.sim.run import Simulation
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk_oracle import DurableBatch

@@ -10,7 +10,7 @@ With at most fifty keys, only small limits exercise deep Merkle tree levels and 
 
 import traceback
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -23,6 +23,7 @@ from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.sim.case import Case, Report
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
 from kvgossip.sim.checkers.availability import AvailableAlone
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
@@ -57,7 +58,6 @@ from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.faults.partial_heal import PartialHeal
 from kvgossip.sim.faults.plan import (
     FaultPlan,
-    Window,
     draw_cluster_fault,
     draw_gc_fault,
     draw_hub_window,
@@ -131,74 +131,6 @@ CLEANUP_STEP_US = 5 * SECOND
 """How often to poll for the end of history cleanup. Each poll scans all history records."""
 INVARIANTS_US = 10 * SECOND
 """How often the invariants of every node and its store are checked."""
-
-
-@dataclass(frozen=True, slots=True)
-class Case:
-    """A seed, optionally reduced to fewer faults, clients or writes in order to study a failure.
-
-    A field that is None takes the value that the seed draws. Windows and clients are selected by number.
-    """
-
-    seed: int
-    windows: tuple[int, ...] | None = None
-    clients: tuple[int, ...] | None = None
-    writes_each: int | None = None
-    nodes: int | None = None
-    zones: int | None = None
-    """How many zones the run starts with; 0 for none."""
-    has_history: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The statistics and result of a run. ``violation`` is None if all invariants held.
-
-    The field names are JSON keys in saved sweeps (``sim/sweep_results.py``).
-    """
-
-    case: Case
-    windows: tuple[Window, ...]
-    """The faults that were scheduled."""
-    client_count: int
-    writes_each: int
-    node_count: int
-    """Includes the nodes that joined during the run."""
-    key_count: int
-    operation_count: int
-    conditional_count: int
-    read_count: int
-    concurrent_count: int
-    covering_delete_count: int
-    """Acknowledged deletes that covered a live value."""
-    alone_count: int
-    """Writes acknowledged by nodes that could reach no other node."""
-    erased_count: int
-    """Acknowledged writes that an operator deleted with the last disk that held them."""
-    broken_exchange_count: int
-    """Anti-entropy exchanges that were aborted."""
-    injected: dict[Fault, int]
-    event_count: int
-    simulated_s: float
-    core_count: int
-    """The size of the core, which is healed first and must converge without the other nodes."""
-    core_settled_s: float
-    """From the heal of the core to its convergence."""
-    settled_s: float
-    """From the final heal to the convergence of all nodes."""
-    trace: str
-    violation: Violation | None
-    zone_count: int = 0
-    core_reads_s: float | None = None
-    """From the heal of the core until its nodes agree on all reads. None in older results."""
-    reads_s: float | None = None
-    """From the final heal until all nodes agree on all reads."""
-    crossings: float | None = None
-    """How often a write in steady state crossed into each other zone, on average. None without zones."""
-    recorded_count: int = 0
-    """Acknowledged writes that had to be in the history."""
-    lost_count: int = 0
-    """Writes that the history had to report as lost in the end."""
 
 
 def run_seed(seed: int, write_trace: Callable[[str], None] | None = None) -> Report:

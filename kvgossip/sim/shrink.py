@@ -9,7 +9,8 @@ number of runs is limited, because each may take seconds.
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from kvgossip.sim.run import Case, Report, run_case
+from kvgossip.sim.case import Case, Report
+from kvgossip.sim.run import run_case
 
 RUNS_MAX = 60
 

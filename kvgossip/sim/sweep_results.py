@@ -9,7 +9,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import NamedTuple
 
-from kvgossip.sim.run import Case, Report
+from kvgossip.sim.case import Case, Report
 from kvgossip.sim.world.fault import Fault
 
 _SPECIAL = ("case", "windows", "injected", "violation")

@@ -5,7 +5,7 @@
 
 from collections import Counter
 
-from kvgossip.sim.run import Report
+from kvgossip.sim.case import Report
 from kvgossip.sim.world.fault import Fault
 
 Summary = dict[str, object]

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
+from kvgossip.sim.case import Case
 from kvgossip.sim.executors import SchedulerError, open_executor
-from kvgossip.sim.run import Case, run_case
+from kvgossip.sim.run import run_case
 from tests.faults.conftest import cannot_run
 
 pytestmark = pytest.mark.faults

@@ -6,11 +6,12 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.model.crdt.value import Value
+from kvgossip.sim.case import Case
 from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
 from kvgossip.sim.experiments import cross_zone, report
 from kvgossip.sim.experiments.markdown import format_sample
 from kvgossip.sim.experiments.result import summarize
-from kvgossip.sim.run import Case, run_case
+from kvgossip.sim.run import run_case
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.frames import FrameContents
 from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv

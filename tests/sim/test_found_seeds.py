@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvgossip.sim.run import Case, run_case, run_seed
+from kvgossip.sim.case import Case
+from kvgossip.sim.run import run_case, run_seed
 
 
 @pytest.mark.long

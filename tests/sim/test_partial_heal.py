@@ -4,8 +4,9 @@ from random import Random
 
 import pytest
 
+from kvgossip.sim.case import Case
 from kvgossip.sim.faults.partial_heal import PartialHeal
-from kvgossip.sim.run import SEED_NODE_COUNT, Case, Simulation
+from kvgossip.sim.run import SEED_NODE_COUNT, Simulation
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import SECOND

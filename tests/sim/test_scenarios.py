@@ -9,9 +9,10 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.node.interface.results import Written
+from kvgossip.sim.case import Case
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import TEN_YEARS_MS
-from kvgossip.sim.run import Case, Simulation
+from kvgossip.sim.run import Simulation
 from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.history import WriteOutcome

@@ -8,8 +8,9 @@ from random import Random
 
 import pytest
 
+from kvgossip.sim.case import Case, Report
 from kvgossip.sim.faults.plan import draw_cluster_fault, draw_gc_fault, draw_kinds
-from kvgossip.sim.run import Case, Report, run_case, run_seed
+from kvgossip.sim.run import run_case, run_seed
 from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.zones import draw_hub_layout
@@ -98,7 +99,7 @@ def test_the_seeds_of_the_suite_draw_every_kind_of_fault() -> None:
 @pytest.mark.long
 def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
     """This finds code that iterates over a set of strings: Python changes their order in each process."""
-    code = "from kvgossip.sim.run import Case, run_case; print(run_case(Case(3, writes_each=40)).trace)"
+    code = "from kvgossip.sim import case, run; print(run.run_case(case.Case(3, writes_each=40)).trace)"
     call = [sys.executable, "-c", code]
     traces = set()
     for salt in ("1", "2"):

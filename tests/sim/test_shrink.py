@@ -4,8 +4,8 @@ from dataclasses import fields, replace
 
 import pytest
 
+from kvgossip.sim.case import Case, Report
 from kvgossip.sim.faults.plan import Window
-from kvgossip.sim.run import Case, Report
 from kvgossip.sim.shrink import command, shrink
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.sim.run import Case, run_case
+from kvgossip.sim.case import Case
+from kvgossip.sim.run import run_case
 from kvgossip.sim.sweep_totals import Totals, page
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault

@@ -17,8 +17,8 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from kvgossip.sim.case import Report
     from kvgossip.sim.mutant_runner import MutantResult
-    from kvgossip.sim.run import Report
     from kvgossip.sim.sweep_results import SavedResult
     from kvgossip.sim.sweep_totals import Totals
 
@@ -189,7 +189,8 @@ def _results(arguments: argparse.Namespace) -> "Iterator[SavedResult]":
 
 def _reports(arguments: argparse.Namespace, seeds: "Sequence[int]") -> "Iterator[Report]":
     """The reports of ``seeds``, in order."""
-    from kvgossip.sim.run import Case, run_case
+    from kvgossip.sim.case import Case
+    from kvgossip.sim.run import run_case
 
     cases = [
         Case(

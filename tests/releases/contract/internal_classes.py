@@ -29,10 +29,10 @@ from kvgossip.runtime.transport.wan_tuning import CongestionControl
 from kvgossip.security.auth.active_accounts import AccountChanges
 from kvgossip.service.errors import Reason
 from kvgossip.service.key_browser import Page
+from kvgossip.sim.case import Report
 from kvgossip.sim.experiments.result import Curve, Result, ResultRow, Sample
 from kvgossip.sim.glomers import Score
 from kvgossip.sim.recording import Recording
-from kvgossip.sim.run import Report
 from kvgossip.sim.swim.bounds import Series
 from kvgossip.store.backup_format import About
 

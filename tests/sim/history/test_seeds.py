@@ -2,9 +2,10 @@
 
 import pytest
 
+from kvgossip.sim.case import Case
 from kvgossip.sim.history.client import HISTORY_CHECKERS
 from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.run import Case, run_case
+from kvgossip.sim.run import run_case
 from kvgossip.sim.shrink import command
 from tests.docs.markdown import read, rows, section
 
