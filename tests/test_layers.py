@@ -16,6 +16,7 @@ import kvgossip
 from tests.docs.markdown import ROOT, read, rows, section
 
 PACKAGE = Path(kvgossip.__file__).parent
+CITED_PATH = re.compile(r"`((?:\w+/)+\w+\.py)`")
 
 LAYERS: dict[str, set[str]] = {
     "errors": set(),
@@ -249,20 +250,32 @@ def test_the_architecture_page_names_the_folders_of_each_layer() -> None:
         assert set(re.findall(r"`(\w+)`", description)) == directories, layer
 
 
-def test_every_rule_of_the_architecture_page_has_its_file_and_its_tests() -> None:
-    listed = rows(section(read("docs/ARCHITECTURE.md"), "Where a rule lives"))
-    assert len(listed) >= 15
-    for _, source_file, tests in listed:
-        assert (PACKAGE / source_file.strip("`")).exists(), source_file
-        assert (ROOT / tests.strip("`")).exists(), tests
+def test_every_path_on_the_architecture_page_exists() -> None:
+    page = read("docs/ARCHITECTURE.md")
+    first_files = {row[0].strip("`") for row in rows(section(page, "Ten files to read first"))}
+    cited = set(CITED_PATH.findall(page))
+    assert len(first_files & cited) == 10
+    assert [name for name in cited if not (PACKAGE / name).exists() and not (ROOT / name).exists()] == []
+
+
+def test_every_path_cited_in_the_source_exists() -> None:
+    """A path may be relative to the citing file's directory, or to any of its parents in the checkout."""
+    missing = [
+        f"{path.relative_to(PACKAGE)}: {name}"
+        for path in sorted(PACKAGE.rglob("*.py"))
+        for name in CITED_PATH.findall(path.read_text())
+        if not any((ROOT / base / name).exists() for base in path.relative_to(PACKAGE.parent).parents)
+    ]
+    assert missing == []
 
 
 def test_every_glossary_term_appears_in_its_file() -> None:
     listed = rows(read("docs/GLOSSARY.md"))
     words = [row[0] for row in listed]
     assert len(words) == len(set(words)) > 30
-    for word, _, _, source_file in listed:
-        text = (PACKAGE / source_file.strip("`")).read_text().lower()
-        assert word.lower().removeprefix("to ").split()[-1] in text, (
-            f"{source_file} does not speak of {word!r}"
-        )
+    missing = [
+        (word, source_file)
+        for word, _, source_file in listed
+        if word.lower() not in " ".join((PACKAGE / source_file.strip("`")).read_text().lower().split())
+    ]
+    assert missing == []
