@@ -39,11 +39,11 @@ supported() { # the requirements that no package can meet
 self=$(realpath "$0") work=$(realpath -m "$1") programs=$(realpath "$2") verb=$3
 shift 3
 state=$work/cluster logs=$work/logs
-name=k8$(echo "$work" | sha256sum | cut -c1-8) # of the network namespace, the cgroups and the node
+name=k8$(echo "$work" | sha256sum | cut -c1-8) # names the network namespace, the cgroups and the node
 NODE=10.244.0.1 PODS=10.244.0.0/24 SERVICES=10.96.0.0/16
 export PATH=$programs:$PATH:/usr/sbin KUBECONFIG=$state/kubeconfig KUBECACHEDIR=$state/cache
 
-await() { # a command succeeds within two minutes
+await() { # retry a command for up to two minutes
     local end=$((SECONDS + 120))
     until "$@" >/dev/null 2>&1; do
         [ $SECONDS -lt $end ] || fail "timed out waiting for: $* (see $logs)"
@@ -51,7 +51,7 @@ await() { # a command succeeds within two minutes
     done
 }
 
-first_process() { # of the cluster, as the machine numbers it; an id that was given out again does not count
+first_process() { # print the host PID of the cluster's init process, unless that PID has been reused
     local pid
     pid=$(pgrep -P "$(cat "$state/pid")") && [ "/proc/$pid/ns/net" -ef "/run/netns/$name" ] && echo "$pid"
 } 2>/dev/null
@@ -62,7 +62,7 @@ run() {
     nsenter --target "$pid" --net --mount --pid --uts --ipc --cgroup --wdns="$PWD" "$@"
 }
 
-make_keys() { # one certificate serves the API, and is its own authority; one token may do everything
+make_keys() { # a self-signed API certificate, and an admin token
     local token
     token=$(openssl rand -hex 16)
     openssl req -x509 -newkey rsa:2048 -nodes -days 30 -subj /CN=kubernetes -keyout api.key -out api.crt \
@@ -150,7 +150,7 @@ END
     printf 'nameserver %s\nsearch svc.cluster.local cluster.local\noptions ndots:5\n' $NODE >resolv.conf
 }
 
-make_volumes() { # of the kind `local`: unlike hostPath, it follows fsGroup
+make_volumes() { # `local` volumes, which unlike hostPath honor fsGroup
     local n
     cat <<END
 {apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer,
@@ -167,7 +167,7 @@ END
     done
 }
 
-join_cgroups() { # new ones below those of the caller, so that the caller's limits hold
+join_cgroups() { # create them below the caller's cgroups, so that its limits still apply
     local controller parent
     for controller in $CONTROLLERS; do
         parent=/sys/fs/cgroup/${controller#name=}$(awk -F: -v c="$controller" '$2 == c { print $3 }' /proc/self/cgroup)
@@ -195,7 +195,7 @@ isolate() { # runs in the new namespaces
         mkdir -p "root$folder"
         mount --bind "root$folder" "$folder"
     done
-    # The kernel's settings are read-only. The kubelet insists on six of them, and gets files of its own.
+    # The kernel's settings are read-only. The kubelet must write six of them, so it gets private copies.
     for folder in vm kernel fs; do mount --bind -o ro "/proc/sys/$folder" "/proc/sys/$folder"; done
     mkdir settings
     for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_max{keys,bytes}; do
@@ -215,7 +215,7 @@ isolate() { # runs in the new namespaces
 
 start() { "$@" >"$logs/$1.log" 2>&1 & }
 
-serve() { # the first process of the cluster: when it ends, the kernel ends all the others
+serve() { # the cluster's init process: when it exits, the kernel kills all the others
     isolate
     start containerd --config containerd.toml
     start etcd --data-dir etcd --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
@@ -230,7 +230,7 @@ serve() { # the first process of the cluster: when it ends, the kernel ends all 
         --service-account-private-key-file api.key --flex-volume-plugin-dir /var/lib/kubelet/volume-plugins
     start kube-scheduler --kubeconfig kubeconfig --secure-port 0 --leader-elect=false
     start kubelet --kubeconfig kubeconfig --config kubelet.yaml --node-ip $NODE
-    # With the zeros it leaves the size of the machine's table of connections alone.
+    # The zeros keep kube-proxy from resizing the host's conntrack table.
     start kube-proxy --kubeconfig kubeconfig --cluster-cidr $PODS --oom-score-adj 0 --conntrack-max-per-core 0 \
         --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
     start coredns -conf Corefile

@@ -30,4 +30,4 @@ def remaining_ttl_s(name: str) -> int:
 
 
 if __name__ == "__main__":
-    wait_until(lambda: remaining_ttl_s(sys.argv[1]) >= FRESH_S, "the record is cached anew", 120.0)
+    wait_until(lambda: remaining_ttl_s(sys.argv[1]) >= FRESH_S, "the record is freshly cached", 120.0)

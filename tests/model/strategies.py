@@ -33,7 +33,7 @@ from tests.hypothesis_inputs import examples
 LAWS = settings(max_examples=examples(300), deadline=None, print_blob=True)
 """A failure prints the smallest example and the decorator that replays it."""
 
-COLLECTION_EXPIRY = "END_ROW"
+COLLECTION_EXPIRY = "COLLECTION_EXPIRY"
 """A pseudo-kind for the expiry row of a set or map."""
 KEYS: dict[Kind | str, Key] = {
     **{kind: make_key(kind, b"k") for kind in Kind},

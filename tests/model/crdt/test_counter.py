@@ -120,8 +120,8 @@ def test_expiry_also_removes_concurrent_increments() -> None:
     assert read(merged, 99) == b"6"
     assert read(merged, 100) is None
     recreated = increment_counter(merged, 1, 0, write_at(R1, 2, 200))
-    assert read(recreated, 201) == b"1", "what begins anew has not the old sum"
-    assert read(recreated, 10**6) == b"1", "nor the old end"
+    assert read(recreated, 201) == b"1", "a recreated counter does not keep the old sum"
+    assert read(recreated, 10**6) == b"1", "nor the old expiry"
 
 
 def test_touch_extends_the_ttl_of_concurrent_increments() -> None:

@@ -151,7 +151,7 @@ def test_intentional_rewrite_is_not_a_duplicate() -> None:
         "it knows more"
     )
     expiring, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"s", "", 50)))
-    assert find_duplicate_write(expiring, None, Value(b"s", "", 50)) is None, "its time begins anew"
+    assert find_duplicate_write(expiring, None, Value(b"s", "", 50)) is None, "its TTL restarts"
 
 
 def test_retried_delete_is_detected_as_a_duplicate() -> None:

@@ -38,7 +38,7 @@ def test_seen_write_that_is_no_longer_stored_is_deleted() -> None:
     assert find_deleted_dots(None, value(OLD), lambda dot: dot == OLD) == {OLD}
     assert find_deleted_dots(None, siblings(OLD, NEW), lambda dot: dot == OLD) == {OLD}
     assert find_deleted_dots(value(NEW, 1), value(OLD, 2), lambda dot: dot == OLD) == {OLD}, (
-        "it was deleted, and then another node wrote the key anew by an earlier clock"
+        "it was deleted, and then another node rewrote the key with an earlier timestamp"
     )
 
 
