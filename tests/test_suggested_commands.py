@@ -21,7 +21,7 @@ SUGGESTED_COMMAND = re.compile(rf"\b(?:kvgossip (?:{'|'.join(COMMANDS)})|openssl
 PART = re.compile(r"\{(\d+)\}")
 SAFE = {
     "cli/host/account.py": {"credential_type"},
-    "cli/host/certificate_folder.py": {"cert", "key", "ca", "url"},
+    "cli/host/certificate_directory.py": {"cert", "key", "ca", "url"},
     "runtime/startup.py": {"quoted_dir"},
     "security/auth/accounts_file.py": {"keyword"},
     "security/tls/certificate.py": {"tool"},

@@ -9,7 +9,7 @@ from kvgossip.cli.flags.arguments import Commands, comma_separated
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
-    from kvgossip.cli.host.certificate_folder import NodeNames
+    from kvgossip.cli.host.certificate_directory import NodeNames
 
 
 def add_command(commands: Commands) -> None:
@@ -40,7 +40,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.host.certificate_folder import create_missing, renew
+    from kvgossip.cli.host.certificate_directory import create_missing, renew
 
     if not arguments.renew and not arguments.nodes:
         raise CommandError("name at least one node, as in `kvgossip certs tls n1 n2 n3`", ExitCode.USAGE)
@@ -50,7 +50,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _parse_node_names(text: str) -> "NodeNames":
     """Parse ``n1`` or ``n1=n1.example,10.0.0.5``."""
-    from kvgossip.cli.host.certificate_folder import CA_NAME, NodeNames
+    from kvgossip.cli.host.certificate_directory import CA_NAME, NodeNames
     from kvgossip.security.tls.certificate_authority import IssuanceError, canonical_name
 
     name, _, rest = text.partition("=")

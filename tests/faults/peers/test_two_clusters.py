@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from tests.cli.cluster.test_clusters import put
-from tests.cli.data.test_write_acks import NodeProcesses, cluster_id, keys, nodes
+from tests.cli.data.test_cluster_copies import NodeProcesses, cluster_id, keys, nodes
 from tests.faults.calls import until
 
 pytestmark = pytest.mark.faults
