@@ -91,8 +91,8 @@ def main() -> int:
         parser.error("--rounds must not be negative")
     token_file = os.environ.get("KVGOSSIP_TOKEN_FILE")
     try:
-        access = ClientCredentials(NAMES, token=find_token(Path(token_file) if token_file else None, ""))
-        nodes = clients_of(Nodes(",".join(options.urls), access=access))
+        credentials = ClientCredentials(NAMES, token=find_token(Path(token_file) if token_file else None, ""))
+        nodes = clients_of(Nodes(",".join(options.urls), credentials=credentials))
     except SettingError as error:
         parser.error(str(error))
     print(f"chaos: --rng-seed {options.rng_seed}", flush=True)
