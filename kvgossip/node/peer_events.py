@@ -67,8 +67,8 @@ class PeerEventHandler:
                 "peer-was-copy",
                 peer=sender,
                 replica=format_id(hello.sender.replica),
-                reason=f"its data directory is a copy of that of {format_id(previous_replica)}, so it continues as a new"
-                " replica",
+                reason=f"its data directory is a copy of that of {format_id(previous_replica)}, so it"
+                " continues as a new replica",
             )
         self._peers.handle_peer_activity(sender, now_ms)
 

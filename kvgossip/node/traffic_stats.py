@@ -66,8 +66,8 @@ class TrafficStats:
             "cross_zone_bytes_received": self._cross_zone_bytes_received,
         }
         for direction, table in (("sent", self._sent), ("received", self._received)):
-            for kind, (messages, size) in table.items():
-                counters[f"{kind}_messages_{direction}"] = messages
+            for kind, (message_count, size) in table.items():
+                counters[f"{kind}_messages_{direction}"] = message_count
                 counters[f"{kind}_bytes_{direction}"] = size
         return counters
 

@@ -27,7 +27,8 @@ def components_with(node: ManualReplica, method: str) -> list[object]:
 CALLS: dict[str, Callable[[ManualReplica], object]] = {
     "next_deadline_ms": lambda node: node.replica.next_deadline_ms(),
     "handle_timer": lambda node: node.replica.handle_timer(node.now),
-    "look": lambda node: node.replica._react(node.now),
+    "advance": lambda node: node.replica.leave(node.now),
+    "settle_if_done": lambda node: node.replica._react(node.now),
     "handle_committed": lambda node: node.write(kv("a"), b"1"),
     "check_invariants": lambda node: node.replica.check_invariants(),
     "stage": lambda node: node.replica._registry.stage(),
@@ -61,8 +62,8 @@ def test_every_reacting_component_is_registered() -> None:
     assert {type(component).__name__ for component in reacting} == {
         "TombstoneCollector",
         "GcCoordinator",
-        "MemberReactions",
-        "Cleanup",
+        "PeerEventHandler",
+        "HistoryCleaner",
     }
     assert all(component.react in reactions for component in reacting)
 

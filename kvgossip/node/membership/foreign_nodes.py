@@ -73,7 +73,7 @@ class ForeignNodes:
             "seeds only add new nodes to a cluster" if is_seed else "no merge of the two was requested"
         )
         reason = (
-            f"it belongs to another cluster that is also called {self._cluster_name}, and {explanation}; if they belong"
-            f" together, run kvgossip join {quote(sender)}"
+            f"it belongs to another cluster that is also called {self._cluster_name}, and {explanation};"
+            f" if they belong together, run kvgossip join {quote(sender)}"
         )
         self._effects.log("cluster-differs", peer=sender, reason=reason)
