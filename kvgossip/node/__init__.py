@@ -6,7 +6,7 @@ effect values. ``runtime/`` performs the effects in production, and ``sim/`` in 
 
 Reading order:
 
-* ``replica.py`` and ``interface/``: the facade, and the values that it takes and returns.
+* ``replica.py``, ``replica_queries.py``, ``interface/``: the facade, and its inputs and outputs.
 * ``components.py``, ``component_registry.py``: how the state machines are wired and scheduled.
 * ``write_dispatch.py``, ``write_path/``, ``commit_handler.py``: a client write, up to its response.
 * ``read_path/``, ``watches/``, ``history/``: reads, change feeds and earlier versions.

@@ -39,6 +39,7 @@ from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.node.replication.disseminator import Disseminator
 from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.repair_limits import RepairLimits
+from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.replication.write_acks import WriteAckTracker
 from kvgossip.node.scrubber import Scrubber
 from kvgossip.node.traffic_stats import TrafficStats
@@ -172,16 +173,10 @@ class Components:
             expired_ms=expired_ms,
             now_ms=now_ms,
         )
-        self.merger = merger = Merger(
-            group_commit,
-            horizon_state,
-            chunk_fetcher,
-            rumors,
-            effects,
-            resets,
-            limits,
-            swept_until_ms=tombstone_collector.swept_until_ms,
+        self.stale_filter = stale_filter = StaleFilter(
+            group_commit, horizon_state, resets, swept_until_ms=tombstone_collector.swept_until_ms
         )
+        self.merger = merger = Merger(group_commit, stale_filter, chunk_fetcher, rumors, effects, limits)
         self.exchanges = exchanges = ExchangeManager(
             store,
             group_commit,
@@ -352,6 +347,7 @@ class Components:
         )
         scheduler, bootstrap, graceful_leave = exchanges.scheduler, self.bootstrap, self.graceful_leave
         last_backup, policy_table, history_cleaner = self.last_backup, self.policy_table, self.history_cleaner
+        stale_filter = self.stale_filter
         return ComponentRegistry(
             (
                 ComponentHooks(group_commit, stage=group_commit.stage_writer),
@@ -425,7 +421,10 @@ class Components:
                     merger,
                     merger.next_deadline_ms,
                     lambda now: merger.handle_timer(clock.corrected(now)),
-                    has_work=lambda: merger.has_peers_to_sync,
+                ),
+                ComponentHooks(
+                    stale_filter,
+                    has_work=lambda: stale_filter.has_peers_to_sync,
                     react=self._sync_with_stale_senders,
                 ),
                 ComponentHooks(
@@ -473,7 +472,7 @@ class Components:
 
     def _sync_with_stale_senders(self, now: Now) -> None:
         """Request anti-entropy with the peers that sent writes which this node considers deleted."""
-        for peer in self.merger.take_peers_to_sync():
+        for peer in self.stale_filter.take_peers_to_sync():
             self.exchanges.scheduler.request(peer, now.monotonic_ms)
 
     def _handle_renewed_writer(self, reason: str) -> None:

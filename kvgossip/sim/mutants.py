@@ -50,7 +50,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # -- durability, merging, clocks and identity
     Mutant(
         "read-shows-what-is-staged",
-        "node/replica.py",
+        "node/replica_queries.py",
         "        return self._rows.get(key)\n",
         "        staged = self._group_commit._staged_row(key)\n"
         "        return staged.entry if staged else self._rows.get(key)\n",
@@ -428,7 +428,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "whoever-missed-a-frontier-is-believed",
-        "node/replication/merger.py",
+        "node/replication/stale_filter.py",
         "            may_be_deleted = origin.is_behind or has_horizon_changed\n",
         "            may_be_deleted = has_horizon_changed\n",
         "NoResurrection",

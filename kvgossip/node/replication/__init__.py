@@ -5,6 +5,7 @@ These modules connect the protocols in ``protocol/gossip/``, ``protocol/anti_ent
 
 * ``disseminator.py``: sends committed updates by replication log, rumor or zone gateway.
 * ``merger.py``: merges entries from peers into the staged state.
+* ``stale_filter.py``: keeps those entries from resurrecting garbage-collected data.
 * ``anti_entropy.py``: runs both sides of the Merkle tree exchange.
 * ``repair_limits.py``: the bandwidth limits for repair traffic.
 * ``write_acks.py``: lets a client wait until enough replicas have its write.

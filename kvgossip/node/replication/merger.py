@@ -2,61 +2,39 @@
 
 Each message becomes a merge job. Large entries are only offered in the message, and are fetched first. A job
 waits until all its entries are staged, and finishes when they are durable. An invalid entry is rejected,
-counted and logged without affecting the rest of its message.
+counted and logged without affecting the rest of its message. Data that this node has deleted and collected
+is filtered out before the merge (``node/replication/stale_filter.py``).
 
 While the disk is full, only deletes are merged, since they free space. A rumor that contains a value is not
 acknowledged, so its sender retries, and anti-entropy delivers the rest once there is space.
 """
 
-from collections.abc import Callable
-
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.dot import Dot
-from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, is_ttl_change, merge_entries
-from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.counters import COUNTER_FORMAT
 from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_entry
 from kvgossip.model.encoding.registers import TOUCH_FLAG
-from kvgossip.model.gc.resurrection import (
-    ROW_DELETED,
-    ROW_REPLACED,
-    find_deleted_dots,
-    has_outlived_expiry,
-    revoke_outdated_expiry,
-    with_tombstones,
-    without_deleted,
-)
 from kvgossip.model.ids import (
     Address,
     Key,
     Kind,
     check_key,
-    collection_of,
-    element_bounds,
-    is_element,
     is_history,
 )
 from kvgossip.model.superseded_dots import SUPERSEDED_DOTS_MAX
-from kvgossip.node.gc.counter_resets import CounterResets
-from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.replication.repair_limits import RepairLimits
+from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.write_path.group_commit import GroupCommit, RowSummaries
-from kvgossip.node.write_path.key_state import find_collection_expiry
-from kvgossip.node.write_path.merge_job import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
+from kvgossip.node.write_path.merge_job import FetchOrigin, MergeJob, Origin, RumorOrigin
 from kvgossip.protocol.chunk_fetcher import ChunkFetcher, TransferOutcome
 from kvgossip.protocol.cross_zone.receivers import ZONE_SEQUENCE_BASE
 from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
 from kvgossip.store.interface import RowSummary
 from kvgossip.wire.messages import Chunk, InlineEntry, Offer, SupersededWrites
-
-OUTLIVED_ROWS_MAX = 1_000
-"""A set or map with more rows than this is assumed to have outlived an outdated expiry."""
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 _Decoded = tuple[int, InlineEntry, Entry]
@@ -68,26 +46,18 @@ class Merger:
     def __init__(
         self,
         group_commit: GroupCommit,
-        horizon_state: GcHorizonState,
+        stale_filter: StaleFilter,
         chunk_fetcher: ChunkFetcher,
         rumors: RumorMonger,
         effects: EffectQueue,
-        resets: CounterResets,
         limits: RepairLimits,
-        *,
-        swept_until_ms: Callable[[int], int],
     ) -> None:
-        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``."""
-        self._swept_until_ms = swept_until_ms
-        self._resets = resets
         self._limits = limits
         self._group_commit = group_commit
-        self._horizon_state = horizon_state
+        self._stale_filter = stale_filter
         self._chunk_fetcher = chunk_fetcher
         self._rumors = rumors
         self._effects = effects
-        self._peers_to_sync: list[Address] = []
-        """The peers that sent writes which this node considers deleted and garbage-collected."""
         self._fetching: list[MergeJob] = []
         self.rejected_count = 0
 
@@ -128,20 +98,10 @@ class Merger:
 
     def check_invariants(self) -> None:
         self._chunk_fetcher.check_invariants()
-        assert not self._peers_to_sync, "nobody exchanges with whom this node doubts"
         for job in self._fetching:
             assert job.fetching, "a job waits for nothing"
             is_fetched = all(self._chunk_fetcher.is_active(key, digest) for key, digest in job.fetching)
             assert is_fetched, "a job waits for an entry that is not being fetched"
-
-    @property
-    def has_peers_to_sync(self) -> bool:
-        return bool(self._peers_to_sync)
-
-    def take_peers_to_sync(self) -> list[Address]:
-        """Drain the peers that sent seemingly deleted writes. Anti-entropy decides which side is right."""
-        taken, self._peers_to_sync = self._peers_to_sync, []
-        return taken
 
     def next_deadline_ms(self) -> int | None:
         return self._chunk_fetcher.next_deadline_ms()
@@ -176,13 +136,15 @@ class Merger:
 
     def _merge(self, job: MergeJob, entries: list[tuple[int, InlineEntry]], now: Now) -> None:
         """Stage entries, each given with its index in the message. Count and log the rejected ones."""
-        group_commit = self._group_commit
+        group_commit, stale_filter = self._group_commit, self._stale_filter
         unknown = self._without_known(job, self._decode(job, entries))
         if not unknown:
             return
         summaries = group_commit.prefetch_summaries([entry.key for _, entry, _ in unknown])
-        may_use_fast_path = group_commit.disk_full_reason is None and not self._may_be_stale(job.origin)
-        swept_until_ms = self._swept_until_ms(now.wall_ms)
+        may_use_fast_path = group_commit.disk_full_reason is None and not stale_filter.may_be_stale(
+            job.origin
+        )
+        swept_until_ms = stale_filter.swept_until_ms(now.wall_ms)
         values: list[LwwRegister] = []
         for index, entry, remote in unknown:
             if (
@@ -232,12 +194,6 @@ class Merger:
                 unknown.append((index, entry, remote))
         return unknown
 
-    def _may_be_stale(self, origin: Origin) -> bool:
-        """Return True if even a simple LWW value from ``origin`` may have been deleted and collected."""
-        return not isinstance(origin, RumorOrigin) and (
-            origin.is_behind or origin.horizon_id != self._horizon_state.effective_id
-        )
-
     def _is_known(self, job: MergeJob, entry: InlineEntry, remote: Entry) -> bool:
         """Return True if this node has already applied a rumor.
 
@@ -266,17 +222,9 @@ class Merger:
         group_commit = self._group_commit
         summary = group_commit.find_summary(key, summaries)
         must_send_back = False
-        filtered = self._without_resurrected(job, index, key, summary, remote)
+        filtered, local = self._stale_filter.apply(job, index, key, summary, remote, now)
         if filtered is None:
             return
-        if summary is None:
-            filtered = self._without_collected(job, index, filtered, now)
-        local = None
-        if isinstance(filtered, CounterEntry):
-            local = self._read_local(key, summary)
-            filtered = self._correct_counter(job, index, key, local, filtered)
-        if key[0] > _MV:
-            filtered = self._without_expired(key, filtered)
         if filtered is not remote:
             remote, data = filtered, encode_entry(filtered)
             must_send_back = isinstance(job.origin, FetchOrigin)
@@ -317,107 +265,6 @@ class Merger:
         """Add the dots that an applied entry has superseded to the node clock."""
         if index in job.superseded:
             self._group_commit.stage_clock(job.superseded[index])
-
-    def _without_resurrected(
-        self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: Entry
-    ) -> Entry | None:
-        """Return ``remote`` without the writes that were deleted and collected here, or None to skip it."""
-        origin, has_horizon_changed = job.origin, False
-        is_collectable = summary is None and self._horizon_state.can_collect(remote)
-        if is_collectable and not isinstance(remote, CollectionExpiry):
-            return None
-        if isinstance(origin, RumorOrigin):  # an untouched ``kv`` rumor gets here only if its dot is new
-            may_be_deleted = not isinstance(remote, LwwRegister) or remote.touch is not None
-        else:
-            # during a chunked fetch
-            has_horizon_changed = origin.horizon_id != self._horizon_state.effective_id
-            may_be_deleted = origin.is_behind or has_horizon_changed
-        deleted = self._find_deleted(key, summary, remote, origin) if may_be_deleted else None
-        if not deleted:
-            return None if is_collectable else remote
-        match origin:
-            case FetchOrigin() if not has_horizon_changed:
-                return with_tombstones(remote, deleted)  # these are sent back to the peer
-            case GiveOrigin() if not has_horizon_changed:
-                surviving = without_deleted(remote, deleted)
-                # it would beat the local row
-                if summary is not None and isinstance(remote, CollectionExpiry):
-                    surviving = with_tombstones(remote, deleted)
-                job.stale_results[index] = (
-                    ROW_DELETED if summary is None and surviving is None else ROW_REPLACED
-                )
-                return surviving
-        # Either the sender is behind the GC horizon, or this node has lost the row. Skip the entry and
-        # request an anti-entropy exchange with the sender, which can tell the two apart.
-        self._peers_to_sync.append(job.sender)
-        job.rejected_count += has_horizon_changed
-        return None
-
-    def _without_collected(self, job: MergeJob, index: int, remote: Entry, now: Now) -> Entry:
-        """Return a tombstone for an expired value whose row was collected here, or else ``remote``.
-
-        The sender has missed that sweep, usually because it restarted. If the value were accepted as a
-        repair, the two nodes would keep returning it to each other, so the sender gets the tombstone instead.
-
-        A wrong clock alone cannot cause this. The GC horizon must cover the write, which proves that this
-        node once had it, and its row must be gone.
-        """
-        tombstone = remote.after_expiry(self._swept_until_ms(now.wall_ms))
-        if tombstone is remote or not self._horizon_state.can_collect(tombstone):
-            return remote
-        if isinstance(job.origin, GiveOrigin):
-            job.stale_results[index] = ROW_REPLACED
-        return tombstone
-
-    def _find_deleted(
-        self, key: Key, summary: RowSummary | None, remote: Entry, origin: Origin
-    ) -> frozenset[Dot]:
-        """Return the dots in ``remote`` that this node has deleted and garbage-collected."""
-        local, is_rumor = self._read_local(key, summary), isinstance(origin, RumorOrigin)
-        deleted = find_deleted_dots(
-            local, remote, lambda dot: self._group_commit.has_applied((dot,)), is_rumor=is_rumor
-        )
-        return (
-            frozenset()
-            if deleted and isinstance(remote, CollectionExpiry) and self._may_have_taken_effect(key, remote)
-            else deleted
-        )
-
-    def _may_have_taken_effect(self, collection: Key, row: CollectionExpiry) -> bool:
-        """Return True if an outdated expiry may have been reached here, rather than canceled.
-
-        The sender then keeps it, and so removes the earlier elements that only the sender has.
-        """
-        gc_horizon = self._horizon_state.effective
-        if row.expiry.at_ms > gc_horizon.cleared_ms:
-            return False
-        return not any(
-            scanned == OUTLIVED_ROWS_MAX
-            or has_outlived_expiry(decode_entry(key, data), row.expiry, gc_horizon.seen)
-            for scanned, (key, data) in enumerate(self._group_commit.scan(*element_bounds(collection)))
-        )
-
-    def _correct_counter(
-        self, job: MergeJob, index: int, key: Key, local: Entry | None, remote: CounterEntry
-    ) -> CounterEntry:
-        """Strip the totals and the expiry that belong to an earlier, collected counter at this key."""
-        gc_horizon = self._horizon_state.effective
-        corrected = revoke_outdated_expiry(local, self._resets.apply(key, remote, local), gc_horizon)
-        if corrected is not remote and isinstance(job.origin, GiveOrigin) and job.origin.is_behind:
-            job.stale_results[index] = ROW_REPLACED
-        return corrected
-
-    def _read_local(self, key: Key, summary: RowSummary | None) -> Entry | None:
-        data = None if summary is None else self._group_commit.find(key)
-        return None if data is None else decode_entry(key, data)
-
-    def _without_expired(self, key: Key, remote: Entry) -> Entry:
-        """Drop the writes of an element that its collection's final expiry has already removed here."""
-        expired_ms = self._horizon_state.effective.expired_ms
-        if not expired_ms or not is_element(key) or not isinstance(remote, MvRegister | CounterEntry):
-            return remote
-        expiry = find_collection_expiry(self._group_commit, collection_of(key))
-        return remote if expiry is None else remote.delete_before(expiry.cutoff(expired_ms))
 
     def _merge_data(
         self, key: Key, summary: RowSummary | None, remote: Entry, data: bytes, local: Entry | None

@@ -219,7 +219,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "an-old-end-that-has-passed-is-believed",
-        "node/replication/merger.py",
+        "node/replication/stale_filter.py",
         "        if row.expiry.at_ms > gc_horizon.cleared_ms:\n            return False\n",
         "        return row.expiry.at_ms <= gc_horizon.cleared_ms\n",
         "LateNews",
@@ -227,7 +227,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "an-old-end-that-has-passed-ends-nothing",
-        "node/replication/merger.py",
+        "node/replication/stale_filter.py",
         "        if row.expiry.at_ms > gc_horizon.cleared_ms:\n",
         "        if True:\n",
         "LateNews",

@@ -40,53 +40,53 @@ def mutant_without(condition: str, path: str, old: str, new: str, case: str) -> 
     ("mutant", "case"),
     [
         mutant_without(
-            "a frontier has all that any member has seen",
+            "the horizon is the union of all node clocks",
             "protocol/gc_agreement.py",
             "        round_.seen = round_.seen.join(clock)\n",
             "",
-            f"{AGREEMENT_TEST}all_that_any_has_seen_must_be_seen_by_all",
+            f"{AGREEMENT_TEST}every_member_must_cover_the_union_of_all_clocks",
         ),
         mutant_without(
-            "a node takes a frontier over when it has seen all of that",
+            "a node adopts a horizon only when its clock covers it",
             "node/gc/horizon_state.py",
             " or not self._group_commit.committed_clock.includes(latest.seen)",
             "",
-            f"{COLLECTOR_TEST}who_was_away_brings_nothing_back_and_keeps_what_only_it_had",
+            f"{COLLECTOR_TEST}returning_member_resurrects_nothing_and_keeps_its_own_writes",
         ),
         mutant_without(
-            "a rumor of a dot that was seen is no news",
+            "a rumor with a known dot is ignored",
             "node/replication/merger.py",
             "        if not self._group_commit.has_applied(remote.dots()):\n",
-            "        if isinstance(remote, KvEntry):\n",
-            f"{COLLECTOR_TEST}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[kv]",
+            "        if isinstance(remote, LwwRegister):\n",
+            f"{COLLECTOR_TEST}message_delayed_past_gc_resurrects_nothing[kv]",
         ),
         mutant_without(
-            "a rumor brings back no sibling that was forgotten",
-            "node/replication/merger.py",
-            "            may_be_deleted = not isinstance(remote, KvEntry) or remote.touch is not None\n",
+            "a rumor resurrects no collected sibling",
+            "node/replication/stale_filter.py",
+            "            may_be_deleted = not isinstance(remote, LwwRegister) or remote.touch is not None\n",
             "            may_be_deleted = False\n",
-            f"{COLLECTOR_TEST}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[mv]",
+            f"{COLLECTOR_TEST}message_delayed_past_gc_resurrects_nothing[mv]",
         ),
         mutant_without(
-            "the end of a set goes a frontier after its elements",
+            "an expiry row is collected one horizon after its elements",
             "model/gc/horizon.py",
             "entry.expiry.at_ms <= self.cleared_ms and entry.stamp < stamp_at(self.cleared_ms)\n",
             "entry.expiry.at_ms <= self.expired_ms and entry.stamp < stamp_at(self.expired_ms)\n",
-            f"{COLLECTOR_TEST}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
+            f"{COLLECTOR_TEST}expiry_row_stays_until_all_members_have_removed_the_elements",
         ),
         mutant_without(
-            "a member that removes slowly holds up the ends of sets",
+            "a slow member delays the collection of expiry rows",
             "protocol/gc_agreement.py",
             "        round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)\n",
             "",
-            f"{COLLECTOR_TEST}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
+            f"{COLLECTOR_TEST}expiry_row_stays_until_all_members_have_removed_the_elements",
         ),
         mutant_without(
-            "all wait for the same members",
+            "all members have the same member list",
             "protocol/gc_agreement.py",
             "        if response.members != round_.report.members:\n",
             "        if False:\n",
-            f"{AGREEMENT_TEST}members_that_wait_for_others_than_the_leader_end_the_round",
+            f"{AGREEMENT_TEST}differing_member_lists_abort_the_round",
         ),
     ],
 )
@@ -98,3 +98,4 @@ def test_removing_a_safety_condition_fails_its_test(mutant: Mutant, case: str) -
             [*command, ROOT / case], env=environment, cwd=directory, capture_output=True, text=True
         )
     assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout[-2_000:] + done.stderr[-2_000:]
+    assert "AssertionError" in done.stdout, "the mutant crashed instead of failing an assertion"

@@ -1,0 +1,351 @@
+"""The read-only half of the ``Replica`` facade: data reads, tokens, health and status.
+
+Queries see only committed data. They produce no effects and move no deadline, so the driver need not call
+``take_effects`` after them. ``Replica`` (``node/replica.py``) inherits them and adds the inputs and outputs.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+import kvgossip
+from kvgossip.model.aggregate import Aggregate
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.digest import format_digest
+from kvgossip.model.gc.horizon import GcHorizon
+from kvgossip.model.history.policy import Policies
+from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.model.tokens.checkpoints import Checkpoints
+from kvgossip.model.tokens.session_token import Session
+from kvgossip.model.tokens.watch_token import WatchToken
+from kvgossip.node.components import Components
+from kvgossip.node.gc.coordinator import GcStatus
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import (
+    Rejected,
+    RejectReason,
+)
+from kvgossip.node.interface.status import Lag, MemberStatus, ReplicaStatus
+from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
+from kvgossip.node.watches.cursor import WatchTarget
+from kvgossip.node.write_path.committed_rows import RowError
+
+
+class ReplicaQueries:
+    """Exposes the state of a node's components to the layers above."""
+
+    def __init__(self, components: Components, cluster_name: str) -> None:
+        self._components = components
+        self._cluster_name = cluster_name
+        self._rows = components.rows
+        self._group_commit = components.group_commit
+        self._admission = components.admission
+        self._clock = components.clock
+        self._local_member = components.local_member
+        self._peers = components.peers
+        self._disseminator = components.disseminator
+        self._bootstrap = components.bootstrap
+
+    # -- data
+
+    def get(self, key: Key) -> Entry | None:
+        """Return the entry of ``key``, which may be a tombstone. Raises ``CorruptRowError``."""
+        return self._rows.get(key)
+
+    def read(self, key: Key) -> tuple[Entry, str] | None:
+        """Return an entry and its version, which is equal on all nodes that store the same entry.
+
+        Raises ``CorruptRowError``.
+        """
+        return self._rows.read(key)
+
+    def read_many(self, keys: Sequence[Key]) -> list[tuple[Entry, str] | RowError | None]:
+        """Return the result or error of ``read`` for each key, at half the cost of separate reads."""
+        return self._rows.read_many(keys)
+
+    def scan(
+        self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
+    ) -> list[tuple[Key, Entry, str]]:
+        """Keys in order with their entries and versions, as ``Store.scan`` finds them; tombstones included.
+
+        Raises ``CorruptRowError``.
+        """
+        return self._rows.scan(start, end, rows_max=rows_max, bytes_max=bytes_max, reverse=reverse)
+
+    def scan_bytes(
+        self, start: Key, end: Key, *, rows_max: int, bytes_max: int
+    ) -> Sequence[tuple[Key, bytes]]:
+        """Like ``scan``, but without decoding the entries, for callers that only count."""
+        return self._rows.scan_bytes(start, end, rows_max=rows_max, bytes_max=bytes_max)
+
+    def hash_of(self, key: Key) -> int:
+        """The position of a key in the Merkle tree: 64 bits, the same on all nodes of a cluster."""
+        return self._group_commit.hash_of(key)
+
+    def find_keys(self, first_hash: int, last_hash: int, *, rows_max: int) -> list[Key]:
+        """Return the keys in a range of hashes, in hash order. Raises ``CorruptRowError``."""
+        positions = self._components.store.scan_positions(
+            first_hash, last_hash, rows_max=rows_max, after=None
+        )
+        return [key for _, key in positions]
+
+    @property
+    def may_have_collections(self) -> bool:
+        """False if this node has never stored or staged a set or a map."""
+        return self._group_commit.has_extended_types
+
+    @property
+    def history_policies(self) -> Policies:
+        return self._components.policy_table.policies
+
+    # -- causality, sessions and watch tokens
+
+    @property
+    def clock(self) -> NodeClock:
+        """The committed node clock: the dots of all writes that reads on this node reflect."""
+        return self._group_commit.committed_clock
+
+    @property
+    def writer(self) -> ReplicaId:
+        """The writer ID under which this node currently issues dots."""
+        return self._group_commit.writer.id
+
+    @property
+    def has_lasting_writer(self) -> bool:
+        """False while counter increments use a temporary writer ID (``node/write_path/writer_id.py``).
+
+        Such an ID adds a shard to each counter that is incremented under it.
+        """
+        return not (self._group_commit.has_extended_types and self._components.writer_id_check.is_pending)
+
+    @property
+    def frontier(self) -> GcHorizon:
+        """The GC horizon in effect on this node."""
+        return self._components.horizon_state.effective
+
+    def go_on(self, session: Session, dots: Iterable[Dot]) -> Session:
+        """Advance a client's session past a read that returned ``dots``, which is empty for a miss.
+
+        Return ``session`` itself if the read adds nothing to it.
+        """
+        horizon_state = self._components.horizon_state
+        session = session.with_dots(dots, self._group_commit.committed_clock, horizon_state.effective)
+        if horizon_state.is_dropping_stale_rows:
+            return session.requiring_horizon(horizon_state.latest_id)
+        return session
+
+    def seen_now(self, target: WatchTarget, now: Now) -> WatchToken:
+        """Return a watch token that skips the current state and yields only future changes."""
+        return self._components.watches.current_token(target, now)
+
+    @property
+    def checkpoints(self) -> Checkpoints:
+        """The node clock checkpoints that keep this node's watch tokens short."""
+        return self._components.watches.checkpoints
+
+    def find_frontier(self, horizon_id: int) -> NodeClock | None:
+        """Return the node clock of the GC horizon or checkpoint with this ID, or None if it is unknown."""
+        return self._components.watches.find_base_clock(horizon_id)
+
+    # -- wall time
+
+    def wall_ms(self, now: Now) -> int:
+        """Return the skew-corrected wall time that timestamps and TTLs use."""
+        return self._clock.wall_ms(now)
+
+    @property
+    def clock_correction_ms(self) -> int:
+        """The offset added to the wall clock because it disagrees with most peers. Usually 0."""
+        return self._clock.offsets.correction_ms
+
+    def clock_offset_ms(self, replica: ReplicaId) -> int | None:
+        """Return how far a member's uncorrected clock is ahead of this node's, or None if unknown."""
+        return self._clock.offsets.offset_ms(replica)
+
+    # -- write admission
+
+    @property
+    def read_only_because(self) -> str | None:
+        """Why this node rejects all writes, or all except deletes. None if it accepts writes."""
+        return self._admission.read_only_reason
+
+    def refusal_of_values(self) -> Rejected | None:
+        """Return the rejection that a PUT would get now, if any. A delete may still be accepted."""
+        return self._admission.rejection() or self._admission.disk_full_rejection()
+
+    @property
+    def is_overloaded(self) -> bool:
+        """True while writes are rejected because too many bytes are waiting for the disk."""
+        rejection = self._admission.rejection()
+        return rejection is not None and rejection.reason is RejectReason.OVERLOADED
+
+    # -- bootstrap
+
+    @property
+    def is_looking(self) -> bool:
+        """True while an empty node waits for its seeds to respond."""
+        return self._bootstrap.phase is BootstrapPhase.DISCOVERING
+
+    @property
+    def is_catching_up(self) -> bool:
+        """True while this node is bootstrapping and must not serve clients."""
+        return self._bootstrap.is_bootstrapping
+
+    @property
+    def is_incomplete(self) -> bool:
+        """True if this node knows that its cluster has data that it has not copied.
+
+        A key that is absent here may then exist. False in a new cluster, and for an isolated complete node.
+        """
+        return self._bootstrap.is_incomplete
+
+    @property
+    def why_incomplete(self) -> str | None:
+        """Why this node may be missing data, phrased to follow "the node". None if it is complete.
+
+        An incomplete node may still serve clients if no complete copy is reachable.
+        """
+        return self._bootstrap.incomplete_reason
+
+    @property
+    def has_bootstrap_source(self) -> bool:
+        """True if this node is incomplete and can currently reach a peer with a complete copy."""
+        return self._bootstrap.has_source
+
+    @property
+    def has_joined_data(self) -> bool:
+        """True if this node has joined another cluster that holds data, since it started."""
+        return self._peers.cluster_check.joined_through is not None
+
+    # -- replication
+
+    def staleness_ms(self, now: Now) -> int | None:
+        """Return the time since this node was last fully in sync with any peer.
+
+        This estimates how stale its data may be. It is None if the node has not synced since it started, and
+        0 if there is no other node.
+        """
+        return self._components.staleness_ms(now)
+
+    def synchronized_since(self, monotonic_ms: int) -> set[ReplicaId]:
+        """Return the members with which this node has fully synced after ``monotonic_ms``."""
+        return self._components.convergence_checks.synchronized_since(monotonic_ms)
+
+    def lag(self, now: Now) -> Lag | None:
+        """Estimate how far this node is behind its peers; None if it is not known to be behind."""
+        return self._components.lag.read(now.monotonic_ms)
+
+    def count_unconfirmed(self) -> int:
+        """Count the writes that a member may be missing, based on earlier anti-entropy exchanges."""
+        return self._components.graceful_leave.count_unconfirmed()
+
+    def count_backlog(self, to_hand_over: NodeClock) -> int:
+        """Return an upper bound on the writes in ``to_hand_over`` that a leave would still have to send."""
+        return self._components.graceful_leave.count_backlog(to_hand_over)
+
+    @property
+    def spared_count(self) -> int:
+        """How many updates were not gossiped, because their writer confirmed that all nodes had them."""
+        return self._disseminator.suppressed_count
+
+    # -- membership
+
+    @property
+    def cluster_id(self) -> bytes:
+        return self._peers.cluster_check.identity.id
+
+    def members(self, now: Now) -> list[MemberStatus]:
+        """Return the status of this node, followed by the other members sorted by name."""
+        local, *others = self._peers.statuses(now)
+        return [replace(local, member=replace(local.member, troubles=self.troubles)), *others]
+
+    def sample_member(self, now: Now) -> MemberStatus | None:
+        """Return a random live and healthy peer, or None if there is none."""
+        return self._peers.sample(now)
+
+    @property
+    def has_majority(self) -> bool:
+        """True if most members that have not left are present. Otherwise none is forgotten automatically."""
+        return self._peers.membership.table.has_majority
+
+    def is_stranger(self, address: Address) -> bool:
+        """True if the node that was reached at ``address`` belongs to another cluster."""
+        return self._peers.cluster_check.foreign_nodes.is_at(address)
+
+    @property
+    def may_be_copy(self) -> bool:
+        """True if the data directory was last used elsewhere, and lists members that a clone could
+        disturb.
+        """
+        return self._group_commit.writer.has_moved and bool(self._peers.membership.table.peers)
+
+    # -- status and metrics
+
+    @property
+    def troubles(self) -> tuple[str, ...]:
+        """This node's health problems: those last announced, plus the current state of its disk."""
+        announced, disk_problem = (
+            self._peers.membership.table.local_member.troubles,
+            self._admission.health_problem,
+        )
+        return announced if disk_problem is None else tuple(sorted({*announced, disk_problem}))
+
+    def retirement(self) -> GcStatus:
+        """Return the status of tombstone GC: its backlog, and the members that block it."""
+        return self._components.gc_coordinator.status()
+
+    @property
+    def last_backup_ms(self) -> int | None:
+        """The wall time of this node's last successful backup, or None."""
+        return self._components.last_backup.taken_ms
+
+    def aggregate(self, metric: str, now: Now) -> Aggregate | None:
+        """Return the latest estimate of a cluster-wide metric, or None before the first one.
+
+        Raises ``ValueError`` if ``metric`` is not in ``METRICS`` (``model/aggregate.py``).
+        """
+        return self._components.aggregation.aggregate(metric, now.monotonic_ms)
+
+    def status(self) -> ReplicaStatus:
+        root = self._components.store.tree.root
+        return ReplicaStatus(
+            name=self._components.profile.name,
+            cluster=self._cluster_name,
+            cluster_id=self._peers.cluster_check.identity.id.hex(),
+            software=kvgossip.__version__,
+            replica=self._local_member.identity.replica,
+            generation=self._local_member.identity.generation,
+            start_number=self._local_member.identity.start_number,
+            root=format_digest(root.sum),
+            entry_count=root.row_count,
+            clock=self._group_commit.committed_clock,
+            is_started=self._admission.is_started,
+            read_only_because=self.read_only_because,
+            clock_correction_ms=self._clock.correction_ms,
+            hot_rumor_count=self._disseminator.hot_count,
+            entry_counts=self._components.scrubber.entry_counts,
+            counters=self._counters(),
+        )
+
+    def _counters(self) -> dict[str, int]:
+        """Collect the metric counters of all components, as totals since startup."""
+        components = self._components
+        scheduler, membership = components.exchanges.scheduler, self._peers.membership
+        return {
+            **components.effects.counters,
+            **components.traffic.counters(),
+            **self._disseminator.counters(),
+            "exchanges_completed": scheduler.completed_count,
+            "exchanges_broken": scheduler.failed_count,
+            "exchanges_put_off": scheduler.postponed_count,
+            "entries_refused": components.merger.rejected_count,
+            "probes_sent": membership.failure_detector.sent_count,
+            "probes_failed": membership.failure_detector.failed_count,
+            "suspicions_refuted": membership.table.refuted_count,
+            "members_refused": membership.table.rejected_count,
+            "recounts": components.scrubber.completed_count,
+            "recount_differences": components.scrubber.mismatch_count,
+            "stamps_ahead": self._group_commit.hlc.ahead_count,
+            "stamps_given_up": self._group_commit.hlc.reset_count,
+        }

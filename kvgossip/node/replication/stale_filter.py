@@ -1,0 +1,211 @@
+"""Removes data from a peer's entry that this node has already deleted and garbage-collected.
+
+A CRDT merge relies on tombstones to keep deleted data from returning. Once they are collected, a delayed
+message or a peer that missed the GC horizon could resurrect it. The merger therefore passes entries through
+this filter, which removes:
+
+* writes that the node clock covers but the local row no longer has (``model/gc/resurrection.py``),
+* expired values whose rows were collected,
+* the totals and the expiry of an earlier counter at the same key (``node/gc/counter_resets.py``), and
+* the elements of a set or map whose expiry is final.
+
+During anti-entropy the sender learns the result, so that it drops its own stale copy.
+"""
+
+from collections.abc import Callable
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.counter import CounterEntry
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.gc.resurrection import (
+    ROW_DELETED,
+    ROW_REPLACED,
+    find_deleted_dots,
+    has_outlived_expiry,
+    revoke_outdated_expiry,
+    with_tombstones,
+    without_deleted,
+)
+from kvgossip.model.ids import (
+    Address,
+    Key,
+    Kind,
+    collection_of,
+    element_bounds,
+    is_element,
+)
+from kvgossip.node.gc.counter_resets import CounterResets
+from kvgossip.node.gc.horizon_state import GcHorizonState
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.write_path.key_state import find_collection_expiry
+from kvgossip.node.write_path.merge_job import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
+from kvgossip.store.interface import RowSummary
+
+OUTLIVED_ROWS_MAX = 1_000
+"""A set or map with more rows than this is assumed to have outlived an outdated expiry."""
+
+_MV = int(Kind.MV)
+
+
+class StaleFilter:
+    """Checks incoming entries against the node clock and the GC horizon."""
+
+    def __init__(
+        self,
+        group_commit: GroupCommit,
+        horizon_state: GcHorizonState,
+        resets: CounterResets,
+        *,
+        swept_until_ms: Callable[[int], int],
+    ) -> None:
+        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``."""
+        self._group_commit = group_commit
+        self._horizon_state = horizon_state
+        self._resets = resets
+        self.swept_until_ms = swept_until_ms
+        self._peers_to_sync: list[Address] = []
+        """The peers that sent writes which this node considers deleted and garbage-collected."""
+
+    def may_be_stale(self, origin: Origin) -> bool:
+        """Return True if even a simple LWW value from ``origin`` may have been deleted and collected."""
+        return not isinstance(origin, RumorOrigin) and (
+            origin.is_behind or origin.horizon_id != self._horizon_state.effective_id
+        )
+
+    def apply(
+        self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: Entry, now: Now
+    ) -> tuple[Entry | None, Entry | None]:
+        """Filter the item ``index`` of ``job``, and return ``(filtered, local)``.
+
+        ``summary`` describes the local row, if there is one. ``filtered`` is ``remote`` itself if nothing is
+        stale, and None if nothing is left to merge. ``local`` is the decoded local entry if the filter read
+        it for a counter, so that the merge can reuse it. Raises ``CorruptRowError`` or ``EncodingError``.
+        """
+        filtered = self._without_resurrected(job, index, key, summary, remote)
+        if filtered is None:
+            return None, None
+        if summary is None:
+            filtered = self._without_collected(job, index, filtered, now)
+        local = None
+        if isinstance(filtered, CounterEntry):
+            local = self._read_local(key, summary)
+            filtered = self._correct_counter(job, index, key, local, filtered)
+        if key[0] > _MV:
+            filtered = self._without_expired(key, filtered)
+        return filtered, local
+
+    @property
+    def has_peers_to_sync(self) -> bool:
+        return bool(self._peers_to_sync)
+
+    def take_peers_to_sync(self) -> list[Address]:
+        """Drain the peers that sent seemingly deleted writes. Anti-entropy decides which side is right."""
+        taken, self._peers_to_sync = self._peers_to_sync, []
+        return taken
+
+    def check_invariants(self) -> None:
+        assert not self._peers_to_sync, "nobody exchanges with whom this node doubts"
+
+    def _without_resurrected(
+        self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: Entry
+    ) -> Entry | None:
+        """Return ``remote`` without the writes that were deleted and collected here, or None to skip it."""
+        origin, has_horizon_changed = job.origin, False
+        is_collectable = summary is None and self._horizon_state.can_collect(remote)
+        if is_collectable and not isinstance(remote, CollectionExpiry):
+            return None
+        if isinstance(origin, RumorOrigin):  # an untouched ``kv`` rumor gets here only if its dot is new
+            may_be_deleted = not isinstance(remote, LwwRegister) or remote.touch is not None
+        else:
+            # The horizon can advance while a large entry is being fetched.
+            has_horizon_changed = origin.horizon_id != self._horizon_state.effective_id
+            may_be_deleted = origin.is_behind or has_horizon_changed
+        deleted = self._find_deleted(key, summary, remote, origin) if may_be_deleted else None
+        if not deleted:
+            return None if is_collectable else remote
+        match origin:
+            case FetchOrigin() if not has_horizon_changed:
+                return with_tombstones(remote, deleted)  # these are sent back to the peer
+            case GiveOrigin() if not has_horizon_changed:
+                surviving = without_deleted(remote, deleted)
+                # The outdated expiry would win a merge with the local row, so it needs a tombstone.
+                if summary is not None and isinstance(remote, CollectionExpiry):
+                    surviving = with_tombstones(remote, deleted)
+                job.stale_results[index] = (
+                    ROW_DELETED if summary is None and surviving is None else ROW_REPLACED
+                )
+                return surviving
+        # Either the sender is behind the GC horizon, or this node has lost the row. Skip the entry and
+        # request an anti-entropy exchange with the sender, which can tell the two apart.
+        self._peers_to_sync.append(job.sender)
+        job.rejected_count += has_horizon_changed
+        return None
+
+    def _without_collected(self, job: MergeJob, index: int, remote: Entry, now: Now) -> Entry:
+        """Return a tombstone for an expired value whose row was collected here, or else ``remote``.
+
+        The sender has missed that sweep, usually because it restarted. If the value were accepted as a
+        repair, the two nodes would keep returning it to each other, so the sender gets the tombstone instead.
+
+        A wrong clock alone cannot cause this. The GC horizon must cover the write, which proves that this
+        node once had it, and its row must be gone.
+        """
+        tombstone = remote.after_expiry(self.swept_until_ms(now.wall_ms))
+        if tombstone is remote or not self._horizon_state.can_collect(tombstone):
+            return remote
+        if isinstance(job.origin, GiveOrigin):
+            job.stale_results[index] = ROW_REPLACED
+        return tombstone
+
+    def _find_deleted(
+        self, key: Key, summary: RowSummary | None, remote: Entry, origin: Origin
+    ) -> frozenset[Dot]:
+        """Return the dots in ``remote`` that this node has deleted and garbage-collected."""
+        local, is_rumor = self._read_local(key, summary), isinstance(origin, RumorOrigin)
+        deleted = find_deleted_dots(
+            local, remote, lambda dot: self._group_commit.has_applied((dot,)), is_rumor=is_rumor
+        )
+        if deleted and isinstance(remote, CollectionExpiry) and self._may_have_taken_effect(key, remote):
+            return frozenset()
+        return deleted
+
+    def _may_have_taken_effect(self, collection: Key, row: CollectionExpiry) -> bool:
+        """Return True if an outdated expiry may have been reached here, rather than canceled.
+
+        The sender then keeps it, and so removes the earlier elements that only the sender has.
+        """
+        gc_horizon = self._horizon_state.effective
+        if row.expiry.at_ms > gc_horizon.cleared_ms:
+            return False
+        return not any(
+            scanned == OUTLIVED_ROWS_MAX
+            or has_outlived_expiry(decode_entry(key, data), row.expiry, gc_horizon.seen)
+            for scanned, (key, data) in enumerate(self._group_commit.scan(*element_bounds(collection)))
+        )
+
+    def _correct_counter(
+        self, job: MergeJob, index: int, key: Key, local: Entry | None, remote: CounterEntry
+    ) -> CounterEntry:
+        """Strip the totals and the expiry that belong to an earlier, collected counter at this key."""
+        gc_horizon = self._horizon_state.effective
+        corrected = revoke_outdated_expiry(local, self._resets.apply(key, remote, local), gc_horizon)
+        if corrected is not remote and isinstance(job.origin, GiveOrigin) and job.origin.is_behind:
+            job.stale_results[index] = ROW_REPLACED
+        return corrected
+
+    def _read_local(self, key: Key, summary: RowSummary | None) -> Entry | None:
+        data = None if summary is None else self._group_commit.find(key)
+        return None if data is None else decode_entry(key, data)
+
+    def _without_expired(self, key: Key, remote: Entry) -> Entry:
+        """Drop the writes of an element that its collection's final expiry has already removed here."""
+        expired_ms = self._horizon_state.effective.expired_ms
+        if not expired_ms or not is_element(key) or not isinstance(remote, MvRegister | CounterEntry):
+            return remote
+        expiry = find_collection_expiry(self._group_commit, collection_of(key))
+        return remote if expiry is None else remote.delete_before(expiry.cutoff(expired_ms))
