@@ -276,14 +276,14 @@ class Client:
         """The earlier versions of keys, and reverts: ``kv.history.versions("config/db/host")``."""
         return History(self._execute, "kv")
 
-    # -- keys that keep concurrent values
+    # -- multi-value registers
 
     @property
     def mv(self) -> "Mv":
         """The multi-value registers (``mv`` keys), which keep concurrent writes as siblings."""
         return Mv(self)
 
-    # --
+    # -- internals
 
     def _execute(self, call: Call[T]) -> T:
         return call.read(self._pool.send_in_session(self._session, call.request))

@@ -17,7 +17,7 @@ T = TypeVar("T")
 Execute = Callable[[Call[Any]], Any]
 """Sends a call to a node, and returns its result."""
 Operand = Iterable[Any]
-"""The other side of an operation, which may itself be stored in kvgossip."""
+"""The argument of a set or map operation. It may itself be a collection stored in kvgossip."""
 
 
 class CounterHandle:

@@ -19,9 +19,9 @@ from kvgossip.client.http.operation import ClientOperation
 from kvgossip.client.http.request import Call
 from kvgossip.client.http.session import Session
 from kvgossip.client.settings import TIMEOUT_S
-from kvgossip.embedded import operations as direct
 from kvgossip.embedded.local_discovery import bind_free_port, expand_seeds
 from kvgossip.embedded.log import EmbeddedLog
+from kvgossip.embedded.operations import execute
 from kvgossip.embedded.results import entry_of, to_client_error
 from kvgossip.embedded.watch import InProcessWatchPool, wait_until_ready
 from kvgossip.errors import KvGossipError, TokenError
@@ -102,7 +102,7 @@ class Node(AsyncClient):
 
         def __getattr__(self, name):
             """Raise a helpful error for the attributes that exist only while the node is running."""
-            if name in ("_asker", "_caller"):
+            if name in ("_pool", "_caller"):
                 raise RuntimeError(NOT_RUNNING)
             raise AttributeError(
                 f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self
@@ -198,7 +198,7 @@ class Node(AsyncClient):
         operation = call.request.operation
         assert operation is not None, "every call of the client has one"
         try:
-            result = await direct.run(await self._admit(operation), operation)
+            result = await execute(await self._admit(operation), operation)
         except RequestError:
             raise
         except KvGossipError as error:

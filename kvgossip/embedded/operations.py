@@ -30,7 +30,7 @@ from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.pipeline import Pipeline
 
 
-async def run(caller: Caller, operation: ClientOperation) -> Any:
+async def execute(caller: Caller, operation: ClientOperation) -> Any:
     """Execute an operation for a caller that has been admitted. Raises ``KvGossipError``.
 
     ``ClientOperation`` documents the result types.

@@ -111,7 +111,7 @@ def test_an_event_loop_that_outlives_a_fork_gets_new_connections(server):
             assert [await kv.get(f"loop/{number}") for _ in range(100)] == [number] * 100
 
         def connections():
-            return [one for idle in kv._asker._pool().idle.values() for one in idle]
+            return [one for idle in kv._pool._current_pool().idle.values() for one in idle]
 
         async def own_connections():
             return connections()
@@ -119,11 +119,11 @@ def test_an_event_loop_that_outlives_a_fork_gets_new_connections(server):
         loop.run_until_complete(read(0))
         assert loop.run_until_complete(own_connections())
 
-        def begin_anew():
+        def use_new_connections():
             assert not loop.run_until_complete(own_connections())
             loop.run_until_complete(read(1))
 
-        assert in_child(begin_anew, fork_in_c)()
+        assert in_child(use_new_connections, fork_in_c)()
         loop.run_until_complete(read(0))
         """,
     )

@@ -96,7 +96,7 @@ def load(module):
 def map_type(kv):
     class NewMap(kvgossip.Map):
         def __init__(self, /, *pairs, **named):
-            super().__init__(kv._do, f"map/{next(_NUMBERS)}")
+            super().__init__(kv._execute, f"map/{next(_NUMBERS)}")
             self.update(*pairs, **named)
 
     return NewMap
@@ -105,7 +105,7 @@ def map_type(kv):
 def set_type(kv):
     class NewSet(kvgossip.Set):
         def __init__(self, members=(), /):
-            super().__init__(kv._do, f"set/{next(_NUMBERS)}")
+            super().__init__(kv._execute, f"set/{next(_NUMBERS)}")
             self.update(iter(members))
 
     return NewSet

@@ -19,7 +19,7 @@ def read_forever(
 ) -> Generator[Connected | list[T] | Interrupted, None, None]:
     """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
 
-    After ``Interrupted``, the caller either gives up or waits for ``reconnect_policy.next_delay_s``.
+    After ``Interrupted``, the caller either gives up or sleeps for ``reconnect_policy.next_delay_s``.
     """
     while True:
         failure = None
