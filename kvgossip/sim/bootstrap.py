@@ -19,26 +19,20 @@ WAIT_MS_MAX = 120_000
 SLOW_BOOTSTRAP = Tuning(batch_rows_max=4, exchange_requests_max=1)
 
 
-def run(name: str, seed: int) -> Violation | None:
-    """Run one seed of a scenario, and return the violation if there is one."""
+def run(scenario: Callable[[Harness], None], seed: int) -> None:
+    """Run ``scenario`` on an established site that has data. Raises ``Violation``."""
     count = 1 + seed % 3
     harness = Harness(
         count, seed, SLOW_BOOTSTRAP, zones=["old"] * count if seed % 2 else (), checkers=[WholeBeforeServing]
     )
-    try:
-        for number in range(KEY_COUNT):
-            harness.write(harness.nodes[0], f"old/{number}")
-        harness.run(2_000)
-        EXPERIMENTS[name](harness)
-        harness.cluster.check_invariants()
-    except Violation as violation:
-        return violation
-    except AssertionError as error:
-        return Violation("Invariants", str(error))
-    return None
+    for number in range(KEY_COUNT):
+        harness.write(harness.nodes[0], f"old/{number}")
+    harness.run(2_000)
+    scenario(harness)
+    harness.cluster.check_invariants()
 
 
-def _new_site(harness: Harness) -> None:
+def new_site(harness: Harness) -> None:
     """A new site accepts a write before its link comes up. The link then fails again for a while."""
     old, new = _add_site(harness)
     heal = harness.partition(old, new)
@@ -56,7 +50,7 @@ def _new_site(harness: Harness) -> None:
     _wait(harness, old, lambda: _are_complete(harness.nodes))
 
 
-def _restart(harness: Harness) -> None:
+def restart(harness: Harness) -> None:
     """The link fails after its first Hello, and the new nodes restart while they know only each other."""
     old, new = _add_site(harness)
     _wait(harness, old, lambda: new[0].running.has_joined_data)
@@ -68,9 +62,6 @@ def _restart(harness: Harness) -> None:
     harness.run(2 * SOURCE_TIMEOUT_MS)
     heal()
     _wait(harness, old, lambda: _are_complete(harness.nodes))
-
-
-EXPERIMENTS: dict[str, Callable[[Harness], None]] = {"new_site": _new_site, "restart": _restart}
 
 
 def _add_site(harness: Harness) -> tuple[list[SimNode], list[SimNode]]:

@@ -18,13 +18,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from kvgossip.sim import bootstrap
 from kvgossip.sim.case import Case
-from kvgossip.sim.datatypes import runner
+from kvgossip.sim.experiment_runner import run_experiment
 from kvgossip.sim.history.mutants import EXPERIMENT as HISTORY
 from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.run import run_case
-from kvgossip.sim.swim.runner import run as run_members
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
@@ -84,22 +82,18 @@ def is_programming_error(violation: Violation) -> bool:
     """Return True if a run ended with an exception that a stale name or signature causes.
 
     Cluster runs report every exception as a violation, so that a sweep can shrink the seed and continue. For
-    a mutant, such an exception proves nothing about the checkers. The other runners let it propagate.
+    a mutant, such an exception proves nothing about the checkers. ``run_experiment`` lets it propagate.
     """
     return violation.invariant == "Invariants" and _PROGRAMMING_ERROR.match(violation.detail) is not None
 
 
-def hunt(experiment: str | None, seeds: int, first: int) -> None:
+def search_seeds(experiment: str | None, seeds: int, first: int) -> None:
     """Run seeds until the first violation, and print it as JSON. Runs in the mutant's subprocess."""
     for seed in range(first, first + seeds):
-        if experiment in runner.EXPERIMENTS:
-            violation = runner.run(experiment, seed)
-        elif experiment in bootstrap.EXPERIMENTS:
-            violation = bootstrap.run(experiment, seed)
-        elif experiment is None or experiment == HISTORY:
+        if experiment is None or experiment == HISTORY:
             violation = run_case(Case(seed, has_history=experiment == HISTORY)).violation
         else:
-            violation = run_members(experiment, seed).violation
+            violation = run_experiment(experiment, seed).violation
         if violation is not None:
             if is_programming_error(violation):
                 sys.exit(violation.detail)
@@ -123,8 +117,8 @@ def mutated_package(mutant: Mutant) -> Iterator[tuple[str, dict[str, str]]]:
 def try_mutant(mutant: Mutant, seeds: int = SEEDS_MAX) -> MutantResult:
     """Run a mutant until it is caught, or ``seeds`` seeds have passed. Raises ``MutantError``."""
     started_s = time.monotonic()
-    call = f"hunt({mutant.experiment!r}, {seeds}, {mutant.first_seed})"
-    command = [sys.executable, "-c", f"from kvgossip.sim.mutant_runner import hunt; {call}"]
+    call = f"search_seeds({mutant.experiment!r}, {seeds}, {mutant.first_seed})"
+    command = [sys.executable, "-c", f"from kvgossip.sim.mutant_runner import search_seeds; {call}"]
     with mutated_package(mutant) as (directory, environment):
         try:
             process = subprocess.run(

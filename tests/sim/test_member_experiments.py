@@ -3,23 +3,23 @@
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.sim.swim.runner import EXPERIMENTS, run
+from kvgossip.sim.experiment_runner import MEMBER_EXPERIMENTS, run_experiment
 
 pytestmark = pytest.mark.long
 
 SEEDS = 3
 
 
-@pytest.mark.parametrize("name", EXPERIMENTS)
+@pytest.mark.parametrize("name", MEMBER_EXPERIMENTS)
 def test_all_invariants_of_an_experiment_hold(name: str) -> None:
     for seed in range(SEEDS):
-        violation = run(name, seed).violation
+        violation = run_experiment(name, seed).violation
         assert violation is None, f"{violation}\nagain: kvgossip sim members {name} --first {seed} --seeds 1"
 
 
 def test_same_seed_gives_the_same_metrics() -> None:
-    assert run("rejoin", 5) == run("rejoin", 5)
-    assert run("rejoin", 5) != run("rejoin", 6)
+    assert run_experiment("rejoin", 5) == run_experiment("rejoin", 5)
+    assert run_experiment("rejoin", 5) != run_experiment("rejoin", 6)
 
 
 def test_an_experiment_is_run_by_name_and_size(capsys: pytest.CaptureFixture[str]) -> None:

@@ -19,6 +19,6 @@ def add_action(actions: Any) -> None:
 
 
 def run_bootstrap(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.sim.bootstrap import EXPERIMENTS, run
+    from kvgossip.sim.experiment_runner import BOOTSTRAP_EXPERIMENTS
 
-    return jobs.run_experiments(arguments, "bootstrap", EXPERIMENTS, run)
+    return jobs.run_experiments(arguments, "bootstrap", BOOTSTRAP_EXPERIMENTS)

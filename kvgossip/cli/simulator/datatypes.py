@@ -19,6 +19,6 @@ def add_action(actions: Any) -> None:
 
 
 def run_datatypes(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.sim.datatypes.runner import EXPERIMENTS, run
+    from kvgossip.sim.experiment_runner import DATATYPE_EXPERIMENTS
 
-    return jobs.run_experiments(arguments, "tallies", EXPERIMENTS, run)
+    return jobs.run_experiments(arguments, "tallies", DATATYPE_EXPERIMENTS)

@@ -14,7 +14,7 @@ from kvgossip.cli.terminal.extras import install_advice
 if TYPE_CHECKING:
     from concurrent.futures import Executor
 
-    from kvgossip.sim.world.checker import Violation
+    from kvgossip.sim.experiment_runner import ExperimentOutcome
 
 
 def add_jobs(parser: argparse.ArgumentParser) -> None:
@@ -102,24 +102,43 @@ def run_mutated(arguments: argparse.Namespace, *flags: str) -> ExitCode:
         raise CommandError(str(error)) from None
 
 
+def _count_violations(name: str, outcomes: "list[ExperimentOutcome]") -> str:
+    violation_count = sum(outcome.violation is not None for outcome in outcomes)
+    return f"{name}: {len(outcomes)} seeds, {violation_count} broken"
+
+
 def run_experiments(
     arguments: argparse.Namespace,
     action: str,
     experiments: Collection[str],
-    run: Callable[[str, int], "Violation | None"],
+    *,
+    size_flags: Collection[str] = (),
+    summarize: "Callable[[str, list[ExperimentOutcome]], str]" = _count_violations,
 ) -> ExitCode:
-    """Run the chosen experiments of ``kvgossip sim ACTION`` for each seed, and print the violations."""
+    """Run the chosen experiments of ``kvgossip sim ACTION`` for each seed, and print the violations.
+
+    The values of ``size_flags`` are passed to each experiment, and ``summarize`` formats its result line.
+    """
+    from kvgossip.sim.experiment_runner import run_experiment
+
     if arguments.mutant is not None:
-        return run_mutated(arguments)
+        return run_mutated(arguments, *size_flags)
     names = chosen_experiments(arguments, experiments)
+    sizes = {flag: value for flag in size_flags if (value := getattr(arguments, flag)) is not None}
+    flags = "".join(f" --{flag} {value}" for flag, value in sizes.items())
     seeds, has_violation = range(arguments.first, arguments.first + arguments.seeds), False
     with open_executor(arguments) as pool:
         for name in names:
-            results = list(zip(seeds, pool.map(partial(run, name), seeds), strict=True))
-            violations = [(seed, violation) for seed, violation in results if violation is not None]
-            print(f"{name}: {len(results)} seeds, {len(violations)} broken", flush=True)
-            for seed, violation in violations:
-                has_violation = True
-                print(f"  seed {seed}: {violation.invariant} is broken: {violation.detail}")
-                print(f"  again: kvgossip sim {action} {name} --first {seed} --seeds 1")
+            try:
+                outcomes = list(pool.map(partial(run_experiment, name, **sizes), seeds))
+            except TypeError as error:
+                if not sizes:
+                    raise
+                raise CommandError(f"{name} does not take this option ({error})") from None
+            print(summarize(name, outcomes), flush=True)
+            for outcome in outcomes:
+                if (violation := outcome.violation) is not None:
+                    has_violation = True
+                    print(f"  seed {outcome.seed}: {violation.invariant} is broken: {violation.detail}")
+                    print(f"  again: kvgossip sim {action} {name}{flags} --first {outcome.seed} --seeds 1")
     return ExitCode.FAILURE if has_violation else ExitCode.OK

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from kvgossip.cli.simulator import jobs
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.exit_code import ExitCode
 
 SIZES = ("nodes", "seconds", "percent")
 
@@ -38,33 +38,13 @@ def add_action(actions: Any) -> None:
 def run_members(arguments: argparse.Namespace) -> ExitCode:
     from pathlib import Path
 
+    from kvgossip.sim.experiment_runner import MEMBER_EXPERIMENTS
     from kvgossip.sim.swim.report import format_line, run_plan, write
-    from kvgossip.sim.swim.runner import EXPERIMENTS, run
 
-    if arguments.mutant is not None:
-        return jobs.run_mutated(arguments, *SIZES)
-    if arguments.report:
+    if arguments.report and arguments.mutant is None:
         with jobs.open_executor(arguments) as pool:
             write(run_plan(pool, partial(print, flush=True)), Path())
         return ExitCode.OK
-    names = jobs.chosen_experiments(arguments, EXPERIMENTS)
-    seeds = range(arguments.first, arguments.first + arguments.seeds)
-    sizes = {name: getattr(arguments, name) for name in SIZES if getattr(arguments, name) is not None}
-    has_violation = False
-    with jobs.open_executor(arguments) as pool:
-        for name in names:
-            try:
-                outcomes = list(pool.map(partial(run, name, **sizes), seeds))
-            except TypeError as error:
-                raise CommandError(f"{name} does not take this option ({error})") from None
-            print(format_line(name, outcomes), flush=True)
-            for outcome in outcomes:
-                if outcome.violation is not None:
-                    has_violation = True
-                    violation = outcome.violation
-                    print(f"  seed {outcome.seed}: {violation.invariant} is broken: {violation.detail}")
-                    size_flags = "".join(f" --{size} {value}" for size, value in sizes.items())
-                    print(
-                        f"  again: kvgossip sim members {name}{size_flags} --first {outcome.seed} --seeds 1"
-                    )
-    return ExitCode.FAILURE if has_violation else ExitCode.OK
+    return jobs.run_experiments(
+        arguments, "members", MEMBER_EXPERIMENTS, size_flags=SIZES, summarize=format_line
+    )

@@ -1,4 +1,5 @@
 """Scenario tests for the semantics of counters, sets, maps and TTLs on a three-node cluster.
 
-``cluster`` is the shared harness, and ``runner`` lists the experiments. ``kvgossip sim tallies`` runs them.
+``cluster`` is the shared harness. ``kvgossip sim tallies`` runs the scenarios by the names that
+``sim/experiment_runner.py`` gives them.
 """

@@ -187,10 +187,9 @@ CASES: tuple[Callable[[int], None], ...] = (
 )
 
 
-def run(seed: int) -> int:
+def run(seed: int) -> None:
     """Run the case that ``seed`` selects. Raises ``Violation``."""
     CASES[seed % len(CASES)](seed)
-    return 1
 
 
 def _deliver_late(

@@ -101,10 +101,9 @@ def run_case(case: Case, seed: int) -> None:
             raise Violation("TwoSides", f"{case.name}: {node.address} shows {actual}, not {case.expected}")
 
 
-def run(seed: int) -> int:
+def run(seed: int) -> None:
     """Run the case that ``seed`` selects. Raises ``Violation``."""
     run_case(CASES[seed % len(CASES)], seed)
-    return 1
 
 
 def _execute(cluster: ThreeNodeCluster, node: InstantNode, commands: Sequence[Do]) -> None:

@@ -23,7 +23,7 @@ PREFIXES = (b"a/", b"a/x/", b"a0", b"b/")
 TTL_MS = 1_000
 
 
-def run(seed: int) -> int:
+def run(seed: int) -> dict[str, float]:
     """Run one random schedule, and return the initial number of live keys. Raises ``Violation``."""
     rng, cluster = Random(f"ranges {seed}"), ThreeNodeCluster(seed)
     namespace, origin = NAMESPACES[seed % len(NAMESPACES)], cluster.nodes[0]
@@ -47,7 +47,7 @@ def run(seed: int) -> int:
             raise Violation(
                 "RangeDeletes", f"{node.address} is wrong about {sorted({*actual} ^ {*expected})}"
             )
-    return len(live)
+    return {"live keys": len(live)}
 
 
 def _check_scan(cluster: ThreeNodeCluster, rng: Random, namespace: bytes, live: set[Key]) -> None:

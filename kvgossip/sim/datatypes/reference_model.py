@@ -100,7 +100,7 @@ class ReferenceModel:
                     raise Violation(invariant, detail)
 
 
-def run(seed: int) -> int:
+def run(seed: int) -> dict[str, float]:
     """Run one random schedule, and return the number of requests. Raises ``Violation``."""
     rng, cluster, model = Random(f"one server {seed}"), ThreeNodeCluster(seed), ReferenceModel()
     requests: list[tuple[int, str, Change]] = []
@@ -116,7 +116,7 @@ def run(seed: int) -> int:
         requests.append((cluster.now_ms, node.address, change))
         cluster.advance(PROPAGATION_MS)
         model.check_same(cluster, "AsOneServer", requests)
-    return len(requests)
+    return {"requests": len(requests)}
 
 
 def _draw_change(rng: Random, now_ms: int) -> Change:

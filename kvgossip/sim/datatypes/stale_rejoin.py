@@ -67,7 +67,7 @@ class _Scenario:
         self.model.check_same(self.cluster, "Comebacks", self._requests)
 
 
-def run(seed: int) -> int:
+def run(seed: int) -> dict[str, float]:
     """Run one random schedule, and return the number of requests. Raises ``Violation``."""
     scenario = _Scenario(seed)
     rng, cluster = scenario.rng, scenario.cluster
@@ -98,7 +98,7 @@ def run(seed: int) -> int:
     scenario.apply_random(cluster.nodes, rng.randint(0, 2), _draw_recreation)
     cluster.advance(max(0, max(TTLS_MS) + DOWN_MS - cluster.now_ms))
     scenario.check()
-    return scenario.request_count
+    return {"requests": scenario.request_count}
 
 
 def _draw_initial(ttls_ms: tuple[int, ...], rng: Random, now_ms: int) -> Change:

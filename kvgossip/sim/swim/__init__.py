@@ -1,6 +1,6 @@
 """A simulator for the SWIM membership protocol alone: up to a thousand nodes, without data.
 
 ``node`` and ``cluster`` run the production protocol in simulated time. ``experiments`` checks failure
-detection and recovery, and ``bounds`` checks that overhead stays bounded. ``runner`` and ``report`` run the
+detection and recovery, and ``bounds`` checks that overhead stays bounded. ``report`` runs the full-size
 experiments, and ``mutants`` lists the bugs that they must detect.
 """

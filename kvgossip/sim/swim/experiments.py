@@ -6,8 +6,6 @@ Each experiment builds a cluster, injects a fault, checks its invariants and ret
 first paragraph of each docstring appears in the report.
 """
 
-from collections.abc import Callable
-
 from kvgossip.model.ids import Address
 from kvgossip.model.member import MemberState
 from kvgossip.sim.swim.cluster import MemberCluster
@@ -17,7 +15,6 @@ from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.network import links_between
 
 Metrics = dict[str, float]
-Experiment = Callable[..., Metrics]
 
 WARMUP_MS = 5_000
 """Time before a fault."""

@@ -12,8 +12,8 @@ from pathlib import Path
 from statistics import median
 
 from kvgossip import __version__
+from kvgossip.sim.experiment_runner import MEMBER_EXPERIMENTS, ExperimentOutcome, run_experiment
 from kvgossip.sim.swim.bounds import Series, churn, flap, one_way
-from kvgossip.sim.swim.runner import EXPERIMENTS, ExperimentOutcome, run
 
 DIRECTORY = "docs/simulation"
 RESULTS, REPORT = f"{DIRECTORY}/members.json", f"{DIRECTORY}/members.md"
@@ -112,7 +112,7 @@ def format_report(results: dict[str, object]) -> str:
     for row in rows:
         if row["experiment"] != section:
             section = row["experiment"]
-            description = (EXPERIMENTS[section].__doc__ or "").split("\n\n")[0]
+            description = (MEMBER_EXPERIMENTS[section].__doc__ or "").split("\n\n")[0]
             lines += [f"## {section.replace('_', ' ')}", "", " ".join(description.split()), ""]
         lines += [f"`{row['command']}`: {row['kept']} of {row['seeds']} seeds passed.", ""]
         lines += ["| metric | min | median | max |", "|---|---|---|---|"]
@@ -157,7 +157,7 @@ def draw_plots(results: dict[str, object], directory: Path) -> None:
 
 def _run(job: tuple[PlannedExperiment, int]) -> ExperimentOutcome:
     row, seed = job
-    return run(row.experiment, seed, **dict(row.sizes))
+    return run_experiment(row.experiment, seed, **dict(row.sizes))
 
 
 def _summary(row: PlannedExperiment, outcomes: list[ExperimentOutcome]) -> dict[str, object]:

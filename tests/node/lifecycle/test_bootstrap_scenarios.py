@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.sim.bootstrap import EXPERIMENTS, run
+from kvgossip.sim.experiment_runner import BOOTSTRAP_EXPERIMENTS, run_experiment
 from kvgossip.sim.mutant_runner import try_mutant
 from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.world.mutant import Mutant
@@ -10,12 +10,14 @@ from tests.suites import long
 
 
 @pytest.mark.parametrize("seed", [0, *map(long, range(1, 12))])
-@pytest.mark.parametrize("name", EXPERIMENTS)
+@pytest.mark.parametrize("name", BOOTSTRAP_EXPERIMENTS)
 def test_new_site_is_never_treated_as_complete_too_early(name: str, seed: int) -> None:
-    assert run(name, seed) is None
+    assert run_experiment(name, seed).violation is None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.experiment in EXPERIMENTS], ids=lambda m: m.name)
+@pytest.mark.parametrize(
+    "mutant", [m for m in MUTANTS if m.experiment in BOOTSTRAP_EXPERIMENTS], ids=lambda m: m.name
+)
 def test_a_scenario_catches_its_mutant(mutant: Mutant) -> None:
     assert try_mutant(mutant, seeds=10).invariant == mutant.invariant

@@ -10,4 +10,4 @@ from kvgossip.sim.datatypes import ranges
     "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.long) for n in range(6, 60))]
 )
 def test_scans_and_range_deletes_agree_with_a_dictionary(seed: int) -> None:
-    assert ranges.run(seed) > 0
+    assert ranges.run(seed)["live keys"] > 0

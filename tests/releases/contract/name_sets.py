@@ -7,9 +7,9 @@ from typing import get_args
 
 import kvgossip
 from kvgossip.cli.main import build_parser
+from kvgossip.sim.experiment_runner import MEMBER_EXPERIMENTS
 from kvgossip.sim.history.client import HISTORY_CHECKERS
 from kvgossip.sim.run import CHECKERS
-from kvgossip.sim.swim.runner import EXPERIMENTS
 from kvgossip.wire.messages import Message
 
 
@@ -30,6 +30,6 @@ NAME_SETS = {
     "argparse destinations": lambda: argument_names(build_parser()),
     "logger names": logger_names,
     "simulator checkers": lambda: {checker.__name__ for checker in (*CHECKERS, *HISTORY_CHECKERS)},
-    "membership experiments": lambda: set(EXPERIMENTS),
+    "membership experiments": lambda: set(MEMBER_EXPERIMENTS),
     "message classes": lambda: {message.__name__ for message in get_args(Message)},
 }

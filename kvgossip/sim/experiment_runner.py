@@ -1,0 +1,65 @@
+"""Lists and runs the named experiments of ``kvgossip sim members``, ``tallies`` and ``bootstrap``."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from kvgossip.sim import bootstrap
+from kvgossip.sim.datatypes import late_updates, partition_cases, ranges, reference_model, stale_rejoin
+from kvgossip.sim.swim import bounds, experiments
+from kvgossip.sim.swim.experiments import Metrics
+from kvgossip.sim.world.checker import Violation
+
+Experiment = Callable[..., Metrics | None]
+"""Takes a seed and optional sizes. Returns its metrics, if it has any, or raises ``Violation``."""
+
+MEMBER_EXPERIMENTS: dict[str, Experiment] = {
+    experiment.__name__: experiment
+    for experiment in (
+        experiments.loss,
+        experiments.crash,
+        experiments.freeze,
+        experiments.partition,
+        experiments.hearsay,
+        experiments.rejoin,
+        experiments.join,
+        experiments.zones,
+        bounds.flap,
+        bounds.one_way,
+        bounds.churn,
+        bounds.traffic,
+        bounds.busy,
+        bounds.mass_join,
+    )
+}
+DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
+    "one_server": reference_model.run,
+    "two_sides": partition_cases.run,
+    "late_news": late_updates.run,
+    "comebacks": stale_rejoin.run,
+    "ranges": ranges.run,
+}
+BOOTSTRAP_EXPERIMENTS: dict[str, Experiment] = {
+    "new_site": partial(bootstrap.run, bootstrap.new_site),
+    "restart": partial(bootstrap.run, bootstrap.restart),
+}
+_ALL_EXPERIMENTS = MEMBER_EXPERIMENTS | DATATYPE_EXPERIMENTS | BOOTSTRAP_EXPERIMENTS
+
+
+@dataclass(frozen=True, slots=True)
+class ExperimentOutcome:
+    """The result of one seed. ``violation`` is None if all invariants held."""
+
+    seed: int
+    metrics: Metrics
+    violation: Violation | None
+
+
+def run_experiment(name: str, seed: int, **sizes: int) -> ExperimentOutcome:
+    """Run one seed of an experiment. ``sizes`` overrides its parameters, such as ``nodes``."""
+    try:
+        return ExperimentOutcome(seed, _ALL_EXPERIMENTS[name](seed, **sizes) or {}, None)
+    except Violation as violation:
+        return ExperimentOutcome(seed, {}, violation)
+    except AssertionError as error:
+        return ExperimentOutcome(seed, {}, Violation("Invariants", str(error)))
