@@ -1,6 +1,6 @@
 """The README's commands work when they are pasted, and the cluster of docs/RUNNING.md works line by line.
 
-``tests/faults/hosts/test_first_screen.py`` goes on with the three machines, and
+``tests/faults/hosts/test_readme_commands.py`` goes on with the three machines, and
 ``tests/docker/test_readme.py`` with Docker.
 """
 

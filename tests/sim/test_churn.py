@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.runtime.telemetry.log import Level, level_of
-from kvgossip.sim.churn import KEPT_KEYS, NODE_COUNT, Churn, key_of
+from tests.sim.churn import KEPT_KEYS, NODE_COUNT, Churn, key_of
 
 
 @pytest.mark.long

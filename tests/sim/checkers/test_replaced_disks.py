@@ -2,8 +2,8 @@
 
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
 from kvgossip.sim.world.history import WriteOutcome
+from tests.sim.checkers.test_checkers import expect_violation
 from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv
-from tests.sim.test_checkers import expect_violation
 
 A1, A2 = dot(1, 1), dot(1, 2)
 
