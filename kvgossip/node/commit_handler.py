@@ -97,7 +97,7 @@ class CommitHandler:
                 META_WRITER: self._group_commit.writer.record(),
             }
             is_persisted = all(self._group_commit.find_meta(name) == data for name, data in records.items())
-            assert is_persisted, "after a restart this node would take itself for another one"
+            assert is_persisted, "the node's identity is not persisted"
 
     def _report_lags(self, pending: PendingBatch, now: Now) -> None:
         """Report the replication lag of each entry that came from a peer."""

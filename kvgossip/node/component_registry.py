@@ -122,4 +122,4 @@ class ComponentRegistry:
         for component, next_deadline_ms in self._deadline_hooks:
             if component in self._deadlines_ms:
                 is_current = self._deadlines_ms[component] == next_deadline_ms()
-                assert is_current, f"{component} was given something to do, and nobody has asked when"
+                assert is_current, f"the cached deadline of {component} is stale"

@@ -24,4 +24,4 @@ class LastBackup:
             self._group_commit.stage_meta(META_LAST_BACKUP, self.taken_ms.to_bytes(8, "big"))
 
     def check_invariants(self) -> None:
-        assert self.taken_ms is None or self.taken_ms >= 0, "the time of the last backup cannot be written"
+        assert self.taken_ms is None or self.taken_ms >= 0, "the time of the last backup is negative"

@@ -389,7 +389,7 @@ class Replica(ReplicaQueries):
     def check_invariants(self) -> None:
         self._registry.check_invariants()
         self._commit_handler.check_invariants()
-        assert not self._outbox.messages, "a message waits for the next input"
+        assert not self._outbox.messages, "the outbox was not flushed"
 
     # -- private
 

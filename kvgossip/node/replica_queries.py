@@ -275,9 +275,7 @@ class ReplicaQueries:
 
     @property
     def may_be_copy(self) -> bool:
-        """True if the data directory was last used elsewhere, and lists members that a clone could
-        disturb.
-        """
+        """True if the data directory was last used elsewhere and lists members, so it may be a clone."""
         return self._group_commit.writer.has_moved and bool(self._peers.membership.table.peers)
 
     # -- status and metrics

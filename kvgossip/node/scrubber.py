@@ -108,9 +108,9 @@ class Scrubber:
 
     def check_invariants(self) -> None:
         is_active = self._next_hash is not None or self._next_key is not None
-        assert is_active, "a recount is over, and the next one does not begin"
+        assert is_active, "the next scrub was not started"
         assert self._next_key is not None or self._partial_counts == EntryCounts(), (
-            "a count goes on from the last one"
+            "the partial counts were not reset"
         )
 
     def _step_tree(self) -> list[LeafMismatch | CorruptRowError]:

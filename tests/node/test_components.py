@@ -121,7 +121,7 @@ def test_stale_cached_deadline_violates_an_invariant() -> None:
     registry.next_deadline_ms()
     registry.check_invariants()
     component.deadline_ms = 3
-    with pytest.raises(AssertionError, match="was given something to do"):
+    with pytest.raises(AssertionError, match="cached deadline of .* is stale"):
         registry.check_invariants()
 
 

@@ -67,37 +67,45 @@ def only_peer(c: Components) -> ReplicaId:
 
 VIOLATIONS: dict[str, Callable[[Components], object]] = {
     # -- write path
-    "goes by a wrong count": lambda c: set_fields(c.group_commit._open_batch, bytes_count=1),
+    "count of staged bytes is wrong": lambda c: set_fields(c.group_commit._open_batch, bytes_count=1),
     "digests of another seed": lambda c: set_fields(c.group_commit, digest_seed=5),
-    "under the kept id exactly if": lambda c: set_fields(c.group_commit.writer, is_verified=False),
-    "somebody else writes under the kept id": lambda c: set_fields(
+    "persistent ID must be in use exactly if it is verified": lambda c: set_fields(
+        c.group_commit.writer, is_verified=False
+    ),
+    "conflict on the persistent writer ID was missed": lambda c: set_fields(
         c.group_commit.writer, is_verified=False, persistent_id=R9, persistent_counter=1
     ),
     "whose outcome is unknown": lambda c: (
         c.admission.close("why"),
         set_fields(c.group_commit, _in_flight=c.group_commit._open_batch),
     ),
-    "would take itself for another one": lambda c: c.store._meta.pop("replica"),  # type: ignore[attr-defined]
+    "node's identity is not persisted": lambda c: c.store._meta.pop("replica"),  # type: ignore[attr-defined]
     # -- garbage collection
-    "not seen all of": lambda c: set_fields(c.horizon_state, effective=GcHorizon(3, UNSEEN)),
-    "behind an earlier frontier": lambda c: set_fields(
+    "node clock does not cover the effective GC horizon": lambda c: set_fields(
+        c.horizon_state, effective=GcHorizon(3, UNSEEN)
+    ),
+    "latest GC horizon is older than the effective one": lambda c: set_fields(
         c.horizon_state, effective=GcHorizon(3), latest=GcHorizon(2)
     ),
-    "only a node that is behind": lambda c: set_fields(c.horizon_state, _has_dropped_stale_rows=True),
-    "that a restart does not know": lambda c: set_fields(
+    "stale rows are dropped by a node that is not behind": lambda c: set_fields(
+        c.horizon_state, _has_dropped_stale_rows=True
+    ),
+    "effective GC horizon is not persisted": lambda c: set_fields(
         c.horizon_state, effective=GcHorizon(3), latest=GcHorizon(3)
     ),
-    "has left its part of the dues": lambda c: c.tombstone_collector._scans.append(_IndexScan(2, 1)),
-    "looks for values and tombstones": lambda c: c.tombstone_collector._scans.append(
+    "GC index scan has passed the end of its range": lambda c: c.tombstone_collector._scans.append(
+        _IndexScan(2, 1)
+    ),
+    "GC index scan covers both values and tombstones": lambda c: c.tombstone_collector._scans.append(
         _IndexScan(1, TOMBSTONE_BIT)
     ),
-    "wait for a node that removes nothing": lambda c: set_fields(
+    "anti-entropy is paused without a running GC scan": lambda c: set_fields(
         c.tombstone_collector, _pauses_exchanges=True
     ),
-    "would not be forgotten in time": lambda c: c.store._gc_deadlines.clear(),  # type: ignore[attr-defined]
-    "would be taken for news": lambda c: set_fields(c.group_commit, committed_clock=NodeClock()),
-    "what a round has found": lambda c: c.gc_coordinator._peers_ahead.append(UNKNOWN_PEER),
-    "the frontier has gone back": lambda c: set_fields(c.gc_coordinator, _horizon_number=99),
+    "has the wrong GC deadline": lambda c: c.store._gc_deadlines.clear(),  # type: ignore[attr-defined]
+    "is not covered by the node clock": lambda c: set_fields(c.group_commit, committed_clock=NodeClock()),
+    "result of a GC round was not handled": lambda c: c.gc_coordinator._peers_ahead.append(UNKNOWN_PEER),
+    "GC horizon has moved backward": lambda c: set_fields(c.gc_coordinator, _horizon_number=99),
     "takes part in a later one": lambda c: set_fields(
         c.gc_coordinator.agreement, _latest_round=(8, UNKNOWN_PEER)
     ),
@@ -116,70 +124,78 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         c.gc_coordinator.agreement, _round=None, _latest_round=(8, UNKNOWN_PEER), _draft=NodeClock()
     ),
     # -- replication
-    "with whom this node doubts": lambda c: c.stale_filter._peers_to_sync.append(UNKNOWN_PEER),
-    "a job waits for nothing": lambda c: set_fields(c.merger, _fetching=fetching_jobs()),
+    "anti-entropy with a stale sender was not requested": lambda c: c.stale_filter._peers_to_sync.append(
+        UNKNOWN_PEER
+    ),
+    "waiting job has no pending transfer": lambda c: set_fields(c.merger, _fetching=fetching_jobs()),
     "that is not being fetched": lambda c: set_fields(c.merger, _fetching=fetching_jobs((kv("c"), 1))),
     "chunks of another version": lambda c: set_fields(c.chunk_server, _cached_version=(kv("a"), 1)),
     "is wanted, and does not begin": lambda c: set_fields(
         c.exchanges.scheduler, current=None, _requested={UNKNOWN_PEER: False}
     ),
-    "the next one does not begin": lambda c: set_fields(c.scrubber, _next_hash=None, _next_key=None),
-    "goes on from the last one": lambda c: set_fields(
+    "next scrub was not started": lambda c: set_fields(c.scrubber, _next_hash=None, _next_key=None),
+    "partial counts were not reset": lambda c: set_fields(
         c.scrubber, _next_key=None, _partial_counts=EntryCounts(1)
     ),
     # -- members
-    "another start than its own": lambda c: set_fields(
+    "member record has an outdated identity": lambda c: set_fields(
         c.local_member, identity=replace(c.local_member.identity, replica=R9)
     ),
-    "would never be forgotten": lambda c: c.peers.membership.table.declare(only_peer(c), MemberState.DOWN),
-    "for a word that has come": lambda c: set_fields(c.peers, _buffered={OTHER: []}),
-    "a stranger was taken in": lambda c: set_fields(
+    "absent member has no departure time": lambda c: c.peers.membership.table.declare(
+        only_peer(c), MemberState.DOWN
+    ),
+    "messages are still buffered after the handshake": lambda c: set_fields(c.peers, _buffered={OTHER: []}),
+    "foreign node was admitted": lambda c: set_fields(
         c.peers.cluster_check.foreign_nodes, _nodes={OTHER: None}
     ),
-    "and that one has data": lambda c: set_fields(c.peers.cluster_check, _pending_has_data=True),
-    "looks for another one": lambda c: (
+    "data flag is set without a pending identity": lambda c: set_fields(
+        c.peers.cluster_check, _pending_has_data=True
+    ),
+    "node has joined a cluster with data but is not settled": lambda c: (
         set_fields(c.peers.cluster_check, has_joined_cluster_with_data=True),
         set_fields(c.peers.cluster_check.seed_discovery, _record=DiscoveryRecord.NEW),
     ),
-    "has found its cluster looks for it": lambda c: set_fields(
+    "settled node still tracks seed responses": lambda c: set_fields(
         c.peers.cluster_check.seed_discovery, _record=DiscoveryRecord.SETTLED, _responded={UNKNOWN_PEER}
     ),
-    "whether this node is whole": lambda c: set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
-    "a complete copy is in reach": lambda c: (
+    "bootstrap phase is not announced": lambda c: set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
+    "partial data is served although a source is reachable": lambda c: (
         set_fields(c.bootstrap, phase=BootstrapPhase.COPYING, _has_timed_out=True, _has_source=True),
         c.bootstrap.announce(),
     ),
-    "by others, not by itself": lambda c: set_fields(
+    "node has confirmed its own writer ID": lambda c: set_fields(
         c.writer_id_check, _confirmations={c.local_member.identity.replica: 1}
     ),
     "nobody has agreed on a time": lambda c: set_fields(c.clock.offsets, correction_ms=5),
     # -- clients
-    "when its time is up": lambda c: set_fields(c.write_acks, _wake_ms=None),
-    "to hear of a write that is here": lambda c: c.write_acks._waiting.update(
+    "no timer is set for a query deadline": lambda c: set_fields(c.write_acks, _wake_ms=None),
+    "durable write was not acknowledged": lambda c: c.write_acks._waiting.update(
         {(UNKNOWN_PEER, 1): (WriteAsk(1, c.group_commit.committed_clock.dots(99)[0], 1), 1 << 40)}
     ),
-    "waits for copies that are there": lambda c: set_fields(
+    "query has reached its goal but is not finished": lambda c: set_fields(
         next(iter(c.write_acks._queries.values())), required=0
     ),
-    "waits for no answer": lambda c: set_fields(
+    "query has all responses but is not finished": lambda c: set_fields(
         next(iter(c.write_acks._queries.values())), required=None, pending={}
     ),
-    "last backup cannot be written": lambda c: set_fields(c.last_backup, taken_ms=-1),
-    "tells others that it stays": lambda c: set_fields(
+    "time of the last backup is negative": lambda c: set_fields(c.last_backup, taken_ms=-1),
+    "leaving node reports that it is staying": lambda c: set_fields(
         c.graceful_leave, _leave=_LeaveState(Ticket(1), NodeClock(), 0, 1, 1, set())
     ),
-    "waits for a check that is over": lambda c: set_fields(c.convergence_checks, tickets={1: Ticket(1)}),
+    "tickets do not match the running checks": lambda c: set_fields(
+        c.convergence_checks, tickets={1: Ticket(1)}
+    ),
     "the changes are not in order": lambda c: set_fields(c.watches._recent, _count=0),
-    "the marks are not in order": lambda c: c.watches._recent._checkpoints.extend(
+    "checkpoints are not in order": lambda c: c.watches._recent._checkpoints.extend(
         [(0, UNSEEN), (1, NodeClock())]
     ),
-    "that there is something to show": lambda c: set_fields(only_watch(c), _is_idle=True),
-    "keys that it does not follow": lambda c: set_fields(
+    "watch with pending changes was not woken": lambda c: set_fields(only_watch(c), _is_idle=True),
+    "watch has queued keys outside its target": lambda c: set_fields(
         only_watch(c), _pending={kv("b"): ChangeReason.CHANGED}
     ),
-    "a watch is not told of changes": lambda c: c.watches._by_key.clear(),
-    "by prefixes of other lengths": lambda c: c.watches._prefix_lengths.update([5]),
-    "nobody wakes a watch": lambda c: set_fields(only_watch(c), _resume_token=object()),
+    "watch is missing from the index": lambda c: c.watches._by_key.clear(),
+    "prefix lengths do not match the watches": lambda c: c.watches._prefix_lengths.update([5]),
+    "waiting watch is not tracked": lambda c: set_fields(only_watch(c), _resume_token=object()),
 }
 
 
@@ -196,5 +212,5 @@ def test_invariant_violation_is_detected(message: str) -> None:
 def test_unsent_outbox_message_is_detected() -> None:
     node = busy_node()
     node.replica._outbox.send(UNKNOWN_PEER, object())  # type: ignore[arg-type]
-    with pytest.raises(AssertionError, match="waits for the next input"):
+    with pytest.raises(AssertionError, match="outbox was not flushed"):
         node.replica.check_invariants()

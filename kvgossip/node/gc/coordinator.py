@@ -201,8 +201,8 @@ class GcCoordinator:
 
     def check_invariants(self) -> None:
         self.agreement.check_invariants()
-        assert not self.has_work, "nobody reacts to what a round has found"
-        assert self._horizon_number <= self._horizon_state.number, "the frontier has gone back"
+        assert not self.has_work, "the result of a GC round was not handled"
+        assert self._horizon_number <= self._horizon_state.number, "the GC horizon has moved backward"
 
     # -- details
 

@@ -134,9 +134,11 @@ class GcHorizonState:
     def check_invariants(self) -> None:
         effective, latest = self.effective, self.latest
         has_seen = self._group_commit.committed_clock.includes(effective.seen)
-        assert has_seen, "a frontier is in effect that this node has not seen all of"
-        assert latest.id >= effective.id, "a node cannot be behind an earlier frontier"
-        assert self.is_behind or not self._has_dropped_stale_rows, "only a node that is behind is judged"
+        assert has_seen, "the node clock does not cover the effective GC horizon"
+        assert latest.id >= effective.id, "the latest GC horizon is older than the effective one"
+        assert self.is_behind or not self._has_dropped_stale_rows, (
+            "stale rows are dropped by a node that is not behind"
+        )
 
     def _stage_stale_rows_flag(self) -> None:
         self._group_commit.stage_meta(

@@ -263,14 +263,14 @@ class TombstoneCollector:
 
     def check_invariants(self) -> None:
         for scan in self._scans:
-            assert scan.first <= scan.last, "a walk has left its part of the dues"
+            assert scan.first <= scan.last, "a GC index scan has passed the end of its range"
             is_mixed = (scan.first < TOMBSTONE_BIT) != (scan.last < TOMBSTONE_BIT)
-            assert not is_mixed, "one walk looks for values and tombstones"
+            assert not is_mixed, "a GC index scan covers both values and tombstones"
         record = self._group_commit.find_meta(META_GC_HORIZON)
         is_written = self._was_discarded or record == self._horizon_state.effective.encode()
-        assert is_written, "tombstones go by a frontier that a restart does not know"
+        assert is_written, "the effective GC horizon is not persisted"
         has_scan = bool(self._scans or self._collection_sweeps) or self.has_new_horizon
-        assert has_scan or not self._pauses_exchanges, "exchanges wait for a node that removes nothing"
+        assert has_scan or not self._pauses_exchanges, "anti-entropy is paused without a running GC scan"
         if self._gc_index.is_durably_complete:
             self._check_rows()
 
@@ -283,9 +283,9 @@ class TombstoneCollector:
         for (key, data), summary in zip(rows, summaries, strict=True):
             entry = decode_entry(key, data)
             assert summary is not None
-            assert summary.gc_deadline == gc_deadline_of(entry), f"{key!r} would not be forgotten in time"
+            assert summary.gc_deadline == gc_deadline_of(entry), f"{key!r} has the wrong GC deadline"
             is_covered = self._group_commit.committed_clock.covers_all(entry.known_dots())
-            assert is_covered, f"{key!r} would be taken for news once it is forgotten"
+            assert is_covered, f"{key!r} is not covered by the node clock"
 
     # -- details
 

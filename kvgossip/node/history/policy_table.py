@@ -66,7 +66,7 @@ class PolicyTable:
 
     def check_invariants(self) -> None:
         assert self._group_commit.has_history or not self.policies.by_prefix, (
-            "an older release could open these"
+            "policies exist without the history marker"
         )
 
     def _encode_change(self, change: SetPolicy, now: Now) -> bytes | None:

@@ -282,7 +282,7 @@ class Bootstrap:
                 self._has_incomplete_peer, self._complete_since_ms[address] = True, None
                 if DATA_INCOMPLETE in peer.member.troubles and address not in self._bootstrapping_peers:
                     self._bootstrapping_peers.add(address)
-                    # this peer may have been the only blocker
+                    # Retry the empty sources, which may have been insufficient only because of this peer.
                     for source in sorted(self._synced_while_empty):
                         self._scheduler.request(source, now_ms)
                 continue
@@ -344,7 +344,7 @@ class Bootstrap:
         if self.is_incomplete and now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
             self._confirm_peers(now_ms)
         if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._phase_started_ms + DISCOVERY_MS:
-            # via gossip
+            # Rows that arrived by gossip show that the cluster has data, even if no Hello said so.
             if self._replica_by_address and self._store.tree.root.row_count and not self._has_own_data:
                 self._peers_with_data.update(peer.member.peer for peer in self._table.live())
                 self._start_copying("another node", now_ms)
@@ -394,11 +394,11 @@ class Bootstrap:
 
     def check_invariants(self) -> None:
         is_announced = {*self._table.local_member.troubles} & _BOOTSTRAP_PROBLEMS == {*self.health_problems}
-        assert is_announced, "others do not know whether this node is whole"
+        assert is_announced, "the bootstrap phase is not announced"
         serves_partial_data = (
             self.phase is BootstrapPhase.COPYING and self._has_timed_out and self._has_source
         )
-        assert not serves_partial_data, "a node serves a part of the data, and a complete copy is in reach"
+        assert not serves_partial_data, "partial data is served although a source is reachable"
 
     # -- details
 
@@ -416,9 +416,8 @@ class Bootstrap:
         """Start to copy the data of the cluster that this node has just joined."""
         self._handled_join, self._hellos_requested_ms = joined, now_ms
         self._synced_while_empty.clear()
-        self._complete_since_ms = {
-            peer.member.peer: None for peer in self._table.live()
-        }  # earlier rounds are void
+        # Exchanges from before the join do not count.
+        self._complete_since_ms = {peer.member.peer: None for peer in self._table.live()}
         if self.phase is not BootstrapPhase.RESTORED:
             was_serving = not self.is_bootstrapping and (self.is_incomplete or self.incomplete_reason is None)
             self._introducer = replace(joined, keeps_serving=joined.keeps_serving and was_serving)

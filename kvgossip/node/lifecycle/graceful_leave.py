@@ -182,7 +182,7 @@ class GracefulLeave:
         return None if self._leave is None else min(self._leave.retry_at_ms, self._leave.deadline_ms)
 
     def check_invariants(self) -> None:
-        assert self._leave is None or not self._is_staying, "a node that leaves tells others that it stays"
+        assert self._leave is None or not self._is_staying, "a leaving node reports that it is staying"
 
     # -- the responding peers
 

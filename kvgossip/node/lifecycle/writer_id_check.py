@@ -100,7 +100,7 @@ class WriterIdCheck:
 
     def check_invariants(self) -> None:
         assert self._table.local_member.replica not in self._confirmations, (
-            "a start is proven by others, not by itself"
+            "the node has confirmed its own writer ID"
         )
 
     def _try_to_verify(self, now: Now) -> list[TrackedMember]:

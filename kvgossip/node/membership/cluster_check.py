@@ -122,7 +122,7 @@ class ClusterCheck:
         )
         is_definite |= hello.receiver_start == self._newcomer
         is_incomplete = DATA_INCOMPLETE in self._table.local_member.troubles
-        # peers must not join the old ID
+        # While switching clusters, announce no data, so that no peer settles on the old identity.
         is_switching = self._pending_identity is not None and not self.seed_discovery.is_settled
         return replace(
             hello,
@@ -238,10 +238,10 @@ class ClusterCheck:
         self.seed_discovery.check_invariants()
         self.foreign_nodes.check_invariants()
         assert self._pending_identity is not None or not self._pending_has_data, (
-            "no cluster is joined, and that one has data"
+            "the data flag is set without a pending identity"
         )
         is_consistent = self.seed_discovery.is_settled or not self.has_joined_cluster_with_data
-        assert is_consistent, "a node that has joined a cluster with data looks for another one"
+        assert is_consistent, "the node has joined a cluster with data but is not settled"
 
     # -- admission rules
 

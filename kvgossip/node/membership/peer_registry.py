@@ -325,17 +325,17 @@ class PeerRegistry:
             local.replica,
             local.generation,
         )
-        assert is_current, "a node announces another start than its own"
+        assert is_current, "the member record has an outdated identity"
         for replica, peer in table.peers.items():
             is_tracked = peer.claim.is_present or replica in self._gone_since_ms
-            assert is_tracked, "a member that is gone would never be forgotten"
+            assert is_tracked, "an absent member has no departure time"
         for address, buffered in self._buffered.items():
             assert len(buffered) <= BUFFERED_MESSAGES_MAX
             assert not self.address_book.is_handshake_complete(address), (
-                "messages wait for a word that has come"
+                "messages are still buffered after the handshake"
             )
         for address in self.cluster_check.foreign_nodes.addresses:
-            assert self.address_book.replica_at(address) is None, "a stranger was taken in"
+            assert self.address_book.replica_at(address) is None, "a foreign node was admitted"
 
     # -- queries
 

@@ -133,7 +133,7 @@ class SeedDiscovery:
         self._group_commit.stage_meta(META_DISCOVERY, self._record.value)
 
     def check_invariants(self) -> None:
-        assert not (self.is_settled and self._responded), "a node that has found its cluster looks for it"
+        assert not (self.is_settled and self._responded), "a settled node still tracks seed responses"
         assert len(self._advertised_by_dialed) <= ADVERTISED_MAX
 
     def _has_silent_seeds(self) -> bool:

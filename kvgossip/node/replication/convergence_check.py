@@ -81,7 +81,7 @@ class ConvergenceChecks:
 
     def check_invariants(self) -> None:
         is_active = self._checks.next_deadline_ms() is not None
-        assert is_active == bool(self.tickets), "an operator waits for a check that is over"
+        assert is_active == bool(self.tickets), "the tickets do not match the running checks"
 
     def _local_root(self) -> MemberRoot:
         me, root = self._membership.table.local_member, self._store.tree.root

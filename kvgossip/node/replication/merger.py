@@ -99,7 +99,7 @@ class Merger:
     def check_invariants(self) -> None:
         self._chunk_fetcher.check_invariants()
         for job in self._fetching:
-            assert job.fetching, "a job waits for nothing"
+            assert job.fetching, "a waiting job has no pending transfer"
             is_fetched = all(self._chunk_fetcher.is_active(key, digest) for key, digest in job.fetching)
             assert is_fetched, "a job waits for an entry that is not being fetched"
 

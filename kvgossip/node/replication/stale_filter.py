@@ -109,7 +109,7 @@ class StaleFilter:
         return taken
 
     def check_invariants(self) -> None:
-        assert not self._peers_to_sync, "nobody exchanges with whom this node doubts"
+        assert not self._peers_to_sync, "anti-entropy with a stale sender was not requested"
 
     def _without_resurrected(
         self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: Entry

@@ -226,13 +226,15 @@ class WriteAckTracker:
         deadlines_ms = [min(query.retry_at_ms, query.deadline_ms) for query in self._queries.values()]
         deadlines_ms += [deadline_ms for _, deadline_ms in self._waiting.values()]
         is_scheduled = not deadlines_ms or (self._wake_ms is not None and self._wake_ms <= min(deadlines_ms))
-        assert is_scheduled, "nobody looks at a question when its time is up"
+        assert is_scheduled, "no timer is set for a query deadline"
         assert len(self._waiting) <= WAITING_MAX
         has_responded = not any(self._has_writes(request) for request, _ in self._waiting.values())
-        assert has_responded, "a node waits to hear of a write that is here"
+        assert has_responded, "a durable write was not acknowledged"
         for query in self._queries.values():
-            assert not query.is_reached, "a client waits for copies that are there"
-            assert query.pending or query.required is not None, "a client waits for no answer"
+            assert not query.is_reached, "a query has reached its goal but is not finished"
+            assert query.pending or query.required is not None, (
+                "a query has all responses but is not finished"
+            )
 
     # -- details
 

@@ -302,10 +302,10 @@ class Watch:
     def check_invariants(self) -> None:
         has_more = bool(self._delivering or self._pending or self._is_scanning or self._is_token_due)
         is_awake = self.is_behind or not (self._is_idle and has_more)
-        assert is_awake, "a client is not told that there is something to show"
-        assert len(self._pending) <= PENDING_KEYS_MAX + 1, "too much waits for one client"
+        assert is_awake, "a watch with pending changes was not woken"
+        assert len(self._pending) <= PENDING_KEYS_MAX + 1, "the queue of a watch exceeds its limit"
         is_in_target = all(self.target.matches(key) for key in (*self._delivering, *self._pending))
-        assert is_in_target, "a client would be shown keys that it does not follow"
+        assert is_in_target, "a watch has queued keys outside its target"
 
     # -- details
 

@@ -74,7 +74,7 @@ class RecentChanges:
         assert len(self._checkpoints) <= CHECKPOINTS_MAX
         clocks = [clock for _, clock in self._checkpoints]
         assert all(later.includes(earlier) for earlier, later in pairwise(clocks)), (
-            "the marks are not in order"
+            "the checkpoints are not in order"
         )
 
     def since(self, clock: NodeClock) -> list[Key] | None:

@@ -211,10 +211,10 @@ class WatchRegistry:
             target = watch.target
             index = self._by_key if target.is_key else self._by_prefix
             is_found = all(watch in index.get(prefix, ()) for prefix in target.prefixes)
-            assert is_found, "a watch is not told of changes"
+            assert is_found, "a watch is missing from the index"
             lengths.update(() if target.is_key else map(len, target.prefixes))
-            assert watch in self._behind or not watch.is_behind, "nobody wakes a watch that waits"
-        assert self._prefix_lengths == lengths, "a watch is looked for by prefixes of other lengths"
+            assert watch in self._behind or not watch.is_behind, "a waiting watch is not tracked"
+        assert self._prefix_lengths == lengths, "the prefix lengths do not match the watches"
 
     # -- details
 

@@ -105,7 +105,7 @@ def stage_increment(
 
 def stage_touch(group_commit: GroupCommit, touch: Touch, now: Now) -> Written | NoChange | Rejected:
     """Change the expiry time of a ``kv`` key. Raises ``CorruptRowError``."""
-    assert kind_of(touch.key) is Kind.KV, "no other key is renewed by itself"
+    assert kind_of(touch.key) is Kind.KV, "only a kv key has a TTL of its own"
     state = KeyState(group_commit, touch.key, now)
     if state.entry is None or state.value is None:
         return NoChange()

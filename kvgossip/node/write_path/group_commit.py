@@ -531,12 +531,12 @@ class GroupCommit:
         assert writer.counter == self.clock.max_counter(writer.id)
         if not writer.is_verified:
             is_sole_writer = self.clock.max_counter(writer.persistent_id) == writer.persistent_counter
-            assert is_sole_writer, "somebody else writes under the kept id, and this node does not mind"
+            assert is_sole_writer, "a conflict on the persistent writer ID was missed"
         assert self.digest_seed == self._store.digest_seed, "digests of another seed are staged"
         for pending in (self._in_flight, self._open_batch):
             if pending is not None:
                 size = sum(len(row.data or b"") for row in pending.rows.values())
-                assert pending.bytes_count == size, "the limit of staged bytes goes by a wrong count"
+                assert pending.bytes_count == size, "the count of staged bytes is wrong"
 
     # -- private
 

@@ -33,7 +33,7 @@ class KeyState:
         self.cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(now.wall_ms)
         self.data = group_commit.find(key, prefetched)
         entry = None if self.data is None else decode_entry(key, self.data)
-        assert not isinstance(entry, CollectionExpiry), "the row of a whole is no element"
+        assert not isinstance(entry, CollectionExpiry), "an expiry row is not an element"
         self.entry: Register | CounterEntry | None = entry
         self.value = visible_value(entry, now.wall_ms, cutoff=self.cutoff)
         """The value that a read would return now."""

@@ -113,9 +113,7 @@ class DotIssuer:
 
     def check_invariants(self) -> None:
         is_persistent = self.id == self.persistent_id
-        assert self.is_verified == is_persistent, (
-            "a start writes under the kept id exactly if that is proven its own"
-        )
+        assert self.is_verified == is_persistent, "the persistent ID must be in use exactly if it is verified"
 
     def rollback(self, clock: NodeClock) -> None:
         """Reuse the dots above ``clock``, whose writes were discarded before any other node saw them."""
