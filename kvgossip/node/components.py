@@ -316,51 +316,23 @@ class Components:
 
     def _build_registry(self) -> ComponentRegistry:
         """Register the hooks of each component, in the order in which the components react."""
-        group_commit, admission, horizon_state, clock = (
-            self.group_commit,
-            self.admission,
-            self.horizon_state,
-            self.clock,
-        )
-        peers, peer_events, writer_id_check = self.peers, self.peer_events, self.writer_id_check
-        membership, seed_discovery, foreign_nodes = (
-            peers.membership,
-            peers.cluster_check.seed_discovery,
-            peers.cluster_check.foreign_nodes,
-        )
-        disseminator, merger, chunk_server, exchanges = (
-            self.disseminator,
-            self.merger,
-            self.chunk_server,
-            self.exchanges,
-        )
-        tombstone_collector, gc_coordinator, watches = (
-            self.tombstone_collector,
-            self.gc_coordinator,
-            self.watches,
-        )
-        aggregation, scrubber, write_acks, convergence_checks = (
-            self.aggregation,
-            self.scrubber,
-            self.write_acks,
-            self.convergence_checks,
-        )
-        scheduler, bootstrap, graceful_leave = exchanges.scheduler, self.bootstrap, self.graceful_leave
-        last_backup, policy_table, history_cleaner = self.last_backup, self.policy_table, self.history_cleaner
-        stale_filter = self.stale_filter
+        membership, scheduler = self.peers.membership, self.exchanges.scheduler
+        seed_discovery = self.peers.cluster_check.seed_discovery
+        foreign_nodes = self.peers.cluster_check.foreign_nodes
+        collector = self.tombstone_collector
         return ComponentRegistry(
             (
-                ComponentHooks(group_commit, stage=group_commit.stage_writer),
-                ComponentHooks(admission, handle_committed=lambda _: admission.handle_committed()),
-                ComponentHooks(horizon_state, stage=horizon_state.stage),
-                ComponentHooks(clock, stage=clock.stage),
+                ComponentHooks(self.group_commit, stage=self.group_commit.stage_writer),
+                ComponentHooks(self.admission, handle_committed=lambda _: self.admission.handle_committed()),
+                ComponentHooks(self.horizon_state, stage=self.horizon_state.stage),
+                ComponentHooks(self.clock, stage=self.clock.stage),
                 ComponentHooks(
-                    peers,
+                    self.peers,
                     membership.next_deadline_ms,
-                    peers.handle_timer,
-                    has_work=lambda: peer_events.has_work,
-                    react=peer_events.react,
-                    stage=peers.stage,
+                    self.peers.handle_timer,
+                    has_work=lambda: self.peer_events.has_work,
+                    react=self.peer_events.react,
+                    stage=self.peers.stage,
                 ),
                 ComponentHooks(
                     foreign_nodes,
@@ -368,70 +340,76 @@ class Components:
                     _with_monotonic_ms(foreign_nodes.handle_timer),
                 ),
                 ComponentHooks(
-                    disseminator,
-                    disseminator.next_deadline_ms,
-                    _with_monotonic_ms(disseminator.handle_timer),
-                    has_work=lambda: disseminator.has_dropped_updates,
-                    react=lambda now: disseminator.repair_dropped(scheduler, now.monotonic_ms),
+                    self.disseminator,
+                    self.disseminator.next_deadline_ms,
+                    _with_monotonic_ms(self.disseminator.handle_timer),
+                    has_work=lambda: self.disseminator.has_dropped_updates,
+                    react=lambda now: self.disseminator.repair_dropped(scheduler, now.monotonic_ms),
                 ),
-                ComponentHooks(exchanges, exchanges.next_deadline_ms, exchanges.handle_timer),
+                ComponentHooks(self.exchanges, self.exchanges.next_deadline_ms, self.exchanges.handle_timer),
                 ComponentHooks(
-                    chunk_server, chunk_server.next_deadline_ms, _with_monotonic_ms(chunk_server.handle_timer)
-                ),
-                ComponentHooks(
-                    aggregation, aggregation.next_deadline_ms, _with_monotonic_ms(aggregation.handle_timer)
-                ),
-                ComponentHooks(
-                    writer_id_check, writer_id_check.next_deadline_ms, writer_id_check.handle_timer
+                    self.chunk_server,
+                    self.chunk_server.next_deadline_ms,
+                    _with_monotonic_ms(self.chunk_server.handle_timer),
                 ),
                 ComponentHooks(
-                    tombstone_collector,
-                    tombstone_collector.next_deadline_ms,
-                    tombstone_collector.handle_timer,
-                    has_work=lambda: tombstone_collector.has_new_horizon or tombstone_collector.has_late_rows,
-                    react=tombstone_collector.react,
-                    handle_committed=tombstone_collector.handle_committed,
-                    stage=tombstone_collector.stage,
+                    self.aggregation,
+                    self.aggregation.next_deadline_ms,
+                    _with_monotonic_ms(self.aggregation.handle_timer),
                 ),
                 ComponentHooks(
-                    watches,
-                    watches.next_deadline_ms,
-                    watches.handle_timer,
-                    handle_committed=watches.handle_committed,
+                    self.writer_id_check,
+                    self.writer_id_check.next_deadline_ms,
+                    self.writer_id_check.handle_timer,
                 ),
                 ComponentHooks(
-                    gc_coordinator,
-                    gc_coordinator.next_deadline_ms,
-                    lambda now: gc_coordinator.handle_timer(clock.corrected(now)),
-                    has_work=lambda: gc_coordinator.has_work,
-                    react=gc_coordinator.react,
-                    handle_committed=lambda _: gc_coordinator.handle_committed(),
-                ),
-                ComponentHooks(policy_table, handle_committed=policy_table.handle_committed),
-                ComponentHooks(
-                    history_cleaner,
-                    history_cleaner.next_deadline_ms,
-                    lambda now: history_cleaner.handle_timer(clock.corrected(now)),
-                    has_work=lambda: history_cleaner.has_work,
-                    react=history_cleaner.react,
-                    handle_committed=history_cleaner.handle_committed,
-                ),
-                ComponentHooks(scrubber, scrubber.next_deadline_ms, scrubber.handle_timer),
-                ComponentHooks(
-                    merger,
-                    merger.next_deadline_ms,
-                    lambda now: merger.handle_timer(clock.corrected(now)),
+                    collector,
+                    collector.next_deadline_ms,
+                    collector.handle_timer,
+                    has_work=lambda: collector.has_new_horizon or collector.has_late_rows,
+                    react=collector.react,
+                    handle_committed=collector.handle_committed,
+                    stage=collector.stage,
                 ),
                 ComponentHooks(
-                    stale_filter,
-                    has_work=lambda: stale_filter.has_peers_to_sync,
+                    self.watches,
+                    self.watches.next_deadline_ms,
+                    self.watches.handle_timer,
+                    handle_committed=self.watches.handle_committed,
+                ),
+                ComponentHooks(
+                    self.gc_coordinator,
+                    self.gc_coordinator.next_deadline_ms,
+                    lambda now: self.gc_coordinator.handle_timer(self.clock.corrected(now)),
+                    has_work=lambda: self.gc_coordinator.has_work,
+                    react=self.gc_coordinator.react,
+                    handle_committed=lambda _: self.gc_coordinator.handle_committed(),
+                ),
+                ComponentHooks(self.policy_table, handle_committed=self.policy_table.handle_committed),
+                ComponentHooks(
+                    self.history_cleaner,
+                    self.history_cleaner.next_deadline_ms,
+                    lambda now: self.history_cleaner.handle_timer(self.clock.corrected(now)),
+                    has_work=lambda: self.history_cleaner.has_work,
+                    react=self.history_cleaner.react,
+                    handle_committed=self.history_cleaner.handle_committed,
+                ),
+                ComponentHooks(self.scrubber, self.scrubber.next_deadline_ms, self.scrubber.handle_timer),
+                ComponentHooks(
+                    self.merger,
+                    self.merger.next_deadline_ms,
+                    lambda now: self.merger.handle_timer(self.clock.corrected(now)),
+                ),
+                ComponentHooks(
+                    self.stale_filter,
+                    has_work=lambda: self.stale_filter.has_peers_to_sync,
                     react=self._sync_with_stale_senders,
                 ),
                 ComponentHooks(
-                    write_acks,
-                    write_acks.next_deadline_ms,
-                    _with_monotonic_ms(write_acks.handle_timer),
-                    handle_committed=lambda _: write_acks.handle_committed(),
+                    self.write_acks,
+                    self.write_acks.next_deadline_ms,
+                    _with_monotonic_ms(self.write_acks.handle_timer),
+                    handle_committed=lambda _: self.write_acks.handle_committed(),
                 ),
                 ComponentHooks(
                     scheduler,
@@ -439,24 +417,24 @@ class Components:
                     react=_with_monotonic_ms(scheduler.handle_progress),
                 ),
                 ComponentHooks(
-                    bootstrap,
-                    bootstrap.next_deadline_ms,
-                    react=_with_monotonic_ms(bootstrap.advance),
-                    stage=bootstrap.stage_records,
+                    self.bootstrap,
+                    self.bootstrap.next_deadline_ms,
+                    react=_with_monotonic_ms(self.bootstrap.advance),
+                    stage=self.bootstrap.stage_records,
                 ),
-                ComponentHooks(last_backup, stage=last_backup.stage),
+                ComponentHooks(self.last_backup, stage=self.last_backup.stage),
                 ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
                 ComponentHooks(
-                    convergence_checks,
-                    convergence_checks.next_deadline_ms,
-                    has_work=lambda: bool(convergence_checks.tickets),
-                    react=_with_monotonic_ms(convergence_checks.finish_due),
+                    self.convergence_checks,
+                    self.convergence_checks.next_deadline_ms,
+                    has_work=lambda: bool(self.convergence_checks.tickets),
+                    react=_with_monotonic_ms(self.convergence_checks.finish_due),
                 ),
                 ComponentHooks(
-                    graceful_leave,
-                    graceful_leave.next_deadline_ms,
-                    has_work=lambda: graceful_leave.is_active,
-                    react=_with_monotonic_ms(graceful_leave.advance),
+                    self.graceful_leave,
+                    self.graceful_leave.next_deadline_ms,
+                    has_work=lambda: self.graceful_leave.is_active,
+                    react=_with_monotonic_ms(self.graceful_leave.advance),
                 ),
             )
         )

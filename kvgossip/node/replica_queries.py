@@ -283,10 +283,8 @@ class ReplicaQueries:
     @property
     def troubles(self) -> tuple[str, ...]:
         """This node's health problems: those last announced, plus the current state of its disk."""
-        announced, disk_problem = (
-            self._peers.membership.table.local_member.troubles,
-            self._admission.health_problem,
-        )
+        announced = self._peers.membership.table.local_member.troubles
+        disk_problem = self._admission.health_problem
         return announced if disk_problem is None else tuple(sorted({*announced, disk_problem}))
 
     def retirement(self) -> GcStatus:

@@ -167,11 +167,9 @@ class Scrubber:
         if rows:
             self._next_key = Key(rows[-1].key + b"\0")
         else:
-            self._next_key, self.entry_counts, self._partial_counts = (
-                None,
-                self._partial_counts,
-                EntryCounts(),
-            )
+            self._next_key = None
+            self.entry_counts = self._partial_counts
+            self._partial_counts = EntryCounts()
         return []
 
 

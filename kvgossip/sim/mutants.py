@@ -527,7 +527,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "member-not-told-of-a-write-that-has-come",
         "node/components.py",
-        "                    handle_committed=lambda _: write_acks.handle_committed(),\n",
+        "                    handle_committed=lambda _: self.write_acks.handle_committed(),\n",
         "",
         "Invariants",
     ),

@@ -146,10 +146,8 @@ class ManualReplica:
     def meet(self, other: "ManualReplica") -> None:
         """Complete the Hello handshake in both directions."""
         for receiver, sender in ((self, other), (other, self)):
-            receiver_id, cluster = (
-                receiver.replica._local_member.replica_info(),
-                receiver.replica._peers.cluster_check.identity,
-            )
+            receiver_id = receiver.replica._local_member.replica_info()
+            cluster = receiver.replica._peers.cluster_check.identity
             sender_id = sender.replica._local_member.replica_info()
             receiver.receive(
                 sender,

@@ -115,10 +115,8 @@ def write(node: ManualReplica, numbers: Iterable[int], body: bytes = b"x" * 100)
 
 
 def converged(count: int, tuning: Tuning, *, wall_ms: int = WALL_MS, samples: bool = True) -> Pair:
-    n1, n2 = (
-        ManualReplica("n1", tuning=tuning),
-        ManualReplica("n2", seeds=["n1"], tuning=tuning, wall_ms=wall_ms),
-    )
+    n1 = ManualReplica("n1", tuning=tuning)
+    n2 = ManualReplica("n2", seeds=["n1"], tuning=tuning, wall_ms=wall_ms)
     pair = Pair(n1, n2, samples=samples)
     write(n1, range(count))
     pair.run(6_000)

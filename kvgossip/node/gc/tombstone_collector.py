@@ -323,10 +323,8 @@ class TombstoneCollector:
 
     def _check_for_missed_sweep(self, now: Now) -> None:
         """Request anti-entropy if a sweep seems overdue. A wrong local clock costs one extra exchange."""
-        wall_ms, interval_ms = (
-            self._cluster_time.estimate(now) - MISSED_SWEEP_CHECK_MS,
-            2 * self._expiry_grace_ms,
-        )
+        wall_ms = self._cluster_time.estimate(now) - MISSED_SWEEP_CHECK_MS
+        interval_ms = 2 * self._expiry_grace_ms
         self._next_check_ms = now.monotonic_ms + interval_ms - wall_ms % interval_ms
         until_ms = self._sweep_cutoff_ms(wall_ms)
         if until_ms > max(self._expired_ms, 0) and self._store.scan_gc_deadlines(1, until_ms, rows_max=1):
@@ -356,10 +354,8 @@ class TombstoneCollector:
         """Replace the expired values of a row by tombstones, and remove the row if it is collectable."""
         group_commit, entry = self._group_commit, decode_entry(key, data)
         if isinstance(entry, CollectionExpiry):  # remove its elements first
-            cutoff, first = (
-                entry.expiry.cutoff(self._horizon_state.effective.expired_ms),
-                element_bounds(key)[0],
-            )
+            cutoff = entry.expiry.cutoff(self._horizon_state.effective.expired_ms)
+            first = element_bounds(key)[0]
             self._collection_sweeps.append(_CollectionSweep(key, cutoff, first))
             return
         swept = entry.after_expiry(self._expired_ms)

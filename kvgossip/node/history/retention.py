@@ -232,10 +232,8 @@ class HistoryCleaner:
         retention = decode_record(newest.key, newest.value.body).retention
         if self._group_commit.committed_clock.covers(retention.policy_dot):
             policy = self._table.policies.find(cursor.key)
-            cursor.is_history_disabled, retention = (
-                policy is None,
-                retention if policy is None else policy.retention,
-            )
+            cursor.is_history_disabled = policy is None
+            retention = retention if policy is None else policy.retention
         cursor.versions_max = max(retention.versions_max, 1)
 
     def _trim(self, cursor: _KeyCursor, prefetched: PrefetchedRows, current: Entry | None, now: Now) -> bool:

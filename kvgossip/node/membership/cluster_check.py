@@ -166,10 +166,8 @@ class ClusterCheck:
 
         The sender's claim that both belong together is ignored if it addresses an earlier start of this node.
         """
-        remote, local = (
-            ClusterIdentity(hello.cluster, hello.digest_seed),
-            self._pending_identity or self.identity,
-        )
+        remote = ClusterIdentity(hello.cluster, hello.digest_seed)
+        local = self._pending_identity or self.identity
         is_introducer = self.introducer is not None and hello.sender.replica == self.introducer[1]
         follows_introducer = remote.id != local.id and is_introducer and not self._table.peers
         if remote.id != local.id and not follows_introducer:

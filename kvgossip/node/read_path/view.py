@@ -114,10 +114,8 @@ def view_of(
     if isinstance(entry, CounterEntry) or entry.siblings[1:]:  # expiry cannot alter a lone value's version
         version = entry.version(version, wall_ms)
     if key[0] > _MV and is_element(key):
-        value, last_dot = (
-            visible_element(entry, wall_ms, expiry=collection_expiry),
-            max(entry.value_dots(), default=None),
-        )
+        value = visible_element(entry, wall_ms, expiry=collection_expiry)
+        last_dot = max(entry.value_dots(), default=None)
         return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry))
     if isinstance(entry, CounterEntry):
         dot, stamp = entry.last_write

@@ -436,14 +436,10 @@ class Watch:
         return changes
 
     def _step_scan(self, wall_ms: int) -> list[KeyUpdate]:
-        end, start_token = (
-            self.target.upper_bound(self.target.prefixes[self._scanned_prefixes]),
-            self._start_token,
-        )
-        was_delivered, boundary = (
-            self._was_delivered(self._cursor),
-            None if start_token is None else start_token.after,
-        )
+        end = self.target.upper_bound(self.target.prefixes[self._scanned_prefixes])
+        start_token = self._start_token
+        was_delivered = self._was_delivered(self._cursor)
+        boundary = None if start_token is None else start_token.after
         if was_delivered and boundary is not None and boundary < end:
             end = boundary  # never mix delivered and undelivered keys in one step
         rows = self._source.rows.scan(

@@ -108,10 +108,8 @@ class WatchRegistry:
     ) -> Watch:
         """Create a ``Watch`` with these arguments. ``on_update`` must not raise or call the replica."""
         if not self._watches:
-            self._source.expired_ms, self._next_poll_ms = (
-                self._clock.wall_ms(now),
-                now.monotonic_ms + EXPIRY_POLL_MS,
-            )
+            self._source.expired_ms = self._clock.wall_ms(now)
+            self._next_poll_ms = now.monotonic_ms + EXPIRY_POLL_MS
             self._poll_position = self._source.expired_ms, None
         watch = Watch(self._source, target, on_update, token=token, reset_reason=reset_reason, now=now)
         self._watches[watch] = None

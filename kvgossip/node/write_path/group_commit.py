@@ -282,11 +282,9 @@ class GroupCommit:
         previous = pending.rows.get(key)
         old_digest, old_gc_deadline = old_fields(replaced)
         if previous is not None:
-            old_digest, old_gc_deadline, old_size = (
-                previous.old_digest,
-                previous.old_gc_deadline,
-                previous.old_size,
-            )
+            old_digest = previous.old_digest
+            old_gc_deadline = previous.old_gc_deadline
+            old_size = previous.old_size
             should_gossip = should_gossip or previous.should_gossip
             keeps_data = False
             is_renewal = is_renewal and previous.is_renewal

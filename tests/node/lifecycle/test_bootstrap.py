@@ -217,10 +217,8 @@ def test_first_node_stays_ready_when_others_join() -> None:
     n1 = ManualReplica("n1", seeds=("n2", "n3"))
     run([n1], 1_500)
     n1.write(kv("own"), b"1")
-    n2, n3 = (
-        ManualReplica("n2", seeds=("n1", "n3"), start=2),
-        ManualReplica("n3", seeds=("n1", "n2"), start=3),
-    )
+    n2 = ManualReplica("n2", seeds=("n1", "n3"), start=2)
+    n3 = ManualReplica("n3", seeds=("n1", "n2"), start=3)
     for _ in range(3_000):
         run([n1, n2, n3], 1)
         assert is_ready(n1)
@@ -229,10 +227,8 @@ def test_first_node_stays_ready_when_others_join() -> None:
 
 
 def test_nodes_that_wrote_before_meeting_merge_and_the_older_stays_ready() -> None:
-    n1, n2 = (
-        ManualReplica("n1", seeds=("n2",)),
-        ManualReplica("n2", seeds=("n1",), start=2, wall_ms=WALL_MS + 5),
-    )
+    n1 = ManualReplica("n1", seeds=("n2",))
+    n2 = ManualReplica("n2", seeds=("n1",), start=2, wall_ms=WALL_MS + 5)
     for node in (n1, n2):
         run([node], 1_500)
         node.write(kv(node.address), b"1")
@@ -534,10 +530,8 @@ def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> N
 def test_empty_cluster_bootstraps_after_joining_one_with_data() -> None:
     """Two new nodes start in a partition. A third has only learned that the cluster has data."""
     n1 = node_with_data()
-    n2, n3 = (
-        ManualReplica("n2", seeds=("n1", "n3"), start=3),
-        ManualReplica("n3", seeds=("n1", "n2"), start=4),
-    )
+    n2 = ManualReplica("n2", seeds=("n1", "n3"), start=3)
+    n3 = ManualReplica("n3", seeds=("n1", "n2"), start=4)
     run([n2, n3], 3_000)
     assert is_complete(n2)
     assert is_complete(n3)

@@ -49,10 +49,8 @@ def test_foreign_node_at_a_known_address_is_not_mistaken_for_the_member() -> Non
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
     assert n1.replica._peers.address_book.is_handshake_complete(n2.address)
-    foreign, local_id = (
-        ManualReplica("n2", start=22, wall_ms=WALL_MS + 60_000),
-        n1.replica._local_member.replica_info(),
-    )
+    foreign = ManualReplica("n2", start=22, wall_ms=WALL_MS + 60_000)
+    local_id = n1.replica._local_member.replica_info()
     foreign_id = foreign.replica._local_member.replica_info()
     n1.receive(foreign, messages.Hello(foreign_id, None, False, local_id.start_number, bytes(range(16)), 7))
     assert n1.replica._peers.address_book.replica_at(n2.address) is None

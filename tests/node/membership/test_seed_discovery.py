@@ -195,10 +195,8 @@ def test_empty_nodes_adopt_the_identity_of_a_restored_node() -> None:
 def test_no_node_settles_in_the_cluster_that_a_new_node_is_leaving() -> None:
     """The new node has found a cluster with data, but a pending commit delays the switch."""
     (cluster_a,) = cluster("a1", start=1)
-    new, late = (
-        ManualReplica("m", seeds=("a1",), start=20),
-        ManualReplica("n", seeds=("m",), start=21, wall_ms=LATER_MS),
-    )
+    new = ManualReplica("m", seeds=("a1",), start=20)
+    late = ManualReplica("n", seeds=("m",), start=21, wall_ms=LATER_MS)
     new.put(kv("m"), b"1")
     for caller, other in ((new, cluster_a), (late, new)):
         caller.replica.handle_connected(other.address, caller.now)
