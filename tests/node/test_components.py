@@ -121,7 +121,7 @@ def test_stale_cached_deadline_violates_an_invariant() -> None:
     registry.next_deadline_ms()
     registry.check_invariants()
     component.deadline_ms = 3
-    with pytest.raises(AssertionError, match="cached deadline of .* is stale"):
+    with pytest.raises(AssertionError, match=r"cached deadline of .* is stale"):
         registry.check_invariants()
 
 
@@ -152,5 +152,5 @@ def test_write_keeps_the_cached_deadlines_of_idle_components() -> None:
     node.put(kv("b"), b"2")
     assert len(cached) == count
     node.commit()
-    assert len(cached) == count - 1, "its news is to be spread"
+    assert len(cached) == count - 1, "only the disseminator has new work"
     node.replica.check_invariants()

@@ -66,7 +66,7 @@ def test_corrupt_rumor_row_is_logged_and_timers_keep_running() -> None:
     assert 1 <= len(logged_corruptions(node)) <= 3, (
         "by the rumor once, and by each exchange that meets the row"
     )
-    assert peer.bodies(kv("good")) == [b"2"], "the others of its batch went on"
+    assert peer.bodies(kv("good")) == [b"2"], "the rest of its batch was replicated"
     assert node.replica.status().hot_rumor_count == 0
     before = node.replica.status().counters["exchanges_completed"]
     store.corrupt_keys.clear()  # repaired

@@ -33,7 +33,7 @@ def test_clock_ten_years_ahead_of_three_peers_is_corrected_and_logged() -> None:
     assert any(event.name == "clock-wrong" for event in skewed.events)
     assert all(other.replica.status().clock_correction_ms == 0 for other in others)
     after = skewed.write(kv("b"), b"now")
-    assert stamp_ms(after.stamp) < WALL_MS + 60_000, "the mark from the future was given up"
+    assert stamp_ms(after.stamp) < WALL_MS + 60_000, "the HLC from the future was reset"
     assert skewed.replica.status().counters["stamps_given_up"] == 1
     # A node that has seen the write from the future can still supersede it.
     assert others[0].bodies(kv("a")) == [b"from the future"]
@@ -41,7 +41,7 @@ def test_clock_ten_years_ahead_of_three_peers_is_corrected_and_logged() -> None:
     assert superseding.stamp > before.stamp
     run([skewed, *others], 500)
     assert skewed.bodies(kv("a")) == [b"of today"]
-    assert stamp_ms(others[1].write(kv("c"), b"1").stamp) < WALL_MS + 60_000, "nobody was pulled along"
+    assert stamp_ms(others[1].write(kv("c"), b"1").stamp) < WALL_MS + 60_000, "no peer's HLC moved ahead"
 
 
 def test_two_nodes_do_not_correct_each_other() -> None:
@@ -123,7 +123,7 @@ def read_value(node: ManualReplica, key: Key) -> bytes | None:
 
 def try_create(node: ManualReplica, key: Key) -> bool:
     """Return True if a PUT with ``If-None-Match: *`` succeeds."""
-    ticket = node.put(key, b"created anew", condition=Condition(if_none_match=("*",)))
+    ticket = node.put(key, b"recreated", condition=Condition(if_none_match=("*",)))
     node.commit()
     return isinstance(node.results[ticket], Written)
 

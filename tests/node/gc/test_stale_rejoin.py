@@ -149,7 +149,7 @@ def test_recreated_counter_does_not_inherit_the_ttl_of_a_collected_one() -> None
     assert remote.merge(revoke_outdated_expiry(recreated, remote, gc_horizon)).live(90_000) == recreated.live(
         90_000
     )
-    assert revoke_outdated_expiry(recreated, remote, GcHorizon(2)) is remote, "an end that is news counts"
+    assert revoke_outdated_expiry(recreated, remote, GcHorizon(2)) is remote, "an unseen expiry applies"
 
 
 @pytest.mark.long
@@ -174,4 +174,6 @@ def test_busy_writers_evict_their_own_reset_points_first(monkeypatch: pytest.Mon
     assert sizes == [40 * counter_resets.RESETS_PER_BUCKET] * 2
     reloaded = counter_resets.CounterResets(group_commit)
     assert reloaded.apply(KEY, counter(isolated, 9, 1_001, 0, 0), None).shards[0].net_total == 1
-    assert reloaded.apply(KEY, counter(isolated, 9, 3, 8, 0), None).shards[0].net_total == 3, "a later life"
+    assert reloaded.apply(KEY, counter(isolated, 9, 3, 8, 0), None).shards[0].net_total == 3, (
+        "a recreated counter"
+    )

@@ -400,7 +400,7 @@ def test_rows_from_release_0_1_0_are_collected() -> None:
     write_with_ttl(old, kv("expires"), 500)
     old.write(kv("stays"), b"1")
     new = fast_gc_node(store=as_release_0_1_0(old.store), start=2)
-    assert new.replica.retirement().tombstone_count == 0, "no row has a due yet"
+    assert new.replica.retirement().tombstone_count == 0, "no row is in the GC index yet"
     run([new], 8_000)
     assert is_collected(new, kv("deleted"))
     assert is_collected(new, kv("expires"))

@@ -96,14 +96,14 @@ def test_restored_node_keeps_waiting_while_peers_reject_it() -> None:
         run([alone], 5_000)
         assert alone.replica.is_catching_up
     run([alone], 30_000)
-    assert not alone.replica.is_catching_up, "nobody is there any more"
+    assert not alone.replica.is_catching_up, "the peers are gone"
 
 
 def test_backup_without_members_waits_for_its_seeds() -> None:
     n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
     run([n1, n2], 3_000)
     store = restore_backup(n1.store, lists_members=False)
-    assert not ManualReplica("n3", store=store.copy(), start=3).replica.is_catching_up, "there is nobody"
+    assert not ManualReplica("n3", store=store.copy(), start=3).replica.is_catching_up, "it has no peers"
     n3 = ManualReplica("n3", store=store, seeds=("n1",), start=3)
     run([n3], 30_000)
     assert n3.replica.is_catching_up
@@ -175,7 +175,7 @@ def test_empty_nodes_started_together_are_ready_and_complete_at_once() -> None:
     assert run_until(lambda: all(map(is_ready, nodes)), nodes, 1_500) > 0
     assert all(map(is_complete, nodes))
     run_until(lambda: all(node.store.get_meta(META_BOOTSTRAP) is None for node in nodes), nodes, 3_000)
-    assert not any(map(events, nodes)), "nobody needs to know"
+    assert not any(map(events, nodes)), "nothing is logged"
 
 
 @pytest.mark.sampled(1)

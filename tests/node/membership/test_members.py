@@ -73,7 +73,7 @@ def test_nothing_is_piggybacked_on_membership_messages() -> None:
         return False
 
     run(nodes, 3_000, drops=observe)
-    assert carriers, "some did ride"
+    assert carriers, "no update was piggybacked"
     assert not [message for message in carriers if isinstance(message, MEMBERSHIP_MESSAGES)]
     for node in nodes[1:]:
         assert table_of(node).find(table_of(nodes[0]).local_member.replica) == table_of(nodes[0]).local_member
@@ -121,7 +121,7 @@ def test_restarted_node_loads_its_members_and_their_states() -> None:
     assert set(states(restarted)) == {"n1", "n2", "n3"}
     assert states(restarted)["n3"] == "down"
     assert table_of(restarted).local_member.generation == table_of(n1).local_member.generation + 1
-    assert list(table_of(restarted).live()) == [], "nobody is live before it is heard"
+    assert list(table_of(restarted).live()) == [], "no member is live before its first message"
     assert table_of(restarted).peers[table_of(n3).local_member.replica].claim == (
         table_of(n1).peers[table_of(n3).local_member.replica].claim
     )
@@ -201,7 +201,7 @@ def test_operator_can_forget_a_member_that_is_down() -> None:
     assert states(n1) == {"n1": "alive", "n2": "alive"}
     assert states(n2) == {"n1": "alive", "n2": "alive"}
     restarted = n1.crash_and_restart(start=9)
-    assert set(states(restarted)) == {"n1", "n2"}, "the disk knows"
+    assert set(states(restarted)) == {"n1", "n2"}, "the change is persisted"
 
 
 def advance_days(nodes: list[ManualReplica], days: int) -> None:

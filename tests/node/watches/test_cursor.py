@@ -92,7 +92,7 @@ def test_watch_can_skip_the_current_state():
     assert client.read() == ["c"]
     node.replica.end_watch(client.watch)
     run([node], 2_000)
-    assert WatchClient(node, token=client.token).read() == ["b"], "nobody tells it what has expired"
+    assert WatchClient(node, token=client.token).read() == ["b"], "the expiry was not delivered"
 
 
 def test_a_slow_client_gets_the_last_state_of_each_key():
@@ -316,7 +316,7 @@ def test_overflowed_watch_is_woken_when_the_node_has_caught_up(monkeypatch):
     horizon_state.handle_stale_row()
     for number in range(20):
         node.write(kv(f"{number:02}"), b"1")
-    assert client.read() == [], "others have removed a part of what this node holds"
+    assert client.read() == [], "the node is still dropping stale rows"
     node.replica.check_invariants()
     wake_count = client.wake_count
     node.replica._group_commit.stage_clock(unseen)
@@ -379,7 +379,7 @@ def test_recent_changes_are_kept_up_to_the_limit():
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(20))
 def test_recent_changes_list_each_key_once_and_in_order(monkeypatch: pytest.MonkeyPatch, seed: int):
-    for name, limit in (("KEYS_MAX", 12), ("MARK_EVERY", 2), ("MARKS_MAX", 8)):
+    for name, limit in (("KEYS_MAX", 12), ("CHECKPOINT_INTERVAL", 2), ("CHECKPOINTS_MAX", 8)):
         monkeypatch.setattr(f"kvgossip.node.watches.recent_changes.{name}", limit)
     rng, recent, clock = Random(seed), RecentChanges(NodeClock()), NodeClock()
     keys = [kv(f"{number}") for number in range(rng.choice((6, 14, 60)))]
@@ -395,7 +395,7 @@ def test_recent_changes_list_each_key_once_and_in_order(monkeypatch: pytest.Monk
                 since[key] = since.pop(key, None)
             found = recent.since(position)
             if found is None:
-                assert len(since) >= 12 - 3, "only the commit of the last mark may be too early"
+                assert len(since) >= 12 - 3, "only the last checkpoint's commit may be too old"
             else:
                 assert len(set(found)) == len(found)
                 assert found[len(found) - len(since) :] == list(since)
@@ -430,7 +430,7 @@ def test_resuming_mid_batch_on_another_node_never_goes_back_in_time():
     client.take(client.watch.take(n1.now))
     assert not client.is_caught_up
     resumed = WatchClient(n2, token=client.token)
-    assert resumed.watch.take(n2.now) is None, "it lacks what was shown"
+    assert resumed.watch.take(n2.now) is None, "the node is missing delivered writes"
     run([n1, n2], 15_000)
     resumed.state = client.state
     resumed.read()

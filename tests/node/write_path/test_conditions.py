@@ -24,7 +24,7 @@ def test_precondition_sees_staged_rows_and_its_result_waits_for_their_commit() -
     node = ManualReplica()
     first = node.put(kv("a"), b"1")
     second = put_if(node, kv("a"), b"2", CREATE_ONLY)
-    assert node.results == {}, "the refusal was decided on a row that is not durable"
+    assert node.results == {}, "the rejection depends on a row that is not durable"
     node.commit()
     assert isinstance(node.results[first], Written)
     assert is_rejected(node, second)

@@ -130,11 +130,9 @@ def test_an_element_is_added_and_removed():
 
 def test_set_has_one_ttl_and_loses_it_with_its_last_member():
     node = ManualReplica()
-    assert isinstance(apply(node, Touch(SET, 5)), NoChange), "an empty set has no end"
+    assert isinstance(apply(node, Touch(SET, 5)), NoChange), "an empty set has no TTL"
     apply(node, Write(ADA, Value(b"")))
-    assert isinstance(apply(node, DropCollection(SET)), NoChange), (
-        "it has no end, so it goes element by element"
-    )
+    assert isinstance(apply(node, DropCollection(SET)), NoChange), "a set without a TTL cannot be dropped"
     apply(node, Touch(SET, node.now.wall_ms + 1_000))
     apply(node, Write(BOB, Value(b"")))
     apply(node, Write(ADA, None))
@@ -156,7 +154,7 @@ def test_set_keeps_its_ttl_if_the_scan_budget_runs_out(monkeypatch):
     apply(node, Touch(SET, node.now.wall_ms + 1_000))
     for member in members[:4]:
         apply(node, Write(member, None))
-    assert node.replica.get(SET).expiry.at_ms, "the end went with an element, and others are there"
+    assert node.replica.get(SET).expiry.at_ms, "the TTL was cleared although elements remain"
     assert isinstance(apply(node, Touch(SET, node.now.wall_ms + 2_000)), Written)
 
 
@@ -299,7 +297,7 @@ def test_emptying_a_set_with_a_ttl_takes_linear_time(monkeypatch, step):
     )
     apply_all(node, [Write(members[number * step % 500], None) for number in range(500)])
     assert len(checks) < 6 * 500
-    assert not node.replica.get(SET).expiry.at_ms, "the last member takes the end along"
+    assert not node.replica.get(SET).expiry.at_ms, "removing the last member clears the TTL"
 
 
 def test_touches_of_an_emptied_set_share_one_scan_budget(monkeypatch):

@@ -75,7 +75,7 @@ def run_trace(seed: int) -> list[object]:
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
     ("owner", "name"),
-    [(GroupCommit, "stage_value"), (register_writes, "_stage_plain")],
+    [(GroupCommit, "stage_value"), (register_writes, "_stage_simple_write")],
     ids=["merge", "write"],
 )
 def test_fast_path_gives_the_same_rows_clock_and_responses(
@@ -90,6 +90,6 @@ def test_fast_path_gives_the_same_rows_clock_and_responses(
 
     monkeypatch.setattr(owner, name, spy)
     fast_trace = run_trace(seed)
-    assert any(result is not None for result in results), "the short way was never taken"
+    assert any(result is not None for result in results), "the fast path was never taken"
     monkeypatch.setattr(owner, name, lambda *_: None)
     assert run_trace(seed) == fast_trace

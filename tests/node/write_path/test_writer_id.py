@@ -153,7 +153,7 @@ def test_late_response_may_include_writes_made_after_verification() -> None:
     restarted.receive(n1, messages.WriterAnswer(StartNumber(2), since.writer, since.counter, 0))
     assert restarted.write(kv("c"), b"3").dot.writer == before.writer
     restarted.receive(n1, messages.WriterAnswer(StartNumber(2), since.writer, since.counter + 9, 0))
-    assert restarted.write(kv("d"), b"4").dot.writer != before.writer, "somebody else writes too"
+    assert restarted.write(kv("d"), b"4").dot.writer != before.writer, "another node uses the ID"
 
 
 def test_single_node_reuses_its_id_at_once_unless_it_has_unreached_seeds() -> None:
