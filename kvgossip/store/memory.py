@@ -247,7 +247,7 @@ class MemoryStore:
         if self._leaves:
             persisted = MerkleTree.load(self.digest_seed, self._read_digests, self._leaves)
             assert persisted is not None, "the records of the tree do not fit together"
-            assert persisted.root == self._tree.root, "the tree at rest differs from the one in use"
+            assert persisted.root == self._tree.root, "the persisted tree differs from the live one"
         assert len(self._rows) == len(self._digests) == self._tree.root.row_count
         assert self._gc_index == {(gc_deadline, key) for key, gc_deadline in self._gc_deadlines.items()}
         assert self.tombstone_count == sum(
@@ -255,7 +255,7 @@ class MemoryStore:
         )
         for key, gc_deadline in self._gc_deadlines.items():
             assert gc_deadline == gc_deadline_of(decode_entry(key, self._rows[key])), (
-                f"{key!r} is due at another time"
+                f"{key!r} has the wrong GC deadline"
             )
         for (hash_, key), digest in self._digests.items():
             assert hash_ == key_hash(self.digest_seed, key)

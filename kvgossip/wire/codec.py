@@ -62,7 +62,7 @@ _new = tuple.__new__
 
 
 def _reject_container(*parts: object) -> None:
-    raise EncodingError("a container where none is due")
+    raise EncodingError("unexpected container")
 
 
 _SCALARS_ONLY: dict[str, Any] = {"max_array_len": 0, "max_map_len": 0, "max_ext_len": 0}

@@ -103,7 +103,7 @@ class CounterEntry:
 
     def delete_before(self, cutoff: Stamp) -> "CounterEntry":
         """Delete the writes to this map field that precede ``cutoff``. Return ``self`` if there are none."""
-        assert not isinstance(self.register, LwwRegister), "a key is in no set or map"
+        assert not isinstance(self.register, LwwRegister), "a kv key belongs to no collection"
         register = None if self.register is None else self.register.delete_before(cutoff)
         shards = reset_shards(self.shards, before=cutoff)
         is_same = register is self.register and shards is self.shards
@@ -131,9 +131,9 @@ class CounterEntry:
         return f"{stored_version}-{expired_count}" if expired_count else stored_version
 
     def check_invariants(self) -> None:
-        assert self.shards or self.expiry is not None, "an entry without a tally or an end is plain"
+        assert self.shards or self.expiry is not None, "this must be stored as a bare register"
         writers = [shard.writer for shard in self.shards]
-        assert writers == sorted(set(writers)), "a tally is not in order"
+        assert writers == sorted(set(writers)), "the shards are not sorted by writer"
         assert all(shard.reset <= shard.last for shard in self.shards)
 
     def _expiry_dots(self) -> tuple[Dot, ...]:

@@ -92,9 +92,7 @@ def touch_entry(
     """
     counter = _counter_or_empty(entry)
     register, shards, expiry = counter.register, counter.shards, counter.expiry
-    assert register is None or isinstance(register, LwwRegister), (
-        "an element is renewed with its whole set or map"
-    )
+    assert register is None or isinstance(register, LwwRegister), "an element cannot be touched"
     value = None if register is None else register.live(write.wall_ms)
     if register is not None and value is not None:
         register = register.with_touch(write.dot, write.stamp, expires_ms)

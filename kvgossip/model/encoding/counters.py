@@ -49,10 +49,10 @@ def decode_counter(data: bytes, decode_register: Callable[[bytes], Register]) ->
     (count,) = _U32.unpack_from(data, start)
     start += 4
     stop = start + count * _SHARD.size
-    require(stop <= len(data), "the tally is longer than the entry")
+    require(stop <= len(data), "the shards are longer than the entry")
     shards = tuple(_checked_shard(*fields) for fields in _SHARD.iter_unpack(data[start:stop]))
-    require(bool(shards) or expiry is not None, "a plain entry is encoded as a counted one")
-    require(is_ascending([shard.writer for shard in shards]), "the tally is not in order of writer")
+    require(bool(shards) or expiry is not None, "a bare register is encoded as a counter")
+    require(is_ascending([shard.writer for shard in shards]), "the shards are not sorted by writer")
     return CounterEntry(decode_register(data[stop:]) if stop < len(data) else None, shards, expiry)
 
 
@@ -62,8 +62,8 @@ def encode_collection_expiry(row: CollectionExpiry) -> bytes:
 
 def decode_collection_expiry(data: bytes) -> CollectionExpiry:
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
-    require_format(data[0], COLLECTION_EXPIRY_FORMAT, "end")
-    require(len(data) == 1 + _EXPIRY.size, "bytes follow the end")
+    require_format(data[0], COLLECTION_EXPIRY_FORMAT, "expiry")
+    require(len(data) == 1 + _EXPIRY.size, "bytes follow the expiry")
     return CollectionExpiry(_decode_expiry(data, 1))
 
 
@@ -73,7 +73,7 @@ def _encode_expiry(expiry: Expiry) -> bytes:
 
 def _decode_expiry(data: bytes, start: int) -> Expiry:
     stamp, writer, counter, at_ms, before = _EXPIRY.unpack_from(data, start)
-    require(at_ms <= STAMP_MS_MAX, "the end is beyond the year 3000")
+    require(at_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
     return Expiry(checked_dot(writer, counter), checked_stamp(stamp), at_ms, checked_stamp(before))
 
 
@@ -81,5 +81,5 @@ def _checked_shard(
     writer: int, last: int, total: int, stamp: int, reset: int, reset_total: int
 ) -> CounterShard:
     checked_dot(writer, last)
-    require(reset <= last, "a part is reset beyond its last add")
+    require(reset <= last, "a shard is reset beyond its last increment")
     return CounterShard(ReplicaId(writer), last, total, checked_stamp(stamp), reset, reset_total)

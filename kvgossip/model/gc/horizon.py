@@ -86,11 +86,11 @@ class GcHorizon:
                 _EXPIRY_TIMES.unpack_from(data, _HEADER.size) if has_expiry_times else (0, 0)
             )
         except struct.error:
-            raise EncodingError("the frontier ends early") from None
+            raise EncodingError("the GC horizon is truncated") from None
         if format_ not in (HORIZON_FORMAT, HORIZON_WITH_EXPIRY_FORMAT) or not number or until > STAMP_MAX:
-            raise EncodingError("not a frontier that this version knows")
+            raise EncodingError("not a GC horizon that this version knows")
         if has_expiry_times and not (expired_ms and cleared_ms <= expired_ms <= STAMP_MS_MAX):
-            raise EncodingError("the ends of the frontier are out of order, or beyond the year 3000")
+            raise EncodingError("the GC horizon's expiry times are out of order or beyond the year 3000")
         clock = decode_clock(data[_HEADER.size + has_expiry_times * _EXPIRY_TIMES.size :])
         return GcHorizon(number, clock, Stamp(until), expired_ms, cleared_ms)
 

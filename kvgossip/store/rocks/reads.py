@@ -281,7 +281,7 @@ def scan_gc_deadlines(
         Family.META,
         _upper_bound(gc_index_key(last)),
         collect,
-        lambda: f"due at {results[-1][0] if results else start!r} or later",
+        lambda: f"with the GC deadline {results[-1][0] if results else start!r} or later",
     )
     return results
 

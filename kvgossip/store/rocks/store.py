@@ -360,12 +360,10 @@ class RocksStore:
                 (summary,) = reads.get_summaries(self._view(), [position])
                 digest = entry_digest(self.digest_seed, key, data)
                 assert summary is not None, f"{key!r} is misplaced"
-                assert summary[:2] == (digest, peek_stamp(key, data)), (
-                    f"{key!r} has the mark of another version"
-                )
+                assert summary[:2] == (digest, peek_stamp(key, data)), f"{key!r} has a stale summary"
                 if summary.gc_deadline:
                     assert summary.gc_deadline == gc_deadline_of(decode_entry(key, data)), (
-                        f"{key!r} is due at another time"
+                        f"{key!r} has the wrong GC deadline"
                     )
                     assert (
                         reads.get(self._view(), Family.META, gc_index_key(summary.gc_deadline, key))
