@@ -119,15 +119,13 @@ def _overwrite_counter(
 
 def _inherit_expiry(old: Expiry | None, value_expiry: Expiry | None, wall_ms: int) -> Expiry | None:
     """Return the counter's expiry, adopting ``value_expiry`` if it was written later than ``old``."""
-    if value_expiry is None or (
-        not value_expiry.at_ms
-        if old is None
-        else (value_expiry.stamp, value_expiry.dot) <= (old.stamp, old.dot)
-    ):
+    if value_expiry is None:
         return old
-    return merge_expiries(
-        old, value_expiry._replace(before=STAMP_ZERO if old is None else old.cutoff(wall_ms))
-    )
+    if old is None:
+        return value_expiry._replace(before=STAMP_ZERO) if value_expiry.at_ms else None
+    if (value_expiry.stamp, value_expiry.dot) <= (old.stamp, old.dot):
+        return old
+    return merge_expiries(old, value_expiry._replace(before=old.cutoff(wall_ms)))
 
 
 def _expiry_of_value(register: Register | None, write: WriteEvent) -> Expiry | None:

@@ -201,9 +201,8 @@ def element_tombstone(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, 
     version_vector = VersionVector({writer: ((1, counter),) for writer, counter in vector.items()})
     packed = b"".join([_DOT.pack(*last) for last in sorted(vector.items())])
     sibling = _MV_SIBLING.pack(*dot, stamp, TOMBSTONE_FLAG)
-    return MvRegister(version_vector, (Sibling(dot, stamp, None),)), data[:1] + _U32.pack(
-        len(vector)
-    ) + packed + _ONE + sibling
+    encoded = data[:1] + _U32.pack(len(vector)) + packed + _ONE + sibling
+    return MvRegister(version_vector, (Sibling(dot, stamp, None),)), encoded
 
 
 # -- shared fields ---------------------------------------------------------------------------------------

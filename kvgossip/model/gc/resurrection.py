@@ -55,17 +55,13 @@ def find_deleted_dots(
         and not shard.is_reset
         and (has_seen(shard.dot) or (is_rumor and has_seen(shard.first_dot)))
     }
-    if isinstance(remote_counter.register, LwwRegister):
-        deleted |= (
-            frozenset()
-            if remote_counter.register.is_tombstone
-            else _deleted_lww_dots(local_counter.register, remote_counter.register, has_seen)
-        )
-    elif remote_counter.register is not None:
-        version_vector = (
-            local_counter.register.version_vector if isinstance(local_counter.register, MvRegister) else None
-        )
-        seen = (dot for dot in remote_counter.register.dots() if has_seen(dot))
+    stored, received = local_counter.register, remote_counter.register
+    if isinstance(received, LwwRegister):
+        if not received.is_tombstone:
+            deleted |= _deleted_lww_dots(stored, received, has_seen)
+    elif received is not None:
+        version_vector = stored.version_vector if isinstance(stored, MvRegister) else None
+        seen = (dot for dot in received.dots() if has_seen(dot))
         deleted |= {dot for dot in seen if version_vector is None or not version_vector.covers(dot)}
     return frozenset(deleted)
 
@@ -114,19 +110,15 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
         return remote
     if local_counter.register is not None and expiry.dot in local_counter.register.dots():
         return remote  # an increment inherited this expiry from the local value
-    persistent = (
-        [value for value in live_values(local_counter.register, 0) if not value.expires_ms]
-        if local_counter.register
-        else []
-    )
-    is_pending = expiry.at_ms > gc_horizon.expired_ms
-    if not (persistent and is_pending) and all(
-        p.is_reset or p.stamp >= stamp_at(expiry.at_ms) for p in local_counter.shards
-    ):
+    values = live_values(local_counter.register, 0) if local_counter.register else ()
+    affects_value = expiry.at_ms > gc_horizon.expired_ms and any(not value.expires_ms for value in values)
+    affects_shard = any(not s.is_reset and s.stamp < stamp_at(expiry.at_ms) for s in local_counter.shards)
+    if not (affects_value or affects_shard):
         return remote
     writers, cutoff = {shard.writer for shard in local_counter.shards}, expiry.cutoff(gc_horizon.expired_ms)
     shards = tuple(
-        p.after_reset() if p.writer not in writers and p.stamp < cutoff else p for p in remote.shards
+        shard.after_reset() if shard.writer not in writers and shard.stamp < cutoff else shard
+        for shard in remote.shards
     )
     return CounterEntry(remote.register, shards, expiry.revoked())
 
