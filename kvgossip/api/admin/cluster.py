@@ -118,8 +118,13 @@ async def join(node: Node, request: Request, address: str) -> BufferedResponse:
 
 
 async def declare_complete(node: Node, request: Request) -> BufferedResponse:
-    """Accept the local copy as complete. A bootstrapping node is not ready, and rejects this."""
+    """Accept the local copy as complete, unless the node can still finish its bootstrap."""
     check_ready(node)
+    if node.replica.has_bootstrap_source:  # after a join, a node can be ready while it copies
+        raise ProblemError(
+            Problem.NOT_READY,
+            "the node is still copying data from a complete node that it can reach; wait for it to finish",
+        )
     was_incomplete = node.replica.is_incomplete
     if (rejection := await node.declare_complete()) is not None:
         raise ProblemError(Problem[rejection.reason.name], rejection.detail)

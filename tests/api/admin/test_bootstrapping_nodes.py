@@ -182,3 +182,18 @@ def test_last_backup_metric_survives_restart(tmp_path: Path) -> None:
         server.put("/v1/kv/k", b"1")  # this commit persists the backup time
     with serving(disk_node(tmp_path / "data")) as server:
         assert last_backup_s(server) == taken_s
+
+
+def test_ready_node_cannot_be_declared_complete_while_its_source_is_reachable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Bootstrap, "is_bootstrapping", False)  # as in an established cluster after a join
+    with bootstrapping_node(monkeypatch) as (joiner, finish):
+        replica = joiner.node.replica
+        until(lambda: joiner.node.is_ready and replica.has_bootstrap_source)
+        response = joiner.call("POST", "/v1/cluster/declare-complete")
+        assert (response.status, response.problem) == (503, "not-ready")
+        assert joiner.get("/v1/kv/missing").problem == "incomplete"
+        finish()
+        until(lambda: not replica.is_incomplete)
+        assert joiner.call("POST", "/v1/cluster/declare-complete").json()["was_incomplete"] is False
