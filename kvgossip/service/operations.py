@@ -77,8 +77,10 @@ def begin_put(
     if caller.permit.is_restricted:
         caller.permit.require_key(Action.WRITE, key)
         account = caller.permit.account_name
-    if condition is not NO_CONDITION and (
-        error := find_write_error(caller, Write(key, value, context, condition))
+    if (
+        condition is not NO_CONDITION
+        and caller.node.replica.is_incomplete
+        and (error := find_write_error(caller, Write(key, value, context, condition)))
     ):
         raise error
     caller.node.begin_put(

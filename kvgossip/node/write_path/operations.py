@@ -29,13 +29,12 @@ class Condition:
 
     def holds(self, etag: str | None, *, is_live: bool) -> bool:
         """Evaluate the precondition for the entry with version ``etag``. A tombstone matches nothing."""
-        if self.if_match is not None and not _matches(self.if_match, etag, is_live):
+        required, excluded = self.if_match, self.if_none_match
+        if not is_live:
+            return required is None
+        if required is not None and required != ("*",) and etag not in required:
             return False
-        return self.if_none_match is None or not _matches(self.if_none_match, etag, is_live)
-
-
-def _matches(etags: tuple[str, ...], etag: str | None, is_live: bool) -> bool:
-    return is_live and (etags == ("*",) or etag in etags)
+        return excluded is None or (excluded != ("*",) and etag not in excluded)
 
 
 NO_CONDITION = Condition()
