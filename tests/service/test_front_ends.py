@@ -260,7 +260,8 @@ async def use_everything(kv):
 @pytest.mark.long
 def test_the_embedded_node_returns_what_the_client_returns():
     async def main():
-        async with running() as (embedded, _), running() as (_, url), AsyncClient(url) as client:
+        # One batch waits for 1,200 consecutive commits, which can exceed the default timeout under load.
+        async with running() as (embedded, _), running() as (_, url), AsyncClient(url, timeout=60) as client:
             assert await use_everything(embedded) == await use_everything(client)
             assert embedded._node.key_feed.count == 0
 
