@@ -110,9 +110,8 @@ class FastPath:
     def _find_caller(self, simple: SimpleHeaders, client: str) -> Caller | None:
         """Return None unless the host is allowed, the credentials are cached and the token is valid."""
         node = self._node
-        if (node.guard is not None or node.settings.tls_cert is not None) and not self._allowed_hosts.allows(
-            simple.host
-        ):
+        checks_host = node.guard is not None or node.settings.tls_cert is not None
+        if checks_host and not self._allowed_hosts.allows(simple.host):
             return None
         permit = self._service.access.authenticate_cached(simple.authorization, client)
         try:

@@ -19,7 +19,7 @@ from kvgossip.service.completeness import check_complete
 
 
 class RawRow(NamedTuple):
-    """A row with its undecoded entry. For an element, ``name`` is that of its set or map."""
+    """A row with its undecoded entry. For an element, ``name`` is the name of its set or map."""
 
     name: bytes
     kind: Kind

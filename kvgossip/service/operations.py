@@ -150,9 +150,8 @@ async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | N
     groups = await _group_into_commits(caller, writes)
     rejection = caller.node.replica.refusal_of_values()
     if rejection is not None and any(write.value is not None for write in writes):
-        raise rejection_error(
-            caller, writes[0].key, rejection
-        )  # otherwise the removals alone would be stored
+        # Reject the entire request, or only its removals would be stored.
+        raise rejection_error(caller, writes[0].key, rejection)
     for pending in () if can_report_absence(caller) else caller.permit.authorize(writes):
         if error := find_write_error(caller, pending):
             raise error

@@ -101,7 +101,7 @@ class Watcher:
         self._caller.node.key_feed.unsubscribe(self._subscription)
 
     async def next_events(self, timeout_s: float) -> list[WatchEvent] | None:
-        """Wait for the next step. None after the time-out, or at the end.
+        """Wait for the next events. Return None on timeout, or once the watch has ended.
 
         Raises ``CorruptRowError``, or ``OperationError`` if the node has become incomplete.
         The events have their own copy of each value, so they should be dropped before the next wait.

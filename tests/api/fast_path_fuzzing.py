@@ -294,7 +294,7 @@ CORRUPTIONS = [b"\r", b"\n", b"\r\n", b"\r\n\r\n", b"\0", b" ", b"\t", b":", b"\
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Fuzz the short path against the long one.")
+    parser = argparse.ArgumentParser(description="Fuzz the fast path against the router.")
     parser.add_argument("--seconds", type=float, default=1_200, help="begin no stream later (default 1200)")
     parser.add_argument("--rounds", type=int, default=100_000_000, help="streams at most")
     parser.add_argument("--rng-seed", type=int, default=int(time.time()), help="of the first stream")

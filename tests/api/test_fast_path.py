@@ -82,7 +82,7 @@ def fast_responses(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 @pytest.mark.long
 def test_fast_path_matches_router_on_random_streams() -> None:
     counts = asyncio.run(compare(range(300)))
-    assert counts["plain"] > counts["answers"] / 16, "the short path was hardly taken"
+    assert counts["plain"] > counts["answers"] / 16, "the fast path was hardly taken"
     assert counts["plain_with_accounts"] > counts["answers"] / 64
 
 

@@ -19,7 +19,7 @@ ASSET_DIRECTORY = Path(__file__).parent
 _ASSET_TAG = re.compile(r'<script src="([\w.]+)"></script>|<link rel="stylesheet" href="([\w.]+)">')
 _INLINE = re.compile(r"<(script|style)>(.*?)</\1>", re.DOTALL)
 _CSP_TEMPLATE = (
-    "default-src 'none'; script-src {script}; style-src {style}; connect-src {asked}; img-src data:;"
+    "default-src 'none'; script-src {script}; style-src {style}; connect-src {connect}; img-src data:;"
     " base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
     " require-trusted-types-for 'script'; trusted-types 'none'"
 )
@@ -49,7 +49,7 @@ def build_document(name: str, *, connect_src: str, features: tuple[str, ...] = (
     body = text.encode()
     etag = f'"{sha256(body).hexdigest()[:32]}"'
     policy = _CSP_TEMPLATE.format(
-        asked=connect_src, **{tag: " ".join(sources) for tag, sources in hashes.items()}
+        connect=connect_src, **{tag: " ".join(sources) for tag, sources in hashes.items()}
     )
     headers = {
         "Content-Type": "text/html; charset=utf-8",

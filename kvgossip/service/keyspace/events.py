@@ -51,9 +51,8 @@ class KeyEvents:
                     possibly_empty[key] = None
         for collection in possibly_empty:
             if self._is_empty(Kind(collection[0]), collection[1:]):
-                notifications.pop(
-                    (collection[1:], "persist"), None
-                )  # the TTL is removed with the last element
+                # The TTL is removed with the last element.
+                notifications.pop((collection[1:], "persist"), None)
                 notifications[collection[1:], "del"] = None
         return list(notifications)
 
