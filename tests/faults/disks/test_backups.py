@@ -111,7 +111,7 @@ def test_restored_node_loses_nothing_and_resurrects_nothing(
     new = status(third)
     assert new["replica"] not in (old["replica"], status(first)["replica"])
     assert new["cluster_id"] == old["cluster_id"]
-    assert get(first, "kept").headers["etag"] == version, "the others need not compute their digests anew"
+    assert get(first, "kept").headers["etag"] == version, "the others need not recompute their digests"
     write(third, "after", "x")
     wait_converged(cluster.nodes)
     assert get(first, "after").body == b"x"

@@ -111,7 +111,7 @@ def check_expiry(node: NodeProcess) -> None:
     assert not has_key(node, "short")
     assert has_key(node, "long")
     connection = HTTPConnection(node.api, timeout=10.0)
-    connection.request("PUT", "/v1/kv/long", b"created anew", {"If-None-Match": "*"})
+    connection.request("PUT", "/v1/kv/long", b"recreated", {"If-None-Match": "*"})
     assert connection.getresponse().status == 412
     connection.close()
 
