@@ -62,7 +62,7 @@ def test_pages_quote_what_they_put_into_a_command() -> None:
     scripts = "".join(path.read_text() for path in (PACKAGE / "api/ui").glob("*.js"))
     urls = re.findall(r"commandBox\(`kvgossip .*?--url (\S+)", scripts)
     assert len(urls) == scripts.count("commandBox(`") > 0
-    assert all(url.startswith("${quoted(") for url in urls)
+    assert all(url.startswith("${shellQuote(") for url in urls)
 
 
 def test_the_repair_command_has_the_path_as_one_word() -> None:
