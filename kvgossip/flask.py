@@ -2,8 +2,8 @@
 
     app.session_interface = Sessions(Client("http://n1:7700,http://n2:7700"))
 
-``kvgossip.client.web_session`` describes the cookie and what makes a logout final. Cookies and ``Vary`` follow
-Flask's ``SecureCookieSessionInterface``, with three additions:
+``kvgossip.client.web_session`` describes the cookie and what makes a logout final. Cookies and ``Vary``
+follow Flask's ``SecureCookieSessionInterface``, with three additions:
 
 * A session is loaded on first use, so a request that does not use it needs no node.
 * ``session.clear()`` revokes the ID. What the request stores afterwards, such as a flashed message, goes

@@ -79,7 +79,8 @@ def _finished(reply: Reply) -> Steps[Reply]:
 
 def unknown_subcommand(command: str, subcommand: bytes) -> CommandError:
     return CommandError(
-        f"ERR unknown subcommand '{format_argument(subcommand)}' of {command.upper()}, or wrong number of arguments"
+        f"ERR unknown subcommand '{format_argument(subcommand)}' of {command.upper()},"
+        " or wrong number of arguments"
     )
 
 

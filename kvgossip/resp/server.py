@@ -93,8 +93,8 @@ class RedisConnections:
                 largest.abort()
             else:
                 largest.end(
-                    f"OOM the clients of this node hold more than {BUFFERED_BYTES_MAX >> 20} MiB of commands and"
-                    " replies, and this one holds the most; send less at a time"
+                    f"OOM the clients of this node hold more than {BUFFERED_BYTES_MAX >> 20} MiB of"
+                    " commands and replies, and this one holds the most; send less at a time"
                 )
 
     def on_closed(self, connection: RedisConnection) -> None:

@@ -100,7 +100,7 @@ def test_later_pages_use_the_absolute_time_of_the_first(kv, p, monkeypatch):
 
     for module in (versions, revert):
         monkeypatch.setattr(module, "parse_time_ms", spy)
-        monkeypatch.setattr(module, "PAGE_S", 0)
+        monkeypatch.setattr(module, "PAGE_TIME_LIMIT_S", 0)
     monkeypatch.setattr(listings, "PAGE_MAX", 1)
     for name in "abc":
         kv.set(p + name, name)

@@ -97,7 +97,8 @@ def check_response_origin(
         cause, remedy = _PROXY_REJECTIONS[status]
         reason = f"a proxy {cause} (HTTP status {status}); {remedy}"
     else:
-        reason = f"the server is not a kvgossip node (HTTP status {status}); correct {credentials.setting_names.url}"
+        setting = credentials.setting_names.url
+        reason = f"the server is not a kvgossip node (HTTP status {status}); correct {setting}"
     raise ForeignResponse(f"{url.redacted}: {reason}", may_be_done=not is_peer_port, status=status)
 
 

@@ -133,7 +133,8 @@ class ClientCredentials:
         if self.has_token:
             return "check the token"
         with_password = url.redacted.replace("://", "://user:password@", 1)
-        return f"pass a token with {self.setting_names.token}, or a password with {self.setting_names.url} {with_password}"
+        names = self.setting_names
+        return f"pass a token with {names.token}, or a password with {names.url} {with_password}"
 
     def warn_if_unencrypted(self, url: NodeUrl) -> None:
         """Warn once on a terminal that credentials are being sent in plaintext.
@@ -146,8 +147,8 @@ class ClientCredentials:
         self._has_warned = True
         secret_kind = "token" if url.credentials is None else "password"
         print(
-            f"kvgossip: the {secret_kind} is sent to {url.redacted} unencrypted, so an eavesdropper can read it;"
-            " use https:// if the node has a certificate",
+            f"kvgossip: the {secret_kind} is sent to {url.redacted} unencrypted, so an eavesdropper"
+            " can read it; use https:// if the node has a certificate",
             file=sys.stderr,
         )
 

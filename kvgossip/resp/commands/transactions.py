@@ -57,8 +57,8 @@ def enqueue(
     size = queue.size + sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
     if queue.argument_count > QUEUED_ARGUMENTS_MAX or size > COMMAND_BYTES_MAX:
         raise CommandError(
-            f"ERR a transaction is limited to {QUEUED_ARGUMENTS_MAX} arguments and {COMMAND_BYTES_MAX >> 20} MiB;"
-            f" {_TOO_LARGE_HINT}"
+            f"ERR a transaction is limited to {QUEUED_ARGUMENTS_MAX} arguments"
+            f" and {COMMAND_BYTES_MAX >> 20} MiB; {_TOO_LARGE_HINT}"
         )
     for position, name in enumerate(command.keys_in(arguments)):
         is_written = command.mode is CommandMode.WRITE and (command.name, position) != ("copy", 0)
@@ -221,7 +221,8 @@ def _check_size(client: RedisClient, queue: TransactionQueue, budget: _CostBudge
                 )
         if count > REPLACED_ELEMENTS_MAX:
             raise CommandError(
-                f"EXECABORT a transaction can delete or copy at most {REPLACED_ELEMENTS_MAX} elements; {_TOO_LARGE_HINT}"
+                f"EXECABORT a transaction can delete or copy at most {REPLACED_ELEMENTS_MAX} elements;"
+                f" {_TOO_LARGE_HINT}"
             )
 
 
